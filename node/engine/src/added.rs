@@ -17,6 +17,7 @@ use crate::commands::keys::Survey;
 use crate::commands::{bits, geo, sort};
 use crate::data::fields::NamedFields;
 use crate::data::hyperloglog;
+use crate::data::json::Change;
 use crate::data::list::{End, List};
 use crate::data::members::Members;
 use crate::data::packed::Packed;
@@ -208,7 +209,7 @@ impl Engine {
             | Sorted | SetOfAll | SetOfLeast | SetOfFirst | ZSetOfAll | ZSetOfLeast
             | ZSetOfFirst | Deleted | DeletedString | DeletedIf | Database | All | Snapshot
             | Tables | Root | Stage | Stages | Expired | Evicted | Units | Operations
-            | Definition | Index | Indexed => {
+            | Definition | Index | Indexed | Document => {
                 return None;
             }
         })
@@ -243,7 +244,7 @@ impl Engine {
     pub(crate) fn unpacked_bytes(record: &Record<'_>) -> u64 {
         let entries = match record.ty() {
             // What a command finds that is for collections, and refuses.
-            Type::String => 0,
+            Type::String | Type::Json => 0,
             _ => Packed::of(record).map_or(0, |packed| packed.len() as u64),
         };
         entries * UNPACKED_ENTRY_BYTES + record.value().len()
@@ -269,6 +270,7 @@ impl Engine {
             Sketch => return self.sketched(op),
             Copy => return argv.get(1).map_or(Made::default(), |name| self.copied(op, name)),
             Restored => return self.restored(op),
+            Document => return self.made_of_documents(op),
             Sorted => return self.sorted(op),
             Nearby => return self.nearby(op),
             SetOfAll | ZSetOfAll => sources().reduce(|all, source| Source {
@@ -360,7 +362,10 @@ impl Engine {
         let Some(record) = self.record(Db(op.db), name) else { return Made::default() };
         let to = op.argv().get(2).map_or(0, <[u8]>::len);
         let Some(tree) = self.store.view().tree(&record) else {
-            let content_bytes = Store::cost(to, record.value().len());
+            let content_bytes = match record.ty() {
+                Type::Json => Change::cost_of_whole(to, record.value().len()),
+                _ => Store::cost(to, record.value().len()),
+            };
             let demand = Demand::of_any_size(content_bytes / 4 * 5 + PIECE_BYTES);
             return Made { content_bytes, demand };
         };
@@ -433,7 +438,7 @@ impl Engine {
 fn anew(ty: Type, len: u64, content_bytes: u64) -> Demand {
     match ty {
         // Its chunks may be half full.
-        Type::List | Type::Stream => {
+        Type::List | Type::Stream | Type::Json => {
             Demand::of_any_size(content_bytes.saturating_mul(2) + PIECE_BYTES)
         }
         _ => Demand::of_any_size(content_bytes).and(Store::demand_of_members(ty, 0, len)),

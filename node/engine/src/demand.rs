@@ -18,6 +18,7 @@ use crate::added::Added;
 use crate::apply::Engine;
 use crate::commands::snapshots;
 use crate::deliveries::is_newer_trim;
+use crate::json_room;
 
 /// The way to a key: its table of slots, directories, leaf and what splits of them, and the note of a
 /// tree that is dropped. What leads to all keys alike an entry copies once.
@@ -66,6 +67,7 @@ pub fn is_wide_with(spec: &Spec, argv: Argv<'_>) -> bool {
         Short if is_newer_trim(spec, argv) => true,
         Short | Lent | Long | Operations => false,
         Count => argv.len() > 2,
+        Paths => !json_room::names_whole_documents(spec.id, argv),
         Keys | LastCount | Ranks | Scores | Names | Area | Deliveries | Payload | Offset | Bits
         | Expired | Documents => true,
     };
@@ -96,10 +98,12 @@ pub fn spare_behind(command: CommandId) -> Spare {
         | Field | ExpiringFields | FieldDeadlines | ScoredMembers | PlacedMembers | Less
         | ListEnds | ListPlaces | Entry | LessEntries | Groups | Copy | Restored | Nearby
         | Sorted | SetOfAll | SetOfLeast | SetOfFirst | ZSetOfAll | ZSetOfLeast | ZSetOfFirst
-        | Tables | Operations | Definition | Indexed => match spec.flags.contains(Flags::DENYOOM) {
-            true => Spare::Deletes,
-            false => Spare::AChange,
-        },
+        | Tables | Operations | Definition | Indexed | Document => {
+            match spec.flags.contains(Flags::DENYOOM) {
+                true => Spare::Deletes,
+                false => Spare::AChange,
+            }
+        }
     }
 }
 
@@ -139,7 +143,7 @@ impl Engine {
             Elements | Element | MovedElement | Members | MovedMember | Fields | Field
             | ExpiringFields | FieldDeadlines | ScoredMembers | PlacedMembers | Less | ListEnds
             | ListPlaces | Entry | LessEntries | Groups | Restored | SetOfAll | SetOfLeast
-            | SetOfFirst | Nearby | ZSetOfAll | ZSetOfLeast | ZSetOfFirst => {
+            | SetOfFirst | Nearby | ZSetOfAll | ZSetOfLeast | ZSetOfFirst | Document => {
                 self.demand_of_change(op, true, ways)
             }
         };
@@ -190,7 +194,8 @@ impl Engine {
             }
         }
         let names = Demand::of_nodes((PATH_BYTES + DEADLINE_BYTES) * names);
-        sum.and(names).and(self.demand_of_staged(op, added.is_some())).and(self.made(op).demand)
+        let is_counted = added.is_some() || spec.space == Space::Document;
+        sum.and(names).and(self.demand_of_staged(op, is_counted)).and(self.made(op).demand)
     }
 
     /// Bytes of the operation's arguments that were staged and are copied when it is applied.
@@ -262,6 +267,11 @@ impl Engine {
             let some = op.argv().total_bytes() as u64 + 3 * SHORT_BYTES + bit_pieces_bytes(op);
             return Demand::of_lengths((2 * whole).min(some), 0..=longest);
         }
+        if record.ty() == Type::Json && op.argv().total_bytes() as u64 + whole > SHORT_BYTES {
+            // Beside a longer key it may have to become a list.
+            let list = Store::demand_of_places(0, 1);
+            return Demand::of_any_size(2 * whole.min(SHORT_BYTES)).and(list);
+        }
         // Only its own block is written again, with all of it if it is packed.
         let block = whole.min(SHORT_BYTES);
         Demand::of_lengths(2 * block, 0..=longest.min(SHORT_BYTES)).and(Demand::of_nodes(0))
@@ -278,6 +288,10 @@ impl Engine {
         let key_bytes = name.len() as u64 + BESIDE_BYTES;
         let block = Demand::of_lengths(key_bytes / 4 * 5, key_bytes - BESIDE_BYTES..=key_bytes);
         let blocks = added.map_or(Demand::default(), |added| added.blocks);
+        if op.command.spec().space == Space::Document {
+            // Its blob is counted with its parts.
+            return Demand::default();
+        }
         if is_made(op.command.spec().space) {
             // What was there goes as a whole.
             return block;

@@ -13,6 +13,7 @@ use crate::commands::zsets::RankRange;
 use crate::data::zset::{LexRange, ScoreRange, ZSet};
 use crate::deliveries::is_newer_trim;
 use crate::demand::{bit_pieces_bytes, is_wide_with};
+use crate::json_room;
 
 /// Bytes that one of a packed string may stand for.
 const UNPACKED_TIMES: u64 = 88;
@@ -35,6 +36,7 @@ impl Engine {
             Effort::Short if is_newer_trim(spec, argv) => elements(self.trimmed(op).entries),
             Effort::Short | Effort::Lent | Effort::Long => 0,
             Effort::Keys => self.bytes_of_keys(op),
+            Effort::Paths => self.bytes_of_keys(op).saturating_mul(json_room::passes(op)),
             Effort::Count => self.bytes_of_keys(op).min(elements(number(2).unwrap_or(0))),
             Effort::LastCount => {
                 self.bytes_of_keys(op).min(elements(number(argv.len() - 1).unwrap_or(1)))

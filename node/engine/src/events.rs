@@ -51,7 +51,7 @@ impl EventClasses {
     pub const STREAM: EventClasses = EventClasses(1 << 8);
     /// A key was made.
     pub const NEW: EventClasses = EventClasses(1 << 9);
-    /// Of types that modules bring: there are none, but there is a letter for it.
+    /// Of types that modules bring to Redis: JSON documents.
     pub const MODULE: EventClasses = EventClasses(1 << 11);
     /// Somebody looked for a key that is not there.
     pub const MISSED: EventClasses = EventClasses(1 << 10);

@@ -113,7 +113,7 @@ impl Engine {
         let names_fields = spec.categories.contains(Categories::HASH);
         // What else a command makes of other keys is nothing that an index covers.
         let made = match spec.space {
-            Space::Restored => self.made(op).content_bytes,
+            Space::Restored | Space::Document => self.made(op).content_bytes,
             Space::Fields | Space::ExpiringFields if op.has_staged() => self.staged_bytes(op),
             _ => 0,
         };

@@ -63,8 +63,8 @@ impl Engine {
             let keys = keys_of(spec, argv);
             let rooms = keys.map(|at| (at, self.deliveries(op, at).as_added()));
             rooms.map(|(at, added)| self.room_in_collection(op, at, &added)).sum()
-        } else if spec.space == Space::Restored {
-            // Its payload is unpacked, and what comes of that is counted.
+        } else if matches!(spec.space, Space::Restored | Space::Document) {
+            // Its payload or text is unpacked, and what comes of that is counted.
             0
         } else if let Some(added) = self.added(op) {
             self.room_in_collection(op, Engine::added_to(op.command), &added)

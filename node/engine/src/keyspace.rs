@@ -10,6 +10,7 @@
 pub(crate) mod derived;
 mod door;
 mod indexes;
+mod json;
 mod lists;
 mod members;
 mod shard;
@@ -18,6 +19,7 @@ mod strings;
 mod zsets;
 
 pub(crate) use door::Door;
+pub(crate) use json::Planned;
 pub(crate) use lists::cost_of;
 pub(crate) use members::Plan;
 pub(crate) use shard::RECORD;

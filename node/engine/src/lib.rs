@@ -31,6 +31,7 @@ mod failure;
 mod fetch;
 mod followers;
 mod growth;
+mod json_room;
 mod keyspace;
 mod long;
 mod moving;

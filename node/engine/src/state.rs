@@ -3,6 +3,7 @@
 use cairn_store::hash::{mix, siphash13};
 use cairn_store::{Db, Record, StoreError, Tree, Type, Value, View};
 
+use crate::data::json::Document;
 use crate::data::limits::{FIRST_LATE_LIMIT, LIMITS};
 
 /// Nobody chooses what is hashed to deceive; the key only has to be the same everywhere.
@@ -64,6 +65,11 @@ impl State {
     }
 
     fn contents<'a>(&mut self, view: &View<'a>, record: &Record<'a>) -> Result<(), StoreError> {
+        if let Some(document) = Document::open(view, record)? {
+            // The same document may be packed and cut in several ways.
+            self.bytes(&document.text()?);
+            return Ok(());
+        }
         match view.tree(record) {
             Some(tree) if record.ty() == Type::List => self.list(&tree),
             Some(tree) if record.ty() == Type::Stream => self.stream(&tree),

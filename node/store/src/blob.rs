@@ -31,11 +31,12 @@ pub enum Type {
     ZSet = 3,
     Hash = 4,
     Stream = 5,
+    Json = 6,
 }
 
 impl Type {
     fn from_u8(byte: u8) -> Option<Type> {
-        [Type::String, Type::List, Type::Set, Type::ZSet, Type::Hash, Type::Stream]
+        [Type::String, Type::List, Type::Set, Type::ZSet, Type::Hash, Type::Stream, Type::Json]
             .get(byte as usize)
             .copied()
     }

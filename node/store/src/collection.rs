@@ -49,7 +49,7 @@ impl Roots {
             Type::Set => out.push((self.tree, dropped::KEYS)),
             Type::Hash => out.extend([(self.tree, dropped::KEYS), (self.order, dropped::EXPIRY)]),
             Type::ZSet => out.extend([(self.tree, dropped::KEYS), (self.order, dropped::ORDER)]),
-            Type::List => out.push((self.tree, dropped::LIST)),
+            Type::List | Type::Json => out.push((self.tree, dropped::LIST)),
             Type::Stream => out.extend([(self.tree, dropped::LIST), (self.order, dropped::LIST)]),
             Type::String => {
                 let what = "a collection of a type that has no trees";
@@ -565,7 +565,7 @@ impl Store {
             if source.ty() == Type::Stream {
                 edit.copy_stream(&tree)?;
             }
-            if matches!(source.ty(), Type::List | Type::Stream) {
+            if matches!(source.ty(), Type::List | Type::Stream | Type::Json) {
                 return tree.elements(0, false, &mut |element| {
                     match element.as_inline() {
                         Some(bytes) => edit.list_push_back(bytes)?,

@@ -498,8 +498,10 @@ impl Store {
 
     /// A value of this type is about to be written: the pool is marked with types that older builds do not know.
     pub(crate) fn note_type(&mut self, ty: blob::Type) {
-        if ty == blob::Type::Stream {
-            self.features |= pool::STREAMS;
+        match ty {
+            blob::Type::Stream => self.features |= pool::STREAMS,
+            blob::Type::Json => self.features |= pool::JSON,
+            _ => {}
         }
     }
 
@@ -510,7 +512,12 @@ impl Store {
     pub fn put(&mut self, db: Db, key: &Key<'_>, meta: Meta, value: &[u8]) -> Result<()> {
         self.check_lengths(key, value.len() as u64)?;
         self.note_type(meta.ty);
-        if meta.ty != blob::Type::String && value.len() > PACKED_MAX {
+        if meta.ty == blob::Type::Json {
+            if !blob::is_inline(key.bytes.len(), value.len() as u64) {
+                // Only strings lie in chunks. A document that does not fit beside its key is a list of one element.
+                return self.build(db, key, meta, |edit| edit.list_push_back(value));
+            }
+        } else if meta.ty != blob::Type::String && value.len() > PACKED_MAX {
             return Err(StoreError::TooLong {
                 what: "a packed collection",
                 len_bytes: value.len() as u64,
@@ -798,6 +805,11 @@ impl Store {
             return Ok(true);
         }
         let (meta, at) = (record.meta, record.at);
+        if meta.ty == blob::Type::Json && !blob::is_inline(to.bytes.len(), record.value().len()) {
+            // The longer key leaves no room for the document, which changes its form for that.
+            self.copy(db, from, to_db, to)?;
+            return self.remove(db, from);
+        }
         let new = self.write_again(at, to, meta)?;
         let shared = Record::read(self.mem(), at)?.is_nested();
         self.ensure_or_give_back(new, shared)?;
@@ -1064,6 +1076,11 @@ impl Store {
     /// Upper bound of what a put of such a key adds to [`Store::content_bytes`].
     pub fn cost(key_len: usize, value_len: u64) -> u64 {
         content_bytes(key_len, value_len, true) + KEY_BYTES + DEADLINE_BYTES
+    }
+
+    /// Whether a value of that length lies in the blob of its key.
+    pub fn holds_inline(key_len: usize, value_len: u64) -> bool {
+        blob::is_inline(key_len, value_len)
     }
 
     /// What a string without a deadline adds to [`Store::content_bytes`].

@@ -91,6 +91,9 @@ pub enum Space {
     /// much of it changes is the command's own affair, and the engine's to know.
     Groups,
 
+    /// The parts of a JSON document that change where the path behind its key leads, and the values behind that path.
+    Document,
+
     /// A copy of a key.
     Copy,
     /// The value that a payload of DUMP holds, the third argument.
@@ -181,6 +184,8 @@ pub enum Effort {
     /// With the documents of an index that it looks at. A read asks how many it may look at at once, and may be put
     /// off.
     Documents,
+    /// With the JSON documents at its keys, unless its paths name them whole.
+    Paths,
     /// With the entries of streams that it delivers, or whose deliveries it changes.
     Deliveries,
     /// With what a payload holds, which may be packed.

@@ -303,6 +303,9 @@ pub(super) const MEMORY: &[&str] = &[
     "    sampled up to <count> times (default: 5, 0 means sample all).",
 ];
 
+pub(super) const JSON_DEBUG: &[&str] =
+    &["MEMORY <key> [<path>]", "    Return the bytes that the values at <path> take."];
+
 pub(super) const OBJECT: &[&str] = &[
     "ENCODING <key>",
     "    Return the kind of internal representation used in order to store \

@@ -9,8 +9,8 @@ macro_rules! command_ids {
         /// commands of any number are encoded alike ([`op`](crate::op)). Ranges: 1 strings, 30 bitmaps,
         /// 50 HyperLogLog, 100 keys, 200 hashes, 240 lists, 280 sets, 320 sorted sets, 360 positions,
         /// 400 transactions, 430 scripts, 470 publish and subscribe, 500 connection, 600 server, 700 Cairn's
-        /// own, 750 streams, 800 Redis Cluster, 950 search, 65280 (0xff00) operations that only a node
-        /// proposes.
+        /// own, 750 streams, 800 Redis Cluster, 900 JSON, 950 search, 65280 (0xff00) operations that only
+        /// a node proposes.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u16)]
         pub enum CommandId {
@@ -892,6 +892,61 @@ command_ids! {
     BackupEnd = 723,
     /// `CAIRN.BACKUP HELP`
     BackupHelp = 724,
+
+    /// `JSON.SET`
+    JsonSet = 900,
+    /// `JSON.GET`
+    JsonGet = 901,
+    /// `JSON.MGET`
+    JsonMGet = 902,
+    /// `JSON.MSET`
+    JsonMSet = 903,
+    /// `JSON.MERGE`
+    JsonMerge = 904,
+    /// `JSON.DEL`
+    JsonDel = 905,
+    /// `JSON.FORGET`
+    JsonForget = 906,
+    /// `JSON.CLEAR`
+    JsonClear = 907,
+    /// `JSON.TOGGLE`
+    JsonToggle = 908,
+    /// `JSON.TYPE`
+    JsonType = 909,
+    /// `JSON.NUMINCRBY`
+    JsonNumIncrBy = 910,
+    /// `JSON.NUMMULTBY`
+    JsonNumMultBy = 911,
+    /// `JSON.NUMPOWBY`
+    JsonNumPowBy = 912,
+    /// `JSON.STRAPPEND`
+    JsonStrAppend = 913,
+    /// `JSON.STRLEN`
+    JsonStrLen = 914,
+    /// `JSON.ARRAPPEND`
+    JsonArrAppend = 915,
+    /// `JSON.ARRINDEX`
+    JsonArrIndex = 916,
+    /// `JSON.ARRINSERT`
+    JsonArrInsert = 917,
+    /// `JSON.ARRLEN`
+    JsonArrLen = 918,
+    /// `JSON.ARRPOP`
+    JsonArrPop = 919,
+    /// `JSON.ARRTRIM`
+    JsonArrTrim = 920,
+    /// `JSON.OBJKEYS`
+    JsonObjKeys = 921,
+    /// `JSON.OBJLEN`
+    JsonObjLen = 922,
+    /// `JSON.RESP`
+    JsonResp = 923,
+    /// `JSON.DEBUG`
+    JsonDebug = 924,
+    /// `JSON.DEBUG MEMORY`
+    JsonDebugMemory = 925,
+    /// `JSON.DEBUG HELP`
+    JsonDebugHelp = 926,
 
     /// `FT.CREATE`
     FtCreate = 950,

@@ -17,6 +17,11 @@ pub(super) fn set(argv: Argv<'_>) -> bool {
     argv.len() > 4 && argv.iter().skip(3).any(|argument| is_one_of(argument, &COMPARISONS))
 }
 
+/// RESTORE of a module's value, which a JSON document is. A staged payload shows only the 8 bytes that name it.
+pub(super) fn restore(argv: Argv<'_>) -> bool {
+    argv.get(3).is_some_and(|payload| payload.len() > 8 && payload[0] == 7)
+}
+
 /// BITOP DIFF, DIFF1, ANDOR and ONE.
 pub(super) fn bitop(argv: Argv<'_>) -> bool {
     argv.get(1).is_some_and(|name| is_one_of(name, &["DIFF", "DIFF1", "ANDOR", "ONE"]))

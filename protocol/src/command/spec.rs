@@ -147,6 +147,8 @@ bits! {
         SCRIPTING = "scripting",
         /// Indexes.
         SEARCH = "search",
+        /// JSON documents.
+        JSON = "json",
     }
 }
 
@@ -374,6 +376,8 @@ pub enum Group {
     Set,
     /// Streams.
     Stream,
+    /// JSON documents.
+    Json,
     /// Indexes over keys.
     Search,
     /// Several commands as one.
@@ -409,6 +413,7 @@ impl Group {
             Self::List => "list",
             Self::Set => "set",
             Self::Stream => "stream",
+            Self::Json => "json",
             Self::Search => "search",
             Self::Transactions => "transactions",
             Self::PubSub => "pubsub",

@@ -11,6 +11,7 @@ mod hashes;
 mod hll;
 pub(crate) mod internal;
 mod iterate;
+mod json;
 pub(crate) mod keys;
 mod lists;
 pub(crate) mod object;
@@ -274,6 +275,31 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::XInfoStream => Read(streams::info_stream),
         Id::XInfoGroups => Read(streams::info_groups),
         Id::XInfoConsumers => Read(streams::info_consumers),
+
+        Id::JsonSet => Write(json::set),
+        Id::JsonGet => Read(json::get),
+        Id::JsonMGet => Read(json::mget),
+        Id::JsonMSet => Write(json::mset),
+        Id::JsonMerge => Write(json::merge),
+        Id::JsonDel | Id::JsonForget => Write(json::del),
+        Id::JsonClear => Write(json::clear),
+        Id::JsonToggle => Write(json::toggle),
+        Id::JsonType => Read(json::type_of),
+        Id::JsonNumIncrBy => Write(json::numincrby),
+        Id::JsonNumMultBy => Write(json::nummultby),
+        Id::JsonNumPowBy => Write(json::numpowby),
+        Id::JsonStrAppend => Write(json::strappend),
+        Id::JsonStrLen => Read(json::strlen),
+        Id::JsonArrAppend => Write(json::arrappend),
+        Id::JsonArrIndex => Read(json::arrindex),
+        Id::JsonArrInsert => Write(json::arrinsert),
+        Id::JsonArrLen => Read(json::arrlen),
+        Id::JsonArrPop => Write(json::arrpop),
+        Id::JsonArrTrim => Write(json::arrtrim),
+        Id::JsonObjKeys => Read(json::objkeys),
+        Id::JsonObjLen => Read(json::objlen),
+        Id::JsonResp => Read(json::resp),
+        Id::JsonDebugMemory => Read(json::memory),
 
         Id::Ttl => Read(expiry::ttl),
         Id::PTtl => Read(expiry::pttl),

@@ -8,6 +8,7 @@ pub(crate) mod gathered;
 pub(crate) mod geo;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;
+pub(crate) mod json;
 pub(crate) mod lcs;
 pub(crate) mod limits;
 pub(crate) mod list;

@@ -130,6 +130,19 @@ impl Named {
             Id::XGroupDestroy => Named::change(Class::STREAM, "xgroup-destroy"),
             Id::XGroupCreateConsumer => Named::XGROUP_CREATECONSUMER,
             Id::XGroupDelConsumer => Named::change(Class::STREAM, "xgroup-delconsumer"),
+            Id::JsonSet | Id::JsonMSet => Named::change(Class::MODULE, "json.set"),
+            Id::JsonMerge => Named::change(Class::MODULE, "json.merge"),
+            Id::JsonClear => Named::change(Class::MODULE, "json.clear"),
+            Id::JsonToggle => Named::change(Class::MODULE, "json.toggle"),
+            Id::JsonNumIncrBy => Named::change(Class::MODULE, "json.numincrby"),
+            Id::JsonNumMultBy => Named::change(Class::MODULE, "json.nummultby"),
+            Id::JsonNumPowBy => Named::change(Class::MODULE, "json.numpowby"),
+            Id::JsonStrAppend => Named::change(Class::MODULE, "json.strappend"),
+            Id::JsonArrAppend => Named::change(Class::MODULE, "json.arrappend"),
+            Id::JsonArrInsert => Named::change(Class::MODULE, "json.arrinsert"),
+            Id::JsonArrPop => Named::change(Class::MODULE, "json.arrpop"),
+            Id::JsonArrTrim => Named::change(Class::MODULE, "json.arrtrim"),
+            Id::JsonDel | Id::JsonForget => Named::change(Class::MODULE, "json.del"),
             // Of those that delete, the handlers tell.
             Id::XReadGroup
             | Id::XAck

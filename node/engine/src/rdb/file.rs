@@ -14,7 +14,8 @@
 //! [`FileReader`] hands on each value as it stands there, for RESTORE to read; [`FileWriter`] makes files
 //! that Redis since 7.0 loads. Neither knows where the bytes come from and go.
 
-use super::skip::{read_module, skip_module, skip_value};
+use super::modules::{self, Data, Module};
+use super::skip::{skip_module, skip_value};
 use super::strings::{byte, bytes};
 use super::{Crc64, Refused, Source, array, newer, payload, read_length, read_string, write};
 
@@ -63,6 +64,8 @@ pub enum Item {
     Script(Vec<u8>),
     /// Data that a module keeps beside all keys, which are passed over: its name.
     ModuleData(String),
+    /// RediSearch's definitions of indexes, which are passed over: their names.
+    Indexes(Vec<Vec<u8>>),
     /// So many keys come in this database.
     Sizes {
         /// All of them.
@@ -283,12 +286,15 @@ impl<S: Source> FileReader<S> {
                     return Err(Wrong::Said(what.to_owned()));
                 }
                 MODULE_DATA => {
-                    let name = read_module(source)?;
+                    let module = Module::read(source)?;
                     // When it is to be loaded, and of what sort that is.
                     read_length(source)?;
                     read_length(source)?;
-                    skip_module(source)?;
-                    return Ok(Some(Item::ModuleData(name)));
+                    match module.read_data(source)? {
+                        Data::Nothing => {}
+                        Data::Indexes(names) => return Ok(Some(Item::Indexes(names))),
+                        Data::Other => return Ok(Some(Item::ModuleData(module.name))),
+                    }
                 }
                 // What is known of a key's use does not travel.
                 IDLE => drop(read_length(source)?),
@@ -351,10 +357,17 @@ fn read_file_value<S: Source>(
             "the key '{}' is of a module's type as only a candidate of Redis 4.0 wrote it",
             name.escape_ascii()
         ))),
-        7 => {
-            let module = read_module(source)?;
-            skip_module(source)?;
-            Ok(FileValue::Module(module))
+        modules::KIND => {
+            let module = Module::read(source)?;
+            if !module.is_json() {
+                skip_module(source)?;
+                return Ok(FileValue::Module(module.to_string()));
+            }
+            let content = [&[kind][..], &modules::json(&module.read_json(source)?)].concat();
+            Ok(match content.len() + payload::FOOTER_BYTES {
+                len if len > VALUE_BYTES_MAX => FileValue::TooLong(len as u64),
+                _ => FileValue::Payload(payload::seal(content, payload::VERSION)),
+            })
         }
         kind => {
             source.kept = Some((vec![kind], 1 + payload::FOOTER_BYTES as u64));

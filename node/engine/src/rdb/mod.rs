@@ -21,6 +21,7 @@ mod file;
 mod intset;
 mod listpack;
 mod lzf;
+pub mod modules;
 pub mod newer;
 pub mod payload;
 mod read;

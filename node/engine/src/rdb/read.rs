@@ -4,8 +4,8 @@ use cairn_protocol::number::parse_f64;
 
 use super::strings::{byte, bytes};
 use super::{
-    Entry, Refused, Source, StreamPart, array, fields, intset, listpack, newer, read_length,
-    read_string, stream, ziplist, zipmap,
+    Entry, Refused, Source, StreamPart, array, fields, intset, listpack, modules, newer,
+    read_length, read_string, stream, ziplist, zipmap,
 };
 
 /// A part of a value. All parts of one are of one sort, which tells its type.
@@ -26,6 +26,8 @@ pub enum Part<'p> {
     Scored(&'p [u8], f64),
     /// A part of a stream.
     Stream(StreamPart<'p>),
+    /// A whole JSON document, as a text that nobody has checked.
+    Json(&'p [u8]),
 }
 
 /// What is done with the parts; an error ends the reading.
@@ -54,7 +56,8 @@ pub fn read_value<E: From<Refused>>(
         0 => each(Part::String(read_string(source, &mut scratch)?))?,
         1..=5 => read_plain(kind, source, &mut each)?,
         newer::ARRAY => return Err(Refused::Unknown("an array").into()),
-        6 | 7 => return Err(Refused::Unknown("a module's type").into()),
+        modules::KIND => modules::read(source, &mut each)?,
+        6 => return Err(Refused::Unknown("a module's type").into()),
         9..=13 | 16 | 17 | 20 => read_piece(kind, read_string(source, &mut scratch)?, &mut each)?,
         14 | 18 => {
             for _ in 0..read_length(source)? {

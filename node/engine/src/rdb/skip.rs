@@ -102,17 +102,6 @@ pub(super) fn skip(source: &mut impl Source, len: u64) -> Result<(), Refused> {
     bytes(source, len).map(drop)
 }
 
-/// The name of the module whose value or data come: what stands before them has it in six bits a letter.
-///
-/// # Errors
-/// [`Refused::Malformed`] when nothing stands there.
-pub(super) fn read_module(source: &mut impl Source) -> Result<String, Refused> {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let id = read_length(source)?;
-    let letter = |at: u32| char::from(LETTERS[(id >> (10 + 6 * at)) as usize & 63]);
-    Ok((0..9).rev().map(letter).collect())
-}
-
 /// Goes past what a module has written, part by part.
 pub(super) fn skip_module(source: &mut impl Source) -> Result<(), Refused> {
     loop {

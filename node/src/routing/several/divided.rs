@@ -20,6 +20,15 @@ use crate::ops::clock;
 /// Keys of one part: what a shard deletes or reads at once.
 const KEYS_AT_ONCE: usize = 4096;
 
+/// A key and the arguments behind it that belong to it.
+fn words_of_key(spec: &Spec) -> usize {
+    match spec.id {
+        CommandId::MSet => 2,
+        CommandId::JsonMSet => 3,
+        _ => 1,
+    }
+}
+
 impl Asker<'_> {
     /// Has each shard execute the command for the keys that it has.
     pub(super) async fn divide(
@@ -29,8 +38,7 @@ impl Asker<'_> {
         merge: Merge,
     ) -> Result<Outcome, Lost> {
         let start = clock::now();
-        let step = if spec.id == CommandId::MSet { 2 } else { 1 };
-        if !(argv.len() - 1).is_multiple_of(step) {
+        if !(argv.len() - 1).is_multiple_of(words_of_key(spec)) {
             return Ok(Outcome::Refused(WireError::WrongArity(spec.name)));
         }
         let mut left: Vec<usize> = keys_of(spec, argv).collect();
@@ -38,7 +46,7 @@ impl Asker<'_> {
         while !left.is_empty() {
             let table = self.shards.table();
             // Of several units one may be there, and another not: from then on each is asked for alone.
-            let parts = self.parts_of(&table, argv, &left, step, !is_first);
+            let parts = self.parts_of(&table, spec, argv, &left, !is_first);
             is_first = false;
             let replies = self.ask_all(spec, &parts).await?;
             left.clear();
@@ -82,9 +90,9 @@ impl Asker<'_> {
     fn parts_of(
         &self,
         table: &Table,
+        spec: &Spec,
         argv: Argv<'_>,
         keys: &[usize],
-        step: usize,
         by_unit: bool,
     ) -> Vec<Part> {
         let (mut parts, mut open) = (Vec::<Part>::new(), BTreeMap::<_, usize>::new());
@@ -99,8 +107,12 @@ impl Asker<'_> {
                 parts.len() - 1
             });
             open.insert(group, at);
-            parts[at].words.extend((key..key + step).map(|at| argv[at].to_vec()));
+            parts[at].words.extend((key..key + words_of_key(spec)).map(|at| argv[at].to_vec()));
             parts[at].keys.push(key);
+        }
+        if spec.id == CommandId::JsonMGet {
+            // The path behind the keys is for all of them.
+            parts.iter_mut().for_each(|part| part.words.push(argv[argv.len() - 1].to_vec()));
         }
         parts
     }

@@ -230,7 +230,7 @@ pub(super) fn memory_doctor(s: &Snapshot, w: &mut Writer<'_>) {
 }
 
 /// What clients look for among the modules, though it is built in: each name with the version whose commands there are.
-const MODULES: [(&str, i64); 1] = [("search", 80800)];
+const MODULES: [(&str, i64); 2] = [("search", 80800), ("ReJSON", 80800)];
 
 /// MODULE LIST
 pub(super) fn modules(w: &mut Writer<'_>) {

@@ -166,6 +166,12 @@ impl Load {
                     let what = format!("data of the module {module} that belong to no key");
                     self.leave_out(what)?;
                 }
+                Item::Indexes(names) => names.iter().for_each(|name| {
+                    let name = name.escape_ascii();
+                    report.announce(&format!(
+                        "the index '{name}' is not copied: define it again with FT.CREATE"
+                    ));
+                }),
                 Item::Key(key) => {
                     self.keys += 1;
                     self.send(&key)?;

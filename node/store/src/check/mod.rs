@@ -477,7 +477,7 @@ impl<'a> Walk<'a> {
 
     /// The elements of a collection: as many as it says, and counting as much.
     fn collection(&mut self, record: &Record<'_>, roots: Roots) -> Result<()> {
-        if record.ty() == Type::List {
+        if matches!(record.ty(), Type::List | Type::Json) {
             let sum = self.list(roots.tree)?;
             if (sum.count, LIST_BYTES + list::content_bytes(sum)) != (roots.len, roots.bytes) {
                 return Err(StoreError::corrupt(

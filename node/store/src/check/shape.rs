@@ -171,13 +171,14 @@ pub fn kind_name(kind: usize) -> &'static str {
 
 /// The name of a type, as TYPE answers it.
 pub fn type_name(ty: u8) -> &'static str {
-    const NAMES: [(Type, &str); 6] = [
+    const NAMES: [(Type, &str); 7] = [
         (Type::String, "string"),
         (Type::List, "list"),
         (Type::Set, "set"),
         (Type::ZSet, "zset"),
         (Type::Hash, "hash"),
         (Type::Stream, "stream"),
+        (Type::Json, "ReJSON-RL"),
     ];
     NAMES.iter().find(|(known, _)| *known as u8 == ty).map_or("unknown", |(_, name)| *name)
 }

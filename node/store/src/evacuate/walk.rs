@@ -392,7 +392,9 @@ impl Store {
                 let tree = chunks.tree;
                 self.evacuate_chunks(key, Home::Key, tree, &mut inside.chunks, done)
             }
-            (Value::Tree(roots), Type::List) => self.evacuate_list(key, roots.tree, inside, done),
+            (Value::Tree(roots), Type::List | Type::Json) => {
+                self.evacuate_list(key, roots.tree, inside, done)
+            }
             (Value::Tree(roots), Type::Stream) if inside.is_second => {
                 self.evacuate_list(key, roots.order, inside, done)
             }

@@ -37,8 +37,14 @@ pub const VERSION: u32 = 1;
 /// Features an older build may ignore.
 pub const COMPAT: u32 = 0;
 /// Features without which a build must not open the pool at all.
-pub const INCOMPAT: u32 =
-    FILLS_LIMIT | STREAMS | OVERFLOWING_KEYS | FIELD_DEADLINES | SPREAD | NEWER_STREAMS | DERIVED;
+pub const INCOMPAT: u32 = FILLS_LIMIT
+    | STREAMS
+    | OVERFLOWING_KEYS
+    | FIELD_DEADLINES
+    | SPREAD
+    | NEWER_STREAMS
+    | DERIVED
+    | JSON;
 /// That of them which a pool gets when its group's memory limit admits content up to itself: an older
 /// build would refuse writes that the other replicas take.
 pub const FILLS_LIMIT: u32 = 1;
@@ -56,6 +62,8 @@ pub const NEWER_STREAMS: u32 = 32;
 /// And that which it gets with the first record that follows from a database's keys: an older build would not
 /// keep it up.
 pub const DERIVED: u32 = 128;
+/// And that which it gets with its first JSON document, which an older build would take for damage.
+pub const JSON: u32 = 256;
 /// Features without which a build may only read the pool.
 pub const RO_COMPAT: u32 = 0;
 

@@ -2,6 +2,7 @@
 
 use crate::command::help;
 use crate::command::id::CommandId as Id;
+use crate::command::newer;
 use crate::command::secrets::Secret;
 use crate::command::spec::{
     Arg, ArgType, Begin, ByOption, Categories, ChangedKeys, Effort, Flags, Group, KeyFlags,
@@ -498,6 +499,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
         .engine_version(2)
+        .newer_form(3, newer::restore)
+        .better_with(3)
         .docs(Group::Generic, "2.6.0")
         .summary("Creates a key from the serialized representation of a value.")
         .complexity(
@@ -530,6 +533,8 @@ pub(super) const ROWS: &[Spec] = &[
         Shards::One,
     )
     .flags(Flags::DENYOOM.or(Flags::ASKING))
+    .newer_form(3, newer::restore)
+    .better_with(3)
     .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
     .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
     .reply(Reply::Simple)

@@ -16,6 +16,7 @@ mod geo;
 mod hashes;
 mod hyperloglog;
 mod internal;
+mod json;
 mod keys;
 mod lists;
 mod persistence;
@@ -54,6 +55,7 @@ const FAMILIES: &[&[Spec]] = &[
     persistence::ROWS,
     cluster::ROWS,
     acl::ROWS,
+    json::ROWS,
     search::ROWS,
     cairn::ROWS,
     internal::ROWS,

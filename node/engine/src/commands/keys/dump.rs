@@ -1,16 +1,18 @@
 //! DUMP: a value as bytes, for RESTORE here or at any Redis since 7.0; a hash whose fields have deadlines for
 //! Redis since 7.4.
 
+use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Record, Tree, Type, Value, View};
 
+use crate::data::json::Document;
 use crate::data::list::List;
 use crate::data::members::Members;
 use crate::data::stream::{Stream, serial};
 use crate::data::zset::ZSet;
 use crate::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
-use crate::rdb::{Crc64, fields, payload, write};
+use crate::rdb::{Crc64, fields, modules, payload, write};
 
 /// DUMP key
 pub(crate) fn dump(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -69,8 +71,9 @@ pub(crate) enum Dumped<'a> {
     Expiring(Tree<'a>, u64),
     ZSet(ZSet<'a>),
     Stream(Stream<'a>),
-    /// A stream, once it has been written.
-    Ready(Vec<u8>),
+    Json(Document<'a>),
+    /// A stream or a document, once it has been written, with its kind.
+    Ready(u8, Vec<u8>),
 }
 
 impl<'a> Dumped<'a> {
@@ -87,6 +90,7 @@ impl<'a> Dumped<'a> {
             Type::Hash => Dumped::Hash(Members::of(view, record, Type::Hash)?),
             Type::ZSet => Dumped::ZSet(ZSet::of(view, record)?),
             Type::Stream => Dumped::Stream(Stream::of(view, record)?),
+            Type::Json => Dumped::Json(Document::open(view, record)?.ok_or(WireError::WrongType)?),
         })
     }
 
@@ -104,7 +108,7 @@ impl<'a> Dumped<'a> {
             Dumped::Expiring(tree, _) => tree.len(),
             Dumped::ZSet(set) => set.len(),
             Dumped::Stream(stream) => stream.len(),
-            Dumped::Ready(_) => 1,
+            Dumped::Json(_) | Dumped::Ready(..) => 1,
         }
     }
 
@@ -117,14 +121,19 @@ impl<'a> Dumped<'a> {
             Dumped::Hash(_) => write::HASH,
             Dumped::Expiring(..) => fields::KIND,
             Dumped::ZSet(_) => write::ZSET,
-            Dumped::Stream(_) | Dumped::Ready(_) => write::STREAM,
+            Dumped::Stream(_) => write::STREAM,
+            Dumped::Json(_) => modules::KIND,
+            Dumped::Ready(kind, _) => *kind,
         }
     }
 
-    /// The same, of which the pieces can be shown again at no cost: those of a stream are made for it.
+    /// The same, of which the pieces can be shown again at no cost: those of a stream or a document are made for it.
     pub(crate) fn ready(self) -> Outcome<Dumped<'a>> {
         match self {
-            Dumped::Stream(stream) => serial::written(&stream).map(Dumped::Ready),
+            Dumped::Stream(stream) => Ok(Dumped::Ready(write::STREAM, serial::written(&stream)?)),
+            Dumped::Json(document) => {
+                Ok(Dumped::Ready(modules::KIND, modules::json(&document.text()?)))
+            }
             other => Ok(other),
         }
     }
@@ -134,12 +143,16 @@ impl<'a> Dumped<'a> {
         if let Dumped::Expiring(_, earliest_ms) = self {
             each(Piece::Short(&earliest_ms.to_le_bytes()))?;
         }
-        if !matches!(self, Dumped::String(_) | Dumped::Stream(_) | Dumped::Ready(_)) {
+        if !matches!(
+            self,
+            Dumped::String(_) | Dumped::Stream(_) | Dumped::Json(_) | Dumped::Ready(..)
+        ) {
             each(Piece::Short(write::length(self.len()).as_bytes()))?;
         }
         match self {
             Dumped::Stream(stream) => Ok(each(Piece::Short(&serial::written(stream)?))?),
-            Dumped::Ready(bytes) => Ok(each(Piece::Short(bytes))?),
+            Dumped::Json(document) => Ok(each(Piece::Short(&modules::json(&document.text()?)))?),
+            Dumped::Ready(_, bytes) => Ok(each(Piece::Short(bytes))?),
             Dumped::String(value) => {
                 let done = match value.as_inline().and_then(write::integer) {
                     Some(integer) => each(Piece::Short(integer.as_bytes())),

@@ -102,6 +102,7 @@ pub fn type_name(ty: Type) -> &'static str {
         Type::ZSet => "zset",
         Type::Hash => "hash",
         Type::Stream => "stream",
+        Type::Json => "ReJSON-RL",
     }
 }
 

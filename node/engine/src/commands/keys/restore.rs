@@ -9,6 +9,7 @@ use cairn_store::{Edit, Encoding, Key, Meta, Store, Type};
 
 use crate::commands::streams::cost_of_name;
 use crate::data::hash::check_name;
+use crate::data::json::{self, Change};
 use crate::data::limits::Limits;
 use crate::data::list::LISTPACK_EMPTY_BYTES;
 use crate::data::members::Stop;
@@ -20,9 +21,11 @@ use crate::data::{set, string};
 use crate::expiry::{Time, has_passed};
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
-use crate::rdb::{self, Part, Refused, StreamPart, fields, payload, read_value};
+use crate::rdb::{self, Part, Refused, StreamPart, fields, modules, payload, read_value};
 
 const BAD_FORMAT: &str = "ERR Bad data format";
+/// The engine version that restores JSON documents.
+const WITH_JSON: u16 = 3;
 
 /// RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
 pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -33,6 +36,11 @@ pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     }
     let deadline_ms = options.deadline_ms(&argv[2], cx.now_ms)?;
     let content = open(&argv[3], cx.store.fills_limit())?;
+    // Replicas of older builds refuse a module's value. The writes of a trial are checked when they are proposed.
+    if content.first() == Some(&modules::KIND) && cx.version < WITH_JSON && !cx.store.is_on_trial()
+    {
+        return Err(Refused::Unknown("a module's type").into());
+    }
     let survey = Survey::of(content, cx.limits, &cx.store)?;
     if has_passed(deadline_ms, cx.now_ms) {
         cx.remove(&key)?;
@@ -120,7 +128,7 @@ pub(crate) struct Survey {
     pub(crate) len: u64,
     /// What they come to in a packed collection.
     packed_bytes: usize,
-    /// What they count as in a tree; of a string its length.
+    /// What they count as in a tree; of a string or a document its length.
     bytes: u64,
     encoding: Encoding,
 }
@@ -162,6 +170,12 @@ impl Survey {
             Part::Stream(part) => return self.add_to_stream(part),
             Part::String(value) => {
                 (self.bytes, self.encoding) = (value.len() as u64, string::encoding_of(value));
+                return Ok(());
+            }
+            Part::Json(text) => {
+                (self.ty, self.encoding) = (Type::Json, Encoding::Raw);
+                self.bytes = json::parse_restored(text)?.bytes.len() as u64;
+                self.packed_bytes = self.bytes as usize;
                 return Ok(());
             }
             Part::Element(element) => {
@@ -210,7 +224,7 @@ impl Survey {
                     self.encoding = Encoding::Skiplist;
                 }
             }
-            Part::String(_) | Part::Element(_) | Part::Stream(_) => {}
+            Part::String(_) | Part::Element(_) | Part::Stream(_) | Part::Json(_) => {}
         }
         Ok(())
     }
@@ -245,6 +259,7 @@ impl Survey {
     pub(crate) fn content_bytes(&self, key_len: usize) -> u64 {
         match (self.ty, self.is_tree()) {
             (Type::String, _) => Store::cost(key_len, self.bytes),
+            (Type::Json, _) => Change::cost_of_whole(key_len, self.bytes),
             (_, false) => Store::cost(key_len, self.packed_bytes as u64),
             (ty, true) => {
                 let is_listed = matches!(ty, Type::List | Type::Stream);
@@ -273,6 +288,17 @@ fn put(
     if ty == Type::String {
         return read(content, &mut |part| match part {
             Part::String(value) => cx.put_string(key, value, encoding, deadline_ms),
+            _ => Err(Failure::reply(BAD_FORMAT)),
+        });
+    }
+    if ty == Type::Json {
+        cx.reserve(survey.content_bytes(key.bytes.len()))?;
+        return read(content, &mut |part| match part {
+            Part::Json(text) => cx.write_document(
+                key,
+                &Change::Whole(json::parse_restored(text)?.bytes),
+                deadline_ms,
+            ),
             _ => Err(Failure::reply(BAD_FORMAT)),
         });
     }
@@ -316,7 +342,7 @@ fn put_stream(
 
 fn add_to_tree(edit: &mut Edit<'_>, part: Part<'_>, encoding: Encoding) -> Outcome {
     let is_new = match part {
-        Part::String(_) | Part::Stream(_) => false,
+        Part::String(_) | Part::Stream(_) | Part::Json(_) => false,
         Part::Element(element) => {
             edit.list_push_back(element)?;
             true
@@ -337,7 +363,7 @@ fn pack(content: &[u8], ty: Type, encoding: Encoding) -> Outcome<PackedBuf> {
     let (mut packed, mut scored) = (PackedBuf::new(), Vec::new());
     read(content, &mut |part| {
         let fits = match part {
-            Part::String(_) | Part::Expiring(..) | Part::Stream(_) => false,
+            Part::String(_) | Part::Expiring(..) | Part::Stream(_) | Part::Json(_) => false,
             Part::Element(name) | Part::Member(name) => packed.push(name),
             Part::Field(field, value) => packed.push(field) && packed.push(value),
             Part::Scored(member, score) => {

@@ -1,0 +1,160 @@
+//! Commands that tell something about each match: its type, its length, its names, where a value stands in it.
+
+use cairn_protocol::command::Args;
+use cairn_protocol::resp::{Argv, Proto, Writer};
+
+use super::{NO_ARRAY, NO_KEY, NO_PATH, NO_STRING, bytes_of, find, nested, path_at, reply_len};
+use crate::data::json::{Document, Kind, Node, Path, parse};
+use crate::failure::{Failure, Outcome};
+use crate::keyspace::ReadContext;
+
+const NO_OBJECT: &str = "ERR Path does not exist or not an object";
+
+/// What a command is about, and its errors. Where it has none, it answers null.
+#[derive(Clone, Copy, Default)]
+struct Asked {
+    /// The kind of the matches that it answers for; None for all.
+    kind: Option<Kind>,
+    /// It goes through its matches, and not only to them.
+    reads_matches: bool,
+    /// With a JSONPath, for a key that does not exist.
+    no_key: Option<&'static str>,
+    /// With a legacy path: for such a key, for no match, and for a match of another kind.
+    legacy: [Option<&'static str>; 3],
+}
+
+impl Asked {
+    fn answer(
+        self,
+        cx: &mut ReadContext<'_>,
+        key: &[u8],
+        path: &Path,
+        w: &mut Writer<'_>,
+        mut each: impl FnMut(&Node<'_>, &mut Writer<'_>) -> Outcome,
+    ) -> Outcome {
+        let refuse = |error: Option<&'static str>, w: &mut Writer<'_>| {
+            w.null();
+            error.map_or(Ok(()), |text| Err(Failure::reply(text)))
+        };
+        let [no_key, no_match, other_kind] = match path.is_legacy() {
+            true => self.legacy,
+            false => [self.no_key, None, None],
+        };
+        let Some(document) = cx.document(key)? else { return refuse(no_key, w) };
+        let nodes = find(cx, &document, path)?;
+        let is_meant = |node: &&Node<'_>| self.kind.is_none_or(|kind| kind == node.kind());
+        if self.reads_matches {
+            cx.may_read(bytes_of(nodes.iter().filter(is_meant))?)?;
+        }
+        if !path.is_legacy() {
+            w.array(nodes.len());
+        } else if nodes.is_empty() {
+            return refuse(no_match, w);
+        }
+        nodes.iter().try_for_each(|node| {
+            if is_meant(&node) { each(node, w) } else { refuse(other_kind, w) }
+        })
+    }
+}
+
+/// JSON.TYPE key [path]
+pub(crate) fn type_of(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let path = path_at(argv, 2)?;
+    if w.proto() == Proto::Resp3 {
+        w.array(1);
+    }
+    Asked::default().answer(cx, &argv[1], &path, w, |node, w| {
+        w.bulk(match node.kind() {
+            Kind::Null => b"null",
+            Kind::Boolean => b"boolean",
+            Kind::Integer => b"integer",
+            Kind::Float => b"number",
+            Kind::String => b"string",
+            Kind::Array => b"array",
+            Kind::Object => b"object",
+        });
+        Ok(())
+    })
+}
+
+/// JSON.STRLEN key [path]: bytes, not characters
+pub(crate) fn strlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (kind, legacy) = (Some(Kind::String), [None, Some(NO_PATH), Some(NO_STRING)]);
+    let asked = Asked { kind, reads_matches: true, no_key: Some(NO_KEY), legacy };
+    asked.answer(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| {
+        reply_len(node.string()?.unwrap_or_default().len(), w)
+    })
+}
+
+/// JSON.ARRLEN key [path]
+pub(crate) fn arrlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (kind, legacy) = (Some(Kind::Array), [None, Some(NO_ARRAY), Some(NO_ARRAY)]);
+    let asked = Asked { kind, reads_matches: false, no_key: Some(NO_KEY), legacy };
+    asked.answer(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| reply_len(node.len(), w))
+}
+
+/// JSON.OBJLEN key [path]
+pub(crate) fn objlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let legacy = [None, None, Some("WRONGTYPE wrong type of path value - expected object")];
+    let asked =
+        Asked { kind: Some(Kind::Object), reads_matches: false, no_key: Some(NO_OBJECT), legacy };
+    asked.answer(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| reply_len(node.len(), w))
+}
+
+/// JSON.OBJKEYS key [path]
+pub(crate) fn objkeys(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (kind, legacy) = (Some(Kind::Object), [None, None, Some(NO_OBJECT)]);
+    let asked = Asked { kind, reads_matches: true, no_key: Some(NO_KEY), legacy };
+    asked.answer(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| {
+        w.array(node.len());
+        node.entries().try_for_each(|entry| Ok(entry.map(|(name, _)| w.bulk(&name))?))
+    })
+}
+
+/// JSON.RESP key [path]
+pub(crate) fn resp(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let asked =
+        Asked { reads_matches: true, legacy: [None, Some(NO_PATH), None], ..Asked::default() };
+    asked.answer(cx, &argv[1], &path_at(argv, 2)?, w, nested::bracketed)
+}
+
+/// JSON.DEBUG MEMORY key [path]: bytes of the binary form
+pub(crate) fn memory(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (path, document) = (path_at(argv, 3)?, cx.document(&argv[2])?);
+    let nodes = document.as_ref().map_or(Ok(Vec::new()), |document| find(cx, document, &path))?;
+    if !path.is_legacy() {
+        w.array(nodes.len());
+    } else if nodes.is_empty() {
+        return if document.is_some() { Err(Failure::reply(NO_PATH)) } else { reply_len(0, w) };
+    }
+    nodes.iter().try_for_each(|node| reply_len(node.range().len(), w))
+}
+
+/// JSON.ARRINDEX key path value [start [stop]]: before `stop`, and to the end if that is 0
+pub(crate) fn arrindex(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (path, value, mut args) = (path_at(argv, 2)?, parse(&argv[3], None)?, Args::new(argv, 4));
+    let mut bound = || if args.is_empty() { Ok(0) } else { args.int() };
+    let (start, stop) = (bound()?, bound()?);
+    args.expect_end()?;
+    let wanted = Document::of(&value.bytes);
+    let wanted = wanted.root()?;
+    let legacy =
+        [NO_PATH, NO_PATH, "WRONGTYPE wrong type of path value - expected array"].map(Some);
+    let asked =
+        Asked { kind: Some(Kind::Array), reads_matches: true, no_key: Some(NO_PATH), legacy };
+    asked.answer(cx, &argv[1], &path, w, |array, w| {
+        let len = array.len() as i64;
+        let start = if start < 0 { len + start } else { start.min(len - 1) }.max(0);
+        let stop = if stop <= 0 { len + stop } else { stop.min(len) };
+        let mut found = -1;
+        for (index, element) in (start..stop).zip(array.children().skip(start as usize)) {
+            let element = element?;
+            if element.kind() == wanted.kind() && wanted.equals(&element)? {
+                found = index;
+                break;
+            }
+        }
+        w.int(found);
+        Ok(())
+    })
+}

@@ -1,0 +1,110 @@
+//! The commands on JSON documents. Source: the command reference of RedisJSON 8.8, and its recorded replies.
+//!
+//! With a JSONPath most commands answer an array, with null for each match of another type. With a legacy path they
+//! answer one value: reads that of the first match, writes that of the last.
+
+mod arrays;
+mod get;
+mod inspect;
+mod nested;
+mod remove;
+mod scalars;
+mod set;
+#[cfg(test)]
+mod tests;
+
+pub(super) use arrays::{arrappend, arrinsert, arrpop, arrtrim};
+pub(super) use get::{get, mget};
+pub(super) use inspect::{arrindex, arrlen, memory, objkeys, objlen, resp, strlen, type_of};
+pub(super) use remove::{clear, del};
+pub(super) use scalars::{numincrby, nummultby, numpowby, strappend, toggle};
+pub(super) use set::{merge, mset, set};
+
+use cairn_protocol::resp::{Argv, Writer};
+
+use crate::data::json::{BYTES_MAX, Document, Edits, Node, Path};
+use crate::failure::{Failure, Outcome};
+use crate::keyspace::{ReadContext, WriteContext};
+
+const NO_KEY: &str = "ERR could not perform this operation on a key that doesn't exist";
+const NO_PATH: &str = "ERR Path does not exist";
+const NO_ARRAY: &str = "ERR Path does not exist or not an array";
+const NO_STRING: &str = "WRONGTYPE wrong type of path value - expected string";
+
+/// Bytes of all the values that one command goes through. Matches may lie within each other, and come many times.
+const MATCHED_BYTES_MAX: usize = 4 * BYTES_MAX;
+
+/// The path that is argument `at`; without one, the legacy path of the root.
+fn path_at(argv: Argv<'_>, at: usize) -> Outcome<Path> {
+    Path::parse(argv.get(at).unwrap_or(b"."))
+}
+
+/// The matches of a path for a reader: of a legacy path the first only.
+fn find<'d>(
+    cx: &ReadContext<'_>,
+    document: &'d Document<'_>,
+    path: &Path,
+) -> Outcome<Vec<Node<'d>>> {
+    let root = document.root()?;
+    let mut nodes = path.find_within(root, &mut cx.work_for(&root))?;
+    nodes.truncate(if path.is_legacy() { 1 } else { usize::MAX });
+    Ok(nodes)
+}
+
+/// Bytes of these values; an error if they are more than a command may go through.
+fn bytes_of<'n>(nodes: impl IntoIterator<Item = &'n Node<'n>>) -> Outcome<u64> {
+    match nodes.into_iter().map(|node| node.range().len() as u64).sum() {
+        bytes if bytes <= MATCHED_BYTES_MAX as u64 => Ok(bytes),
+        _ => Err(Failure::reply("ERR the matches of the path have more than 256 MiB together")),
+    }
+}
+
+/// The matches that lie within no other, each once.
+fn outermost(mut nodes: Vec<Node<'_>>) -> Vec<Node<'_>> {
+    nodes.sort_unstable_by_key(Node::place);
+    nodes.dedup_by(|later, earlier| later.place() < earlier.range().end);
+    nodes
+}
+
+/// Makes the edits that `plan` wants for the matches of a path, in a document that must exist.
+fn edit<'v>(
+    cx: &mut WriteContext<'_>,
+    key: &[u8],
+    path: &Path,
+    mut plan: impl FnMut(Vec<Node<'_>>, &mut Edits<'v>) -> Outcome,
+) -> Outcome {
+    let key = cx.key(key);
+    cx.change_document(&key, |document| {
+        let (document, mut edits) = (document.ok_or(Failure::reply(NO_KEY))?, Edits::default());
+        plan(path.find(document.root()?)?, &mut edits)?;
+        edits.finish(document)
+    })
+    .map(drop)
+}
+
+/// Answers with what a write has made of each match. `unmatched` is the error of a legacy path that has changed nothing.
+fn reply_each<T>(
+    w: &mut Writer<'_>,
+    path: &Path,
+    results: Vec<Option<T>>,
+    unmatched: &'static str,
+    mut reply: impl FnMut(T, &mut Writer<'_>) -> Outcome,
+) -> Outcome {
+    if path.is_legacy() {
+        let last = results.into_iter().flatten().next_back();
+        return reply(last.ok_or(Failure::reply(unmatched))?, w);
+    }
+    w.array(results.len());
+    for result in results {
+        match result {
+            Some(result) => reply(result, w)?,
+            None => w.null(),
+        }
+    }
+    Ok(())
+}
+
+fn reply_len(len: usize, w: &mut Writer<'_>) -> Outcome {
+    w.int(len as i64);
+    Ok(())
+}

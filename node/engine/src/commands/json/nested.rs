@@ -1,0 +1,98 @@
+//! Values as replies of their own types, in the place of JSON text.
+
+use cairn_protocol::resp::Writer;
+
+use crate::data::json::{Kind, Node, Number};
+use crate::failure::{Failure, Outcome};
+
+/// How a command answers with a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    /// As JSON text.
+    Text,
+    /// Numbers, booleans and null as such, all else as text.
+    Scalars,
+    /// The same within the outermost array or map.
+    Expand1,
+    /// Arrays, maps and scalars throughout.
+    Expand,
+}
+
+impl Format {
+    /// The format behind the word FORMAT. `text` is the command's name for the usual one.
+    pub(super) fn named(name: &[u8], text: &str) -> Outcome<Format> {
+        let all = [(text, Format::Text), ("EXPAND1", Format::Expand1), ("EXPAND", Format::Expand)];
+        let found = all.into_iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
+        found.map(|(_, format)| format).ok_or(Failure::reply("ERR wrong reply format"))
+    }
+
+    pub(super) fn reply(self, node: &Node<'_>, w: &mut Writer<'_>) -> Outcome {
+        let inner = if self == Format::Expand { Format::Expand } else { Format::Scalars };
+        match (self, node.kind()) {
+            (Format::Text, _) | (Format::Expand1 | Format::Scalars, Kind::String) => text(node, w)?,
+            (Format::Scalars, Kind::Array | Kind::Object) => text(node, w)?,
+            (_, Kind::Array) => {
+                w.array(node.len());
+                node.children().try_for_each(|child| inner.reply(&child?, w))?;
+            }
+            (_, Kind::Object) => {
+                w.map(node.len());
+                for entry in node.entries() {
+                    let (name, value) = entry?;
+                    w.bulk(&name);
+                    inner.reply(&value, w)?;
+                }
+            }
+            (_, Kind::Boolean) => w.bool(node.as_bool() == Some(true)),
+            _ => scalar(node, w)?,
+        }
+        Ok(())
+    }
+}
+
+fn text(node: &Node<'_>, w: &mut Writer<'_>) -> Outcome {
+    let mut text = Vec::new();
+    node.print(&mut text)?;
+    w.bulk(&text);
+    Ok(())
+}
+
+/// The form of JSON.RESP: a container is an array that begins with its bracket.
+pub(super) fn bracketed(node: &Node<'_>, w: &mut Writer<'_>) -> Outcome {
+    match node.kind() {
+        Kind::Array => {
+            w.array(1 + node.len());
+            w.simple("[");
+            node.children().try_for_each(|child| bracketed(&child?, w))?;
+        }
+        Kind::Object => {
+            w.array(1 + 2 * node.len());
+            w.simple("{");
+            for entry in node.entries() {
+                let (name, value) = entry?;
+                w.bulk(&name);
+                bracketed(&value, w)?;
+            }
+        }
+        Kind::Boolean => w.simple(if node.as_bool() == Some(true) { "true" } else { "false" }),
+        _ => scalar(node, w)?,
+    }
+    Ok(())
+}
+
+/// A string, a number or null.
+fn scalar(node: &Node<'_>, w: &mut Writer<'_>) -> Outcome {
+    match (node.string()?, node.number()) {
+        (Some(string), _) => w.bulk(&string),
+        (_, Some(value)) => number(value, w),
+        _ => w.null(),
+    }
+    Ok(())
+}
+
+pub(super) fn number(number: Number, w: &mut Writer<'_>) {
+    match number {
+        Number::Signed(value) => w.int(value),
+        _ => w.double(number.as_f64()),
+    }
+}

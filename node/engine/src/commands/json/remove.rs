@@ -1,0 +1,46 @@
+//! JSON.DEL and JSON.CLEAR. Both count their matches, but none that lies within another.
+
+use cairn_protocol::WireError;
+use cairn_protocol::resp::{Argv, Writer};
+
+use super::{edit, outermost, path_at, reply_len};
+use crate::data::json::{Edits, Kind, Number};
+use crate::failure::Outcome;
+use crate::keyspace::WriteContext;
+
+/// JSON.DEL key [path], JSON.FORGET key [path]
+pub(crate) fn del(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (key, mut count, mut goes) = (cx.key(&argv[1]), 0, false);
+    cx.change_document(&key, |document| {
+        let Some(document) = document else { return Ok(None) };
+        let (nodes, mut edits) =
+            (outermost(path_at(argv, 2)?.find(document.root()?)?), Edits::default());
+        (count, goes) = (nodes.len(), nodes.iter().any(|node| node.is_root()));
+        if !goes {
+            nodes.iter().try_for_each(|node| edits.remove(node))?;
+        }
+        edits.finish(document)
+    })?;
+    if goes {
+        cx.remove(&key)?;
+    }
+    reply_len(count, w)
+}
+
+/// JSON.CLEAR key [path]
+pub(crate) fn clear(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    if argv.len() > 3 {
+        return Err(WireError::WrongArity("json.clear").into());
+    }
+    edit(cx, &argv[1], &path_at(argv, 2)?, |mut nodes, edits| {
+        nodes.retain(|node| node.len() > 0 || node.as_f64().is_some_and(|value| value != 0.0));
+        let nodes = outermost(nodes);
+        for node in &nodes {
+            match node.kind() {
+                Kind::Array | Kind::Object => edits.clear(node)?,
+                _ => edits.set_number(node, Number::Signed(0))?,
+            }
+        }
+        reply_len(nodes.len(), w)
+    })
+}

@@ -1,0 +1,181 @@
+//! JSON.SET, JSON.MSET and JSON.MERGE: values in the place of others, or as new members.
+
+use std::collections::BTreeMap;
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::Args;
+use cairn_protocol::resp::{Argv, Writer};
+
+use super::outermost;
+use crate::data::json::{
+    self, BYTES_MAX, Change, Document, Edits, Kind, Last, Parsed, Path, Precision, parse,
+};
+use crate::failure::{Failure, Outcome};
+use crate::keyspace::{Planned, WriteContext};
+
+const ONLY_AT_ROOT: &str = "ERR new objects must be created at the root";
+
+/// What is done with a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    Set,
+    /// NX
+    Add,
+    /// XX
+    Replace,
+    Merge,
+}
+
+/// JSON.SET key path value [NX | XX] [FPHA BF16 | FP16 | FP32 | FP64]
+pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (mut args, mut mode, mut precision) = (Args::new(argv, 4), Mode::Set, None);
+    while !args.is_empty() {
+        if mode == Mode::Set && args.keyword("NX") {
+            mode = Mode::Add;
+        } else if mode == Mode::Set && args.keyword("XX") {
+            mode = Mode::Replace;
+        } else if args.keyword("FPHA") {
+            let named = Precision::named(args.take()?);
+            precision = Some(named.ok_or(Failure::reply("ERR invalid FPHA type"))?);
+        } else {
+            read_format(&mut args)?;
+        }
+    }
+    write(cx, argv, mode, precision, w)
+}
+
+/// JSON.MERGE key path value
+pub(crate) fn merge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let mut args = Args::new(argv, 4);
+    while !args.is_empty() {
+        read_format(&mut args)?;
+    }
+    write(cx, argv, Mode::Merge, None, w)
+}
+
+/// JSON.MSET key path value [key path value ...]
+pub(crate) fn mset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    if !(argv.len() - 1).is_multiple_of(3) {
+        return Err(WireError::WrongArity("json.mset").into());
+    }
+    let (mut changes, mut places) = (Vec::<(_, Planned)>::new(), BTreeMap::<&[u8], usize>::new());
+    for at in (1..argv.len()).step_by(3) {
+        let key = cx.key(&argv[at]);
+        let mut earlier = places.get(key.bytes).map(|place| &mut changes[*place].1.change);
+        let planned = cx.plan_document(&key, |stored| {
+            let (path, value) = (Path::parse(&argv[at + 1]), &argv[at + 2]);
+            // As in RedisJSON, a key must exist before the command if its path is not the root.
+            let path = match (path, stored) {
+                (Ok(path), _) if path.is_root() => path,
+                (path, Some(_)) => path?,
+                (_, None) => return Err(Failure::reply(ONLY_AT_ROOT)),
+            };
+            let value = parse(value, None)?;
+            match (&mut earlier, stored) {
+                (None, _) => plan(stored, &path, value, Mode::Set),
+                (Some(earlier), Some(stored)) => {
+                    plan_again(earlier, stored, &path, value).map(|()| None)
+                }
+                (Some(earlier), None) => {
+                    **earlier = Change::Whole(value.bytes);
+                    Ok(None)
+                }
+            }
+        })?;
+        if let Some(planned) = planned {
+            places.insert(key.bytes, changes.len());
+            changes.push((key, planned));
+        }
+    }
+    cx.change_documents(&changes)?;
+    w.ok();
+    Ok(())
+}
+
+/// Makes one change of an earlier one to the same key and a value that is set behind it.
+fn plan_again(earlier: &mut Change, stored: &Document<'_>, path: &Path, value: Parsed) -> Outcome {
+    let bytes = std::mem::replace(earlier, Change::Whole(Vec::new())).into_whole(stored)?;
+    let change = plan(Some(&Document::of(&bytes)), path, value, Mode::Set)?;
+    *earlier = change.unwrap_or(Change::Whole(bytes));
+    Ok(())
+}
+
+/// Takes `FORMAT JSON`, which says what is so anyway.
+fn read_format(args: &mut Args<'_>) -> Outcome {
+    if !args.keyword("FORMAT") {
+        return Err(WireError::Syntax.into());
+    }
+    match args.keyword("JSON") || args.keyword("STRING") {
+        true => Ok(()),
+        false => Err(Failure::reply("ERR values are taken in FORMAT JSON only")),
+    }
+}
+
+#[inline]
+fn write(
+    cx: &mut WriteContext<'_>,
+    argv: Argv<'_>,
+    mode: Mode,
+    precision: Option<Precision>,
+    w: &mut Writer<'_>,
+) -> Outcome {
+    let key = cx.key(&argv[1]);
+    let is_done = cx.change_document(&key, |document| {
+        plan(document, &Path::parse(&argv[2])?, parse(&argv[3], precision)?, mode)
+    })?;
+    if is_done {
+        w.ok()
+    } else {
+        w.null()
+    }
+    Ok(())
+}
+
+/// None where the condition does not hold, or the path has no place for the value.
+#[inline]
+fn plan(
+    document: Option<&Document<'_>>,
+    path: &Path,
+    value: Parsed,
+    mode: Mode,
+) -> Outcome<Option<Change>> {
+    let document = match (document, mode) {
+        (None, Mode::Replace) => return Ok(None),
+        (None, _) if !path.is_root() => return Err(Failure::reply(ONLY_AT_ROOT)),
+        (Some(_), Mode::Add) if path.is_root() => return Ok(None),
+        (Some(document), _) if !path.is_root() || mode == Mode::Merge => document,
+        _ => return Ok(Some(Change::Whole(value.bytes))),
+    };
+    let (nodes, mut edits) = (outermost(path.find(document.root()?)?), Edits::default());
+    match mode {
+        Mode::Set | Mode::Replace => nodes.iter().try_for_each(|node| edits.set(node, &value))?,
+        Mode::Merge if nodes.len().saturating_mul(value.bytes.len()) > BYTES_MAX => {
+            return Err(json::too_long());
+        }
+        Mode::Merge => nodes.iter().try_for_each(|node| json::merge(&mut edits, node, &value))?,
+        Mode::Add if path.is_single() && !nodes.is_empty() => return Ok(None),
+        Mode::Add => {}
+    }
+    if mode == Mode::Add || nodes.is_empty() && mode != Mode::Replace {
+        add(document, path, &value, &mut edits)?;
+    }
+    match edits.finish(document)? {
+        // A patch that changes nothing has been merged all the same.
+        None if mode == Mode::Merge && !nodes.is_empty() => Ok(Some(Change::nothing(document))),
+        change => Ok(change),
+    }
+}
+
+/// Adds the member that a path names, if its object exists.
+fn add(document: &Document<'_>, path: &Path, value: &Parsed, edits: &mut Edits<'_>) -> Outcome {
+    match path.split_last() {
+        Some((parent, Last::Name(name))) => match parent.find(document.root()?)?.first() {
+            Some(object) if object.kind() == Kind::Object => edits.add_member(object, name, value),
+            _ => Ok(()),
+        },
+        Some((_, Last::Index)) => Err(Failure::reply("ERR array index out of range")),
+        None => Err(Failure::reply(
+            "ERR wrong static path: a new member needs a path that names one place",
+        )),
+    }
+}

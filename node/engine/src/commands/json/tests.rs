@@ -1,0 +1,209 @@
+//! What the recorded replies do not show: bounds, room, long documents and long keys.
+
+mod model;
+mod recorded;
+
+use cairn_store::Db;
+
+use crate::commands::test::Bench;
+use crate::rdb::{modules, payload};
+use crate::{ENGINE_VERSION, state_hash, value_hash};
+
+fn run(bench: &mut Bench, words: &[&str]) -> String {
+    let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+    String::from_utf8(bench.run(&words)).expect("text")
+}
+
+fn text_of(bench: &mut Bench, key: &str, path: &str) -> String {
+    let reply = run(bench, &["JSON.GET", key, path]);
+    reply.split("\r\n").nth(1).expect("a bulk string").to_owned()
+}
+
+/// Asserts that a command answers an error with these words, and changes nothing.
+#[track_caller]
+fn refuses(bench: &mut Bench, words: &[&str], why: &str) {
+    let before = state_hash(bench.engine.store().view()).unwrap();
+    let reply = run(bench, words);
+    assert!(reply.starts_with('-') && reply.contains(why), "{reply:.200}");
+    assert_eq!(state_hash(bench.engine.store().view()).unwrap(), before);
+}
+
+/// A document of some 200 KB with a flag in its middle.
+fn checkpoint() -> String {
+    let message = |n| format!(r#"{{"id":{n},"content":"{}"}}"#, "word ".repeat(100));
+    let messages = (0..200).map(message).collect::<Vec<_>>().join(",");
+    format!(r#"{{"before":[{messages}],"has_writes":false,"after":[{messages}]}}"#)
+}
+
+#[test]
+fn a_small_change_to_a_long_document_writes_little() {
+    let mut bench = Bench::new();
+    run(&mut bench, &["JSON.SET", "k", "$", &checkpoint()]);
+    let rows: [&[&str]; 4] = [
+        &["JSON.MERGE", "k", "$", r#"{"has_writes":true}"#],
+        &["JSON.MERGE", "k", "$", r#"{"new":"member"}"#],
+        &["JSON.ARRINSERT", "k", "$.before", "100", r#"{"id":-1}"#],
+        &["JSON.DEL", "k", "$.after[7].content"],
+    ];
+    for (number, words) in rows.into_iter().enumerate() {
+        // A snapshot keeps the old blocks, so the pool grows by all that is written.
+        assert!(
+            !run(&mut bench, &["CAIRN.SNAPSHOT", "CREATE", &format!("s{number}")]).starts_with('-')
+        );
+        let held = |bench: &Bench| {
+            let usage = bench.engine.store().usage();
+            usage.live_bytes + usage.kept_bytes
+        };
+        let before = held(&bench);
+        assert!(!run(&mut bench, words).starts_with('-'));
+        let written = held(&bench) - before;
+        assert!((4_000..30_000).contains(&written), "{words:?}: {written}");
+    }
+    assert_eq!(text_of(&mut bench, "k", "$['has_writes','new']"), r#"[true,"member"]"#);
+    assert!(!bench.defers("JSON.GET k $.has_writes"));
+    run(&mut bench, &["JSON.SET", "k", "$.again", &checkpoint()]);
+    assert!(bench.defers("JSON.GET k") && bench.defers("JSON.GET k $..*..nothing"));
+}
+
+#[test]
+fn vectors_take_the_bytes_of_their_numbers() {
+    let mut bench = Bench::new();
+    let vector = |of: fn(f64) -> f64| {
+        let numbers: Vec<String> =
+            (1..=1536).map(|n| format!("{:?}", of(1.0 / f64::from(n)))).collect();
+        format!("[{}]", numbers.join(","))
+    };
+    let (doubles, singles) = (vector(|value| value), vector(|value| f64::from(value as f32)));
+    let rows = [
+        (&doubles, None, 8),
+        (&singles, None, 4),
+        (&doubles, Some("FP32"), 4),
+        (&doubles, Some("BF16"), 2),
+    ];
+    for (text, precision, width) in rows {
+        let mut words = vec!["JSON.SET", "k", "$", text];
+        words.extend(precision.into_iter().flat_map(|precision| ["FPHA", precision]));
+        run(&mut bench, &words);
+        assert_eq!(text_of(&mut bench, "k", ".") == *text, precision.is_none());
+        bench.check(&[
+            ("JSON.ARRAPPEND k $ 0.5", "*1|:1537"),
+            ("JSON.DEBUG MEMORY k", &format!(":{}", 3 + 1537 * width)),
+        ]);
+    }
+    bench.check(&[
+        ("JSON.SET k $ [0.1,3] FPHA FP16", "+OK"),
+        ("JSON.ARRAPPEND k $ 0.123456789", "*1|:3"),
+    ]);
+    assert_eq!(text_of(&mut bench, "k", "."), "[0.1,3.0,0.123456789]");
+}
+
+#[test]
+fn depth_length_and_work_are_bounded() {
+    let mut bench = Bench::new();
+    let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
+    run(&mut bench, &["JSON.SET", "k", "$", &format!(r#"{{"a":{}}}"#, nested(126))]);
+    let innermost = format!("$.a{}", "[0]".repeat(125));
+    refuses(&mut bench, &["JSON.SET", "k", "$", &"[".repeat(1 << 20)], "127 levels");
+    refuses(&mut bench, &["JSON.SET", "k", "$.a", &nested(127)], "127 levels");
+    refuses(&mut bench, &["JSON.SET", "k", "$.b", &nested(127)], "127 levels");
+    refuses(&mut bench, &["JSON.MERGE", "k", &innermost, "[[]]"], "127 levels");
+    refuses(&mut bench, &["JSON.ARRAPPEND", "k", &innermost, "[]"], "127 levels");
+    refuses(&mut bench, &["JSON.GET", "k", "$..*..*..*..*..*..*"], "the path");
+    refuses(
+        &mut bench,
+        &["JSON.DEL", "k", "$..[?(@..[?(@..[?(@..[?(@..*)])])])]"],
+        "too much work",
+    );
+    refuses(
+        &mut bench,
+        &["JSON.GET", "k", &format!("$[?{}", "(".repeat(50_000))],
+        "nested 32 deep",
+    );
+    refuses(&mut bench, &["JSON.GET", "k", &".a".repeat(40_000)], "65536 bytes");
+    run(&mut bench, &["JSON.SET", "k", "$", &format!("[{}0]", "0,".repeat(1000))]);
+    refuses(
+        &mut bench,
+        &["JSON.SET", "k", "$[*]", &format!("\"{}\"", "x".repeat(70_000))],
+        "64 MiB",
+    );
+}
+
+#[test]
+fn a_command_that_fails_late_changes_nothing() {
+    let mut bench = Bench::new();
+    bench.check(&[(r#"JSON.SET k $ {"a":1,"b":9223372036854775807,"c":[1,2],"d":[]}"#, "+OK")]);
+    refuses(&mut bench, &["JSON.NUMINCRBY", "k", "$.*", "1"], "overflow");
+    refuses(&mut bench, &["JSON.ARRINSERT", "k", "$.*", "1", "0"], "out of bounds");
+    refuses(
+        &mut bench,
+        &["JSON.MSET", "new", "$", "1", "k", "$.a", "2", "k", "$.c[5]", "3"],
+        "out of range",
+    );
+    bench.admit_no_more_than(100_000);
+    refuses(&mut bench, &["JSON.MSET", "new", "$", "1", "k", "$.a", &checkpoint()], "OOM");
+    refuses(&mut bench, &["JSON.ARRAPPEND", "k", "$.c", &checkpoint()], "OOM");
+}
+
+#[test]
+fn a_key_that_is_named_twice_gets_both_values() {
+    let mut bench = Bench::new();
+    run(&mut bench, &["JSON.SET", "k", "$", &checkpoint()]);
+    bench.check(&[("JSON.MSET k $.x {} other $ 1 k $.x.y 2 other $ 3 k $.has_writes 4", "+OK")]);
+    assert_eq!(text_of(&mut bench, "k", "$['x','has_writes']"), r#"[{"y":2},4]"#);
+    assert_eq!(text_of(&mut bench, "other", "."), "3");
+}
+
+#[test]
+fn a_document_lies_beside_a_key_of_any_length() {
+    let (text, long) = (format!(r#"{{"a":"{}"}}"#, "x".repeat(9000)), "k".repeat(14_000));
+    for command in ["RENAME", "COPY"] {
+        let mut bench = Bench::new();
+        run(&mut bench, &["JSON.SET", "k", "$", &text]);
+        bench.check(&[("EXPIRE k 100", ":1")]);
+        assert!(!run(&mut bench, &[command, "k", &long]).starts_with('-'));
+        assert_eq!(text_of(&mut bench, &long, "."), text);
+        bench.check(&[
+            ("EXISTS k", if command == "COPY" { ":1" } else { ":0" }),
+            (&format!("JSON.SET {long} $.b 1"), "+OK"),
+            (&format!("RENAME {long} short"), "+OK"),
+            ("JSON.OBJLEN short", ":2"),
+            ("TTL short", ":100"),
+        ]);
+    }
+}
+
+#[test]
+fn a_staged_text_is_a_document_like_any_other() {
+    let mut bench = Bench::new();
+    bench.stage(7, checkpoint().as_bytes());
+    assert_eq!(bench.run_staged(&[b"JSON.SET", b"k", b"$", b""], &[(3, 7)]), b"+OK\r\n");
+    assert_eq!(text_of(&mut bench, "k", "."), checkpoint());
+    bench.check(&[("TYPE k", "+ReJSON-RL"), ("SCAN 0 TYPE ReJSON-RL", "*2|$1|0|*1|$1|k")]);
+}
+
+#[test]
+fn a_document_is_restored_once_all_replicas_know_how() {
+    let mut bench = Bench::new();
+    let restore = |bench: &mut Bench, text: &[u8]| {
+        let payload =
+            payload::seal([&[modules::KIND][..], &modules::json(text)].concat(), payload::VERSION);
+        bench.run(&[b"RESTORE", b"k", b"0", &payload])
+    };
+    assert!(
+        restore(&mut bench, b"[0.1,0.2]").starts_with(b"-ERR the payload holds a module's type")
+    );
+    bench.engine.begin_entry(ENGINE_VERSION);
+    assert!(restore(&mut bench, b"[0.1,").starts_with(b"-ERR"));
+    assert_eq!(restore(&mut bench, b"[0.1,0.2]"), b"+OK\r\n");
+    // Its digest does not depend on how it is packed.
+    bench.check(&[
+        ("JSON.SET packed $ [0.1,0.2] FPHA FP16", "+OK"),
+        ("JSON.SET other $ [0.1,0.3]", "+OK"),
+    ]);
+    let store = bench.engine.store();
+    let digest = |key: &[u8]| {
+        value_hash(&store.view(), &store.get(Db(0), &store.key(key)).unwrap().unwrap()).unwrap()
+    };
+    assert_eq!(digest(b"k"), digest(b"packed"));
+    assert_ne!(digest(b"k"), digest(b"other"));
+}

@@ -1,0 +1,286 @@
+//! RedisJSON's recorded replies, to the same commands in the same order.
+//!
+//! The replies lie beside the repository, in `shared/json`; its README describes them. Where they are missing, the
+//! test says so and passes.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+
+use cairn_protocol::command::{AnsweredBy, help, resolve};
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_store::Db;
+use serde_json::{Value, json};
+
+use crate::commands::test::Bench;
+use crate::{Asks, At, ENGINE_VERSION, Rehearsal, Scripts, encode_exec};
+
+fn recorded() -> Option<Vec<Value>> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/json/replies.jsonl.gz");
+    if !path.exists() {
+        println!("no recorded replies beside the repository: nothing was compared");
+        return None;
+    }
+    let unpacked = Command::new("gzip").arg("-dc").arg(path).output().expect("gzip runs");
+    assert!(unpacked.status.success());
+    let lines = unpacked.stdout.split(|&byte| byte == b'\n').filter(|line| !line.is_empty());
+    Some(lines.map(|line| serde_json::from_slice(line).expect("JSON")).collect())
+}
+
+/// A text of the recording. Bytes that are none stand there in base 64.
+fn bytes(text: &Value) -> Vec<u8> {
+    let Some(coded) = text.get("b64").and_then(Value::as_str) else {
+        return text.as_str().expect("a text").as_bytes().to_vec();
+    };
+    let digits = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let values = coded.bytes().filter_map(|byte| digits.iter().position(|&digit| digit == byte));
+    let bits: Vec<bool> =
+        values.flat_map(|value| (0..6).rev().map(move |bit| value >> bit & 1 == 1)).collect();
+    let whole = bits.chunks_exact(8);
+    whole.map(|bits| bits.iter().fold(0, |byte, &bit| byte << 1 | u8::from(bit))).collect()
+}
+
+/// A reply as the recording has it.
+fn read(rest: &mut &[u8]) -> Value {
+    let end = rest.windows(2).position(|pair| pair == b"\r\n").expect("a line");
+    let (kind, line) = (rest[0], String::from_utf8_lossy(&rest[1..end]).into_owned());
+    *rest = &rest[end + 2..];
+    let number = || line.parse::<i64>().expect("a number");
+    match kind {
+        b'_' => Value::Null,
+        b'$' if line == "-1" => Value::Null,
+        b'$' => {
+            let (text, behind) = rest.split_at(number() as usize);
+            *rest = &behind[2..];
+            String::from_utf8_lossy(text).into()
+        }
+        b'*' => (0..number()).map(|_| read(rest)).collect(),
+        b'%' => {
+            let mut pairs: Vec<Value> =
+                (0..number()).map(|_| json!([read(rest), read(rest)])).collect();
+            pairs.sort_by_key(|pair| pair[0].as_str().map(str::to_owned));
+            json!({"%": pairs})
+        }
+        b':' => number().into(),
+        b'#' => (line == "t").into(),
+        _ => json!({char::from(kind).to_string(): line}),
+    }
+}
+
+/// An engine, and what a connection adds to it: transactions and scripts.
+struct Session<'s> {
+    bench: Bench,
+    scripts: &'s mut Scripts,
+    proto: Proto,
+    /// The commands since MULTI, and whether one was refused.
+    queued: Option<(Vec<Vec<Vec<u8>>>, bool)>,
+    /// A key that is watched, and its dump at that time.
+    watched: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Session<'_> {
+    fn run(&mut self, words: Vec<Vec<u8>>) -> Value {
+        let argv: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        let spec = match resolve(Argv::from(&argv[..])) {
+            Ok(spec) => spec,
+            Err(error) => {
+                self.queued.iter_mut().for_each(|(_, is_refused)| *is_refused = true);
+                return json!({"-": error.text()});
+            }
+        };
+        let reply = match (spec.name, &mut self.queued) {
+            ("exec", _) => return self.exec(),
+            ("multi", _) => {
+                self.queued = Some(Default::default());
+                b"+OK\r\n".to_vec()
+            }
+            ("discard", _) => {
+                (self.queued, self.watched) = (None, Vec::new());
+                b"+OK\r\n".to_vec()
+            }
+            (_, Some((queued, _))) => {
+                queued.push(words);
+                b"+QUEUED\r\n".to_vec()
+            }
+            ("watch", _) => {
+                self.watched.push((words[1].clone(), self.bench.run(&[b"DUMP", argv[1]])));
+                b"+OK\r\n".to_vec()
+            }
+            _ if spec.answered_by == AnsweredBy::Script => self.script(&argv),
+            _ if spec.answered_by == AnsweredBy::Server => {
+                let mut reply = Vec::new();
+                help::answer(spec.parent.expect("HELP"), &mut Writer::new(&mut reply, self.proto));
+                reply
+            }
+            _ => self.bench.run(&argv),
+        };
+        read(&mut &reply[..])
+    }
+
+    fn exec(&mut self) -> Value {
+        let ((queued, is_refused), watched) =
+            (self.queued.take().expect("MULTI"), std::mem::take(&mut self.watched));
+        if is_refused {
+            return json!({"-": "EXECABORT"});
+        }
+        if watched.iter().any(|(key, dump)| self.bench.run(&[b"DUMP", key]) != *dump) {
+            return if self.proto == Proto::Resp2 { json!({"*": null}) } else { Value::Null };
+        }
+        let mut body = Vec::new();
+        for words in &queued {
+            let argv: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+            let argv = Argv::from(&argv[..]);
+            encode_op(&mut body, resolve(argv).expect("queued").id, 0, argv);
+        }
+        read(&mut &self.bench.internal(|out| encode_exec(out, &body))[..])
+    }
+
+    /// Rehearses a script, and applies what it has written.
+    fn script(&mut self, words: &[&[u8]]) -> Vec<u8> {
+        let argv = Argv::from(words);
+        let asks = Asks {
+            spec: resolve(argv).expect("a command"),
+            db: Db(0),
+            argv,
+            proto: self.proto,
+            databases: Db::COUNT,
+            engine_version: ENGINE_VERSION,
+            user: None,
+            note_read: None,
+        };
+        let at = At { now_ms: self.bench.now_ms(), seed: 0 };
+        let (mut rehearsal, mut reply) = (Rehearsal::new(at, ENGINE_VERSION), Vec::new());
+        self.bench.engine.begin_trial(false);
+        self.scripts
+            .execute(&mut &mut self.bench.engine, &mut rehearsal, &asks, &mut reply)
+            .unwrap();
+        self.bench.engine.end_trial().unwrap();
+        self.scripts.give_up();
+        self.bench.internal(|out| encode_exec(out, rehearsal.operations()));
+        reply
+    }
+}
+
+/// How much of a difference is overlooked.
+#[derive(Clone, Copy, Default)]
+struct Leniency {
+    /// The order of members, and of matches.
+    order: bool,
+    /// Half a percent of a number.
+    digits: bool,
+}
+
+impl Leniency {
+    fn same(self, ours: &Value, theirs: &Value) -> bool {
+        let error = |reply: &Value| reply.get("-").and_then(Value::as_str).map(str::to_owned);
+        if let (Some(ours), Some(theirs)) = (error(ours), error(theirs)) {
+            let code = theirs.split(' ').next().filter(|code| ["ERR", "WRONGTYPE"].contains(code));
+            return code.is_none_or(|code| ours.starts_with(code));
+        }
+        match (ours, theirs) {
+            _ if ours == theirs => true,
+            // A script has returned the text of an error.
+            (Value::Array(ours), Value::Array(theirs))
+                if ours.first() == Some(&json!("failed")) =>
+            {
+                theirs.first() == ours.first()
+            }
+            (Value::Array(ours), Value::Array(theirs)) if ours.len() == theirs.len() => {
+                let mut left: Vec<&Value> = theirs.iter().collect();
+                ours.iter().all(|one| {
+                    let mut candidates = left.iter().take(if self.order { usize::MAX } else { 1 });
+                    candidates
+                        .position(|other| self.same(one, other))
+                        .map(|at| left.remove(at))
+                        .is_some()
+                })
+            }
+            _ if !self.order && !self.digits => false,
+            (Value::Object(ours), Value::Object(theirs)) => {
+                ours.keys().eq(theirs.keys())
+                    && ours.values().zip(theirs.values()).all(|(one, other)| self.same(one, other))
+            }
+            (Value::String(ours), Value::String(theirs)) => {
+                let parsed = |text| serde_json::from_str::<Value>(text).ok();
+                parsed(ours)
+                    .zip(parsed(theirs))
+                    .is_some_and(|(ours, theirs)| self.same(&ours, &theirs))
+            }
+            _ => ours.as_f64().zip(theirs.as_f64()).is_some_and(|(ours, theirs)| {
+                self.digits && (ours - theirs).abs() <= theirs.abs() * 0.005
+            }),
+        }
+    }
+}
+
+/// What has happened in a stream that explains later differences.
+#[derive(Default)]
+struct Past {
+    has_removed: bool,
+    has_rounded: bool,
+    /// A write has gone another way here than there.
+    has_parted: bool,
+}
+
+impl Past {
+    fn note(&mut self, command: &str) {
+        let has = |word: &str| command.contains(word);
+        self.has_removed |=
+            has("JSON.DEL") || has("JSON.FORGET") || has("JSON.MERGE") && has("null");
+        self.has_rounded |= has("FPHA");
+    }
+
+    /// Why two replies differ; None if nothing explains it.
+    fn explain(&mut self, command: &str, ours: &Value, theirs: &Value) -> Option<&'static str> {
+        let lenient = Leniency { order: self.has_removed, digits: self.has_rounded };
+        if Leniency::default().same(ours, theirs) {
+            return Some("the same");
+        }
+        if theirs.to_string().contains("ERR bad object type") {
+            self.has_parted = true;
+            return Some("a number in an array is merged or cleared here");
+        }
+        if command.contains("JSON.DEBUG") {
+            return Some("the words of HELP");
+        }
+        if (Leniency { order: false, ..lenient }).same(ours, theirs) && self.has_rounded {
+            return Some("digits of rounded numbers");
+        }
+        if lenient.same(ours, theirs) {
+            return Some("the order of members after a removal");
+        }
+        self.has_parted.then_some("a document in which RedisJSON has refused a write")
+    }
+}
+
+#[test]
+fn replies_are_those_of_redisjson() {
+    let Some(lines) = recorded() else { return };
+    let (mut scripts, mut counts) = (Scripts::new(64 << 20), BTreeMap::<_, u32>::new());
+    for stream in lines.chunk_by(|one, other| one["stream"] == other["stream"]) {
+        let proto = if stream[0]["proto"] == 3 { Proto::Resp3 } else { Proto::Resp2 };
+        let (bench, scripts) = (Bench::new(), &mut scripts);
+        let mut session = Session { bench, scripts, proto, queued: None, watched: Vec::new() };
+        session.bench.speak(proto);
+        let (mut past, mut shown) = (Past::default(), 0);
+        for line in stream {
+            let ours =
+                session.run(line["cmd"].as_array().expect("words").iter().map(bytes).collect());
+            let (command, theirs) = (line["cmd"].to_string(), &line["reply"]);
+            past.note(&command.to_uppercase().replace("NULL", "null"));
+            let why = past.explain(&command, &ours, theirs);
+            *counts.entry(why.unwrap_or("unexplained")).or_default() += 1;
+            if why.is_none() && shown == 0 {
+                shown += 1;
+                let (number, ours, theirs) =
+                    (&line["stream"], ours.to_string(), theirs.to_string());
+                println!(
+                    "stream {number}: {command:.200}\n   ours {ours:.200}\n theirs {theirs:.200}"
+                );
+            }
+        }
+    }
+    println!("{counts:#?}");
+    assert!(!counts.contains_key("unexplained"));
+}

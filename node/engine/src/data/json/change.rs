@@ -1,0 +1,220 @@
+//! What is written when a document changes: all of a short one, and of a long one the parts that differ.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use cairn_store::{Edit, Result, Store};
+
+use super::document::{Document, Parts};
+
+/// The longest document that is not cut. A vector of 1,536 doubles fits, with a text beside it.
+pub(crate) const WHOLE_BYTES_MAX: usize = 16_000;
+/// The longest part: with its header it fills a block of 4 KiB.
+pub(crate) const PART_BYTES: usize = 4080;
+/// A part that becomes shorter is joined with the next one.
+pub(crate) const PART_BYTES_MIN: usize = 1024;
+
+/// Bytes in the place of others.
+pub(super) struct Splice<'v> {
+    pub(super) range: Range<usize>,
+    pub(super) bytes: Cow<'v, [u8]>,
+}
+
+impl Splice<'_> {
+    pub(super) fn nothing(at: usize) -> Self {
+        Splice { range: at..at, bytes: Cow::Borrowed(&[]) }
+    }
+
+    pub(super) fn growth(&self) -> isize {
+        self.bytes.len() as isize - self.range.len() as isize
+    }
+}
+
+/// A new state of a document. It borrows nothing from the store.
+pub(crate) enum Change {
+    /// All its bytes.
+    Whole(Vec<u8>),
+    Parts {
+        /// In the order of the document.
+        runs: Vec<Run>,
+        /// The lengths of all parts, if one of them changes.
+        lengths: Option<Vec<u8>>,
+    },
+}
+
+/// Bytes in the place of neighbouring parts.
+pub(crate) struct Run {
+    parts: Range<usize>,
+    bytes: Vec<u8>,
+}
+
+impl Change {
+    /// The change by splices that are in order and do not overlap. The document then has `len` bytes.
+    pub(super) fn of(
+        document: &Document<'_>,
+        splices: &[Splice<'_>],
+        len: usize,
+    ) -> Result<Change> {
+        match document {
+            // A document near the limit does not change its form with each command.
+            Document::Cut(parts) if len > WHOLE_BYTES_MAX / 2 => {
+                let runs = runs_of(document, parts, splices)?;
+                Ok(Change::Parts { lengths: lengths_with(parts, &runs), runs })
+            }
+            _ => spliced(document, 0..document.len_bytes(), splices).map(Change::Whole),
+        }
+    }
+
+    /// The change that leaves a document as it is.
+    pub(crate) fn nothing(document: &Document<'_>) -> Change {
+        match document {
+            Document::Whole(bytes) => Change::Whole(bytes.to_vec()),
+            Document::Cut(_) => Change::Parts { runs: Vec::new(), lengths: None },
+        }
+    }
+
+    /// All bytes that the document has after it.
+    pub(crate) fn into_whole(self, document: &Document<'_>) -> Result<Vec<u8>> {
+        match (self, document) {
+            (Change::Whole(bytes), _) => Ok(bytes),
+            (Change::Parts { runs, .. }, Document::Cut(parts)) => {
+                let splice = |run: Run| {
+                    let range =
+                        parts.range(run.parts.start).start..parts.range(run.parts.end - 1).end;
+                    Splice { range, bytes: run.bytes.into() }
+                };
+                let splices: Vec<_> = runs.into_iter().map(splice).collect();
+                spliced(document, 0..document.len_bytes(), &splices)
+            }
+            (Change::Parts { .. }, Document::Whole(_)) => Err(super::form::damaged()),
+        }
+    }
+
+    /// What it may add to the content.
+    pub(crate) fn cost(&self, key_len: usize) -> u64 {
+        match self {
+            Change::Whole(bytes) => Change::cost_of_whole(key_len, bytes.len() as u64),
+            Change::Parts { runs, lengths } => {
+                let pieces = runs.iter().flat_map(|run| cut(&run.bytes)).chain(lengths.as_deref());
+                pieces.map(|piece| Store::element_cost(piece.len() as u64)).sum()
+            }
+        }
+    }
+
+    /// What a key with a document of so many bytes counts as, at most.
+    pub(crate) fn cost_of_whole(key_len: usize, len: u64) -> u64 {
+        if Store::holds_inline(key_len, len) && len <= WHOLE_BYTES_MAX as u64 {
+            return Store::cost(key_len, len);
+        }
+        let count = len.div_ceil(PART_BYTES as u64);
+        let parts = count * Store::element_cost(PART_BYTES as u64) + Store::element_cost(2 * count);
+        // The blob has the fields of a list in the place of a value.
+        Store::cost(key_len, 32) + Store::list_cost() + parts
+    }
+
+    /// Writes its parts into the list of a document; those of a whole document into an empty list.
+    pub(crate) fn write_parts(&self, edit: &mut Edit<'_>) -> Result<()> {
+        match self {
+            Change::Whole(bytes) => {
+                let lengths = cut(bytes).flat_map(|part| (part.len() as u16).to_le_bytes());
+                edit.list_push_back(&lengths.collect::<Vec<u8>>())?;
+                cut(bytes).try_for_each(|part| edit.list_push_back(part))
+            }
+            Change::Parts { runs, lengths } => {
+                // From the end, so that the numbers of the other runs stay right.
+                runs.iter().rev().try_for_each(|run| run.write(edit))?;
+                lengths.iter().try_for_each(|lengths| edit.list_set(0, lengths).map(drop))
+            }
+        }
+    }
+}
+
+impl Run {
+    fn write(&self, edit: &mut Edit<'_>) -> Result<()> {
+        let (mut index, end) = (self.parts.start as u64 + 1, self.parts.end as u64 + 1);
+        for part in cut(&self.bytes) {
+            match index < end {
+                true => drop(edit.list_set(index, part)?),
+                false => edit.list_insert(index, part)?,
+            }
+            index += 1;
+        }
+        if index < end { edit.list_remove(index, end - index) } else { Ok(()) }
+    }
+}
+
+/// As few parts as can be, of nearly equal lengths.
+fn cut(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let count = bytes.len().div_ceil(PART_BYTES) as u64;
+    let border = move |number: u64| (bytes.len() as u64 * number / count) as usize;
+    (0..count).map(move |number| &bytes[border(number)..border(number + 1)])
+}
+
+/// A range of the document with the splices made that lie in it.
+fn spliced(
+    document: &Document<'_>,
+    range: Range<usize>,
+    splices: &[Splice<'_>],
+) -> Result<Vec<u8>> {
+    let growth = splices.iter().map(Splice::growth).sum();
+    let (mut out, mut old) =
+        (Vec::with_capacity(range.len().saturating_add_signed(growth)), document.start());
+    old.skip(range.start);
+    for splice in splices.iter().filter(|splice| !is_nothing(splice)) {
+        old.copy(splice.range.start - old.at, &mut out)?;
+        out.extend_from_slice(&splice.bytes);
+        old.skip(splice.range.len());
+    }
+    old.copy(range.end - old.at, &mut out)?;
+    Ok(out)
+}
+
+fn is_nothing(splice: &Splice<'_>) -> bool {
+    splice.range.is_empty() && splice.bytes.is_empty()
+}
+
+fn runs_of(
+    document: &Document<'_>,
+    parts: &Parts<'_>,
+    mut splices: &[Splice<'_>],
+) -> Result<Vec<Run>> {
+    let mut runs = Vec::new();
+    while let Some(skipped) = splices.iter().position(|splice| !is_nothing(splice)) {
+        splices = &splices[skipped..];
+        let first = parts.number_at(splices[0].range.start);
+        let (start, mut last) = (parts.range(first).start, first);
+        let (mut taken, mut growth) = (0, 0);
+        loop {
+            while let Some(splice) = splices.get(taken)
+                && parts.number_at(splice.range.start) <= last
+            {
+                last = last.max(parts.number_at(splice.range.end.saturating_sub(1)));
+                (taken, growth) = (taken + 1, growth + splice.growth());
+            }
+            let len = (parts.range(last).end - start).saturating_add_signed(growth);
+            if len >= PART_BYTES_MIN || last + 1 == parts.count() {
+                break;
+            }
+            last += 1;
+        }
+        let bytes = spliced(document, start..parts.range(last).end, &splices[..taken])?;
+        runs.push(Run { parts: first..last + 1, bytes });
+        splices = &splices[taken..];
+    }
+    Ok(runs)
+}
+
+/// The lengths of all parts once the runs are written; None if they stay as they are.
+fn lengths_with(parts: &Parts<'_>, runs: &[Run]) -> Option<Vec<u8>> {
+    let old = |numbers: Range<usize>| numbers.map(|number| parts.range(number).len());
+    if runs.iter().all(|run| cut(&run.bytes).map(<[u8]>::len).eq(old(run.parts.clone()))) {
+        return None;
+    }
+    let (mut lengths, mut done) = (Vec::with_capacity(parts.count() + 1), 0);
+    for run in runs {
+        lengths.extend(old(done..run.parts.start).chain(cut(&run.bytes).map(<[u8]>::len)));
+        done = run.parts.end;
+    }
+    lengths.extend(old(done..parts.count()));
+    Some(lengths.into_iter().flat_map(|len| (len as u16).to_le_bytes()).collect())
+}

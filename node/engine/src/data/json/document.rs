@@ -1,0 +1,199 @@
+//! Where the bytes of a document lie.
+//!
+//! A short document lies in its key's blob. A long one is a list of the store's: the first element has the length of
+//! each part as u16, and the parts follow. They are cut anywhere, so the binary form knows nothing of them. A list
+//! of one element is a short document whose key has left no room for it in the blob.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use cairn_store::{Record, Result, Tree, Type, Value, View};
+
+use super::form::{HEAD_BYTES_MAX, Head, damaged};
+use super::node::Node;
+
+/// A document, to read.
+pub(crate) enum Document<'a> {
+    Whole(Cow<'a, [u8]>),
+    Cut(Parts<'a>),
+}
+
+/// The parts of a long document.
+pub(crate) struct Parts<'a> {
+    tree: Tree<'a>,
+    /// Where in the document each of them ends.
+    ends: Vec<u32>,
+}
+
+impl<'a> Document<'a> {
+    /// The document of a key; None if the key has another type.
+    #[inline]
+    pub(crate) fn open(view: &View<'a>, record: &Record<'a>) -> Result<Option<Document<'a>>> {
+        if record.ty() != Type::Json {
+            return Ok(None);
+        }
+        let Some(tree) = view.tree(record) else {
+            return Ok(Some(Document::Whole(in_one_piece(record.value())?)));
+        };
+        let first = in_one_piece(tree.element(0)?.ok_or_else(damaged)?)?;
+        if tree.len() == 1 {
+            return Ok(Some(Document::Whole(first)));
+        }
+        let lengths = first.as_chunks().0.iter().map(|len| u32::from(u16::from_le_bytes(*len)));
+        let ends = lengths.scan(0u32, |end, len| {
+            *end = end.checked_add(len)?;
+            Some(*end)
+        });
+        let ends: Vec<u32> = ends.collect();
+        if ends.len() as u64 + 1 != tree.len() {
+            return Err(damaged());
+        }
+        Ok(Some(Document::Cut(Parts { tree, ends })))
+    }
+
+    /// A value in its binary form that no key has.
+    pub(crate) fn of(bytes: &'a [u8]) -> Document<'a> {
+        Document::Whole(Cow::Borrowed(bytes))
+    }
+
+    /// The outermost value.
+    #[inline]
+    pub(crate) fn root(&self) -> Result<Node<'_>> {
+        Node::root(self.start())
+    }
+
+    /// Bytes of the binary form.
+    pub(crate) fn len_bytes(&self) -> usize {
+        match self {
+            Document::Whole(bytes) => bytes.len(),
+            Document::Cut(parts) => parts.ends.last().map_or(0, |end| *end as usize),
+        }
+    }
+
+    /// The whole document as compact text.
+    pub(crate) fn text(&self) -> Result<Vec<u8>> {
+        let mut text = Vec::new();
+        self.root()?.print(&mut text)?;
+        Ok(text)
+    }
+
+    #[inline]
+    pub(super) fn start(&self) -> Cursor<'_> {
+        match self {
+            Document::Whole(bytes) => Cursor { parts: None, at: 0, window: bytes },
+            Document::Cut(parts) => Cursor { parts: Some(parts), at: 0, window: &[] },
+        }
+    }
+}
+
+fn in_one_piece(value: Value<'_>) -> Result<Cow<'_, [u8]>> {
+    match value.as_inline() {
+        Some(bytes) => Ok(Cow::Borrowed(bytes)),
+        None => value.to_vec().map(Cow::Owned),
+    }
+}
+
+impl<'a> Parts<'a> {
+    pub(super) fn count(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// The part that has the byte at `at`; behind the end, the last one.
+    pub(super) fn number_at(&self, at: usize) -> usize {
+        self.ends.partition_point(|end| *end as usize <= at).min(self.count() - 1)
+    }
+
+    /// The bytes of the document that a part has.
+    pub(super) fn range(&self, number: usize) -> Range<usize> {
+        let start = number.checked_sub(1).map_or(0, |before| self.ends[before]);
+        start as usize..self.ends[number] as usize
+    }
+
+    /// The bytes from `at` to the end of their part: one at least.
+    fn window(&self, at: usize) -> Result<&'a [u8]> {
+        let number = self.number_at(at);
+        let (part, range) = (self.tree.element(number as u64 + 1)?, self.range(number));
+        match part.and_then(|part| part.as_inline()) {
+            Some(part) if part.len() == range.len() && at < range.end => {
+                Ok(&part[at - range.start..])
+            }
+            _ => Err(damaged()),
+        }
+    }
+}
+
+/// A place in a document. It reads only the parts whose bytes are asked for.
+#[derive(Clone, Copy)]
+pub(super) struct Cursor<'d> {
+    parts: Option<&'d Parts<'d>>,
+    pub(super) at: usize,
+    /// The bytes from here to the end of their part; empty until that part is read.
+    window: &'d [u8],
+}
+
+impl<'d> Cursor<'d> {
+    #[inline]
+    pub(super) fn skip(&mut self, len: usize) {
+        self.at += len;
+        self.window = self.window.get(len..).unwrap_or_default();
+    }
+
+    /// The next bytes: a copy only if they lie in several parts.
+    #[inline]
+    pub(super) fn take(&mut self, len: usize) -> Result<Cow<'d, [u8]>> {
+        if len > 0 && self.window.is_empty() {
+            self.load()?;
+        }
+        if let Some(bytes) = self.window.get(..len) {
+            self.skip(len);
+            return Ok(Cow::Borrowed(bytes));
+        }
+        let mut bytes = Vec::new();
+        self.copy(len, &mut bytes)?;
+        Ok(Cow::Owned(bytes))
+    }
+
+    /// Appends the next bytes to `out`.
+    pub(super) fn copy(&mut self, mut len: usize, out: &mut Vec<u8>) -> Result<()> {
+        out.reserve(len.min(self.document_bytes()));
+        while len > 0 {
+            if self.window.is_empty() {
+                self.load()?;
+            }
+            let piece = &self.window[..len.min(self.window.len())];
+            out.extend_from_slice(piece);
+            self.skip(piece.len());
+            len -= piece.len();
+        }
+        Ok(())
+    }
+
+    /// Reads a head, and stands at the body then.
+    #[inline]
+    pub(super) fn head(&mut self) -> Result<Head> {
+        let (head, len) = match Head::read(self.window) {
+            Some(read) => read,
+            None => self.head_across()?,
+        };
+        self.skip(len);
+        Ok(head)
+    }
+
+    fn head_across(&mut self) -> Result<(Head, usize)> {
+        self.load()?;
+        let len = HEAD_BYTES_MAX.min(self.document_bytes() - self.at);
+        Head::read(&{ *self }.take(len)?).ok_or_else(damaged)
+    }
+
+    fn load(&mut self) -> Result<()> {
+        self.window = self.parts.ok_or_else(damaged)?.window(self.at)?;
+        Ok(())
+    }
+
+    fn document_bytes(&self) -> usize {
+        match self.parts {
+            Some(parts) => parts.ends.last().map_or(0, |end| *end as usize),
+            None => self.at + self.window.len(),
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The bytes of values. Each begins with a tag; numbers are little-endian.
+//!
+//! ```text
+//! 0 null   1 false   2 true
+//! 3 i8   4 i16   5 i32   6 i64   7 u64   8 f64     the number
+//! 9, 10    string: bytes u8 or u32                  its text as it is printed, without the quotes
+//! 11, 12   array: bytes, count, both u8 or u32      its elements
+//! 13, 14   object: bytes, count, both u8 or u32     a string and a value for each member
+//! 16..     packed array: count u16                  numbers without tags; the tag says their type
+//! ```
+
+use std::cmp::Ordering;
+
+use cairn_store::{Result, StoreError};
+
+use super::packed::Pack;
+
+pub(super) const NULL: u8 = 0;
+pub(super) const FALSE: u8 = 1;
+pub(super) const TRUE: u8 = 2;
+const I8: u8 = 3;
+const I16: u8 = 4;
+const I32: u8 = 5;
+const I64: u8 = 6;
+const U64: u8 = 7;
+const F64: u8 = 8;
+const STRING: u8 = 9;
+const LONG_STRING: u8 = 10;
+const ARRAY: u8 = 11;
+const LONG_ARRAY: u8 = 12;
+const OBJECT: u8 = 13;
+const LONG_OBJECT: u8 = 14;
+const PACKED: u8 = 16;
+
+/// Bytes of the longest head.
+pub(super) const HEAD_BYTES_MAX: usize = 9;
+
+/// What a value is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Null,
+    Boolean,
+    Integer,
+    Float,
+    String,
+    Array,
+    Object,
+}
+
+/// A number, of the type that its text had.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Number {
+    Signed(i64),
+    /// Above all signed ones.
+    Unsigned(u64),
+    /// Finite.
+    Float(f64),
+}
+
+impl Number {
+    pub(crate) fn as_f64(self) -> f64 {
+        match self {
+            Number::Signed(value) => value as f64,
+            Number::Unsigned(value) => value as f64,
+            Number::Float(value) => value,
+        }
+    }
+
+    /// Integers are compared exactly.
+    pub(super) fn compare(self, other: Number) -> Option<Ordering> {
+        let whole = |number| match number {
+            Number::Signed(value) => Some(i128::from(value)),
+            Number::Unsigned(value) => Some(i128::from(value)),
+            Number::Float(_) => None,
+        };
+        match (whole(self), whole(other)) {
+            (Some(one), Some(other)) => Some(one.cmp(&other)),
+            _ => self.as_f64().partial_cmp(&other.as_f64()),
+        }
+    }
+}
+
+/// What a value's first bytes say. A value without a body is all head.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Head {
+    Null,
+    Boolean(bool),
+    Number(Number),
+    String { bytes: u32 },
+    Array { bytes: u32, count: u32 },
+    Object { bytes: u32, count: u32 },
+    Packed { pack: Pack, count: u16 },
+}
+
+#[cold]
+pub(super) fn damaged() -> StoreError {
+    StoreError::corrupt("a JSON document that makes no sense", 0)
+}
+
+impl Head {
+    /// The head that `bytes` begin with, and its length; None where they end before it does.
+    #[inline(always)]
+    pub(super) fn read(bytes: &[u8]) -> Option<(Head, usize)> {
+        let (&tag, rest) = bytes.split_first()?;
+        let short = |at: usize| rest.get(at).map(|byte| u32::from(*byte));
+        let long = |at: usize| Some(u32::from_le_bytes(*rest.get(at..)?.first_chunk()?));
+        let signed = |value: i64| Head::Number(Number::Signed(value));
+        Some(match tag {
+            NULL => (Head::Null, 1),
+            FALSE | TRUE => (Head::Boolean(tag == TRUE), 1),
+            I8 => (signed(i8::from_le_bytes(*rest.first_chunk()?).into()), 2),
+            I16 => (signed(i16::from_le_bytes(*rest.first_chunk()?).into()), 3),
+            I32 => (signed(i32::from_le_bytes(*rest.first_chunk()?).into()), 5),
+            I64 => (signed(i64::from_le_bytes(*rest.first_chunk()?)), 9),
+            U64 => (Head::Number(Number::Unsigned(u64::from_le_bytes(*rest.first_chunk()?))), 9),
+            F64 => (Head::Number(Number::Float(f64::from_le_bytes(*rest.first_chunk()?))), 9),
+            STRING => (Head::String { bytes: short(0)? }, 2),
+            LONG_STRING => (Head::String { bytes: long(0)? }, 5),
+            ARRAY => (Head::Array { bytes: short(0)?, count: short(1)? }, 3),
+            LONG_ARRAY => (Head::Array { bytes: long(0)?, count: long(4)? }, 9),
+            OBJECT => (Head::Object { bytes: short(0)?, count: short(1)? }, 3),
+            LONG_OBJECT => (Head::Object { bytes: long(0)?, count: long(4)? }, 9),
+            _ => {
+                let pack = *Pack::ALL.get(usize::from(tag.checked_sub(PACKED)?))?;
+                (Head::Packed { pack, count: u16::from_le_bytes(*rest.first_chunk()?) }, 3)
+            }
+        })
+    }
+
+    /// The head and the body of the value that `bytes` begin with; they then begin behind it.
+    #[inline(always)]
+    pub(super) fn split<'b>(bytes: &mut &'b [u8]) -> Result<(Head, &'b [u8])> {
+        let (head, len) = Head::read(bytes).ok_or_else(damaged)?;
+        let (body, rest) = bytes[len..].split_at_checked(head.body_bytes()).ok_or_else(damaged)?;
+        *bytes = rest;
+        Ok((head, body))
+    }
+
+    /// Bytes of the value behind its head.
+    #[inline(always)]
+    pub(super) fn body_bytes(self) -> usize {
+        match self {
+            Head::Null | Head::Boolean(_) | Head::Number(_) => 0,
+            Head::String { bytes } | Head::Array { bytes, .. } | Head::Object { bytes, .. } => {
+                bytes as usize
+            }
+            Head::Packed { pack, count } => pack.width() * usize::from(count),
+        }
+    }
+
+    /// Appends its shortest form.
+    #[inline(always)]
+    pub(super) fn write(self, out: &mut Vec<u8>) {
+        match self {
+            Head::Null => out.push(NULL),
+            Head::Boolean(value) => out.push(if value { TRUE } else { FALSE }),
+            Head::Number(Number::Signed(value)) => write_signed(value, out),
+            Head::Number(Number::Unsigned(value)) => tagged(U64, value.to_le_bytes(), out),
+            Head::Number(Number::Float(value)) => tagged(F64, value.to_le_bytes(), out),
+            Head::String { bytes: bytes @ ..=255 } => tagged(STRING, [bytes as u8], out),
+            Head::String { bytes } => tagged(LONG_STRING, bytes.to_le_bytes(), out),
+            Head::Array { bytes, count } => write_container(ARRAY, bytes, count, out),
+            Head::Object { bytes, count } => write_container(OBJECT, bytes, count, out),
+            Head::Packed { pack, count } => tagged(PACKED + pack as u8, count.to_le_bytes(), out),
+        }
+    }
+}
+
+#[inline(always)]
+fn tagged<const N: usize>(tag: u8, bytes: [u8; N], out: &mut Vec<u8>) {
+    out.push(tag);
+    out.extend_from_slice(&bytes);
+}
+
+#[inline]
+fn write_signed(value: i64, out: &mut Vec<u8>) {
+    if let Ok(value) = i8::try_from(value) {
+        tagged(I8, value.to_le_bytes(), out);
+    } else if let Ok(value) = i16::try_from(value) {
+        tagged(I16, value.to_le_bytes(), out);
+    } else if let Ok(value) = i32::try_from(value) {
+        tagged(I32, value.to_le_bytes(), out);
+    } else {
+        tagged(I64, value.to_le_bytes(), out);
+    }
+}
+
+/// Each element has a byte at least, so the count fits where the length does.
+#[inline]
+fn write_container(short_tag: u8, bytes: u32, count: u32, out: &mut Vec<u8>) {
+    if bytes <= 255 {
+        return tagged(short_tag, [bytes as u8, count as u8], out);
+    }
+    tagged(short_tag + 1, bytes.to_le_bytes(), out);
+    out.extend_from_slice(&count.to_le_bytes());
+}
+
+/// Appends a string whose text is already as it is printed.
+#[inline]
+pub(super) fn write_string(printed: &[u8], out: &mut Vec<u8>) {
+    Head::String { bytes: printed.len() as u32 }.write(out);
+    out.extend_from_slice(printed);
+}
+
+/// Begins a value whose head is not known yet, with room for a head of `room` bytes; returns where.
+#[inline]
+pub(super) fn begin(room: usize, out: &mut Vec<u8>) -> usize {
+    out.extend_from_slice(&[0; HEAD_BYTES_MAX][..room]);
+    out.len() - room
+}
+
+/// Ends a value that was [begun](begin). Its body moves if the head does not fill the room.
+#[inline]
+pub(super) fn end(start: usize, room: usize, head: Head, out: &mut Vec<u8>) {
+    let end = out.len();
+    head.write(out);
+    let (mut bytes, len) = ([0; HEAD_BYTES_MAX], out.len() - end);
+    bytes[..len].copy_from_slice(&out[end..]);
+    out.resize(end + len - room, 0);
+    if len != room {
+        out.copy_within(start + room..end, start + len);
+    }
+    out[start..start + len].copy_from_slice(&bytes[..len]);
+}

@@ -1,0 +1,268 @@
+//! A value within a document.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use cairn_store::Result;
+
+use super::document::Cursor;
+use super::form::{Head, Kind, Number, damaged};
+use super::{DEPTH_MAX, print, text};
+
+/// A value, and where it stands.
+#[derive(Clone, Copy)]
+pub(crate) struct Node<'d> {
+    pub(super) head: Head,
+    /// Behind the head.
+    pub(super) body: Cursor<'d>,
+    /// Where the head begins.
+    at: u32,
+    /// Where its name begins, if it is a member; else the same.
+    from: u32,
+    /// Where the head of its container begins.
+    parent: u32,
+    /// Containers around it.
+    depth: u8,
+    /// It is a number of a packed array, and has no tag.
+    is_bare: bool,
+}
+
+/// The name of a member as it is printed, and its value.
+pub(crate) type Member<'d> = (Cow<'d, [u8]>, Node<'d>);
+
+impl<'d> Node<'d> {
+    #[inline]
+    pub(super) fn root(mut body: Cursor<'d>) -> Result<Node<'d>> {
+        Ok(Node { head: body.head()?, body, at: 0, from: 0, parent: 0, depth: 0, is_bare: false })
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        match self.head {
+            Head::Null => Kind::Null,
+            Head::Boolean(_) => Kind::Boolean,
+            Head::Number(Number::Float(_)) => Kind::Float,
+            Head::Number(_) => Kind::Integer,
+            Head::String { .. } => Kind::String,
+            Head::Array { .. } | Head::Packed { .. } => Kind::Array,
+            Head::Object { .. } => Kind::Object,
+        }
+    }
+
+    pub(crate) fn as_bool(&self) -> Option<bool> {
+        if let Head::Boolean(value) = self.head { Some(value) } else { None }
+    }
+
+    pub(crate) fn number(&self) -> Option<Number> {
+        if let Head::Number(number) = self.head { Some(number) } else { None }
+    }
+
+    pub(crate) fn as_f64(&self) -> Option<f64> {
+        self.number().map(Number::as_f64)
+    }
+
+    /// The text of a string, without escapes.
+    pub(crate) fn string(&self) -> Result<Option<Cow<'d, [u8]>>> {
+        match self.head {
+            Head::String { .. } => Ok(Some(text::unescape(self.body_bytes()?))),
+            _ => Ok(None),
+        }
+    }
+
+    /// Elements or members; 0 of any other value.
+    pub(crate) fn len(&self) -> usize {
+        match self.head {
+            Head::Array { count, .. } | Head::Object { count, .. } => count as usize,
+            Head::Packed { count, .. } => count.into(),
+            _ => 0,
+        }
+    }
+
+    /// The elements of an array, or the values of an object's members.
+    pub(crate) fn children(&self) -> Children<'d> {
+        Children { of: *self, next: self.body, left: self.len() }
+    }
+
+    /// The members of an object.
+    pub(super) fn members(&self) -> impl Iterator<Item = Result<Member<'d>>> + use<'d> {
+        let mut children = self.children();
+        std::iter::from_fn(move || children.next_member())
+    }
+
+    /// The members of an object, their names without escapes.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = Result<Member<'d>>> + use<'d> {
+        self.members().map(|member| member.map(|(name, value)| (text::unescape(name), value)))
+    }
+
+    /// Appends the elements of an array of numbers. For any other value it says false, and appends nothing.
+    #[cfg_attr(not(test), allow(dead_code))]
+    pub(crate) fn floats(&self, out: &mut Vec<f64>) -> Result<bool> {
+        if let Head::Packed { pack, .. } = self.head {
+            out.extend(self.body_bytes()?.chunks_exact(pack.width()).map(|bits| pack.exact(bits)));
+            return Ok(true);
+        }
+        if self.kind() != Kind::Array {
+            return Ok(false);
+        }
+        let before = out.len();
+        for child in self.children() {
+            let Some(value) = child?.as_f64() else {
+                out.truncate(before);
+                return Ok(false);
+            };
+            out.push(value);
+        }
+        Ok(true)
+    }
+
+    /// Appends it as JSON text without blanks.
+    pub(crate) fn print(&self, out: &mut Vec<u8>) -> Result<()> {
+        let body = self.body_bytes()?;
+        out.reserve(body.len() + body.len() / 4 + 8);
+        print::compact(self.head, &body, self.depth(), out)
+    }
+
+    /// Whether both are the same value. The order of members does not count, and 1 equals 1.0.
+    pub(crate) fn equals(&self, other: &Node<'_>) -> Result<bool> {
+        if let (Some(one), Some(other)) = (self.number(), other.number()) {
+            return Ok(one.compare(other).is_some_and(|order| order.is_eq()));
+        }
+        if self.kind() != other.kind() || self.len() != other.len() {
+            return Ok(false);
+        }
+        match self.kind() {
+            Kind::Array => {
+                for (one, other) in self.children().zip(other.children()) {
+                    if !one?.equals(&other?)? {
+                        return Ok(false);
+                    }
+                }
+                Ok(true)
+            }
+            Kind::Object => self.has_members_of(other),
+            _ => Ok(self.head == other.head && self.body_bytes()? == other.body_bytes()?),
+        }
+    }
+
+    fn has_members_of(&self, other: &Node<'_>) -> Result<bool> {
+        let own = self.members().collect::<Result<BTreeMap<_, _>>>()?;
+        for member in other.members() {
+            let (name, value) = member?;
+            match own.get(&*name) {
+                Some(found) if found.equals(&value)? => {}
+                _ => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Where it begins in its document. No two values have the same place.
+    pub(crate) fn place(&self) -> usize {
+        self.at as usize
+    }
+
+    /// Its bytes in the document.
+    pub(crate) fn range(&self) -> Range<usize> {
+        self.place()..self.body.at + self.head.body_bytes()
+    }
+
+    pub(crate) fn is_root(&self) -> bool {
+        self.depth == 0
+    }
+
+    /// Whether it is a packed array, or one of the numbers in it.
+    pub(crate) fn is_packed(&self) -> bool {
+        matches!(self.head, Head::Packed { .. }) || self.is_bare
+    }
+
+    /// Its bytes with its name, if it is a member.
+    pub(super) fn range_with_name(&self) -> Range<usize> {
+        self.from as usize..self.range().end
+    }
+
+    pub(super) fn parent(&self) -> usize {
+        self.parent as usize
+    }
+
+    pub(crate) fn depth(&self) -> usize {
+        self.depth.into()
+    }
+
+    #[inline]
+    pub(super) fn body_bytes(&self) -> Result<Cow<'d, [u8]>> {
+        { self.body }.take(self.head.body_bytes())
+    }
+
+    /// Appends its binary form.
+    pub(super) fn write(&self, out: &mut Vec<u8>) -> Result<()> {
+        self.head.write(out);
+        { self.body }.copy(self.head.body_bytes(), out)
+    }
+}
+
+/// The values directly within a container.
+#[derive(Clone)]
+pub(crate) struct Children<'d> {
+    of: Node<'d>,
+    next: Cursor<'d>,
+    left: usize,
+}
+
+impl<'d> Children<'d> {
+    /// The next child with its name, which is empty in an array.
+    #[inline]
+    fn next_member(&mut self) -> Option<Result<Member<'d>>> {
+        self.left = self.left.checked_sub(1)?;
+        let member = self.read();
+        if member.is_err() {
+            self.left = 0;
+        }
+        Some(member)
+    }
+
+    #[inline]
+    fn read(&mut self) -> Result<Member<'d>> {
+        let from = self.next.at as u32;
+        let name = match self.of.head {
+            Head::Object { .. } => {
+                let len = self.next.head()?.body_bytes();
+                self.next.take(len)?
+            }
+            _ => Cow::Borrowed(&[][..]),
+        };
+        let at = self.next.at as u32;
+        let head = match self.of.head {
+            Head::Packed { pack, .. } => Head::Number(pack.number(&self.next.take(pack.width())?)),
+            _ => self.next.head()?,
+        };
+        let body = self.next;
+        self.next.skip(head.body_bytes());
+        if self.next.at > self.of.range().end || self.of.depth() >= DEPTH_MAX {
+            return Err(damaged());
+        }
+        let (parent, depth) = (self.of.at, self.of.depth + 1);
+        let is_bare = matches!(self.of.head, Head::Packed { .. });
+        Ok((name, Node { head, body, at, from, parent, depth, is_bare }))
+    }
+}
+
+impl<'d> Iterator for Children<'d> {
+    type Item = Result<Node<'d>>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        Some(self.next_member()?.map(|(_, value)| value))
+    }
+
+    /// Packed numbers are skipped without a look.
+    fn nth(&mut self, skipped: usize) -> Option<Self::Item> {
+        let skipped = skipped.min(self.left);
+        if let Head::Packed { pack, .. } = self.of.head {
+            self.next.skip(skipped * pack.width());
+            self.left -= skipped;
+        } else if let Some(damage) = self.by_ref().take(skipped).find(Result::is_err) {
+            return Some(damage);
+        }
+        self.next()
+    }
+}

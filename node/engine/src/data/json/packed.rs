@@ -1,0 +1,180 @@
+//! Arrays of numbers of one type, without a tag for each.
+//!
+//! Packing changes no number unless a client asks for a [`Precision`]. An array of integers and floats is not packed,
+//! for they are printed differently.
+
+use half::{bf16, f16};
+
+use super::form::{Head, Number};
+
+/// Numbers in a packed array at most. A change writes all of them again, and this bounds it.
+pub(super) const COUNT_MAX: usize = 4096;
+/// Bytes of such an array with a tag for each number.
+pub(crate) const UNPACKED_BYTES_MAX: usize = 9 * (COUNT_MAX + 1);
+
+/// The type of the numbers in a packed array. The order is part of the format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pack {
+    I8,
+    I16,
+    I32,
+    I64,
+    F64,
+    /// Doubles that lose nothing in 32 bits, as those of most embeddings do.
+    Narrowed,
+    /// These three were rounded, and stand for the shortest decimal that is rounded to them.
+    F32,
+    F16,
+    Bf16,
+}
+
+/// The type to which a client has its arrays of numbers rounded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Precision(pub(super) Pack);
+
+impl Precision {
+    pub(crate) fn named(name: &[u8]) -> Option<Precision> {
+        let all =
+            [("FP64", Pack::F64), ("FP32", Pack::F32), ("FP16", Pack::F16), ("BF16", Pack::Bf16)];
+        let found = all.into_iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
+        found.map(|(_, pack)| Precision(pack))
+    }
+}
+
+impl Pack {
+    pub(super) const ALL: [Pack; 9] = {
+        use Pack::*;
+        [I8, I16, I32, I64, F64, Narrowed, F32, F16, Bf16]
+    };
+
+    #[inline]
+    pub(super) fn width(self) -> usize {
+        match self {
+            Pack::I8 => 1,
+            Pack::I16 | Pack::F16 | Pack::Bf16 => 2,
+            Pack::I32 | Pack::Narrowed | Pack::F32 => 4,
+            Pack::I64 | Pack::F64 => 8,
+        }
+    }
+
+    /// The number in `bytes`, which are [`width`](Self::width) many.
+    #[inline]
+    pub(super) fn number(self, bytes: &[u8]) -> Number {
+        match self {
+            Pack::I8 | Pack::I16 | Pack::I32 | Pack::I64 => Number::Signed(signed(bytes)),
+            Pack::F64 | Pack::Narrowed => Number::Float(self.exact(bytes)),
+            Pack::F32 | Pack::F16 | Pack::Bf16 => Number::Float(self.shortest(self.exact(bytes))),
+        }
+    }
+
+    /// The value of the bits, without the search for a short decimal.
+    #[inline]
+    pub(super) fn exact(self, bytes: &[u8]) -> f64 {
+        let bits = signed(bytes);
+        match self {
+            Pack::I8 | Pack::I16 | Pack::I32 | Pack::I64 => bits as f64,
+            Pack::F64 => f64::from_bits(bits as u64),
+            Pack::Narrowed | Pack::F32 => f32::from_bits(bits as u32).into(),
+            Pack::F16 => f16::from_bits(bits as u16).to_f32().into(),
+            Pack::Bf16 => bf16::from_bits(bits as u16).to_f32().into(),
+        }
+    }
+
+    /// The bits of the nearest value. The way leads through 32 bits on every processor, so that replicas agree.
+    #[inline]
+    fn bits(self, number: Number) -> [u8; 8] {
+        let value = number.as_f64();
+        let bits = match (self, number) {
+            (Pack::I8 | Pack::I16 | Pack::I32 | Pack::I64, Number::Signed(value)) => value as u64,
+            (Pack::Narrowed | Pack::F32, _) => (value as f32).to_bits().into(),
+            (Pack::F16, _) => f16::from_f32(value as f32).to_bits().into(),
+            (Pack::Bf16, _) => bf16::from_f32(value as f32).to_bits().into(),
+            _ => value.to_bits(),
+        };
+        bits.to_le_bytes()
+    }
+
+    /// The nearest value, which is infinite beyond the type's range.
+    pub(super) fn round(self, value: f64) -> f64 {
+        self.exact(&self.bits(Number::Float(value))[..self.width()])
+    }
+
+    fn shortest(self, exact: f64) -> f64 {
+        if self == Pack::F32 {
+            return ryu::Buffer::new().format(exact as f32).parse().unwrap_or(exact);
+        }
+        let tried = (0..5).filter_map(|decimals| format!("{exact:.decimals$e}").parse().ok());
+        tried.into_iter().find(|short| self.round(*short) == exact).unwrap_or(exact)
+    }
+
+    /// The number as an array of this type would show it.
+    pub(super) fn rounded(self, number: Number) -> Number {
+        self.number(&self.bits(number)[..self.width()])
+    }
+
+    /// The narrowest type that holds these numbers unchanged.
+    pub(super) fn fitting(numbers: &[Number]) -> Option<Pack> {
+        if !(2..=COUNT_MAX).contains(&numbers.len()) {
+            return None;
+        }
+        if let Number::Float(_) = numbers[0] {
+            let mut is_narrow = true;
+            for number in numbers {
+                let Number::Float(value) = *number else { return None };
+                is_narrow &= f64::from(value as f32) == value;
+            }
+            return Some(if is_narrow { Pack::Narrowed } else { Pack::F64 });
+        }
+        let (mut widest, mut tagged_bytes) = (Pack::I8, 0);
+        for number in numbers {
+            let pack = match *number {
+                Number::Signed(-0x80..0x80) => Pack::I8,
+                Number::Signed(-0x8000..0x8000) => Pack::I16,
+                Number::Signed(-0x8000_0000..0x8000_0000) => Pack::I32,
+                Number::Signed(_) => Pack::I64,
+                Number::Unsigned(_) | Number::Float(_) => return None,
+            };
+            tagged_bytes += 1 + pack.width();
+            if pack.width() > widest.width() {
+                widest = pack;
+            }
+        }
+        // One wide number must not make many narrow ones longer.
+        (widest.width() * numbers.len() <= tagged_bytes).then_some(widest)
+    }
+
+    /// Whether this is a rounded type that shows all these numbers as they are.
+    pub(super) fn keeps(self, numbers: &[Number]) -> bool {
+        matches!(self, Pack::F32 | Pack::F16 | Pack::Bf16)
+            && (1..=COUNT_MAX).contains(&numbers.len())
+            && numbers.iter().all(|number| self.rounded(*number) == *number)
+    }
+
+    /// Appends an array of at most [`COUNT_MAX`] numbers.
+    pub(super) fn write(self, numbers: &[Number], out: &mut Vec<u8>) {
+        Head::Packed { pack: self, count: numbers.len() as u16 }.write(out);
+        for number in numbers {
+            out.extend_from_slice(&self.bits(*number)[..self.width()]);
+        }
+    }
+}
+
+#[inline]
+fn signed(bytes: &[u8]) -> i64 {
+    match *bytes {
+        [a] => i8::from_le_bytes([a]).into(),
+        [a, b] => i16::from_le_bytes([a, b]).into(),
+        [a, b, c, d] => i32::from_le_bytes([a, b, c, d]).into(),
+        _ => bytes.first_chunk().map_or(0, |bytes| i64::from_le_bytes(*bytes)),
+    }
+}
+
+/// Reads the elements of an array's body into `numbers`; false if one of them is no number.
+pub(super) fn read_numbers(mut body: &[u8], numbers: &mut Vec<Number>) -> bool {
+    numbers.clear();
+    while let Some((Head::Number(number), len)) = Head::read(body) {
+        numbers.push(number);
+        body = &body[len..];
+    }
+    body.is_empty()
+}

@@ -1,0 +1,196 @@
+//! What writes to JSON documents take of the pool, told before they are proposed: bounds from above.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::OpRef;
+use cairn_protocol::resp::Argv;
+use cairn_store::{Db, Demand, Record, Store};
+
+use crate::added::Made;
+use crate::apply::Engine;
+use crate::data::json::{
+    BYTES_MAX, Change, Document, PART_BYTES, PART_BYTES_MIN, Path, SizeBound, UNPACKED_BYTES_MAX,
+    WHOLE_BYTES_MAX,
+};
+
+/// Header and fields in a block beside key and document.
+const BESIDE_BYTES: u64 = 96;
+/// What a head or a number grows by, and a name beside its text.
+const HEAD_BYTES: u64 = 9;
+/// What a part takes in the chunks of its list.
+const POINTER_BYTES: u64 = 16;
+/// Elements so short that they lie in those chunks themselves: the lengths, and the last part.
+const SHORT_PARTS_BYTES: u64 = 2 << 10;
+
+/// A key that a command writes to: the positions of its arguments.
+struct Target<'a> {
+    key: usize,
+    path: &'a [u8],
+    values: Range<usize>,
+}
+
+fn targets(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = Target<'_>> {
+    use CommandId as Id;
+    let (len, count) = (argv.len(), if command == Id::JsonMSet { argv.len() / 3 } else { 1 });
+    (0..count).map(move |number| {
+        let key = 1 + 3 * number;
+        let is_format = argv.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"FORMAT"));
+        let (path, values) = match command {
+            Id::JsonSet | Id::JsonMSet | Id::JsonMerge => (key + 1, key + 2..key + 3),
+            Id::JsonStrAppend if len == 3 => (len, 2..3),
+            Id::JsonStrAppend => (2, 3..4),
+            Id::JsonArrAppend => (2, 3..len),
+            Id::JsonArrInsert => (2, 4..len),
+            Id::JsonArrPop if is_format && len > 3 => (4, 0..0),
+            _ => (2, 0..0),
+        };
+        Target { key, path: argv.get(path).unwrap_or(b"."), values }
+    })
+}
+
+/// Whether a command sets or deletes whole documents, so that its arguments say all about its cost.
+pub(crate) fn names_whole_documents(command: CommandId, argv: Argv<'_>) -> bool {
+    is_for_whole(command) && targets(command, argv).all(|target| Path::spells_root(target.path))
+}
+
+fn is_for_whole(command: CommandId) -> bool {
+    use CommandId as Id;
+    matches!(command, Id::JsonSet | Id::JsonMSet | Id::JsonDel | Id::JsonForget)
+}
+
+/// How often a write may go through its documents, roughly: with several matches, each may get all its values.
+pub(crate) fn passes(op: &OpRef<'_>) -> u64 {
+    let is_single =
+        |target: Target<'_>| Path::parse(target.path).is_ok_and(|path| path.is_single());
+    if targets(op.command, op.argv()).all(is_single) { 1 } else { op.argv().total_bytes() as u64 }
+}
+
+/// Where a path leads.
+#[derive(Clone, Copy)]
+struct Reach {
+    matches: u64,
+    /// The containers around each match, and the match itself: their heads may change.
+    heads: u64,
+    /// Matches that may unpack an array.
+    packed: u64,
+}
+
+impl Engine {
+    /// The documents that an operation writes, or the parts of them.
+    pub(crate) fn made_of_documents(&self, op: &OpRef<'_>) -> Made {
+        let mut by_key = BTreeMap::<&[u8], Made>::new();
+        for target in targets(op.command, op.argv()) {
+            let Some(name) = op.argv().get(target.key) else { continue };
+            let made =
+                self.made_at(op, name, &target, by_key.get(name).map(|made| made.content_bytes));
+            by_key.entry(name).and_modify(|most| *most = larger(*most, made)).or_insert(made);
+        }
+        by_key.into_values().fold(Made::default(), |all, made| Made {
+            content_bytes: all.content_bytes.saturating_add(made.content_bytes),
+            demand: all.demand.and(made.demand),
+        })
+    }
+
+    /// `before` is what the same command writes to the key before: JSON.MSET may name one twice.
+    fn made_at(
+        &self,
+        op: &OpRef<'_>,
+        name: &[u8],
+        target: &Target<'_>,
+        before: Option<u64>,
+    ) -> Made {
+        let bounds = target.values.clone().map(|at| self.size_bound(op, at));
+        let (bytes, values) =
+            bounds.fold((0, 0), |sum, one| (sum.0 + one.bytes(), sum.1 + one.values()));
+        if is_for_whole(op.command) && Path::spells_root(target.path) {
+            return whole(name.len(), bytes);
+        }
+        // The command itself refuses a path that makes no sense.
+        let Ok(path) = Path::parse(target.path) else { return Made::default() };
+        let record = self.record(Db(op.db), name);
+        let held = record.map_or(0, |record| record.bytes());
+        let (held, reach) = match before {
+            // Nobody knows that document yet. Each of its bytes may be a match.
+            Some(before) if !path.is_single() => {
+                let held = held + before;
+                (held, Reach { matches: held, heads: held, packed: held })
+            }
+            _ => (held + before.unwrap_or(0), self.reach(&path, record)),
+        };
+        let unpacked = (reach.packed * UNPACKED_BYTES_MAX as u64).min(HEAD_BYTES * held);
+        let added = reach.matches.saturating_mul(bytes + target.path.len() as u64);
+        let growth = (added.min(BYTES_MAX as u64) + reach.heads * HEAD_BYTES + unpacked)
+            .min(BYTES_MAX as u64);
+        if before.is_some() {
+            return whole(name.len(), (held + growth).min(BYTES_MAX as u64));
+        }
+        // Each member of a patch is a place of its own.
+        let patched = if op.command == CommandId::JsonMerge { reach.matches * values } else { 0 };
+        let places = reach.heads + patched + 1;
+        // A place may lie across two parts, and have a third joined to them.
+        let written = held.min(places.saturating_mul(3 * PART_BYTES as u64)) + growth;
+        if held + growth <= WHOLE_BYTES_MAX as u64 {
+            return whole(name.len(), written);
+        }
+        let parts = (held + growth) / PART_BYTES_MIN as u64 + 1;
+        // Each place may leave a part that is not full.
+        let loose = places.min(parts) * BESIDE_BYTES + written / 8;
+        let content_bytes =
+            Change::cost_of_whole(name.len(), written.max(WHOLE_BYTES_MAX as u64 + 1))
+                + loose
+                + Store::element_cost(2 * parts);
+        let list = Store::demand_of_places(
+            parts * POINTER_BYTES + SHORT_PARTS_BYTES,
+            places + written / PART_BYTES as u64,
+        );
+        Made { content_bytes, demand: Demand::of_any_size(content_bytes).and(list) }
+    }
+
+    /// A path that names one place is not followed: what it finds may change before the operation is applied.
+    fn reach(&self, path: &Path, record: Option<Record<'_>>) -> Reach {
+        let one = Reach { matches: 1, heads: path.len() as u64 + 1, packed: 1 };
+        let Some(record) = record.filter(|_| !path.is_single()) else { return one };
+        // Damage, and too much work, the command itself tells.
+        let Ok(Some(document)) = Document::open(&self.store.view(), &record) else { return one };
+        let Ok(Ok(nodes)) = document.root().map(|root| path.find(root)) else { return one };
+        nodes.iter().fold(one, |sum, node| Reach {
+            matches: sum.matches + 1,
+            heads: sum.heads + node.depth() as u64 + 1,
+            packed: sum.packed + u64::from(node.is_packed()),
+        })
+    }
+
+    /// Of the text that is an argument, or was staged for it.
+    fn size_bound(&self, op: &OpRef<'_>, at: usize) -> SizeBound {
+        let (mut bound, argument) = (SizeBound::default(), op.argv().get(at).unwrap_or_default());
+        if !op.has_staged() || op.staged(at).is_none() {
+            bound.add(argument);
+        } else if let Some(record) = self.record(Db::STAGE, argument) {
+            // Damage is told by the command itself.
+            let _ = record.value().read(0..record.value().len(), |piece| bound.add(piece));
+        }
+        bound
+    }
+}
+
+/// A document of at most so many bytes that is written whole.
+fn whole(key_len: usize, len: u64) -> Made {
+    let content_bytes = Change::cost_of_whole(key_len, len);
+    let demand = match len <= WHOLE_BYTES_MAX as u64 && Store::holds_inline(key_len, len) {
+        true => Demand::of_lengths(content_bytes, 0..=key_len as u64 + len + BESIDE_BYTES),
+        false => {
+            let pointers = (len / PART_BYTES as u64 + 1) * POINTER_BYTES + SHORT_PARTS_BYTES;
+            Demand::of_any_size(content_bytes).and(Store::demand_of_places(pointers, u64::MAX))
+        }
+    };
+    Made { content_bytes, demand }
+}
+
+/// What covers each of the two.
+fn larger(one: Made, other: Made) -> Made {
+    let mut demand = one.demand.and(other.demand);
+    demand.bytes = one.demand.bytes.max(other.demand.bytes);
+    Made { content_bytes: one.content_bytes.max(other.content_bytes), demand }
+}

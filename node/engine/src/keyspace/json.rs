@@ -1,0 +1,107 @@
+//! Reading and changing the JSON document at a key, whatever its form.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::Flags;
+use cairn_store::{Encoding, Key, Meta, Type};
+
+use super::{Hold, ReadContext, Touch, WriteContext};
+use crate::data::json::{Change, Document, Node, WHOLE_BYTES_MAX, Work};
+use crate::failure::Outcome;
+
+/// A change that is ready to be made.
+pub(crate) struct Planned {
+    pub(crate) change: Change,
+    /// The key keeps its deadline.
+    deadline_ms: Option<u64>,
+    /// What the key counts as so far.
+    held_bytes: u64,
+}
+
+impl Planned {
+    fn growth(&self, key: &Key<'_>) -> u64 {
+        let cost = self.change.cost(key.bytes.len());
+        if let Change::Whole(_) = self.change { cost.saturating_sub(self.held_bytes) } else { cost }
+    }
+}
+
+impl<'a> ReadContext<'a> {
+    /// The document at the key, if the key exists now.
+    #[inline]
+    pub(crate) fn document(&mut self, key: &[u8]) -> Outcome<Option<Document<'a>>> {
+        match self.find(key, Touch::Use)? {
+            Some(record) => {
+                Ok(Some(Document::open(&self.view, &record)?.ok_or(WireError::WrongType)?))
+            }
+            None => Ok(None),
+        }
+    }
+
+    /// How much this reader may look at in a document.
+    pub(crate) fn work_for(&self, root: &Node<'_>) -> Work {
+        if self.hold == Hold::Lock { Work::under_lock() } else { Work::for_document(root) }
+    }
+}
+
+impl WriteContext<'_> {
+    /// The change that `plan` wants for the document at a key, or for a key that does not exist. Nothing changes yet.
+    #[inline]
+    pub(crate) fn plan_document(
+        &mut self,
+        key: &Key<'_>,
+        mut plan: impl FnMut(Option<&Document<'_>>) -> Outcome<Option<Change>>,
+    ) -> Outcome<Option<Planned>> {
+        let found = self.find_in(self.db, key, |view, record| {
+            let document = Document::open(view, record)?.ok_or(WireError::WrongType)?;
+            Ok((plan(Some(&document))?, record.deadline_ms(), record.bytes()))
+        })?;
+        let (change, deadline_ms, held_bytes) = match found {
+            Some(found) => found,
+            None => (plan(None)?, None, 0),
+        };
+        Ok(change.map(|change| Planned { change, deadline_ms, held_bytes }))
+    }
+
+    /// Makes the change that `plan` wants, if it wants one; says whether it did.
+    #[inline]
+    pub(crate) fn change_document(
+        &mut self,
+        key: &Key<'_>,
+        plan: impl FnMut(Option<&Document<'_>>) -> Outcome<Option<Change>>,
+    ) -> Outcome<bool> {
+        let Some(planned) = self.plan_document(key, plan)? else { return Ok(false) };
+        self.change_documents(&[(*key, planned)]).map(|()| true)
+    }
+
+    /// Makes all these changes, each to another key; or none, if there is no room for all.
+    #[inline]
+    pub(crate) fn change_documents(&mut self, changes: &[(Key<'_>, Planned)]) -> Outcome {
+        changes.iter().try_for_each(|(key, _)| self.store.check_key("a key", key.bytes))?;
+        match self.command.spec().flags.contains(Flags::DENYOOM) {
+            true => self.reserve(changes.iter().map(|(key, planned)| planned.growth(key)).sum())?,
+            // Even a removal may unpack an array.
+            false => self.room.forget(),
+        }
+        let mut changes = changes.iter();
+        changes.try_for_each(|(key, planned)| {
+            self.write_document(key, &planned.change, planned.deadline_ms)
+        })
+    }
+
+    /// Makes a change for which there is room. A whole document replaces whatever the key held.
+    #[inline]
+    pub(crate) fn write_document(
+        &mut self,
+        key: &Key<'_>,
+        change: &Change,
+        deadline_ms: Option<u64>,
+    ) -> Outcome {
+        let meta = Meta { ty: Type::Json, encoding: Encoding::Raw, deadline_ms };
+        match change {
+            Change::Whole(bytes) if bytes.len() <= WHOLE_BYTES_MAX => self.put(key, meta, bytes),
+            Change::Whole(_) => Ok(self.build(key, meta, |edit| change.write_parts(edit))?),
+            Change::Parts { .. } => {
+                Ok(self.edit(key, |edit| change.write_parts(edit).map(|()| ((), true)))?)
+            }
+        }
+    }
+}

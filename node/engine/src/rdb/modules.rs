@@ -1,0 +1,291 @@
+//! What modules write: RedisJSON's documents, and the names of RediSearch's indexes.
+//!
+//! ```text
+//! value:  id | pieces | 0          id: a length, with the type's name in 9 x 6 bits and its version in 10
+//! piece:  1 or 2, a length | 3, f32 | 4, f64 | 5, a string
+//! ```
+//!
+//! A document of version 3 is one string with its text. In version 2 a count follows it, and two strings if that is
+//! not 0. Version 0 has a piece for the type of each value, and pieces for what the value holds.
+
+use std::fmt;
+
+use super::skip::skip_module;
+use super::strings::bytes;
+use super::{Each, Part, Refused, Source, array, read_length, read_string, write};
+use crate::data::json::{DEPTH_MAX, Number, escape, print_number};
+
+/// The kind of a module's value.
+pub const KIND: u8 = 7;
+
+const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const JSON: &str = "ReJSON-RL";
+const INDEXES: &str = "ft_index0";
+/// RediSearch's dictionaries for spell checks. It writes their count even if there are none.
+const DICTIONARIES: &str = "scdtype00";
+
+const END: u64 = 0;
+const STRING: u64 = 5;
+
+/// A type that a module has.
+pub(super) struct Module {
+    pub(super) name: String,
+    version: u64,
+}
+
+/// What a module keeps beside all keys.
+pub(super) enum Data {
+    Nothing,
+    /// The names of indexes.
+    Indexes(Vec<Vec<u8>>),
+    Other,
+}
+
+enum Piece {
+    End,
+    Integer(u64),
+    Float(f64),
+    String(Vec<u8>),
+}
+
+impl fmt::Display for Module {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)?;
+        if self.name == JSON { write!(f, " in version {}", self.version) } else { Ok(()) }
+    }
+}
+
+impl Module {
+    pub(super) fn read(source: &mut impl Source) -> Result<Module, Refused> {
+        let id = read_length(source)?;
+        let letter = |at: u32| char::from(LETTERS[(id >> (10 + 6 * at)) as usize & 63]);
+        Ok(Module { name: (0..9).rev().map(letter).collect(), version: id & 1023 })
+    }
+
+    /// Whether its values are documents in a version that is known.
+    pub(super) fn is_json(&self) -> bool {
+        self.name == JSON && matches!(self.version, 0 | 2 | 3)
+    }
+
+    /// Reads a document to its end; returns its text.
+    pub(super) fn read_json(&self, source: &mut impl Source) -> Result<Vec<u8>, Refused> {
+        let mut text = Vec::new();
+        match self.version {
+            0 => read_node(source, 0, &mut text)?,
+            _ => text = string(source)?,
+        }
+        skip_module(source)?;
+        Ok(text)
+    }
+
+    /// Reads data that belong to no key, to their end.
+    pub(super) fn read_data(&self, source: &mut impl Source) -> Result<Data, Refused> {
+        let is_counted = matches!(self.name.as_str(), INDEXES | DICTIONARIES);
+        let data = match piece(source)? {
+            Piece::End if is_counted => return Ok(Data::Nothing),
+            Piece::End => return Ok(Data::Other),
+            Piece::Integer(0) if is_counted => Data::Nothing,
+            Piece::Integer(_) if self.name == INDEXES => return index_names(source),
+            _ => Data::Other,
+        };
+        skip_module(source).map(|()| data)
+    }
+}
+
+/// What stands behind [`KIND`] for the document with this text.
+#[must_use]
+pub fn json(text: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(text.len() + 20);
+    out.extend_from_slice(write::length(id(JSON, 3)).as_bytes());
+    out.push(STRING as u8);
+    write::push_string(&mut out, text);
+    out.push(END as u8);
+    out
+}
+
+fn id(name: &str, version: u64) -> u64 {
+    let digits = name.bytes().filter_map(|byte| LETTERS.iter().position(|letter| *letter == byte));
+    digits.fold(0, |id, digit| id << 6 | digit as u64) << 10 | version
+}
+
+/// Reads a module's value, which must be a document.
+pub(super) fn read<E: From<Refused>>(
+    source: &mut impl Source,
+    each: &mut Each<'_, E>,
+) -> Result<(), E> {
+    match Module::read(source) {
+        Ok(module) if module.is_json() => each(Part::Json(&module.read_json(source)?)),
+        _ => Err(Refused::Unknown("a module's type").into()),
+    }
+}
+
+fn piece(source: &mut impl Source) -> Result<Piece, Refused> {
+    Ok(match read_length(source)? {
+        END => Piece::End,
+        1 | 2 => Piece::Integer(read_length(source)?),
+        3 => Piece::Float(f32::from_le_bytes(array(&mut bytes(source, 4)?)?).into()),
+        4 => Piece::Float(f64::from_le_bytes(array(&mut bytes(source, 8)?)?)),
+        STRING => Piece::String(read_string(source, &mut Vec::new())?.to_vec()),
+        _ => return Err(Refused::Malformed),
+    })
+}
+
+fn string(source: &mut impl Source) -> Result<Vec<u8>, Refused> {
+    if let Piece::String(text) = piece(source)? { Ok(text) } else { Err(Refused::Malformed) }
+}
+
+fn integer(source: &mut impl Source) -> Result<u64, Refused> {
+    if let Piece::Integer(value) = piece(source)? { Ok(value) } else { Err(Refused::Malformed) }
+}
+
+/// Appends the text of a value of version 0, which has `depth` containers around it.
+fn read_node(source: &mut impl Source, depth: usize, out: &mut Vec<u8>) -> Result<(), Refused> {
+    const MEMBER: u64 = 0x80;
+    let quoted = |text: Vec<u8>, out: &mut Vec<u8>| {
+        out.push(b'"');
+        escape(&text, out);
+        out.push(b'"');
+    };
+    match integer(source)? {
+        0x01 => out.extend_from_slice(b"null"),
+        0x02 => quoted(string(source)?, out),
+        0x04 => match piece(source)? {
+            Piece::Float(value) => print_number(Number::Float(value), out),
+            _ => return Err(Refused::Malformed),
+        },
+        0x08 => print_number(Number::Signed(integer(source)? as i64), out),
+        0x10 => out.extend_from_slice(if string(source)? == b"1" { b"true" } else { b"false" }),
+        ty @ (0x20 | 0x40) if depth < DEPTH_MAX => {
+            let is_object = ty == 0x20;
+            out.push(if is_object { b'{' } else { b'[' });
+            for at in 0..integer(source)? {
+                out.extend((at > 0).then_some(b','));
+                if is_object {
+                    if integer(source)? != MEMBER {
+                        return Err(Refused::Malformed);
+                    }
+                    quoted(string(source)?, out);
+                    out.push(b':');
+                }
+                read_node(source, depth + 1, out)?;
+            }
+            out.push(if is_object { b'}' } else { b']' });
+        }
+        _ => return Err(Refused::Malformed),
+    }
+    Ok(())
+}
+
+/// The rest of a definition differs from version to version. But each begins with its name, its flags, the count of
+/// its fields, and a field's name with a number. Its rule has a score, a float, and no other name comes before that.
+fn index_names(source: &mut impl Source) -> Result<Data, Refused> {
+    let (mut names, mut recent, mut is_within) = (Vec::new(), Vec::new(), false);
+    let mut has_rule = false;
+    loop {
+        match piece(source)? {
+            Piece::End if names.is_empty() => return Ok(Data::Other),
+            Piece::End => return Ok(Data::Indexes(names)),
+            Piece::String(ty) if is_within && matches!(&ty[..], b"HASH\0" | b"JSON\0") => {
+                has_rule = true
+            }
+            Piece::Float(_) if has_rule => (is_within, has_rule) = (false, false),
+            _ if is_within => {}
+            piece => recent.push(piece),
+        }
+        use Piece::{Integer, String};
+        if let [.., String(name), Integer(_), Integer(1..), String(_), Integer(_)] = &recent[..] {
+            names.push(name.strip_suffix(b"\0").unwrap_or(name).to_vec());
+            recent.clear();
+            is_within = true;
+        }
+        recent.drain(..recent.len().saturating_sub(4));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rdb::read_value;
+
+    /// Pieces, separated by blanks: numbers, with a point floats, and else strings, `~` being a zero byte.
+    fn pieces(name: &str, version: u64, text: &str) -> Vec<u8> {
+        let mut out = write::length(id(name, version)).as_bytes().to_vec();
+        for word in text.split(' ') {
+            if let Ok(number) = word.parse::<i64>() {
+                out.push(2);
+                out.extend_from_slice(write::length(number as u64).as_bytes());
+            } else if let Ok(number) = word.parse::<f64>() {
+                out.push(4);
+                out.extend_from_slice(&number.to_le_bytes());
+            } else {
+                out.push(5);
+                write::push_string(&mut out, word.replace('~', "\0").trim_matches('\'').as_bytes());
+            }
+        }
+        out.push(0);
+        out
+    }
+
+    fn document(mut value: &[u8]) -> Result<String, Refused> {
+        let mut found = String::new();
+        read_value(KIND, &mut value, &mut |part| {
+            let Part::Json(text) = part else { panic!("{part:?}") };
+            found = String::from_utf8_lossy(text).into_owned();
+            Ok(())
+        })?;
+        assert!(value.is_empty());
+        Ok(found)
+    }
+
+    #[test]
+    fn a_document_is_written_as_redisjson_writes_it() {
+        assert_eq!(json(b"[1]"), b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x03[1]\x00");
+    }
+
+    #[test]
+    fn documents_of_all_known_versions_are_read() {
+        let tree = "32 2 128 a\" 64 5 1 16 '1' 16 '0' 8 -3 4 1.5 128 b 2 text";
+        let rows = [
+            (3, "[1]", Ok("[1]")),
+            (2, "[1] 0", Ok("[1]")),
+            (2, "[1] 1 index path", Ok("[1]")),
+            (0, tree, Ok(r#"{"a\"":[null,true,false,-3,1.5],"b":"text"}"#)),
+            (0, "64 9999999999 1", Err(Refused::Malformed)),
+            (0, &format!("{}1", "64 1 ".repeat(100_000)), Err(Refused::Malformed)),
+            (3, "7", Err(Refused::Malformed)),
+            (9, "[1]", Err(Refused::Unknown("a module's type"))),
+        ];
+        for (version, text, wanted) in rows {
+            assert_eq!(
+                document(&pieces(JSON, version, text)),
+                wanted.map(str::to_owned),
+                "{version}"
+            );
+        }
+    }
+
+    #[test]
+    fn indexes_are_found_by_their_beginnings() {
+        let names = |module: &str, text: &str| {
+            let bytes = pieces(module, 25, text);
+            let mut source = &bytes[..];
+            let data = Module::read(&mut source).unwrap().read_data(&mut source).unwrap();
+            assert!(source.is_empty());
+            match data {
+                Data::Nothing => "nothing".to_owned(),
+                Data::Other => "other".to_owned(),
+                Data::Indexes(names) => names.join(&b' ').escape_ascii().to_string(),
+            }
+        };
+        // Fields, a rule, stop words, a timeout and aliases.
+        let first = "books~ 51 2 title~ 0 1 0 -1 0 1.0 tags~ 1 $.tags~ 8 0 -1 1 , JSON~ 1 book:~ 0 0 0 0 1.0 0 \
+                     2 a the 0 1 alias~";
+        let second = "users~ 51 1 age~ 0 2 0 -1 HASH~ 1 user:~ 0 0 0 0 1.0 0 0 0";
+        assert_eq!(names(INDEXES, &format!("2 {first} {second}")), "books users");
+        assert_eq!(names(INDEXES, &format!("2 {second} {first}")), "users books");
+        assert_eq!(names(INDEXES, "0"), "nothing");
+        assert_eq!(names(INDEXES, "1 unknown"), "other");
+        assert_eq!(names(DICTIONARIES, "0"), "nothing");
+        assert_eq!(names(DICTIONARIES, "1 words 1 word"), "other");
+    }
+}
