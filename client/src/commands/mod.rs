@@ -10,6 +10,7 @@ pub mod fields;
 pub mod geo;
 pub mod hashes;
 pub mod hyperloglog;
+pub mod json;
 pub mod keys;
 pub mod lists;
 pub mod pubsub;

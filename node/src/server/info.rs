@@ -332,6 +332,9 @@ fn executable() -> String {
 /// A section: its name and how its lines are written.
 type Section = (&'static str, fn(&Snapshot, &mut Lines));
 
+/// What clients look for among the modules, though it is built in: each name with the version whose commands there are.
+pub(super) const MODULES: [(&str, i64); 2] = [("search", 80800), ("ReJSON", 80800)];
+
 /// In the order of Redis, ours last.
 const SECTIONS: &[Section] = &[
     ("Server", server),
@@ -341,7 +344,7 @@ const SECTIONS: &[Section] = &[
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", cpu),
-    ("Modules", |_, _| {}),
+    ("Modules", modules),
     ("Commandstats", commandstats),
     ("Errorstats", errorstats),
     ("Latencystats", latencystats),
@@ -390,6 +393,13 @@ impl Lines {
     fn bytes(&mut self, name: &str, bytes: u64) {
         self.field(name, bytes);
         self.field(&format!("{name}_human"), human_bytes(bytes));
+    }
+}
+
+fn modules(_: &Snapshot, lines: &mut Lines) {
+    for (name, version) in MODULES {
+        let about = "api=1,filters=0,usedby=[],using=[],options=[]";
+        lines.field("module", format_args!("name={name},ver={version},{about}"));
     }
 }
 

@@ -32,7 +32,6 @@ const ALIKE: &[&str] = &[
     "LATENCY HISTORY command",
     "LATENCY GRAPH command",
     "LATENCY GRAPH",
-    "MODULE LIST",
     "MEMORY PURGE",
     "MEMORY NOSUCH",
     "SAVE",

@@ -16,6 +16,7 @@ mod eviction;
 mod feeds;
 mod http;
 mod io_threads;
+mod json;
 mod kill9;
 mod long_commands;
 mod long_names;

@@ -37,7 +37,7 @@ fn command(args: &[&str]) -> Command {
     command
 }
 
-fn cairn(args: &[&str]) -> Result<String, String> {
+pub(crate) fn cairn(args: &[&str]) -> Result<String, String> {
     let Output { status, stderr, .. } = command(args).output().expect("the binary runs");
     let said = String::from_utf8_lossy(&stderr).into_owned();
     if status.success() { Ok(said) } else { Err(said) }
@@ -307,19 +307,19 @@ fn what_a_module_wrote_is_refused_by_name_or_left_out() {
     let node = NodeOptions::new(data.path()).start();
     let (file, to) = (data.path().join("modules.rdb"), node.address().to_string());
     let letters = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let id = "ReJSON-RL"
+    let id = "MBbloom--"
         .chars()
         .fold(0u64, |id, letter| id << 6 | letters.find(letter).expect("a letter") as u64);
-    let mut bytes = b"REDIS0011\x00\x01a\x01v\x07\x04json\x81".to_vec();
+    let mut bytes = b"REDIS0011\x00\x01a\x01v\x07\x04seen\x81".to_vec();
     bytes.extend((id << 10 | 3).to_be_bytes());
     bytes.extend(b"\x05\x02{}\x00\x00\x01b\x01v\xff\0\0\0\0\0\0\0\0");
     fs::write(&file, &bytes).expect("written");
     let refused = cairn(&["import", text(&file), "--to", &to]).expect_err("it cannot hold it");
-    assert!(refused.contains("'json'") && refused.contains("ReJSON-RL"), "{refused}");
+    assert!(refused.contains("'seen'") && refused.contains("MBbloom--"), "{refused}");
     let said = cairn(&["import", text(&file), "--to", &to, "--replace", "--skip-unsupported"]);
     let said = said.expect("the rest is imported");
     assert!(
-        said.contains("2 keys imported") && said.contains("left out: the key 'json'"),
+        said.contains("2 keys imported") && said.contains("left out: the key 'seen'"),
         "{said}"
     );
     assert_eq!(ok(&mut node.connect(), &["DBSIZE"]).int(), Some(2));

@@ -213,7 +213,7 @@ fn shown(content: &[u8]) -> Result<String, Refused> {
     read_value::<Refused>(*kind, &mut rest, &mut |part| {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         parts.push(match part {
-            Part::String(value) => text(value),
+            Part::String(value) | Part::Json(value) => text(value),
             Part::Element(element) => format!("[{}]", text(element)),
             Part::Member(member) => format!("{{{}}}", text(member)),
             Part::Field(field, value) => format!("{}={}", text(field), text(value)),
@@ -328,7 +328,10 @@ fn damage_is_refused_or_read_and_never_grows_without_end() {
         let mut bytes = 0;
         let read = read_value::<Refused>(*kind, &mut rest, &mut |part| {
             bytes += match part {
-                Part::String(text) | Part::Element(text) | Part::Member(text) => text.len(),
+                Part::String(text)
+                | Part::Element(text)
+                | Part::Member(text)
+                | Part::Json(text) => text.len(),
                 Part::Field(field, value) | Part::Expiring(field, value, _) => {
                     field.len() + value.len()
                 }

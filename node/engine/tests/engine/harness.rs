@@ -185,6 +185,9 @@ fn value<'a>(store: &'a Store, record: &Record<'a>) -> cairn_store::Result<Vec<u
         })?;
         return Ok(out);
     }
+    if record.ty() == Type::Json {
+        return Ok(cairn_engine::value_hash(&store.view(), record)?.to_le_bytes().to_vec());
+    }
     let tree = store.tree(record).filter(|_| record.ty() == Type::Stream);
     let Some(tree) = tree else { return record.value().to_vec() };
     let mut out: Vec<u8> = tree.words()?.iter().flat_map(|word| word.to_le_bytes()).collect();

@@ -9,7 +9,7 @@ use cairn_protocol::command::{Spec, TABLE};
 use super::harness::Rng;
 
 /// Types of values. A key's name begins with that of its own.
-pub const TYPES: [&str; 7] = ["string", "hash", "list", "set", "zset", "stream", "sketch"];
+pub const TYPES: [&str; 8] = ["string", "hash", "list", "set", "zset", "stream", "sketch", "json"];
 
 /// What requests are about.
 #[derive(Clone, Copy, Debug)]
@@ -79,6 +79,34 @@ fn any_payload(rng: &mut Rng, style: Style) -> Vec<u8> {
         }
     }
     payload::seal(content, payload::VERSION)
+}
+
+/// Paths into the documents of [`any_json`].
+const PATHS: [&str; 12] = [
+    "$",
+    "$",
+    ".",
+    "$.*",
+    "$..*",
+    "$.text",
+    ".list",
+    "$.list[0]",
+    "$.vector[1]",
+    "$..flag",
+    "$.new",
+    "$.list[*]",
+];
+
+/// A document with values of all kinds, or a string. Some are so long that they lie in parts.
+fn any_json(rng: &mut Rng, typical: u64) -> String {
+    let text = format!("\"{}\"", "v".repeat(rng.below(2 * typical) as usize));
+    if rng.one_in(4) {
+        return text;
+    }
+    let most = if rng.one_in(10) { 2000 } else { 4 };
+    let vector = ",1".repeat(rng.below(2 * most) as usize);
+    let list = r#",{"flag":true,"n":1}"#.repeat(rng.below(most) as usize);
+    format!(r#"{{"text":{text},"vector":[0{vector}],"flag":false,"list":[2{list}],"n":3}}"#)
 }
 
 /// A stream of `len` entries, of which one consumer has the first `pending`.
@@ -180,11 +208,18 @@ impl Request<'_> {
                     Group::SortedSet | Group::Geo => Some(4),
                     Group::Stream => Some(5),
                     Group::HyperLogLog => Some(6),
+                    Group::Json => Some(7),
                     _ => None,
                 };
                 let ty = ty.unwrap_or_else(|| rng.below(TYPES.len() as u64) as usize);
                 format!("{}:{}", TYPES[ty], rng.below(keys))
             }
+            (_, "path") if self.group == Group::Json => rng.pick(&PATHS).to_owned(),
+            (_, "value") if self.group == Group::Json => any_json(rng, typical),
+            (_, "index" | "start" | "stop") if self.group == Group::Json => {
+                rng.below(3).to_string()
+            }
+            (_, "number") if self.group == Group::Json => rng.pick(&["2", "0.5", "-1"]).to_owned(),
             (ArgType::Pattern, _) => "*".to_owned(),
             (_, "group" | "groupname") => format!("group:{}", rng.below(2)),
             (_, "consumer" | "consumername") => format!("consumer:{}", rng.below(3)),

@@ -130,6 +130,7 @@ fn reads_are_put_off_whose_effort_grows_with_their_keys() {
         run(&["XGROUP", "CREATECONSUMER", "stream:0", "group:0", &member]);
     }
     run(&["XREADGROUP", "GROUP", "group:0", "consumer:0", "STREAMS", "stream:0", ">"]);
+    run(&["JSON.SET", "json:0", "$", &format!("[{}[]]", "[1,true],".repeat(50_000))]);
     run(&["FT.CREATE", "name:0", "PREFIX", "1", "document:", "SCHEMA", "member:0", "TAG"]);
     for n in 0..950 {
         run(&["HSET", &format!("document:{n}"), "member:0", &n.to_string()]);

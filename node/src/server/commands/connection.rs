@@ -165,7 +165,7 @@ fn greet(cx: &Context<'_>, w: &mut Writer<'_>) {
         w.bulk(text.as_bytes());
     }
     w.bulk(b"modules");
-    w.array(0);
+    super::diagnostics::modules(w);
 }
 
 /// RESET

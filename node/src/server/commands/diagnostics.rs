@@ -13,7 +13,7 @@ use crate::ops::metrics::{COMMAND_BUCKETS, CommandTotals, command_bucket_end};
 use crate::ops::units::human_bytes;
 use crate::ops::{clock, entropy};
 use crate::server::http::problems;
-use crate::server::info::{REDIS_VERSION, Snapshot};
+use crate::server::info::{MODULES, REDIS_VERSION, Snapshot};
 use crate::server::latency::{Event, Sample};
 
 /// Samples that LATENCY GRAPH draws, and how long its longest bar is.
@@ -229,10 +229,7 @@ pub(super) fn memory_doctor(s: &Snapshot, w: &mut Writer<'_>) {
     w.verbatim(b"txt", &text);
 }
 
-/// What clients look for among the modules, though it is built in: each name with the version whose commands there are.
-const MODULES: [(&str, i64); 2] = [("search", 80800), ("ReJSON", 80800)];
-
-/// MODULE LIST
+/// MODULE LIST, and the same list in HELLO
 pub(super) fn modules(w: &mut Writer<'_>) {
     w.array(MODULES.len());
     for (name, version) in MODULES {

@@ -59,10 +59,14 @@ impl Asked {
 
 /// JSON.TYPE key [path]
 pub(crate) fn type_of(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let path = path_at(argv, 2)?;
     if w.proto() == Proto::Resp3 {
         w.array(1);
     }
+    let path = match path_at(argv, 2) {
+        // A legacy path that makes no sense is one without a match.
+        Err(_) if Path::spells_legacy(&argv[2]) => return cx.document(&argv[1]).map(|_| w.null()),
+        path => path?,
+    };
     Asked::default().answer(cx, &argv[1], &path, w, |node, w| {
         w.bulk(match node.kind() {
             Kind::Null => b"null",

@@ -11,8 +11,6 @@ pub(super) enum Format {
     /// As JSON text.
     Text,
     /// Numbers, booleans and null as such, all else as text.
-    Scalars,
-    /// The same within the outermost array or map.
     Expand1,
     /// Arrays, maps and scalars throughout.
     Expand,
@@ -27,20 +25,20 @@ impl Format {
     }
 
     pub(super) fn reply(self, node: &Node<'_>, w: &mut Writer<'_>) -> Outcome {
-        let inner = if self == Format::Expand { Format::Expand } else { Format::Scalars };
         match (self, node.kind()) {
-            (Format::Text, _) | (Format::Expand1 | Format::Scalars, Kind::String) => text(node, w)?,
-            (Format::Scalars, Kind::Array | Kind::Object) => text(node, w)?,
+            (Format::Text, _) | (Format::Expand1, Kind::String | Kind::Array | Kind::Object) => {
+                text(node, w)?
+            }
             (_, Kind::Array) => {
                 w.array(node.len());
-                node.children().try_for_each(|child| inner.reply(&child?, w))?;
+                node.children().try_for_each(|child| self.reply(&child?, w))?;
             }
             (_, Kind::Object) => {
                 w.map(node.len());
                 for entry in node.entries() {
                     let (name, value) = entry?;
                     w.bulk(&name);
-                    inner.reply(&value, w)?;
+                    self.reply(&value, w)?;
                 }
             }
             (_, Kind::Boolean) => w.bool(node.as_bool() == Some(true)),

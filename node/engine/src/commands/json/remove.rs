@@ -4,7 +4,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::{edit, outermost, path_at, reply_len};
-use crate::data::json::{Edits, Kind, Number};
+use crate::data::json::{Edits, Kind, Node, Number};
 use crate::failure::Outcome;
 use crate::keyspace::WriteContext;
 
@@ -15,7 +15,11 @@ pub(crate) fn del(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         let Some(document) = document else { return Ok(None) };
         let (nodes, mut edits) =
             (outermost(path_at(argv, 2)?.find(document.root()?)?), Edits::default());
-        (count, goes) = (nodes.len(), nodes.iter().any(|node| node.is_root()));
+        // RedisJSON keeps no document that has lost all that it held.
+        let (root, outer) =
+            (document.root()?, nodes.iter().filter(|node| node.depth() == 1).count());
+        goes = nodes.iter().any(Node::is_root) || outer > 0 && outer == root.len();
+        count = nodes.len();
         if !goes {
             nodes.iter().try_for_each(|node| edits.remove(node))?;
         }
@@ -34,13 +38,14 @@ pub(crate) fn clear(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     }
     edit(cx, &argv[1], &path_at(argv, 2)?, |mut nodes, edits| {
         nodes.retain(|node| node.len() > 0 || node.as_f64().is_some_and(|value| value != 0.0));
-        let nodes = outermost(nodes);
-        for node in &nodes {
+        let outer = outermost(nodes.clone());
+        for node in &outer {
             match node.kind() {
                 Kind::Array | Kind::Object => edits.clear(node)?,
                 _ => edits.set_number(node, Number::Signed(0))?,
             }
         }
+        nodes.retain(|node| outer.binary_search_by_key(&node.place(), Node::place).is_ok());
         reply_len(nodes.len(), w)
     })
 }

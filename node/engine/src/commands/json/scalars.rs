@@ -127,6 +127,7 @@ pub(crate) fn strappend(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
     // The value is wrong only if there is a string to append it to.
     let (value, mut mistake) = match parse(text, None) {
         Ok(value) => (Some(value), None),
+        Err(mistake) if str::from_utf8(text).is_err() => return Err(mistake),
         Err(mistake) => (None, Some(mistake)),
     };
     let more = match &value {

@@ -8,7 +8,7 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::outermost;
 use crate::data::json::{
-    self, BYTES_MAX, Change, Document, Edits, Kind, Last, Parsed, Path, Precision, parse,
+    self, Change, Document, Edits, Kind, Last, Parsed, Path, Precision, parse,
 };
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::{Planned, WriteContext};
@@ -146,13 +146,12 @@ fn plan(
         (Some(document), _) if !path.is_root() || mode == Mode::Merge => document,
         _ => return Ok(Some(Change::Whole(value.bytes))),
     };
-    let (nodes, mut edits) = (outermost(path.find(document.root()?)?), Edits::default());
+    let (nodes, mut edits) = (path.find(document.root()?)?, Edits::default());
     match mode {
-        Mode::Set | Mode::Replace => nodes.iter().try_for_each(|node| edits.set(node, &value))?,
-        Mode::Merge if nodes.len().saturating_mul(value.bytes.len()) > BYTES_MAX => {
-            return Err(json::too_long());
+        Mode::Set | Mode::Replace => {
+            outermost(nodes.clone()).iter().try_for_each(|node| edits.set(node, &value))?
         }
-        Mode::Merge => nodes.iter().try_for_each(|node| json::merge(&mut edits, node, &value))?,
+        Mode::Merge => json::merge(&mut edits, &nodes, &value)?,
         Mode::Add if path.is_single() && !nodes.is_empty() => return Ok(None),
         Mode::Add => {}
     }

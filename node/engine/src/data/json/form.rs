@@ -216,9 +216,9 @@ pub(super) fn end(start: usize, room: usize, head: Head, out: &mut Vec<u8>) {
     head.write(out);
     let (mut bytes, len) = ([0; HEAD_BYTES_MAX], out.len() - end);
     bytes[..len].copy_from_slice(&out[end..]);
-    out.resize(end + len - room, 0);
     if len != room {
         out.copy_within(start + room..end, start + len);
     }
+    out.truncate(end + len - room);
     out[start..start + len].copy_from_slice(&bytes[..len]);
 }

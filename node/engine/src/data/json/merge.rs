@@ -1,6 +1,6 @@
 //! Merge patches (RFC 7396), as edits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_store::Result;
 
@@ -9,15 +9,34 @@ use super::edit::{Edits, check_depth};
 use super::form::{self, HEAD_BYTES_MAX, Head, Kind};
 use super::node::Node;
 use super::parse::Parsed;
+use super::{BYTES_MAX, too_long};
 use crate::failure::Outcome;
 
-/// Adds the edits that merge a patch into a node. No other edit may lie within that node.
-pub(crate) fn merge(edits: &mut Edits<'_>, target: &Node<'_>, patch: &Parsed) -> Outcome {
-    check_depth(target, patch.depth)?;
-    merge_node(edits, target, &Document::of(&patch.bytes).root()?)
+/// Adds the edits that merge a patch into each of these nodes. Where one lies within another, the outer one's patch wins.
+pub(crate) fn merge(edits: &mut Edits<'_>, targets: &[Node<'_>], patch: &Parsed) -> Outcome {
+    if targets.len().saturating_mul(patch.bytes.len()) > BYTES_MAX {
+        return Err(too_long());
+    }
+    let (document, mut targets) = (Document::of(&patch.bytes), targets.to_vec());
+    targets.sort_unstable_by_key(Node::place);
+    let mut merged = BTreeSet::new();
+    for target in &targets {
+        check_depth(target, patch.depth)?;
+        merge_node(edits, target, &document.root()?, &mut merged)?;
+    }
+    Ok(())
 }
 
-fn merge_node(edits: &mut Edits<'_>, target: &Node<'_>, patch: &Node<'_>) -> Outcome {
+/// `merged` has the places of the nodes that have their edits. A second patch could add the same member again.
+fn merge_node(
+    edits: &mut Edits<'_>,
+    target: &Node<'_>,
+    patch: &Node<'_>,
+    merged: &mut BTreeSet<usize>,
+) -> Outcome {
+    if !merged.insert(target.place()) {
+        return Ok(());
+    }
     if target.kind() != Kind::Object || patch.kind() != Kind::Object {
         let mut bytes = Vec::new();
         write_without_nulls(patch, &mut bytes)?;
@@ -31,7 +50,7 @@ fn merge_node(edits: &mut Edits<'_>, target: &Node<'_>, patch: &Node<'_>) -> Out
         let (name, old) = member?;
         match unmet.remove(&*name) {
             Some(new) if new.kind() == Kind::Null => edits.remove(&old)?,
-            Some(new) => merge_node(edits, &old, &new)?,
+            Some(new) => merge_node(edits, &old, &new, merged)?,
             None => {}
         }
     }

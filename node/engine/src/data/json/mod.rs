@@ -74,7 +74,7 @@ pub(crate) const BYTES_MAX: usize = 64 << 20;
 /// Text does not say that numbers had 16 bits. So a restored document may be four times as long as its original.
 const RESTORED_BYTES_MAX: usize = 4 * BYTES_MAX;
 
-pub(crate) fn too_long() -> Failure {
+fn too_long() -> Failure {
     Failure::reply("ERR a JSON document may take 64 MiB at most")
 }
 

@@ -50,7 +50,7 @@ impl Path {
     /// The path that a text spells. The error says where the text is wrong.
     #[inline]
     pub(crate) fn parse(text: &[u8]) -> Outcome<Path> {
-        let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..]);
+        let is_legacy = Path::spells_legacy(text);
         let steps =
             if Path::spells_root(text) { Vec::new() } else { parse::steps(text, is_legacy)? };
         Ok(Path { steps, is_legacy })
@@ -59,6 +59,11 @@ impl Path {
     /// Whether a text is one of the two usual paths for the whole document.
     pub(crate) fn spells_root(text: &[u8]) -> bool {
         matches!(text, b"$" | b".")
+    }
+
+    /// Whether a text is taken for a legacy path.
+    pub(crate) fn spells_legacy(text: &[u8]) -> bool {
+        !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..])
     }
 
     pub(crate) fn is_legacy(&self) -> bool {

@@ -139,10 +139,10 @@ fn parts_that_are_passed_over_and_what_is_none() {
         file.extend([&[END][..], &[0; 8]].concat());
         file
     };
-    // "ReJSON-RL" with version 3, as six bits a letter.
+    // "MBbloom--" with version 3, as six bits a letter.
     let letters = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let letter = |name: u8| letters.iter().position(|letter| *letter == name).expect("a letter");
-    let id = b"ReJSON-RL".iter().fold(0, |id, name| id << 6 | letter(*name) as u64) << 10 | 3;
+    let id = b"MBbloom--".iter().fold(0, |id, name| id << 6 | letter(*name) as u64) << 10 | 3;
     let module = [&[0x81][..], &id.to_be_bytes()].concat();
     let values = b"\x01\x05\x02\x40\x80\x03abcd\x04abcdefgh\x05\x03xyz\x00";
     type Wanted = Result<&'static [&'static str], &'static str>;
@@ -151,7 +151,7 @@ fn parts_that_are_passed_over_and_what_is_none() {
         ("0012", b"\xf4\x01\x02\x03\xfe\x05\x00\x01k\xc0\x07".to_vec(), Ok(&["5 k: 7"])),
         ("0006", b"\xfd\x01\x00\x00\x00\x00\x01k\x01v".to_vec(), Ok(&["0 k until 1000: v"])),
         ("0012", b"\x19\x01h\x08\x07\x06\x05\x04\x03\x02\x01\x01x".to_vec(), Ok(&["0 h: kind 25"])),
-        ("0010", [b"\x07\x01j", &module[..], values].concat(), Ok(&["0 j: module ReJSON-RL"])),
+        ("0010", [b"\x07\x01j", &module[..], values].concat(), Ok(&["0 j: module MBbloom--"])),
         ("0010", [b"\xf7", &module[..], b"\x02\x01", values].concat(), Ok(&[])),
         ("0010", b"\x08\x01k\x01v".to_vec(), Err("'k' is of kind 8")),
         ("0015", Vec::new(), Err("RDB version 15")),

@@ -20,6 +20,7 @@ const COMPILING_LOOKS: usize = 500;
 pub(super) enum Filter {
     Any(Vec<Filter>),
     All(Vec<Filter>),
+    Not(Box<Filter>),
     Exists(Term),
     Compare(Term, Comparison, Term),
     /// The pattern stands in the path. None if it is no pattern: it then matches nothing.
@@ -39,7 +40,6 @@ pub(super) enum Term {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Comparison {
     Equal,
-    NotEqual,
     Less,
     LessOrEqual,
     Greater,
@@ -92,6 +92,7 @@ impl Filter {
                 }
                 Ok(!decisive)
             }
+            Filter::Not(filter) => Ok(!filter.holds(current, root, work)?),
             Filter::Exists(term) => term.with(current, root, work, |_, _| Ok(true)),
             Filter::Matches(_, None) => Ok(false),
             Filter::Matches(term, Some(pattern)) => {
@@ -137,7 +138,6 @@ impl Comparison {
         }
         let wanted = match self {
             Comparison::Equal => return Ok(left.equals(right)?),
-            Comparison::NotEqual => return Ok(!left.equals(right)?),
             Comparison::Matches => {
                 work.spend(COMPILING_LOOKS + right.range().len())?;
                 let pattern = right.string()?.and_then(|text| Pattern::new(&text));

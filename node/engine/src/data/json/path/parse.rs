@@ -204,9 +204,12 @@ impl<'t> Parser<'t> {
             return if self.takes(")") { Ok(filter) } else { Err(self.wrong("')'")) };
         }
         let left = self.term()?;
+        if self.takes("!=") {
+            // It also holds where a term has no value.
+            return Ok(Filter::Not(Box::new(Filter::Compare(left, Equal, self.term()?))));
+        }
         let operators = [
             ("==", Equal),
-            ("!=", NotEqual),
             ("<=", LessOrEqual),
             (">=", GreaterOrEqual),
             ("=~", Matches),

@@ -1,0 +1,279 @@
+//! JSON documents. Values are JSON text, so that any library can write and read them.
+//!
+//! Paths begin with `$`. A method that answers for each match has `None` for a match of another type.
+
+use cairn_protocol::resp::Value;
+
+use crate::client::Client;
+use crate::cmd::Cmd;
+use crate::error::Error;
+use crate::reply::{FromValue, List};
+
+/// Options of JSON.SET. The default sets the value as it is, whatever is there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JsonSetOptions {
+    /// Only if the path has a match (`Some(true)`, XX), or only if it has none (`Some(false)`, NX).
+    pub exists: Option<bool>,
+    /// The type to which arrays of numbers are rounded (FPHA).
+    pub precision: Option<Precision>,
+}
+
+/// A type of floating point numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Precision {
+    /// 16 bits, with the range of 32.
+    Bf16,
+    /// 16 bits.
+    Fp16,
+    /// 32 bits.
+    Fp32,
+    /// 64 bits.
+    Fp64,
+}
+
+impl Precision {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Bf16 => "BF16",
+            Self::Fp16 => "FP16",
+            Self::Fp32 => "FP32",
+            Self::Fp64 => "FP64",
+        }
+    }
+}
+
+fn at(name: &str, key: impl AsRef<[u8]>, path: &str) -> Cmd {
+    Cmd::new(name).arg(key).arg(path)
+}
+
+/// # Errors
+/// All methods: see [`Error`]; the server's for a key of another type, and for a path or a text that makes no sense.
+/// Most also fail for a key that does not exist.
+impl Client {
+    /// JSON.SET: whether the value was set.
+    pub async fn json_set(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+        value: &str,
+        options: JsonSetOptions,
+    ) -> Result<bool, Error> {
+        let mut cmd = at("JSON.SET", key, path).arg(value);
+        if let Some(exists) = options.exists {
+            cmd = cmd.arg(if exists { "XX" } else { "NX" });
+        }
+        if let Some(precision) = options.precision {
+            cmd = cmd.arg("FPHA").arg(precision.name());
+        }
+        self.call::<Option<()>>(cmd).await.map(|done| done.is_some())
+    }
+
+    /// JSON.MSET: each key with a path and a value.
+    pub async fn json_mset<K: AsRef<[u8]>>(&self, values: &[(K, &str, &str)]) -> Result<(), Error> {
+        let add =
+            |cmd: Cmd, (key, path, value): &(K, &str, &str)| cmd.arg(key).arg(path).arg(value);
+        self.call(values.iter().fold(Cmd::new("JSON.MSET"), add)).await
+    }
+
+    /// JSON.MERGE: whether the path had a place for the patch. A null in the patch removes a member.
+    pub async fn json_merge(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+        patch: &str,
+    ) -> Result<bool, Error> {
+        self.call::<Option<()>>(at("JSON.MERGE", key, path).arg(patch))
+            .await
+            .map(|done| done.is_some())
+    }
+
+    /// JSON.GET without a path: the whole document, if the key exists.
+    pub async fn json_document(&self, key: impl AsRef<[u8]>) -> Result<Option<String>, Error> {
+        self.call(Cmd::new("JSON.GET").arg(key)).await
+    }
+
+    /// JSON.GET: an array of the matches, if the key exists.
+    pub async fn json_get(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+    ) -> Result<Option<String>, Error> {
+        self.call(at("JSON.GET", key, path)).await
+    }
+
+    /// JSON.MGET: the same for each key that holds a document.
+    pub async fn json_mget(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+        path: &str,
+    ) -> Result<Vec<Option<String>>, Error> {
+        self.each(Cmd::new("JSON.MGET").args(keys).arg(path)).await
+    }
+
+    /// JSON.DEL: how many values were deleted.
+    pub async fn json_del(&self, key: impl AsRef<[u8]>, path: &str) -> Result<u64, Error> {
+        self.call(at("JSON.DEL", key, path)).await
+    }
+
+    /// JSON.CLEAR: how many containers were emptied, and numbers set to 0.
+    pub async fn json_clear(&self, key: impl AsRef<[u8]>, path: &str) -> Result<u64, Error> {
+        self.call(at("JSON.CLEAR", key, path)).await
+    }
+
+    /// JSON.TOGGLE: the new values.
+    pub async fn json_toggle(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+    ) -> Result<Vec<Option<bool>>, Error> {
+        self.each(at("JSON.TOGGLE", key, path)).await
+    }
+
+    /// JSON.TYPE: the names of the types; none if the key does not exist.
+    pub async fn json_type(&self, key: impl AsRef<[u8]>, path: &str) -> Result<Vec<String>, Error> {
+        let reply: Option<List<Value>> = self.call(at("JSON.TYPE", key, path)).await?;
+        let mut names = Vec::new();
+        for item in reply.into_iter().flat_map(|list| list.0) {
+            match item {
+                // RESP3 has one more array around them.
+                Value::Array(_) => names.extend(List::<String>::from_value(item)?.0),
+                _ => names.extend(Option::<String>::from_value(item)?),
+            }
+        }
+        Ok(names)
+    }
+
+    /// JSON.NUMINCRBY: the new numbers. `by` is JSON text, so that an integer leaves integers what they are.
+    pub async fn json_num_incr_by(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+        by: &str,
+    ) -> Result<Vec<Option<f64>>, Error> {
+        self.numbers(at("JSON.NUMINCRBY", key, path).arg(by)).await
+    }
+
+    /// JSON.NUMMULTBY, in the same way.
+    pub async fn json_num_mult_by(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+        by: &str,
+    ) -> Result<Vec<Option<f64>>, Error> {
+        self.numbers(at("JSON.NUMMULTBY", key, path).arg(by)).await
+    }
+
+    /// JSON.STRAPPEND: the new lengths in bytes. `value` is JSON text, with its quotes.
+    pub async fn json_str_append(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+        value: &str,
+    ) -> Result<Vec<Option<u64>>, Error> {
+        self.each(at("JSON.STRAPPEND", key, path).arg(value)).await
+    }
+
+    /// JSON.STRLEN: lengths in bytes.
+    pub async fn json_str_len(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+    ) -> Result<Vec<Option<u64>>, Error> {
+        self.each(at("JSON.STRLEN", key, path)).await
+    }
+
+    /// JSON.ARRAPPEND: the new lengths.
+    pub async fn json_arr_append(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+        values: &[&str],
+    ) -> Result<Vec<Option<u64>>, Error> {
+        self.each(at("JSON.ARRAPPEND", key, path).args(values)).await
+    }
+
+    /// JSON.ARRINSERT: the new lengths. A negative index counts from the end.
+    pub async fn json_arr_insert(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+        index: i64,
+        values: &[&str],
+    ) -> Result<Vec<Option<u64>>, Error> {
+        self.each(at("JSON.ARRINSERT", key, path).int(index).args(values)).await
+    }
+
+    /// JSON.ARRINDEX: where the value first stands, or -1.
+    pub async fn json_arr_index(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+        value: &str,
+    ) -> Result<Vec<Option<i64>>, Error> {
+        self.each(at("JSON.ARRINDEX", key, path).arg(value)).await
+    }
+
+    /// JSON.ARRLEN
+    pub async fn json_arr_len(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+    ) -> Result<Vec<Option<u64>>, Error> {
+        self.each(at("JSON.ARRLEN", key, path)).await
+    }
+
+    /// JSON.ARRPOP: the removed elements; `None` also for an empty array. -1 is the last element.
+    pub async fn json_arr_pop(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+        index: i64,
+    ) -> Result<Vec<Option<String>>, Error> {
+        self.each(at("JSON.ARRPOP", key, path).int(index)).await
+    }
+
+    /// JSON.ARRTRIM: the new lengths. The elements at `start` and `stop` stay.
+    pub async fn json_arr_trim(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+        start: i64,
+        stop: i64,
+    ) -> Result<Vec<Option<u64>>, Error> {
+        self.each(at("JSON.ARRTRIM", key, path).int(start).int(stop)).await
+    }
+
+    /// JSON.OBJKEYS: the names of the members, in their order.
+    pub async fn json_obj_keys(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+    ) -> Result<Vec<Option<Vec<String>>>, Error> {
+        let all = self.each::<List<String>>(at("JSON.OBJKEYS", key, path)).await?;
+        Ok(all.into_iter().map(|names| names.map(|names| names.0)).collect())
+    }
+
+    /// JSON.OBJLEN
+    pub async fn json_obj_len(
+        &self,
+        key: impl AsRef<[u8]>,
+        path: &str,
+    ) -> Result<Vec<Option<u64>>, Error> {
+        self.each(at("JSON.OBJLEN", key, path)).await
+    }
+
+    async fn each<T: FromValue>(&self, cmd: Cmd) -> Result<Vec<Option<T>>, Error> {
+        self.call::<List<_>>(cmd).await.map(|list| list.0)
+    }
+
+    /// RESP3 has an array of them, and RESP2 the text of one.
+    async fn numbers(&self, cmd: Cmd) -> Result<Vec<Option<f64>>, Error> {
+        let reply: Value = self.call(cmd).await?;
+        if let Value::Array(_) = reply {
+            return List::from_value(reply).map(|list| list.0);
+        }
+        let text = String::from_value(reply)?;
+        let items = text.trim_matches(['[', ']']).split(',').filter(|item| !item.is_empty());
+        Ok(items.map(|item| item.parse().ok()).collect())
+    }
+}
