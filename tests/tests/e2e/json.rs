@@ -1,12 +1,15 @@
 //! JSON documents in whole nodes: after a kill, in files, over several shards, and through the client library.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use cairn_client::Client;
 use cairn_client::commands::json::{JsonSetOptions, Precision};
+use cairn_store::layout::pool::{JSON, sb};
 use cairn_tests::cluster::{Cluster, await_spread, insist};
 use cairn_tests::node::NodeOptions;
+use cairn_tests::pools;
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::backup::{back_up, ok, restore, text};
@@ -57,6 +60,11 @@ fn documents_outlive_a_kill_and_travel_in_files() {
         assert_eq!(ok(&mut conn, &["JSON.GET", "short"]), r#"{"n":3}"#);
         let (options, _) = node.stop();
         cairn(&["check", "--deep", "--dir", text(options.dir())]).expect("the pool is sound");
+        // Older builds must refuse it.
+        let mut mask = [0; 4];
+        let pool = fs::File::open(pools::path_of(options.dir(), 0)).expect("a pool");
+        pool.read_exact_at(&mut mask, sb::INCOMPAT as u64).expect("a superblock");
+        assert_ne!(u32::from_le_bytes(mask) & JSON, 0);
     }
 }
 

@@ -33,7 +33,7 @@ fn insert(
     let (path, count) = (path_at(argv, 2)?, argv.len() - 3 - usize::from(index.is_some()));
     edit(cx, &argv[1], &path, |nodes, edits| {
         let mut lengths = BTreeMap::new();
-        let results = each_array(&nodes, index.is_some(), |array| {
+        let mut results = each_array(&nodes, index.is_some(), |array| {
             let len = array.len() as i64;
             let index = index.map_or(len, |index| if index < 0 { len + index } else { index });
             if !(0..=len).contains(&index) {
@@ -44,6 +44,10 @@ fn insert(
             *len += count;
             Ok(*len)
         })?;
+        if index.is_some() && path.is_legacy() {
+            // Of all writes, only JSON.ARRINSERT answers for the first match.
+            results.reverse();
+        }
         reply_each(w, &path, results, NO_ARRAY, reply_len)
     })
 }

@@ -219,53 +219,75 @@ impl Leniency {
 struct Past {
     has_removed: bool,
     has_rounded: bool,
-    /// A write has gone another way here than there.
-    has_parted: bool,
+    /// Why a document may differ from RedisJSON's by now.
+    parted: Option<&'static str>,
 }
 
 impl Past {
-    fn note(&mut self, command: &str) {
-        let has = |word: &str| command.contains(word);
+    fn note(&mut self, command: &str, theirs: &str) {
+        let has = |word: &str| command.to_uppercase().contains(word);
         self.has_removed |=
-            has("JSON.DEL") || has("JSON.FORGET") || has("JSON.MERGE") && has("null");
+            has("JSON.DEL") || has("JSON.FORGET") || has("JSON.MERGE") && has("NULL");
         self.has_rounded |= has("FPHA");
+        let has_failed_late =
+            theirs.contains("is not a number") || theirs.contains("out of bounds");
+        if theirs.contains("ERR bad object type") {
+            self.parted = Some("RedisJSON has refused to merge or clear a number in an array");
+        } else if has_failed_late && (has("*") || has("..")) {
+            self.parted = Some("RedisJSON has kept a part of a write that failed");
+        } else if has("JSON.MERGE") && (has("..*") || has("..[*]")) && theirs.contains("OK") {
+            self.parted = Some("RedisJSON has merged a patch into what the same patch had written");
+        }
     }
 
     /// Why two replies differ; None if nothing explains it.
-    fn explain(&mut self, command: &str, ours: &Value, theirs: &Value) -> Option<&'static str> {
-        let lenient = Leniency { order: self.has_removed, digits: self.has_rounded };
-        if Leniency::default().same(ours, theirs) {
-            return Some("the same");
+    fn explain(&self, command: &str, ours: &Value, theirs: &Value) -> Option<&'static str> {
+        let exact = Leniency::default();
+        if exact.same(ours, theirs) {
+            return Some(SAME);
         }
-        if theirs.to_string().contains("ERR bad object type") {
-            self.has_parted = true;
-            return Some("a number in an array is merged or cleared here");
-        }
-        if ours.to_string().contains("127 levels") && theirs.is_null() {
-            return Some("too deep a value is an error here, and null there");
-        }
-        if ours.to_string().contains("invalid JSON path") && command.contains("JSON.GET") {
-            return Some("a wrong path among several is an error here, and left out there");
-        }
-        if command.contains("JSON.DEBUG") {
-            return Some("the words of HELP");
-        }
-        if (Leniency { order: false, ..lenient }).same(ours, theirs) && self.has_rounded {
-            return Some("digits of rounded numbers");
-        }
-        // With some indents a text is no JSON.
-        let letters = |reply: &Value| {
-            let mut letters = reply.to_string().into_bytes();
+        let has = |word: &str| command.contains(word);
+        let (our_text, their_text) = (ours.to_string(), theirs.to_string());
+        let letters = |text: &str| {
+            let mut letters = text.as_bytes().to_vec();
             letters.sort_unstable();
             letters
         };
-        let is_indented = self.has_removed && command.contains("INDENT");
-        if lenient.same(ours, theirs) || is_indented && letters(ours) == letters(theirs) {
-            return Some("the order of members after a removal");
-        }
-        self.has_parted.then_some("a document in which RedisJSON has refused a write")
+        let is_rounded = Leniency { digits: true, ..exact }.same(ours, theirs);
+        let is_reordered = Leniency { order: true, digits: self.has_rounded }.same(ours, theirs)
+            // With some indents a text is no JSON.
+            || has("INDENT") && letters(&our_text) == letters(&their_text)
+            // This legacy path takes the first member.
+            || command.ends_with(r#","*"]"#);
+        let reasons = [
+            (self.has_rounded && is_rounded, "the digits of numbers that FPHA has rounded"),
+            (has("NUMPOWBY") && is_rounded, "the last bit of a power"),
+            (self.has_removed && is_reordered, "the order of members after a removal"),
+            (has("JSON.DEBUG") && has("HELP"), "the words of HELP"),
+            (
+                has("EXEC") && ours.is_array() && (theirs.is_null() || theirs.get("*").is_some()),
+                "a write that changes nothing breaks no WATCH here",
+            ),
+            (
+                our_text.contains("127 levels") && theirs.is_null(),
+                "too deep a value is an error here, and null there",
+            ),
+            (
+                has("JSON.GET")
+                    && our_text.contains("invalid JSON path")
+                    && their_text.starts_with("\"{"),
+                "a wrong path among several is an error here, and left out there",
+            ),
+            (
+                has("JSON.CLEAR") && has("..") && their_text.contains("Path does not exist"),
+                "RedisJSON fails at a match within one that it has cleared",
+            ),
+        ];
+        reasons.into_iter().find(|(holds, _)| *holds).map(|(_, why)| why).or(self.parted)
     }
 }
+
+const SAME: &str = "the same";
 
 #[test]
 fn replies_are_those_of_redisjson() {
@@ -281,7 +303,7 @@ fn replies_are_those_of_redisjson() {
             let ours =
                 session.run(line["cmd"].as_array().expect("words").iter().map(bytes).collect());
             let (command, theirs) = (line["cmd"].to_string(), &line["reply"]);
-            past.note(&command.to_uppercase().replace("NULL", "null"));
+            past.note(&command, &theirs.to_string());
             let why = past.explain(&command, &ours, theirs);
             *counts.entry(why.unwrap_or("unexplained")).or_default() += 1;
             if why.is_none() && shown == 0 {
@@ -296,4 +318,6 @@ fn replies_are_those_of_redisjson() {
     }
     println!("{counts:#?}");
     assert!(!counts.contains_key("unexplained"));
+    // A reason must not come to cover more than it does.
+    assert!(counts[SAME] >= 24_580);
 }

@@ -150,7 +150,7 @@ impl<'t> Parser<'t> {
         Some(if is_negative { -value } else { value })
     }
 
-    /// A text in quotes. A backslash protects a quote or a backslash, and else stands for itself, as patterns need.
+    /// A text in quotes. A backslash protects a quote or a backslash, and nothing else.
     fn string(&mut self) -> Outcome<Vec<u8>> {
         let Some(quote @ (b'"' | b'\'')) = self.next() else { return Err(self.wrong("a quote")) };
         self.at += 1;
@@ -162,6 +162,7 @@ impl<'t> Parser<'t> {
                     string.push(byte);
                     self.at += 1;
                 }
+                [b'\\', ..] => return Err(self.wrong("a quote or a backslash behind a backslash")),
                 [byte, ..] if byte == quote => break,
                 [byte, ..] => string.push(byte),
             }
