@@ -419,5 +419,42 @@ fn lists(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, engine, hashes_and_sets, sorted_sets, lists);
+/// Documents of 1 KB beside a hash with the same text in one field, and a flag in a document of 200 KB.
+fn documents(c: &mut Criterion) {
+    let members = (0..16).map(|n| format!(r#""member_{n}":"{}""#, "text ".repeat(10)));
+    let short = format!(r#"{{{},"step":7,"done":false}}"#, members.collect::<Vec<_>>().join(","));
+    let long = format!(r#"{{"steps":[{}],"done":false}}"#, vec![&*short; 200].join(","));
+    let writes: [(&str, CommandId, [&str; 4]); 4] = [
+        ("HSET of 1 KB", CommandId::HSet, ["HSET", "hash", "text", &short]),
+        ("JSON.SET of 1 KB", CommandId::JsonSet, ["JSON.SET", "short", "$", &short]),
+        ("JSON.SET of 200 KB", CommandId::JsonSet, ["JSON.SET", "long", "$", &long]),
+        (
+            "JSON.MERGE into 200 KB",
+            CommandId::JsonMerge,
+            ["JSON.MERGE", "long", "$", r#"{"done":true}"#],
+        ),
+    ];
+    let (mut bench, mut group) = (Bench::empty(), c.benchmark_group("documents"));
+    group.sample_size(10).measurement_time(Duration::from_secs(2));
+    for (name, command, words) in writes {
+        let mut op = Vec::new();
+        encode_op(&mut op, command, 0, Argv::from(&words.map(str::as_bytes)));
+        // The key is there for those behind it, even if this one is left out.
+        bench.apply(&op);
+        group.bench_function(name, |b| b.iter(|| bench.apply(&op)));
+        bench.commit();
+    }
+    let reads = [
+        ("HGET of 1 KB", CommandId::HGet, ["HGET", "hash", "text"]),
+        ("JSON.GET of 1 KB", CommandId::JsonGet, ["JSON.GET", "short", "."]),
+        ("JSON.GET of a flag in 200 KB", CommandId::JsonGet, ["JSON.GET", "long", "$.done"]),
+    ];
+    for (name, command, words) in reads {
+        let words = words.map(str::as_bytes);
+        group.bench_function(name, |b| b.iter(|| bench.read(command, Argv::from(&words))));
+    }
+    group.finish();
+}
+
+criterion_group!(benches, engine, hashes_and_sets, sorted_sets, lists, documents);
 criterion_main!(benches);

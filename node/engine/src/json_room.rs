@@ -1,5 +1,6 @@
 //! What writes to JSON documents take of the pool, told before they are proposed: bounds from above.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -10,9 +11,10 @@ use cairn_store::{Db, Demand, Record, Store};
 
 use crate::added::Made;
 use crate::apply::Engine;
+use crate::commands::json::length_after;
 use crate::data::json::{
-    BYTES_MAX, Change, Document, PART_BYTES, PART_BYTES_MIN, Path, SizeBound, UNPACKED_BYTES_MAX,
-    WHOLE_BYTES_MAX,
+    BYTES_MAX, Change, Document, Kind, PART_BYTES, PART_BYTES_MIN, Path, SizeBound,
+    UNPACKED_BYTES_MAX, WHOLE_BYTES_MAX,
 };
 
 /// Header and fields in a block beside key and document.
@@ -27,6 +29,8 @@ const SHORT_PARTS_BYTES: u64 = 2 << 10;
 /// A key that a command writes to: the positions of its arguments.
 struct Target<'a> {
     key: usize,
+    path_at: usize,
+    /// The path, unless it was staged.
     path: &'a [u8],
     values: Range<usize>,
 }
@@ -46,7 +50,7 @@ fn targets(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = Target<'_
             Id::JsonArrPop if is_format && len > 3 => (4, 0..0),
             _ => (2, 0..0),
         };
-        Target { key, path: argv.get(path).unwrap_or(b"."), values }
+        Target { key, path_at: path, path: argv.get(path).unwrap_or(b"."), values }
     })
 }
 
@@ -64,7 +68,11 @@ fn is_for_whole(command: CommandId) -> bool {
 pub(crate) fn passes(op: &OpRef<'_>) -> u64 {
     let is_single =
         |target: Target<'_>| Path::parse(target.path).is_ok_and(|path| path.is_single());
-    if targets(op.command, op.argv()).all(is_single) { 1 } else { op.argv().total_bytes() as u64 }
+    if targets(op.command, op.argv()).all(is_single) {
+        1
+    } else {
+        op.argv().total_bytes() as u64 / 8
+    }
 }
 
 /// Where a path leads.
@@ -80,52 +88,56 @@ struct Reach {
 impl Engine {
     /// The documents that an operation writes, or the parts of them.
     pub(crate) fn made_of_documents(&self, op: &OpRef<'_>) -> Made {
-        let mut by_key = BTreeMap::<&[u8], Made>::new();
+        let mut by_key = BTreeMap::<&[u8], Vec<Target<'_>>>::new();
         for target in targets(op.command, op.argv()) {
-            let Some(name) = op.argv().get(target.key) else { continue };
-            let made =
-                self.made_at(op, name, &target, by_key.get(name).map(|made| made.content_bytes));
-            by_key.entry(name).and_modify(|most| *most = larger(*most, made)).or_insert(made);
+            by_key.entry(op.argv().get(target.key).unwrap_or_default()).or_default().push(target);
         }
-        by_key.into_values().fold(Made::default(), |all, made| Made {
-            content_bytes: all.content_bytes.saturating_add(made.content_bytes),
-            demand: all.demand.and(made.demand),
+        by_key.into_iter().fold(Made::default(), |all, (name, targets)| {
+            let made = match &targets[..] {
+                [target] => self.made_at(op, name, target),
+                _ => self.made_by_several(op, name, &targets),
+            };
+            Made {
+                content_bytes: all.content_bytes.saturating_add(made.content_bytes),
+                demand: all.demand.and(made.demand),
+            }
         })
     }
 
-    /// `before` is what the same command writes to the key before: JSON.MSET may name one twice.
-    fn made_at(
-        &self,
-        op: &OpRef<'_>,
-        name: &[u8],
-        target: &Target<'_>,
-        before: Option<u64>,
-    ) -> Made {
+    /// JSON.MSET writes a key whole that it names twice. Each path finds what the ones before have left, so they are
+    /// tried.
+    fn made_by_several(&self, op: &OpRef<'_>, name: &[u8], targets: &[Target<'_>]) -> Made {
+        let record = self.record(Db(op.db), name);
+        let stored = record.and_then(|record| Document::open(&self.store.view(), &record).ok()?);
+        let sets = targets.iter().map(|target| {
+            (self.argument(op, target.path_at), self.argument(op, target.values.start))
+        });
+        // The command itself tells why it fails.
+        let len = length_after(stored.as_ref(), sets).unwrap_or(0) as u64;
+        // If only one of them has a match, its parts may be short.
+        whole(name.len(), len + len / 8)
+    }
+
+    fn made_at(&self, op: &OpRef<'_>, name: &[u8], target: &Target<'_>) -> Made {
         let bounds = target.values.clone().map(|at| self.size_bound(op, at));
         let (bytes, values) =
             bounds.fold((0, 0), |sum, one| (sum.0 + one.bytes(), sum.1 + one.values()));
-        if is_for_whole(op.command) && Path::spells_root(target.path) {
+        let path = self.argument(op, target.path_at);
+        let text = if target.path_at < op.argv().len() { &*path } else { target.path };
+        if is_for_whole(op.command) && Path::spells_root(text) {
             return whole(name.len(), bytes);
         }
         // The command itself refuses a path that makes no sense.
-        let Ok(path) = Path::parse(target.path) else { return Made::default() };
+        let Ok(path) = Path::parse(text) else { return Made::default() };
         let record = self.record(Db(op.db), name);
-        let held = record.map_or(0, |record| record.bytes());
-        let (held, reach) = match before {
-            // Nobody knows that document yet. Each of its bytes may be a match.
-            Some(before) if !path.is_single() => {
-                let held = held + before;
-                (held, Reach { matches: held, heads: held, packed: held })
-            }
-            _ => (held + before.unwrap_or(0), self.reach(&path, record)),
-        };
+        // A path into a key that is not there is for a document that an operation before this one makes.
+        let unknown = if path.is_root() { 0 } else { WHOLE_BYTES_MAX as u64 };
+        let held = record.map_or(unknown, |record| record.bytes());
+        let reach = self.reach(op.command, &path, record);
         let unpacked = (reach.packed * UNPACKED_BYTES_MAX as u64).min(HEAD_BYTES * held);
-        let added = reach.matches.saturating_mul(bytes + target.path.len() as u64);
+        let added = reach.matches.saturating_mul(bytes + text.len() as u64);
         let growth = (added.min(BYTES_MAX as u64) + reach.heads * HEAD_BYTES + unpacked)
             .min(BYTES_MAX as u64);
-        if before.is_some() {
-            return whole(name.len(), (held + growth).min(BYTES_MAX as u64));
-        }
         // Each member of a patch is a place of its own.
         let patched = if op.command == CommandId::JsonMerge { reach.matches * values } else { 0 };
         let places = reach.heads + patched + 1;
@@ -149,17 +161,34 @@ impl Engine {
     }
 
     /// A path that names one place is not followed: what it finds may change before the operation is applied.
-    fn reach(&self, path: &Path, record: Option<Record<'_>>) -> Reach {
+    fn reach(&self, command: CommandId, path: &Path, record: Option<Record<'_>>) -> Reach {
         let one = Reach { matches: 1, heads: path.len() as u64 + 1, packed: 1 };
         let Some(record) = record.filter(|_| !path.is_single()) else { return one };
         // Damage, and too much work, the command itself tells.
         let Ok(Some(document)) = Document::open(&self.store.view(), &record) else { return one };
         let Ok(Ok(nodes)) = document.root().map(|root| path.find(root)) else { return one };
-        nodes.iter().fold(one, |sum, node| Reach {
+        let kind = match command {
+            CommandId::JsonArrAppend | CommandId::JsonArrInsert => Some(Kind::Array),
+            CommandId::JsonStrAppend => Some(Kind::String),
+            _ => None,
+        };
+        let changed = nodes.iter().filter(|node| kind.is_none_or(|kind| kind == node.kind()));
+        changed.fold(one, |sum, node| Reach {
             matches: sum.matches + 1,
             heads: sum.heads + node.depth() as u64 + 1,
             packed: sum.packed + u64::from(node.is_packed()),
         })
+    }
+
+    /// An argument, or what was staged for it. Among very many arguments even a path may be staged.
+    fn argument<'a>(&self, op: &OpRef<'a>, at: usize) -> Cow<'a, [u8]> {
+        let Some(given) = op.argv().get(at) else { return Cow::default() };
+        if !op.has_staged() || op.staged(at).is_none() {
+            return Cow::Borrowed(given);
+        }
+        // Damage is told by the command itself.
+        let staged = self.record(Db::STAGE, given).and_then(|record| record.value().to_vec().ok());
+        Cow::Owned(staged.unwrap_or_default())
     }
 
     /// Of the text that is an argument, or was staged for it.
@@ -186,11 +215,4 @@ fn whole(key_len: usize, len: u64) -> Made {
         }
     };
     Made { content_bytes, demand }
-}
-
-/// What covers each of the two.
-fn larger(one: Made, other: Made) -> Made {
-    let mut demand = one.demand.and(other.demand);
-    demand.bytes = one.demand.bytes.max(other.demand.bytes);
-    Made { content_bytes: one.content_bytes.max(other.content_bytes), demand }
 }

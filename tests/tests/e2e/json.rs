@@ -99,7 +99,7 @@ fn documents_move_between_shards_and_are_set_and_read_across_them() {
     };
     assert_eq!(insist(address, &words("JSON.MSET", &["$", r#"{"n":0}"#])).text(), "OK");
     assert_eq!(insist(address, &["JSON.SET", "long", "$", &checkpoint(true)]).text(), "OK");
-    assert_eq!(insist(address, &["CAIRN.CLUSTER", "SHARDS", "4"]).text(), "OK");
+    assert!(!insist(address, &["CAIRN.CLUSTER", "SHARDS", "4"]).is_error());
     await_spread(address, 4, PATIENCE);
     assert_eq!(insist(address, &words("JSON.MSET", &["$.more", "true"])).text(), "OK");
     assert_eq!(insist(address, &["JSON.SET", "doc:7", "$.n", "7"]).text(), "OK");

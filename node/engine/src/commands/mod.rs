@@ -11,7 +11,7 @@ mod hashes;
 mod hll;
 pub(crate) mod internal;
 mod iterate;
-mod json;
+pub(crate) mod json;
 pub(crate) mod keys;
 mod lists;
 pub(crate) mod object;

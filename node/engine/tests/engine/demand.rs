@@ -607,6 +607,42 @@ fn a_staged_value_is_counted_where_it_is_copied_and_not_where_it_is_taken_over()
 }
 
 #[test]
+fn writes_to_a_long_document_take_what_was_said_and_ask_for_little_more() {
+    let item =
+        |n| format!(r#"{{"id":{n},"v":[{}2],"text":"{}"}}"#, "1,".repeat(300), "t".repeat(500));
+    let document = format!("[{}]", (0..2500).map(item).collect::<Vec<_>>().join(","));
+    let (mut node, long_path) = (Node::new(128 << 20), format!("$[7]{}", " ".repeat(300)));
+    let rows: [(&[&str], Option<usize>, u64); 9] = [
+        (&["JSON.SET", "k", "$", &document], Some(3), 12 << 20),
+        (&["JSON.MERGE", "k", "$[900]", r#"{"id":null,"done":true}"#], None, 400 << 10),
+        (&["JSON.SET", "k", "$[5].v[9]", "0.5"], None, 400 << 10),
+        (&["JSON.DEL", "k", "$[1200]"], None, 400 << 10),
+        (&["JSON.SET", "k", &long_path, &document], Some(2), 12 << 20),
+        (&["JSON.STRAPPEND", "k", "$[*].text", r#""more""#], None, 12 << 20),
+        (&["JSON.NUMINCRBY", "k", "$[*].v[0]", "0.5"], None, 64 << 20),
+        (&["JSON.MSET", "k", "$[0].a", "1", "k", "$[2000].a", "1"], None, 16 << 20),
+        (&["JSON.ARRTRIM", "k", "$", "100", "200"], None, 400 << 10),
+    ];
+    for (id, (words, staged, most)) in rows.into_iter().enumerate() {
+        let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+        let (argv, mut op) = (Argv::from(&words[..]), Vec::new());
+        let staged = staged.map(|at| (at, id as u64));
+        if let Some((at, id)) = staged {
+            encode_stage(&mut op, id, 0, words[at]);
+            node.apply(&std::mem::take(&mut op), 0).expect("there is room");
+        }
+        (0..2).for_each(|_| node.commit());
+        encode_op_staged(&mut op, resolve(argv).expect("a command").id, 0, argv, staged.as_slice());
+        let (demand, _) = node.demand(&op);
+        drop(node.engine.store_mut().pin());
+        let reply = node.apply(&op, 0).expect("there is room");
+        assert!(!reply.starts_with(b"-"), "row {id}: {}", reply.escape_ascii());
+        let taken = node.engine.store().epoch_load().1;
+        assert!((taken..most).contains(&demand.bytes), "row {id}: {taken} of {demand:?}");
+    }
+}
+
+#[test]
 fn a_copy_asks_for_its_source_once() {
     let mut node = Node::new(96 << 20);
     let value = vec![b'v'; 10 << 20];

@@ -196,6 +196,9 @@ impl Request<'_> {
         if arg.name == "serialized-value" {
             return any_payload(rng, self.style);
         }
+        let is_many =
+            |word: &Vec<u8>| word.starts_with(b"$..") || word.ends_with(b"[*]") || word == b"$.*";
+        let is_for_many = self.words.iter().rev().take(7).any(is_many);
         let member = |rng: &mut Rng| format!("member:{}", rng.below(members));
         let text = match (arg.kind, arg.name) {
             (ArgType::Key, _) => {
@@ -215,6 +218,8 @@ impl Request<'_> {
                 format!("{}:{}", TYPES[ty], rng.below(keys))
             }
             (_, "path") if self.group == Group::Json => rng.pick(&PATHS).to_owned(),
+            // Each of very many matches would get it.
+            (_, "value") if self.group == Group::Json && is_for_many => "\"v\"".to_owned(),
             (_, "value") if self.group == Group::Json => any_json(rng, typical),
             (_, "index" | "start" | "stop") if self.group == Group::Json => {
                 rng.below(3).to_string()

@@ -20,13 +20,18 @@ fn by_key(replica: &Replica) -> BTreeMap<(u16, Vec<u8>), Kept> {
     kept.map(|kept| ((kept.db, kept.key.clone()), kept)).collect()
 }
 
-/// Has entries delivered, which hardly happens by chance: then they can be acknowledged.
+/// Has entries delivered, which hardly happens by chance: then they can be acknowledged. Documents get values
+/// of all kinds again.
 fn deliver(replica: &mut Replica, keys: u64) {
     for key in 0..keys {
         let commands = [
             format!("XGROUP CREATE stream:{key} group:0 0 MKSTREAM"),
             format!("XADD stream:{key} * field value"),
             format!("XREADGROUP GROUP group:0 consumer:0 STREAMS stream:{key} >"),
+            format!("DEL json:{key}"),
+            format!(
+                r#"JSON.SET json:{key} $ {{"text":"v","vector":[2,3],"flag":true,"list":[2,[3]],"n":3}}"#
+            ),
         ];
         for command in commands {
             replica

@@ -68,7 +68,7 @@ use crate::failure::Failure;
 /// Arrays and objects within each other, as in RedisJSON's parser. All recursion here ends at this depth.
 pub(crate) const DEPTH_MAX: usize = 127;
 
-/// Bytes of a document in its binary form. Its text then fits into a payload of DUMP.
+/// Bytes of a document in its binary form. Its text may be several times as long, and must fit into a payload.
 pub(crate) const BYTES_MAX: usize = 64 << 20;
 
 /// Text does not say that numbers had 16 bits. So a restored document may be four times as long as its original.
