@@ -63,7 +63,7 @@ pub struct Engine {
     limits: Limits,
     pub(crate) room: Room,
     /// The engine version that the entry needs which is being applied.
-    version: u16,
+    pub(crate) version: u16,
     /// The number in its entry of the operation that comes next.
     pub(crate) number: u32,
     /// Those of the entry's that are answered `OOM` and not executed.

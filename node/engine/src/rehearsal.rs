@@ -49,6 +49,8 @@ pub struct Rehearsal {
     ops: Vec<u8>,
     /// Bytes that they may come to.
     max_bytes: usize,
+    /// The version of the engine that all replicas have.
+    engine_version: u16,
     effects: Effects,
 }
 
@@ -66,6 +68,7 @@ impl Rehearsal {
                 true => OPERATIONS_BYTES_ONCE,
                 false => OPERATIONS_BYTES_MAX,
             },
+            engine_version,
             effects: Effects::default(),
         }
     }
@@ -183,7 +186,11 @@ impl Rehearsal {
         })?;
         let mut draws = self.draws.clone();
         let at = At { seed: draws.bits(), ..self.at };
-        let effects = engine.apply(&op, &at, w)?;
+        // The entry will ask for this version if an operation does more with it.
+        let version = std::mem::replace(&mut engine.version, self.engine_version);
+        let applied = engine.apply(&op, &at, w);
+        engine.version = version;
+        let effects = applied?;
         let expired = effects.expired > 0 || effects.expired_fields > 0;
         let changed = effects.changed > 0 || expired || effects.evicted > 0;
         // What changes other than named keys may not count them, and that a consumer has asked for something is

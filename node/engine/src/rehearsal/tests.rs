@@ -124,3 +124,11 @@ fn no_two_scripts_are_told_the_same_time() {
     let told = clock.map(|(now_ms, clock_us)| scripts.moment_us(now_ms, clock_us));
     assert_eq!(told, [5_000_020, 5_000_021, 5_000_022, 5_000_023, 5_001_004, 1_000_005]);
 }
+
+#[test]
+fn a_script_sees_what_the_version_of_its_entry_will_do() {
+    let at = At { now_ms: 1, seed: 1 };
+    let commands = ["XADD s 1 f v", "XGROUP CREATE s g 1 ENTRIESREAD 9", "XINFO GROUPS s"];
+    let (replies, _) = rehearse(&mut Bench::new(), at, &commands);
+    assert!(replies[2].contains("entries-read\r\n:1\r\n"), "{replies:?}");
+}
