@@ -17,6 +17,18 @@ const FEW_PLACES: u64 = 300;
 /// ... and bytes of an operation for each further part.
 const BYTES_A_PLACE: u64 = 2;
 
+/// Commands that write values which no index covers. They may replace a document, and its index shrinks then.
+const MAKE_NO_DOCUMENTS: [Categories; 8] = [
+    Categories::STRING,
+    Categories::BITMAP,
+    Categories::HYPERLOGLOG,
+    Categories::LIST,
+    Categories::SET,
+    Categories::SORTEDSET,
+    Categories::GEO,
+    Categories::STREAM,
+];
+
 impl Engine {
     /// What derived data may take for operations of so many bytes, at a glance.
     pub fn demand_of_derived_at_most(&self, bytes: u64, ops: u64) -> Demand {
@@ -68,7 +80,11 @@ impl Engine {
 
     /// How much derived data may grow by an operation.
     pub(crate) fn growth_of_derived(&self, op: &OpRef<'_>) -> u64 {
-        if self.derived.is_empty() { 0 } else { self.places(op).bytes }
+        let is_of = |family: &Categories| op.command.spec().categories.contains(*family);
+        if self.derived.is_empty() || MAKE_NO_DOCUMENTS.iter().any(is_of) {
+            return 0;
+        }
+        self.places(op).bytes
     }
 
     /// The keys that go with an index.
