@@ -36,9 +36,8 @@ pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     }
     let deadline_ms = options.deadline_ms(&argv[2], cx.now_ms)?;
     let content = open(&argv[3], cx.store.fills_limit())?;
-    // Replicas of older builds refuse a module's value. The writes of a trial are checked when they are proposed.
-    if content.first() == Some(&modules::KIND) && cx.version < WITH_JSON && !cx.store.is_on_trial()
-    {
+    // Replicas of older builds refuse a module's value.
+    if content.first() == Some(&modules::KIND) && cx.version < WITH_JSON {
         return Err(Refused::Unknown("a module's type").into());
     }
     let survey = Survey::of(content, cx.limits, &cx.store)?;
