@@ -130,7 +130,9 @@ fn a_copy_of_a_running_node_that_is_put_back_is_whole() {
             String::from_utf8_lossy(&check.stdout)
         );
         // The writers know of more than there is now. A log's files that only an earlier copy has are another node's.
-        [&dir, &copy].map(|dir| std::fs::remove_dir_all(dir).expect("our own directory"));
+        for dir in [&dir, &copy] {
+            std::fs::remove_dir_all(dir).expect("our own directory");
+        }
         writers = (0..2).map(|id| Writer::new(id, round + 2)).collect();
     }
 }
