@@ -101,9 +101,12 @@ impl Area {
     pub(crate) fn window(&self) -> Window {
         let Bounds { west, east, south, north } = self.bounds();
         let half = (east - west) / 2.0;
-        // Beside it sines may still grow by a tenth; farther out, and near the poles, all longitudes are let in.
-        let reach = if half.abs() < WINDOW_MAX { half.abs() * 1.1 + MARGIN } else { 360.0 };
-        Window { middle: (east + west) / 2.0, reach, south: south - MARGIN, north: north + MARGIN }
+        // The bounds say nothing of longitudes if the area is wide, endless, or reaches over a pole.
+        let is_narrow = half.abs() < WINDOW_MAX && south > -90.0 && north < 90.0;
+        // A narrow area may still reach a tenth beyond its bounds, since they take sines for angles.
+        let (middle, reach) =
+            if is_narrow { (west + half, half.abs() * 1.1 + MARGIN) } else { (0.0, 360.0) };
+        Window { middle, reach, south: south - MARGIN, north: north + MARGIN }
     }
 
     /// The least rectangle of degrees around the area, or about that: nearer to the equator a degree is
@@ -274,6 +277,23 @@ mod tests {
             assert!(is_there, "{area:?} {place:?}");
         }
         assert!(found > 10_000, "{found}");
+    }
+
+    #[test]
+    fn the_window_of_an_area_of_any_size_has_all_of_the_area() {
+        const SIZES: [f64; 9] = [0.0, 1e3, 2e5, 3e6, 1e7, 2.2e7, 1e9, f64::MAX, f64::INFINITY];
+        let boxes =
+            SIZES.iter().flat_map(|&width| SIZES.map(|height| Shape::Box { width, height }));
+        let mut draws = Draws::new(1);
+        let mut anywhere =
+            || Position { longitude: part(&mut draws) * 180.0, latitude: part(&mut draws) * 85.0 };
+        for shape in boxes.chain(SIZES.map(|radius| Shape::Circle { radius })) {
+            for _ in 0..10_000 {
+                let (area, place) = (Area { centre: anywhere(), shape: shape.clone() }, anywhere());
+                let is_outside = area.distance_m(place).is_none();
+                assert!(is_outside || area.window().has(place), "{area:?} {place:?}");
+            }
+        }
     }
 
     #[test]
