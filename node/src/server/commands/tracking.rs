@@ -136,7 +136,7 @@ pub(super) fn tracking(
             cx.session.tracked =
                 Some(cx.shared.tracking.begin((cx.client, number), is_direct, wishes));
         }
-        b"off" => cx.session.tracked = None,
+        b"off" => (cx.session.tracked, cx.session.caching) = (None, 0),
         _ => return Err(WireError::Syntax),
     }
     notifications::listen(cx.shared);
