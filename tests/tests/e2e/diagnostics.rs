@@ -69,6 +69,16 @@ fn tools_are_answered_as_by_redis() {
     }
 }
 
+/// Clients look among the modules before they search. Redis without modules lists none.
+#[test]
+fn what_is_built_in_is_listed_as_a_module() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).start();
+    let modules = node.connect().call(&["MODULE", "LIST"]).expect("answered");
+    let is_search = |module: &Reply| module.items()[1].text() == "search";
+    assert!(modules.items().iter().any(is_search), "{modules:?}");
+}
+
 /// A reply with its sets and flags in an order of their own.
 fn ordered(reply: &Reply) -> String {
     let mut parts: Vec<String> = reply.items().iter().map(ordered).collect();

@@ -64,11 +64,15 @@ impl Request {
         }
     }
 
-    /// Whether it names keys by a pattern: then only who may read all keys may do that.
+    /// Whether it reaches keys by a pattern or through an index: then only who may read all keys may do that.
     fn names_others(&self) -> bool {
-        self.spec.name.starts_with("sort") && self.words.iter().any(|word| word == "GET")
+        THROUGH_AN_INDEX.contains(&self.spec.name)
+            || self.spec.name.starts_with("sort") && self.words.iter().any(|word| word == "GET")
     }
 }
+
+/// Commands that read or delete whichever keys an index has.
+const THROUGH_AN_INDEX: [&str; 4] = ["ft.aggregate", "ft.dropindex", "ft.search", "ft.tagvals"];
 
 fn requests() -> Vec<Request> {
     // What has subcommands, and does nothing by itself, cannot be asked for.
@@ -172,11 +176,12 @@ fn wanted(request: &Request, user: &str) -> Option<Judgement> {
         Some(("only", name)) => !is_in(name),
         _ => user == "nothing",
     };
+    let reaches_keys = request.has_keys || request.names_others();
     match user {
-        "elsewhere" => Some(only_if(request.has_keys, Judgement::Key)),
+        "elsewhere" => Some(only_if(reaches_keys, Judgement::Key)),
         "here" => Some(only_if(request.names_others(), Judgement::Key)),
         "reader" if spec.is_write() && !ONLY_READ.contains(&spec.name) => {
-            Some(only_if(request.has_keys, Judgement::Key))
+            Some(only_if(reaches_keys, Judgement::Key))
         }
         "deaf" => {
             let listens = request.has_channels && !spec.name.ends_with("unsubscribe");
@@ -256,7 +261,13 @@ fn redis_permits_the_same() {
     let Some(redis) = Peer::oracle() else { return };
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).start();
-    let (mut ours, mut theirs, users) = (node.connect(), redis.connect(), users());
+    let (mut ours, mut theirs, mut users) = (node.connect(), redis.connect(), users());
+    // Redis knows the categories of modules only if it has loaded them.
+    let known = theirs.call(&["ACL", "CAT"]).expect("answered");
+    users.retain(|(name, _)| match name.split_once('-') {
+        Some((_, category)) => known.items().iter().any(|known| known.text() == category),
+        None => true,
+    });
     make(&mut ours, &users);
     make(&mut theirs, &users);
     let mut requests = requests();
