@@ -99,7 +99,18 @@ fn a_copy_of_a_running_node_that_is_put_back_is_whole() {
         }
     };
     for round in 0..4 {
-        let node = options.start();
+        // A first run leaves commits, whose blocks the second one replaces.
+        let node = options.set("epoch-ms", "20").start();
+        let address = node.address();
+        options = std::thread::scope(|scope| {
+            for writer in &mut writers {
+                scope.spawn(move || writer.run(address));
+            }
+            std::thread::sleep(Duration::from_millis(300));
+            node.kill9()
+        });
+        // Two commits between the copies would purge entries that the copied pool needs. A node refuses such a pair.
+        let node = options.set("epoch-ms", "60000").set("epoch-ops", "100000000").start();
         let address = node.address();
         options = std::thread::scope(|scope| {
             for writer in &mut writers {
