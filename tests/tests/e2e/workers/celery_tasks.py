@@ -2,6 +2,7 @@
 
 import common
 from celery import Celery, chord
+from kombu.transport.redis import QoS
 
 PROCESSES = 2
 BATCH = 10
@@ -12,7 +13,14 @@ app.conf.task_publish_retry_policy = {"max_retries": 100, "interval_step": 0.1, 
 app.conf.result_backend_always_retry = True
 if common.TROUBLE:
     # What a worker took and never confirmed comes back after so many seconds.
-    app.conf.broker_transport_options = {"visibility_timeout": 3}
+    app.conf.broker_transport_options = {
+        "visibility_timeout": 3,
+        "unacked_restore_interval": 1,
+        "unacked_restore_throttle": 1,
+    }
+    # A worker of Celery 5.7 dies of an AttributeError if it gives messages back over a connection that it has lost,
+    # with any server. So the visibility timeout alone brings them back.
+    QoS.restore_at_shutdown = False
 
 
 @app.task
@@ -48,7 +56,8 @@ def main():
     words = ["-A", "celery_tasks", "worker", "-c", str(PROCESSES), "-l", "WARNING"]
     with common.worker("celery", *words):
         common.wait_for(lambda: app.control.ping(timeout=1), "the worker answers")
-        (known,) = app.control.inspect().registered().values()
+        # Celery gives a worker one second to answer, and returns None after that.
+        (known,) = common.wait_for(app.control.inspect().registered, "the worker names its tasks").values()
         assert "celery_tasks.total" in known, known
 
         revoked = work.apply_async(["revoked"], countdown=2)
