@@ -15,8 +15,17 @@ pub struct SearchField<'a> {
     pub path: &'a [u8],
     /// How queries name it, if they name it otherwise (AS).
     pub name: Option<&'a [u8]>,
-    /// How it is searched: `TEXT`, `TAG`, `NUMERIC` or `GEO`, with the options behind it, a word each.
+    /// How it is searched: `TEXT`, `TAG`, `NUMERIC`, `GEO` or `VECTOR`, with the options behind it, a word each.
     pub kind: &'a [&'a str],
+}
+
+/// The type of the keys that an index covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IndexOn {
+    /// Hashes.
+    Hash,
+    /// JSON documents.
+    Json,
 }
 
 /// Options of FT.SEARCH. The default returns the first ten documents with all their fields.
@@ -84,14 +93,16 @@ impl FromValue for Found {
 /// # Errors
 /// All methods: see [`Error`]; the server's when there is no such index, or the query makes no sense.
 impl Client {
-    /// FT.CREATE: an index over the hashes whose names begin with one of `prefixes`.
+    /// FT.CREATE: an index over the keys whose names begin with one of `prefixes`.
     pub async fn ft_create(
         &self,
         index: impl AsRef<[u8]>,
+        on: IndexOn,
         prefixes: &[&[u8]],
         fields: &[SearchField<'_>],
     ) -> Result<(), Error> {
-        let mut cmd = Cmd::new("FT.CREATE").arg(index).arg("ON").arg("HASH");
+        let on = if on == IndexOn::Json { "JSON" } else { "HASH" };
+        let mut cmd = Cmd::new("FT.CREATE").arg(index).arg("ON").arg(on);
         if !prefixes.is_empty() {
             cmd = cmd.arg("PREFIX").uint(prefixes.len() as u64).args(prefixes);
         }
@@ -120,7 +131,7 @@ impl Client {
         self.call::<List<_>>(Cmd::new("FT._LIST")).await.map(|list| list.0)
     }
 
-    /// FT.SEARCH, in dialect 2.
+    /// FT.SEARCH, in dialect 2. A vector is a parameter: the bytes of its numbers, each with its last byte first.
     pub async fn ft_search(
         &self,
         index: impl AsRef<[u8]>,

@@ -37,6 +37,11 @@ impl Failure {
     pub(crate) fn reply(text: &'static str) -> Failure {
         Failure::Reply(WireError::Static(text))
     }
+
+    /// The same with a text that was made for the case.
+    pub(crate) fn text(text: String) -> Failure {
+        Failure::Reply(WireError::Custom(text))
+    }
 }
 
 /// The replica cannot go on: its pool is damaged or its medium refused, so skipping the operation

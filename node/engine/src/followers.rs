@@ -9,6 +9,8 @@ use cairn_store::{Db, Demand, Record, Store, Ways};
 
 use crate::apply::Engine;
 use crate::commands::search::keys_of_index;
+use crate::data::json::Document;
+use crate::json_room::given_document;
 use crate::keyspace::derived::{Places, Request};
 use crate::search::catalogue;
 
@@ -137,17 +139,19 @@ impl Engine {
         let records: Vec<Option<Record<'_>>> =
             names.iter().map(|name| self.record(db, name)).collect();
         let mut sum = Places::default();
-        for derived in &self.derived {
-            for (name, record) in names.iter().zip(&records) {
-                if !dbs.iter().any(|db| derived.depends_on(*db, name)) {
-                    continue;
+        for (name, record) in names.iter().zip(&records).filter(|(name, _)| is_followed(name)) {
+            let sources: &[Option<Record<'_>>] =
+                if moves && names.len() < 8 { &records } else { std::slice::from_ref(record) };
+            let parsed = given_document(op, name);
+            let given = parsed.as_ref().map(|parsed| Document::of(&parsed.bytes));
+            let made_bytes = if given.is_some() { 0 } else { made };
+            let request = Request { argv, names_fields, made_bytes, given };
+            for derived in &self.derived {
+                if dbs.iter().any(|db| derived.depends_on(*db, name)) {
+                    let places = derived.places(&view, sources, &request);
+                    sum.count = sum.count.saturating_add(places.count);
+                    sum.bytes = sum.bytes.saturating_add(places.bytes);
                 }
-                let sources: &[Option<Record<'_>>] =
-                    if moves && names.len() < 8 { &records } else { std::slice::from_ref(record) };
-                let request = Request { argv, names_fields, made_bytes: made };
-                let places = derived.places(&view, sources, &request);
-                sum.count = sum.count.saturating_add(places.count);
-                sum.bytes = sum.bytes.saturating_add(places.bytes);
             }
         }
         sum

@@ -13,8 +13,8 @@ use crate::added::Made;
 use crate::apply::Engine;
 use crate::commands::json::length_after;
 use crate::data::json::{
-    BYTES_MAX, Change, Document, Kind, PART_BYTES, PART_BYTES_MIN, Path, SizeBound,
-    UNPACKED_BYTES_MAX, WHOLE_BYTES_MAX,
+    BYTES_MAX, Change, Document, Kind, Last, PART_BYTES, PART_BYTES_MIN, Parsed, Path, SizeBound,
+    UNPACKED_BYTES_MAX, WHOLE_BYTES_MAX, parse,
 };
 
 /// Header and fields in a block beside key and document.
@@ -52,6 +52,26 @@ fn targets(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = Target<'_
         };
         Target { key, path_at: path, path: argv.get(path).unwrap_or(b"."), values }
     })
+}
+
+/// A document that has nothing but the value which an operation puts into a key, at its place. None where the
+/// arguments alone do not tell that.
+pub(crate) fn given_document(op: &OpRef<'_>, name: &[u8]) -> Option<Parsed> {
+    use CommandId as Id;
+    let argv = op.argv();
+    let mut targets = targets(op.command, argv).filter(|target| argv.get(target.key) == Some(name));
+    let (target, None) = (targets.next()?, targets.next()) else { return None };
+    if op.has_staged() || !matches!(op.command, Id::JsonSet | Id::JsonMSet | Id::JsonMerge) {
+        return None;
+    }
+    let (mut path, mut text) =
+        (Path::parse(target.path).ok()?, argv.get(target.values.start)?.to_vec());
+    while !path.is_root() {
+        let (before, Last::Name(name)) = path.split_last()? else { return None };
+        text = [b"{\"", name, b"\":", &text, b"}"].concat();
+        path = before;
+    }
+    parse(&text, None).ok()
 }
 
 /// Whether a command sets or deletes whole documents, so that its arguments say all about its cost.

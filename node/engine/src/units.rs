@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
-use cairn_protocol::command::spec::Group;
+use cairn_protocol::command::spec::{Group, Merge, Shards};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::number::parse_u64;
@@ -26,6 +26,7 @@ use cairn_store::{Db, Demand, Record, Store, StoreError, View};
 use crate::apply::Engine;
 use crate::effects::Effects;
 use crate::keyspace::RECORD;
+use crate::search::inquiry::has_whole;
 use crate::system::UNITS;
 
 /// Bytes of a run there: first unit, last unit, how it stands, and a number that belongs to that.
@@ -381,9 +382,15 @@ impl Engine {
             {
                 true
             }
-            // Definitions come before the keys that they are for. Whoever searches needs the keys.
+            // A search needs all keys of its database. Where they are spread, a node asks each shard for its part.
+            _ if spec.shards == Shards::All(Merge::Documents) => !has_whole(&self.units, db),
+            // Definitions come before the keys that they are for.
             _ if spec.docs.group == Group::Search => {
-                self.units.stand_still() || !spec.is_write() && db != Db(0) && !self.has(db, b"")
+                let is_wanted = matches!(
+                    self.units.of(Unit::of(db.0, b"")),
+                    Holding::Own | Holding::Awaited(_)
+                );
+                self.units.stand_still() || db != Db(0) && !is_wanted
             }
             // What is on its way was read before, and would come back.
             CommandId::FlushAll | CommandId::FlushDb if is_leaving() => true,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_engine::system::SystemRecord;
-use cairn_engine::{Holding, Units, UnitsChange, encode_key, encode_put, encode_units};
+use cairn_engine::{Holding, Inquiry, Units, UnitsChange, encode_key, encode_put, encode_units};
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{ShardId, Term};
@@ -178,7 +178,7 @@ impl Mover {
         }
         let attempt = entropy::random_u64();
         if self.change(&way, UnitsChange::Await(attempt), run, 0).await? == 0 {
-            self.tell_indexes(&way, run).await?;
+            let indexes = self.tell_indexes(&way, run).await?;
             let mut before = None;
             for _ in 0..PASSES {
                 let now = Arc::new(self.replica().pin(&self.stats));
@@ -190,6 +190,8 @@ impl Mover {
             }
             let start = clock::now();
             self.give(run, to).await?;
+            // An index that was defined meanwhile is missing there, so all is copied anew.
+            let before = before.filter(|_| self.indexes_of(run) == indexes);
             self.bring(run, to, before.map(|before| (attempt, before, term))).await?;
             tracing::debug!("{run} went to shard {to}; nobody had it for {:?}", start.elapsed());
             return Ok(());
@@ -366,24 +368,30 @@ impl Mover {
         Ok(copied)
     }
 
-    /// Has the other shard know the indexes of the databases whose keys it gets. Those that it has already it refuses.
-    async fn tell_indexes(&self, way: &Way, run: Run) -> Result<(), String> {
+    /// The operations that define the indexes of a run's databases.
+    fn indexes_of(&self, run: Run) -> Vec<u8> {
         let mut databases: Vec<u16> = run.units().map(Unit::db).collect();
         databases.dedup();
         let mut ops = Vec::new();
         for db in databases {
             self.replica().read().encode_indexes(&mut ops, Db(db));
         }
+        ops
+    }
+
+    /// Has the other shard execute those, and returns them. It refuses the indexes that it has already.
+    async fn tell_indexes(&self, way: &Way, run: Run) -> Result<Vec<u8>, String> {
+        let ops = self.indexes_of(run);
         for op in operations(&ops).flatten() {
             let reply = self.ask(way, |client| {
                 client.batch().push_write(op.command.spec(), op.db, op.argv(), false);
             });
-            let known = |error: &String| error.ends_with("already exists");
-            if let Some(error) = first_error(&reply.await?).filter(|error| !known(error)) {
+            let reply = reply.await?;
+            if let Some(error) = first_error(&reply).filter(|_| !Inquiry::is_duplicate(&reply)) {
                 return Err(error);
             }
         }
-        Ok(())
+        Ok(ops)
     }
 
     /// Tells a shard of the scripts, the functions and the settings that all shards share.

@@ -323,6 +323,7 @@ fn share(
         command_logs: Default::default(),
         slot_stats: Default::default(),
         hot_keys: Default::default(),
+        cursors: Default::default(),
         latency: LatencyMonitor::default(),
         memory_peak: AtomicU64::default(),
         http_told_ms: AtomicU64::default(),

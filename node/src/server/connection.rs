@@ -23,6 +23,7 @@ mod moved;
 mod newer;
 mod populate;
 mod run;
+mod search;
 mod server_command;
 mod settle;
 mod snapshots;

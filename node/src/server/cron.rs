@@ -23,6 +23,7 @@ pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
     shared.note_memory(bytes);
     let settings = shared.config.get();
     shared.tracking.keep_limit(shared, &settings);
+    shared.cursors.drop_idle(now);
     for client in shared.clients.matching(&Filter::default()) {
         client.look(now);
         match judge(&client, &settings, now) {

@@ -14,6 +14,7 @@ pub mod command_log;
 pub mod commands;
 pub mod connection;
 pub mod cron;
+pub mod cursors;
 pub mod derived_port;
 pub mod drain;
 pub mod feeds;
@@ -69,6 +70,7 @@ use crate::transport::SharedTransport;
 use acl::Acl;
 use certificate::Certificate;
 use command_log::CommandLogs;
+use cursors::Cursors;
 use feeds::Feeds;
 use hot_keys::HotKeys;
 use io_threads::IoThreads;
@@ -165,6 +167,8 @@ pub struct Shared {
     pub slot_stats: SlotStats,
     /// Which keys take the most, while somebody wants to know.
     pub hot_keys: HotKeys,
+    /// The rows of aggregations that clients take page by page.
+    pub cursors: Cursors,
     /// What took long, by kind.
     pub latency: LatencyMonitor,
     /// The most bytes that the data have taken since the start, as far as somebody looked.

@@ -4,7 +4,7 @@
 //! Knows no clock, no randomness, no sockets: times and seeds come in with each operation.
 //! Rooms, bottom up: `layout` (bytes on media) < `media` < `persist` < `alloc` < `heap` <
 //! `btree`, `trie` < `blob` < `order`, `list` < `keyspace`, `pool`, `trial` < `limit`, `snapshot`, `evacuate`,
-//! `check` < `transfer`; `log` stands beside them, on `layout` and `media`; `fuzzing` above all.
+//! `check` < `transfer`; `log` stands beside them, on `layout` and `media`; `vectors` stands alone; `fuzzing` above all.
 
 #[cfg(test)]
 extern crate self as cairn_store;
@@ -40,6 +40,7 @@ mod ticks;
 pub mod transfer;
 mod trial;
 pub mod trie;
+pub mod vectors;
 
 pub use alloc::room::{Demand, RoomLeft, Spare};
 pub use alloc::{Leaked, Usage};

@@ -256,8 +256,10 @@ pub enum Merge {
     Cursor,
     /// The first that is no error, else the first.
     First,
-    /// What the engine makes of them, which knows indexes.
+    /// Each shard has its own documents of an index, and the engine makes one reply of their parts.
     Documents,
+    /// Each shard has the same definitions of indexes, and changes them alike.
+    Definitions,
 }
 
 /// When the server answers a command of its own.

@@ -976,6 +976,12 @@ command_ids! {
     FtSearch = 962,
     /// `FT.AGGREGATE`
     FtAggregate = 963,
+    /// `FT.HYBRID`
+    FtHybrid = 964,
+    /// `FT.PROFILE`
+    FtProfile = 965,
+    /// `FT.CURSOR`
+    FtCursor = 966,
 
     /// A piece of a large argument, kept until the operation that names it: id, offset, bytes
     InternalStage = 65280,
@@ -1012,6 +1018,8 @@ command_ids! {
     InternalLong = 65295,
     /// Has keys that were there before an index become documents of it: index, its identity, cursor, key ...
     InternalIndex = 65296,
+    /// Answers one shard's part of a search: the command's number, the question, its words. In no log
+    InternalSearch = 65297,
 }
 
 impl CommandId {

@@ -104,6 +104,37 @@ pub async fn run(world: Arc<World>, history: History, client: u64, until: u64) {
     }
 }
 
+/// A client that changes documents and their index. The replicas judge it: their states must stay equal.
+pub async fn change_documents(world: Arc<World>, history: History, until: u64) {
+    const CREATE: &str = "FT.CREATE i ON JSON PREFIX 1 d SCHEMA $.n AS n NUMERIC $.text AS text TEXT $.tags AS tags \
+                          TAG $.v AS v VECTOR FLAT 6 TYPE FLOAT16 DIM 3 DISTANCE_METRIC COSINE";
+    while world.now() < until && !world.is_over() {
+        world.sleep_us(1 + world.draw(world.plan().think_us / 4)).await;
+        let members = world.members();
+        let Some(member) = members.get(world.draw(members.len().max(1) as u64) as usize) else {
+            continue;
+        };
+        let (key, other, n) = (world.draw(8), world.draw(8), world.draw(100));
+        let command = match world.draw(12) {
+            _ if world.is_quiet() => continue,
+            0 if n < 10 => "FT.DROPINDEX i".to_owned(),
+            0 | 1 => CREATE.to_owned(),
+            2 => format!("DEL d{key}"),
+            3 => format!("COPY d{key} d{other} REPLACE"),
+            4 => format!("PEXPIRE d{key} {n}"),
+            5 => format!(r#"JSON.MERGE d{key} $ {{"n":{n},"text":null}}"#),
+            6 => format!(r#"JSON.ARRAPPEND d{key} $.tags "t{n}""#),
+            _ => format!(
+                r#"JSON.SET d{key} $ {{"n":{n},"text":"running,w{n}","tags":[],"v":[0.{n},1,-{other}]}}"#
+            ),
+        };
+        let answer = call(&world, member, history.next_value(), &command).await;
+        if matches!(answer, Answer::Reply(reply) if !reply.starts_with('-')) {
+            world.count("documents and indexes changed");
+        }
+    }
+}
+
 /// Writes each key once, and reads it; says whether that worked.
 pub async fn settle(world: Arc<World>, history: History, client: u64) -> bool {
     let Some(leader) = world.leader() else { return false };

@@ -116,6 +116,9 @@ fn live(world: &Arc<World>, history: &History) {
     for client in 0..plan.clients {
         world.spawn(clients::run(Arc::clone(world), history.clone(), client, until));
     }
+    if plan.has_documents {
+        world.spawn(clients::change_documents(Arc::clone(world), history.clone(), until));
+    }
     world.spawn(nemesis::run(Arc::clone(world), until));
     world.spawn(nemesis::tend(Arc::clone(world), until));
     if let Some(scene) = plan.scene {

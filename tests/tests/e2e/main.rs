@@ -31,6 +31,7 @@ mod pubsub;
 mod refusals;
 mod replicas;
 mod scripts;
+mod search;
 mod shards;
 mod slowlog;
 mod snapshots;

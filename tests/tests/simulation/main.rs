@@ -96,6 +96,12 @@ fn nothing_is_lost_where_one_promise_counts() {
     }
 }
 
+// Promise: search.md#the-index-is-part-of-the-data
+#[test]
+fn replicas_have_the_same_documents_and_indexes_whatever_goes_wrong() {
+    run_all(USUAL, USUAL_TIME / 2, |seed| Plan { has_documents: true, ..Plan::draw(seed) });
+}
+
 /// Puts a bug in and says by what it is caught in the run of a seed.
 fn hunt(bug: Bug, plan: Plan) -> Option<String> {
     let seed = plan.seed;

@@ -356,6 +356,8 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::FtConfig => Read(search::config),
         Id::FtAggregate => Read(search::aggregate),
         Id::FtSearch => Read(search::search),
+        Id::FtHybrid => Read(search::hybrid),
+        Id::FtProfile => Read(search::profile),
 
         Id::InternalStage => Write(internal::stage),
         Id::InternalDropStages => Write(internal::drop_stages),
@@ -371,6 +373,7 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::InternalFillLimit => Write(internal::fill_limit),
         Id::InternalExpireFields => Write(internal::expire_fields),
         Id::InternalLong => Write(internal::long),
+        Id::InternalSearch => Read(crate::search::inquiry::answer_part),
         Id::InternalIndex => Write(crate::search::backlog::take_in),
 
         _ => Elsewhere,

@@ -16,6 +16,7 @@ use cairn_store::{Change, Db, Key, Record, Store, View};
 
 use super::WriteContext;
 use super::door::Door;
+use crate::data::json::Document;
 
 /// Something that follows from users' keys.
 pub(crate) trait Derived: Send + Sync {
@@ -56,6 +57,8 @@ pub(crate) struct Request<'a> {
     pub(crate) names_fields: bool,
     /// Bytes that it makes of more than its arguments.
     pub(crate) made_bytes: u64,
+    /// The values that it puts into a JSON document, each at its place, where they are known.
+    pub(crate) given: Option<Document<'a>>,
 }
 
 /// Parts of derived data.

@@ -7,10 +7,12 @@
 //! | `e` and a name | its [elements](super::postings) |
 //! | `a` and an alias | the name that it stands for |
 
-use cairn_protocol::WireError;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Encoding, Meta, Record, Store, Tree, Type, View};
 
-use super::definition::Definition;
+use super::definition::{Definition, words};
 use super::index::{Index, State};
 use crate::apply::Engine;
 use crate::failure::{Failure, Outcome};
@@ -19,6 +21,12 @@ use crate::keyspace::derived::Derived;
 const DEFINITION: u8 = b'd';
 const ELEMENTS: u8 = b'e';
 const ALIAS: u8 = b'a';
+
+/// The code of the error for an index that is not there.
+pub(crate) const UNKNOWN: &str = "SEARCH_INDEX_NOT_FOUND";
+
+/// The end of the error for an index of whose keys only a part was deleted.
+pub(crate) const UNFINISHED: &str = "send the same command again until it answers OK";
 
 const TEXT: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 const LISTS: Meta = Meta { ty: Type::Stream, encoding: Encoding::Stream, deadline_ms: None };
@@ -40,10 +48,7 @@ fn text(view: &View<'_>, db: Db, kind: u8, name: &[u8]) -> Outcome<Option<Vec<u8
 
 /// What a client is told who names an index that is not there. Client libraries look for these words.
 fn unknown(name: &[u8]) -> Failure {
-    Failure::Reply(WireError::Custom(format!(
-        "SEARCH_INDEX_NOT_FOUND Unknown index name, no such index: '{}'",
-        name.escape_ascii()
-    )))
+    Failure::text(format!("{UNKNOWN} Unknown index name, no such index: '{}'", name.escape_ascii()))
 }
 
 /// The name of the index that is meant: its own, or an alias.
@@ -78,14 +83,15 @@ pub(crate) fn definition(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Vec<u8
 /// There is none, or it cannot be read.
 pub(crate) fn find<'a>(view: &View<'a>, db: Db, name: &[u8]) -> Outcome<(Index, Tree<'a>)> {
     let name = resolve(view, db, name)?;
-    let definition = Definition::decode(&definition(view, db, &name)?)?;
+    let kept = definition(view, db, &name)?;
+    let definition = Definition::decode(&kept)?;
     let record = elements_name(&name);
     let tree = match view.get(db.derived(), &view.key(&record))? {
         Some(record) => view.tree(&record),
         None => None,
     };
     let tree = tree.ok_or_else(|| unknown(&name))?;
-    Ok((Index { db, name, definition }, tree))
+    Ok((Index { db, name, definition, kept }, tree))
 }
 
 /// The names of a database's indexes, or of its aliases, in order.
@@ -128,6 +134,11 @@ pub(crate) fn aliases(view: &View<'_>, db: Db, index: &[u8]) -> Outcome<Vec<Vec<
         }
     });
     failure.map_or(Ok(aliases), Err)
+}
+
+/// The words of the FT.CREATE that makes an index with a definition that was kept.
+pub(crate) fn creation<'a>(name: &'a [u8], kept: &'a [u8]) -> Vec<&'a [u8]> {
+    [&b"FT.CREATE"[..], name].into_iter().chain(words(kept).unwrap_or_default()).collect()
 }
 
 /// Keeps an index that has no elements yet.
@@ -185,6 +196,21 @@ pub(crate) fn put_alias(
 }
 
 impl Engine {
+    /// Appends the operations that define a database's indexes in another shard, which may have them: then they are
+    /// refused and change nothing.
+    pub fn encode_indexes(&self, out: &mut Vec<u8>, db: Db) {
+        let view = self.store.view();
+        // Damage is told by the commands that meet it.
+        for name in indexes(&view, db).unwrap_or_default() {
+            let Ok(kept) = definition(&view, db, &name) else { continue };
+            encode_op(out, CommandId::FtCreate, db.0, Argv::from(&creation(&name, &kept)[..]));
+            for alias in aliases(&view, db, &name).unwrap_or_default() {
+                let argv = [&b"FT.ALIASADD"[..], &alias, &name];
+                encode_op(out, CommandId::FtAliasAdd, db.0, Argv::from(&argv));
+            }
+        }
+    }
+
     /// Reads again which indexes there are: to be called when that may have changed.
     pub(crate) fn follow_indexes(&mut self) {
         let view = self.store.view();
@@ -192,9 +218,8 @@ impl Engine {
         for db in (0..Db::COUNT).map(Db) {
             // What cannot be read is told by the commands that name it.
             for name in indexes(&view, db).unwrap_or_default() {
-                let kept = definition(&view, db, &name);
-                if let Ok(definition) = kept.and_then(|kept| Definition::decode(&kept)) {
-                    derived.push(Box::new(Index { db, name, definition }));
+                if let Ok((index, _)) = find(&view, db, &name) {
+                    derived.push(Box::new(index));
                 }
             }
         }

@@ -4,12 +4,15 @@
 //! one place, and options of later versions need no other form.
 
 mod options;
+mod vector;
 
 use cairn_protocol::resp::Argv;
 
+use super::document::Place;
 use super::query::schema::{self, FieldKind, Schema};
 use super::text::tags::TagRules;
 use super::text::terms::Analysis;
+use super::vector::Space;
 use crate::failure::{Failure, Outcome};
 
 /// Fields that an index may have: a posting names its field in one byte.
@@ -51,6 +54,8 @@ impl Source {
 pub(crate) struct Field {
     /// Where it is in the key: a hash's field, or a path in a document.
     pub(crate) path: Vec<u8>,
+    /// The same, ready to be looked up.
+    pub(crate) place: Place,
     /// How queries name it.
     pub(crate) name: Vec<u8>,
     pub(crate) kind: Kind,
@@ -62,6 +67,8 @@ pub(crate) struct Field {
     pub(crate) missing: bool,
     pub(crate) empty: bool,
     pub(crate) with_suffixes: bool,
+    /// The attributes of a vector field, as FT.INFO lists them.
+    pub(crate) described: vector::Described,
 }
 
 /// What a field is searched as.
@@ -71,6 +78,7 @@ pub(crate) enum Kind {
     Tag(TagRules),
     Numeric,
     Geo,
+    Vector(Space),
 }
 
 impl Kind {
@@ -80,6 +88,7 @@ impl Kind {
             Kind::Tag(_) => "TAG",
             Kind::Numeric => "NUMERIC",
             Kind::Geo => "GEO",
+            Kind::Vector(_) => "VECTOR",
         }
     }
 }
@@ -164,6 +173,7 @@ impl Schema for Definition {
             Kind::Tag(rules) => FieldKind::Tag(rules),
             Kind::Numeric => FieldKind::Numeric,
             Kind::Geo => FieldKind::Geo,
+            Kind::Vector(_) => FieldKind::Vector,
         };
         Some(schema::Field { kind, indexes_empty: field.empty, indexes_missing: field.missing })
     }

@@ -2,11 +2,47 @@
 //!
 //! Hashes and JSON documents differ here and nowhere else.
 
+use cairn_protocol::number::push_f64;
 use cairn_store::{Record, Type, View};
 
-use super::definition::{Definition, Field, Source};
+use super::definition::{Definition, Field, Kind, Source};
+use super::expression::Value as Shown;
+use super::pipeline::Row;
+use super::vector::Space;
+use crate::data::json::{self, Document, Node, Path};
 use crate::data::members::Members;
-use crate::failure::Failure;
+use crate::failure::{Failure, Outcome};
+
+/// The name under which a reply has a whole document.
+const WHOLE: &[u8] = b"$";
+
+/// Where values stand in a key.
+#[derive(Clone, Debug)]
+pub(crate) enum Place {
+    /// In this field of a hash.
+    Member(Vec<u8>),
+    /// At this path of a document.
+    Path(Path),
+}
+
+impl Place {
+    pub(crate) fn parse(source: Source, text: &[u8]) -> Outcome<Place> {
+        match source {
+            Source::Hash => Ok(Place::Member(text.to_vec())),
+            Source::Json => Path::parse(text).map(Place::Path),
+        }
+    }
+
+    /// The place that RETURN or LOAD means: that of a field of the index, or any other. A document has none but paths
+    /// that begin with `$`.
+    pub(crate) fn named(definition: &Definition, name: &[u8]) -> Outcome<Option<Place>> {
+        match definition.field(name) {
+            Some((_, field)) => Ok(Some(field.place.clone())),
+            None if definition.source == Source::Json && !name.starts_with(WHOLE) => Ok(None),
+            None => Place::parse(definition.source, name).map(Some),
+        }
+    }
+}
 
 /// A value of a field. A hash has one text a field, a document any number of values.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -34,20 +70,29 @@ pub(crate) fn values(
     let mut out = Values::new();
     if let Some(record) = record.filter(|record| is_of(definition.source, record)) {
         for field in &definition.fields {
-            push_field(&mut out, view, record, &field.path)?;
+            push_field(&mut out, view, record, field)?;
         }
     }
     Ok(out)
 }
 
-/// The values of one field of a key: of a hash's field of this name, or at this path of a document.
+/// The values of one field of a key.
 pub(crate) fn values_of(
     view: &View<'_>,
     record: &Record<'_>,
-    path: &[u8],
+    field: &Field,
 ) -> cairn_store::Result<Values> {
     let mut out = Values::new();
-    push_field(&mut out, view, record, path)?;
+    push_field(&mut out, view, record, field)?;
+    Ok(out)
+}
+
+/// The values that a field would have in a document that no key has yet.
+pub(crate) fn values_in(document: &Document<'_>, field: &Field) -> cairn_store::Result<Values> {
+    let mut out = Values::new();
+    if let Place::Path(path) = &field.place {
+        push_counted(&mut out, |out| push_matches(out, document, path, field.kind))?;
+    }
     Ok(out)
 }
 
@@ -55,7 +100,7 @@ pub(crate) fn values_of(
 pub(crate) fn is_of(source: Source, record: &Record<'_>) -> bool {
     match source {
         Source::Hash => record.ty() == Type::Hash,
-        Source::Json => false,
+        Source::Json => record.ty() == Type::Json,
     }
 }
 
@@ -63,22 +108,161 @@ fn push_field(
     out: &mut Values,
     view: &View<'_>,
     record: &Record<'_>,
-    path: &[u8],
+    field: &Field,
 ) -> cairn_store::Result<()> {
-    let found = Members::of(view, record, Type::Hash).and_then(|hash| {
-        let value = hash.get(path)?;
-        Ok(value.map(|value| value.to_vec()).transpose()?)
-    });
-    match found {
-        Ok(None) => out.extend_from_slice(&0u32.to_le_bytes()),
-        Ok(Some(text)) => {
-            out.extend_from_slice(&1u32.to_le_bytes());
-            push(out, Value::Text(&text));
+    push_counted(out, |out| match &field.place {
+        Place::Member(name) => {
+            let text = member(view, record, name)?;
+            text.iter().for_each(|text| push(out, Value::Text(text)));
+            Ok(text.is_some().into())
         }
+        Place::Path(path) => match Document::open(view, record)? {
+            Some(document) => push_matches(out, &document, path, field.kind),
+            None => Ok(0),
+        },
+    })
+}
+
+/// Writes the number of a field's values before them. A path that takes too much work stands for a value that no field
+/// can hold, so the document is left out.
+fn push_counted(
+    out: &mut Values,
+    push_all: impl FnOnce(&mut Values) -> Outcome<u32>,
+) -> cairn_store::Result<()> {
+    let at = out.len();
+    out.extend_from_slice(&[0; 4]);
+    let count = match push_all(out) {
+        Ok(count) => count,
         Err(Failure::Store(error)) => return Err(error),
-        // It holds something else.
-        Err(_) => out.extend_from_slice(&0u32.to_le_bytes()),
+        Err(_) => {
+            out.truncate(at + 4);
+            push(out, Value::Other);
+            1
+        }
+    };
+    out[at..at + 4].copy_from_slice(&count.to_le_bytes());
+    Ok(())
+}
+
+fn member(view: &View<'_>, record: &Record<'_>, name: &[u8]) -> Outcome<Option<Vec<u8>>> {
+    let hash = Members::of(view, record, Type::Hash)?;
+    Ok(hash.get(name)?.map(|value| value.to_vec()).transpose()?)
+}
+
+/// Writes the values at a path, and counts them. An array stands for its elements unless it is a vector, and null for
+/// nothing.
+fn push_matches(
+    out: &mut Values,
+    document: &Document<'_>,
+    path: &Path,
+    kind: Kind,
+) -> Outcome<u32> {
+    let mut count = 0;
+    for node in path.find(document.root()?)? {
+        match (kind, node.kind()) {
+            (_, json::Kind::Null) => {}
+            (Kind::Vector(space), _) => {
+                push(out, blob(space, &node)?.as_deref().map_or(Value::Other, Value::Text));
+                count += 1;
+            }
+            (_, json::Kind::Array) => {
+                for element in node.children() {
+                    count += u32::from(push_scalar(out, &element?)?);
+                }
+            }
+            _ => count += u32::from(push_scalar(out, &node)?),
+        }
     }
+    Ok(count)
+}
+
+/// Writes a value of a document; false if it is null.
+fn push_scalar(out: &mut Values, node: &Node<'_>) -> Outcome<bool> {
+    match (node.string()?, node.as_f64(), node.as_bool()) {
+        (Some(text), ..) => push(out, Value::Text(&text)),
+        (_, Some(number), _) => push(out, Value::Number(number)),
+        (.., Some(value)) => push(out, Value::Bool(value)),
+        _ if node.kind() == json::Kind::Null => return Ok(false),
+        _ => push(out, Value::Other),
+    }
+    Ok(true)
+}
+
+/// An array of numbers as a hash would have it, if it is a vector of this space.
+fn blob(space: Space, node: &Node<'_>) -> Outcome<Option<Vec<u8>>> {
+    let (mut numbers, mut blob) = (Vec::new(), Vec::new());
+    if node.len() != space.dimensions || !node.floats(&mut numbers)? {
+        return Ok(None);
+    }
+    blob.reserve(space.blob_bytes());
+    Ok(numbers.into_iter().all(|number| space.element.push(number, &mut blob)).then_some(blob))
+}
+
+/// The way in which a reply has the values of documents.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Style {
+    /// A path yields the JSON array of all its matches, as from dialect 3 on.
+    pub(crate) lists_matches: bool,
+    /// Numbers stay numbers, to be computed with.
+    pub(crate) keeps_numbers: bool,
+}
+
+/// The value at a place of a key, as a reply has it.
+pub(crate) fn shown(
+    view: &View<'_>,
+    record: &Record<'_>,
+    place: &Place,
+    style: Style,
+) -> Outcome<Option<Shown>> {
+    let path = match place {
+        Place::Member(name) => return Ok(member(view, record, name)?.map(Shown::Text)),
+        Place::Path(path) => path,
+    };
+    let Some(document) = Document::open(view, record)? else { return Ok(None) };
+    let (matches, mut text) = (path.find(document.root()?)?, Vec::new());
+    let Some(first) = matches.first() else { return Ok(None) };
+    match (first.string()?, first.as_f64(), first.as_bool()) {
+        _ if style.lists_matches && !(style.keeps_numbers && is_one_scalar(&matches)) => {
+            for node in &matches {
+                text.push(if text.is_empty() { b'[' } else { b',' });
+                node.print(&mut text)?;
+            }
+            text.push(b']');
+        }
+        (Some(string), ..) => text = string.into_owned(),
+        (_, Some(number), _) if style.keeps_numbers => return Ok(Some(Shown::Number(number))),
+        (_, Some(number), _) if first.kind() == json::Kind::Float => push_f64(&mut text, number),
+        (.., Some(value)) => return Ok(Some(Shown::Number(u8::from(value).into()))),
+        _ if first.kind() == json::Kind::Null => return Ok(None),
+        _ => first.print(&mut text)?,
+    }
+    Ok(Some(Shown::Text(text)))
+}
+
+fn is_one_scalar(matches: &[Node<'_>]) -> bool {
+    matches!(matches, [node] if !matches!(node.kind(), json::Kind::Array | json::Kind::Object))
+}
+
+/// Adds all that a key holds to a row: the fields of a hash, or a whole document.
+pub(crate) fn show_all(
+    view: &View<'_>,
+    record: &Record<'_>,
+    style: Style,
+    row: &mut Row,
+) -> Outcome {
+    if let Some(document) = Document::open(view, record)? {
+        let text = document.text()?;
+        let text = if style.lists_matches { [b"[", &text[..], b"]"].concat() } else { text };
+        row.push((WHOLE.to_vec(), Shown::Text(text)));
+        return Ok(());
+    }
+    let before = row.len();
+    Members::of(view, record, Type::Hash)?.for_each(&mut |name, value| {
+        if row[..before].iter().all(|(other, _)| other != name) {
+            row.push((name.to_vec(), Shown::Text(value.to_vec()?)));
+        }
+        Ok(true)
+    })?;
     Ok(())
 }
 
@@ -142,6 +326,15 @@ fn take(bytes: &[u8]) -> Option<(Value<'_>, &[u8])> {
 
 /// Says of a field that it cannot be what its definition says, for FT.INFO.
 pub(crate) fn mismatch(field: &Field, value: Value<'_>) -> String {
+    if let Kind::Vector(space) = field.kind {
+        let (name, dimensions, element) =
+            (field.name.escape_ascii(), space.dimensions, space.element.name());
+        let found = match value {
+            Value::Text(blob) => format!("{} bytes instead of {}", blob.len(), space.blob_bytes()),
+            _ => "no array of so many such numbers".to_owned(),
+        };
+        return format!("field '{name}' is a VECTOR of {dimensions} {element}, and has {found}");
+    }
     let found = match value {
         Value::Text(text) => {
             format!("'{}'", text[..text.len().min(64)].escape_ascii())

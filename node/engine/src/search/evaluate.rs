@@ -4,14 +4,20 @@
 //! up first; where the others have many, only the documents that are left are asked for them.
 
 mod expand;
+mod nearest;
 mod places;
 mod single;
 
-use cairn_protocol::WireError;
-use cairn_store::{Db, Tree, View};
+use std::collections::HashMap;
+
+use cairn_store::{Db, Record, Tree, View};
 use roaring::RoaringBitmap;
 
+pub(crate) use nearest::{Among, Near, Reach};
+
+use super::budget::Budget;
 use super::definition::{Definition, Field};
+use super::index::{State, document};
 use super::postings::{
     DOCUMENT, MISSING, NUMERIC, Number, PLACE, TERM, behind, last_number, number_of_bits,
     ordered_bits, tag_name, term_name, term_posting, with_number,
@@ -19,14 +25,13 @@ use super::postings::{
 use super::query::ast::{Bound, Kind, Node, TagValue};
 use super::text::terms::stem_term;
 use crate::data::geo::{Area, Position, Shape};
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
+use crate::keyspace::{Hold, ReadContext};
 
-/// Elements that a query may look at: some seconds.
-const WORK_MAX: u64 = 100_000_000;
-/// Elements that it may look at while others wait for the shard's lock: some 50 us.
-const WORK_UNDER_LOCK: u64 = 1000;
+/// Reading a field of a key costs as much as going through so many elements.
+pub(crate) const FIELD_WORK: u64 = 32;
 /// Looking for a document in an index costs as much as going through so many elements.
-const LOOK_UP: u64 = 16;
+pub(crate) const LOOK_UP: u64 = 16;
 
 /// A query that is being answered.
 pub(crate) struct Evaluation<'a> {
@@ -34,28 +39,75 @@ pub(crate) struct Evaluation<'a> {
     pub(crate) db: Db,
     pub(crate) tree: Tree<'a>,
     pub(crate) definition: &'a Definition,
-    /// Others wait for the shard's lock: what takes long is put off.
-    pub(crate) is_brief: bool,
-    pub(crate) work: u64,
-    /// What the command says of words that must stand near each other.
+    pub(crate) budget: Budget,
+    /// The SLOP and the INORDER of the command.
     pub(crate) slop: Option<u32>,
     pub(crate) in_order: bool,
+    /// The distances that the query yields, each kind under its name.
+    pub(crate) distances: Vec<(Vec<u8>, HashMap<Number, f64>)>,
 }
 
-impl Evaluation<'_> {
+impl<'a> Evaluation<'a> {
+    /// For one command that reads.
+    pub(crate) fn new(cx: &ReadContext<'a>, definition: &'a Definition, tree: Tree<'a>) -> Self {
+        Evaluation {
+            view: cx.view,
+            db: cx.db,
+            tree,
+            definition,
+            budget: Budget::new(cx.hold == Hold::Lock),
+            slop: None,
+            in_order: false,
+            distances: Vec::new(),
+        }
+    }
+
     /// Counts elements that are looked at.
+    #[inline]
     pub(crate) fn charge(&mut self, elements: u64) -> Outcome {
-        self.work += elements;
-        if self.is_brief && self.work > WORK_UNDER_LOCK {
-            return Err(Failure::Deferred);
+        self.budget.charge(elements)
+    }
+
+    /// The key of a document, and its record.
+    pub(crate) fn key_of(&mut self, number: Number) -> Outcome<Option<(&'a [u8], Record<'a>)>> {
+        self.charge(LOOK_UP)?;
+        let Some((key, _)) = document(&self.tree, number)? else { return Ok(None) };
+        Ok(self.view.get(self.db, &self.view.key(key))?.map(|record| (key, record)))
+    }
+
+    /// Keeps distances for the reply, under a name.
+    pub(crate) fn yield_distances(&mut self, name: &[u8], found: &[Near]) {
+        let known = self.distances.iter().position(|(other, _)| other == name);
+        let at = known.unwrap_or_else(|| {
+            self.distances.push((name.to_vec(), HashMap::new()));
+            self.distances.len() - 1
+        });
+        self.distances[at].1.extend(found.iter().map(|near| (near.number, near.distance)));
+    }
+
+    /// Those of the documents that a part of a query matches; the cheapest way depends on how many they are.
+    pub(crate) fn narrow(&mut self, found: &RoaringBitmap, part: &Node) -> Outcome<RoaringBitmap> {
+        match &part.kind {
+            _ if found.is_empty() => Ok(RoaringBitmap::new()),
+            Kind::VectorRange { .. } => self.within_radius(part, Among::These(found)),
+            _ if self.can_be_asked(part) && self.most(part)? > found.len() * LOOK_UP => {
+                self.retain(found, part)
+            }
+            _ => Ok(self.matches(part)? & found),
         }
-        match self.work <= WORK_MAX {
-            true => Ok(()),
-            false => Err(Failure::Reply(WireError::Custom(format!(
-                "ERR this query looks at more than {WORK_MAX} entries of its index, and was given up: ask for less \
-                 by adding a filter with few matches"
-            )))),
+    }
+
+    /// VECTOR_RANGE
+    fn within_radius(&mut self, part: &Node, among: Among<'_>) -> Outcome<RoaringBitmap> {
+        let Kind::VectorRange { field, radius, blob, distance_as, .. } = &part.kind else {
+            return Ok(RoaringBitmap::new());
+        };
+        let reach = Reach { count: u64::MAX, radius: Some(*radius) };
+        let found = self.nearest((field, blob), among, reach)?;
+        if let Some(name) = distance_as {
+            self.yield_distances(name, &found);
         }
+        Ok(found.iter().map(|near| near.number).collect())
     }
 
     /// The documents that a part of a query matches.
@@ -101,7 +153,9 @@ impl Evaluation<'_> {
                 Some((at, field)) if field.missing => self.below(&[MISSING, at as u8]),
                 _ => Ok(RoaringBitmap::new()),
             },
-            Kind::VectorRange { .. } => Err(Failure::reply("ERR vectors cannot be searched yet")),
+            Kind::VectorRange { .. } => {
+                self.within_radius(node, Among::AllBut(&RoaringBitmap::new()))
+            }
         }
     }
 
@@ -148,12 +202,25 @@ impl Evaluation<'_> {
 
     /// Every document.
     pub(crate) fn all(&mut self) -> Outcome<RoaringBitmap> {
-        let mut found = RoaringBitmap::new();
+        let (mut found, state) = (RoaringBitmap::new(), State::of(&self.tree)?);
+        if self.has_no_gaps(state)? {
+            self.charge(state.documents / 1024)?;
+            found.insert_range(1..=state.last as Number);
+            return Ok(found);
+        }
         self.walk(&[DOCUMENT], &mut |name, _| {
             found.extend(name.get(1..5).and_then(last_number));
             true
         })?;
         Ok(found)
+    }
+
+    /// Whether the documents have the numbers from 1 to the last one that was given.
+    fn has_no_gaps(&self, state: State) -> Outcome<bool> {
+        let before = |number| self.tree.names_before(&with_number(vec![DOCUMENT], number));
+        Ok(state.documents == state.last
+            && state.last < u64::from(Number::MAX)
+            && before(state.last as Number + 1)? - before(1)? == state.documents)
     }
 
     /// The numbers of the text fields that a part looks at; `None` for all.
@@ -264,28 +331,19 @@ impl Evaluation<'_> {
         for part in parts.iter().filter(is_needed) {
             needed.push((self.most(part)?, part));
         }
-        needed.sort_by_key(|(most, _)| *most);
+        // Vectors are compared last, when the fewest documents are left.
+        needed.sort_by_key(|(most, part)| (matches!(part.kind, Kind::VectorRange { .. }), *most));
         let mut needed = needed.into_iter();
         let mut found = match needed.next() {
             Some((_, part)) => self.matches(part)?,
             None => self.all()?,
         };
-        for (most, part) in needed {
-            if found.is_empty() {
-                return Ok(found);
-            }
-            found = match most > found.len() * LOOK_UP && single::can_be_asked(part) {
-                true => self.retain(found, part, true)?,
-                false => found & self.matches(part)?,
-            };
+        for (_, part) in needed {
+            found = self.narrow(&found, part)?;
         }
         for part in parts {
             if let Kind::Not(part) = &part.kind {
-                found = match self.most(part)? > found.len() * LOOK_UP && single::can_be_asked(part)
-                {
-                    true => self.retain(found, part, false)?,
-                    false => found - self.matches(part)?,
-                };
+                found -= self.narrow(&found, part)?;
             }
         }
         let (slop, in_order) = (node.slop.or(self.slop), node.in_order.unwrap_or(self.in_order));

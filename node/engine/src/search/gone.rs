@@ -3,8 +3,8 @@
 
 use roaring::RoaringBitmap;
 
-use super::evaluate::Evaluation;
-use super::index::{document, number_of};
+use super::evaluate::{Evaluation, FIELD_WORK};
+use super::index::number_of;
 use crate::failure::Outcome;
 use crate::keyspace::ReadContext;
 
@@ -13,46 +13,36 @@ use crate::keyspace::ReadContext;
 const PASSED_MAX: u64 = 1000;
 /// So few documents are looked up at their keys sooner than keys on their way are counted.
 const FEW: u64 = 500;
-/// Looking at a key counts as so many elements of an index.
-const KEY_WORK: u64 = 32;
 
 impl Evaluation<'_> {
-    /// Takes out what is not there for clients.
-    pub(crate) fn leave_out_gone(
+    /// The documents that are gone, of those that were found or, without any, of all.
+    pub(crate) fn gone(
         &mut self,
         cx: &ReadContext<'_>,
-        found: &mut RoaringBitmap,
-    ) -> Outcome {
-        let passed = self.view.due(self.db, cx.now_ms)?;
-        let hides = cx.units.hides_keys()
-            && (found.len() < FEW || cx.units.hidden_keys(&self.view, self.db) > 0);
+        found: Option<&RoaringBitmap>,
+    ) -> Outcome<RoaringBitmap> {
+        let (passed, mut gone) = (self.view.due(self.db, cx.now_ms)?, RoaringBitmap::new());
+        let is_few = found.is_some_and(|found| found.len() < FEW);
+        let hides =
+            cx.units.hides_keys() && (is_few || cx.units.hidden_keys(&self.view, self.db) > 0);
         if hides || passed > PASSED_MAX {
-            let mut hidden = Vec::new();
-            for number in &*found {
-                self.charge(KEY_WORK)?;
-                let key = document(&self.tree, number)?.map(|(key, _)| self.view.key(key));
-                let record = match key {
-                    Some(key) => self.view.get(self.db, &key)?,
-                    None => None,
-                };
-                if !record.map_or(Ok(false), |record| cx.shows(&record))? {
-                    hidden.push(number);
+            for number in found.map_or_else(|| self.all(), |found| Ok(found.clone()))? {
+                if !self.key_of(number)?.map_or(Ok(false), |(_, record)| cx.shows(&record))? {
+                    gone.insert(number);
                 }
             }
-            *found -= hidden.into_iter().collect::<RoaringBitmap>();
-            return Ok(());
+            return Ok(gone);
         }
         for rank in 0..passed {
-            self.charge(KEY_WORK)?;
+            self.charge(FIELD_WORK)?;
             if let Some(record) = self.view.expiring(self.db, rank)? {
                 let key = record.key()?;
-                if self.definition.covers(&key)
-                    && let Some(number) = number_of(&self.tree, &key)?
-                {
-                    found.remove(number);
+                // A hash is due when one of its fields is.
+                if self.definition.covers(&key) && !cx.exists(&record)? {
+                    gone.extend(number_of(&self.tree, &key)?);
                 }
             }
         }
-        Ok(())
+        Ok(gone)
     }
 }

@@ -3,12 +3,15 @@
 
 mod size;
 
+use std::collections::BTreeMap;
+
 use cairn_store::{Db, Edit, Record, STREAM_WORDS, Store, Tree, View};
 
 use super::catalogue;
 use super::definition::Definition;
 use super::document::{Fields, Values, values};
 use super::postings::{DOCUMENT, ERROR, KEY, KEY_MAX, Number, Postings, with_number};
+use super::vector::codes;
 use crate::keyspace::derived::{Derived, Places, Request};
 
 /// What is known of an index as a whole, beside its elements.
@@ -104,6 +107,8 @@ pub(crate) struct Index {
     pub(crate) db: Db,
     pub(crate) name: Vec<u8>,
     pub(crate) definition: Definition,
+    /// The definition as it is kept.
+    pub(crate) kept: Vec<u8>,
 }
 
 impl Derived for Index {
@@ -198,7 +203,7 @@ impl Index {
             change.differing.extend(had.map(|had| (at, had)));
             if let Some(has) = has.filter(|_| refusal.is_none()) {
                 match Postings::of(&self.definition, number, at, has) {
-                    Ok(postings) => change.add(postings),
+                    Ok(postings) => change.add(at, postings),
                     Err(reason) => refusal = Some(reason),
                 }
             }
@@ -210,10 +215,10 @@ impl Index {
         }
         for (at, had) in std::mem::take(&mut change.differing) {
             if let Ok(postings) = Postings::of(&self.definition, number, at, had) {
-                change.remove(postings);
+                change.remove(at, postings);
             }
         }
-        change.make(edit)?;
+        change.make(edit, number)?;
         let words = known.map_or(0, |known| known.words);
         state.words = state.words.saturating_add_signed(change.words);
         let fields = self.definition.fields.len();
@@ -267,19 +272,27 @@ fn free_number(tree: &Tree<'_>, last: u64) -> cairn_store::Result<Number> {
 struct Change<'a> {
     /// Fields that differ, with what they had.
     differing: Vec<(usize, &'a [u8])>,
-    elements: std::collections::BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    elements: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// The codes that vector fields have from now on.
+    codes: BTreeMap<usize, Option<Vec<u8>>>,
     words: i64,
 }
 
 impl Change<'_> {
-    fn add(&mut self, postings: Postings) {
+    fn add(&mut self, field: usize, postings: Postings) {
+        if !postings.codes.is_empty() {
+            self.codes.insert(field, Some(postings.codes));
+        }
         self.words += i64::from(postings.len);
         let elements = postings.elements.into_iter();
         self.elements.extend(elements.map(|(name, value)| (name, Some(value))));
     }
 
     /// Takes out what was there and does not come again with the same value.
-    fn remove(&mut self, postings: Postings) {
+    fn remove(&mut self, field: usize, postings: Postings) {
+        if !postings.codes.is_empty() {
+            self.codes.entry(field).or_insert(None);
+        }
         self.words -= i64::from(postings.len);
         for (name, value) in postings.elements {
             match self.elements.get(&name) {
@@ -290,7 +303,10 @@ impl Change<'_> {
         }
     }
 
-    fn make(&self, edit: &mut Edit<'_>) -> cairn_store::Result<()> {
+    fn make(&self, edit: &mut Edit<'_>, number: Number) -> cairn_store::Result<()> {
+        for (field, codes) in &self.codes {
+            codes::put(edit, &codes::head(*field, number), codes.as_deref())?;
+        }
         for (name, value) in &self.elements {
             match value {
                 Some(value) => edit.put_named(name, value)?,

@@ -1,21 +1,33 @@
-//! The search engine behind FT.*: what users ask for, and how text becomes words.
+//! The search engine behind FT.*.
 //!
-//! `query` turns the text of a query into a tree, `text` turns the text of documents and queries
-//! into words, and `expression` computes what APPLY and FILTER ask for. All three are pure: bytes
-//! go in, values come out, and no store is involved. `pipeline` has the steps of FT.AGGREGATE.
+//! | step | module |
+//! |---|---|
+//! | An index is defined, and follows its keys. | `definition`, `catalogue`, `index`, `backlog` |
+//! | The values of a key become elements of the index. | `document`, `postings`, `text`, `vector` |
+//! | A command and its query are read. | `request`, `query` |
+//! | Each shard finds and scores its documents, and makes a `part` of them. | `evaluate`, `score`, `gather` |
+//! | The parts of all shards become one reply. | `answer`, `pipeline`, `expression` |
+//!
+//! `inquiry` leads a node through the last two steps where it asks the shards by messages.
 
-pub(crate) mod ask;
+pub(crate) mod answer;
+pub(crate) mod arguments;
 pub(crate) mod backlog;
+pub(crate) mod budget;
 pub(crate) mod catalogue;
 pub(crate) mod definition;
 pub(crate) mod document;
 pub(crate) mod evaluate;
 pub(crate) mod expression;
+pub(crate) mod gather;
 pub(crate) mod gone;
 pub(crate) mod index;
+pub(crate) mod inquiry;
+pub(crate) mod part;
 pub(crate) mod pipeline;
 pub(crate) mod postings;
 pub(crate) mod query;
+pub(crate) mod request;
 pub(crate) mod score;
-pub(crate) mod several;
 pub(crate) mod text;
+pub(crate) mod vector;

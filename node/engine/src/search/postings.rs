@@ -12,6 +12,8 @@
 //! | `m` field, number | the document lacks the field |
 //! | `e` and 0 to 1 | why the last document was left out, and its key |
 //!
+//! Vectors have their [codes](super::vector::codes) in the first list.
+//!
 //! Numbers stand with their first byte first, so that they have the same order as their bytes.
 
 use std::collections::BTreeMap;
@@ -22,6 +24,7 @@ use super::definition::{Definition, Field, Kind, Source};
 use super::document::{Value, each, mismatch};
 use super::score::occurrence;
 use super::text::terms::Terms;
+use super::vector::codes;
 use crate::data::geo::Position;
 
 /// The number of a document.
@@ -116,6 +119,8 @@ pub(crate) fn place(text: &[u8]) -> Option<Position> {
 #[derive(Default)]
 pub(crate) struct Postings {
     pub(crate) elements: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The codes of its vectors.
+    pub(crate) codes: Vec<u8>,
     /// Words, without stop words, each as often as its field's weight says.
     pub(crate) len: u32,
 }
@@ -205,6 +210,10 @@ impl Postings {
                 let mut name = vec![PLACE, at as u8];
                 name.extend_from_slice(&ordered_bits(place.score()).to_be_bytes());
                 self.put(with_number(name, number));
+            }
+            (Kind::Vector(space), Value::Text(blob)) => {
+                let numbers = space.numbers(blob).ok_or_else(|| mismatch(field, value))?;
+                codes::push(space, numbers, &mut self.codes);
             }
             _ => return Err(mismatch(field, value)),
         }

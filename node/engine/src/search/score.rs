@@ -1,26 +1,142 @@
-//! How well documents match: BM25STD, as RediSearch 8 counts it. Scores are each node's own, and no part of the data.
+//! How well documents match, as RediSearch 8 counts it. Scores are each node's own, and no part of the data.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use roaring::RoaringBitmap;
 
 use super::definition::Kind as FieldKind;
-use super::evaluate::{Evaluation, terms_of};
-use super::index::{State, document};
-use super::postings::{Number, TERM, frequency, term_name, term_posting};
+use super::document::{Value, each, values_of};
+use super::evaluate::{Evaluation, FIELD_WORK, LOOK_UP};
+use super::index::{Known, State, document};
+use super::postings::{DOCUMENT, Number, frequency, term_name, term_posting};
 use super::query::ast::{Kind, Node};
-use super::text::terms::STEM_MARK;
-use crate::failure::Outcome;
+use super::text::terms::{STEM_MARK, Terms};
+use crate::failure::{Failure, Outcome};
 
-const K1: f64 = 1.2;
-const B: f64 = 0.75;
-/// What a stem counts beside a word.
+/// RediSearch keeps this constant as an f32.
+const K1: f64 = 1.2f32 as f64;
+/// The weight of a stem beside its word.
 const STEM_WEIGHT: f64 = 0.2;
 
-/// The scores of documents.
-pub(crate) type Scores = HashMap<Number, f64>;
+/// A formula for scores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Scorer {
+    #[default]
+    Bm25Std,
+    /// BM25STD, divided by the best score.
+    Bm25StdNorm,
+    /// The hyperbolic tangent of a quarter of BM25STD.
+    Bm25StdTanh,
+    /// An older formula, which disregards the length of the document.
+    Bm25,
+    /// Frequency times rarity, divided by the frequency of the document's commonest term.
+    TfIdf,
+    /// The same, divided by the length of the document.
+    TfIdfDocNorm,
+    /// The sum of the frequencies; of alternatives the highest.
+    DisMax,
+    /// The SCORE of the index.
+    DocScore,
+}
 
-/// How much each occurrence in a text field counts: a whole number.
+impl Scorer {
+    const NAMES: [(&str, Scorer); 8] = [
+        ("BM25STD", Scorer::Bm25Std),
+        ("BM25STD.NORM", Scorer::Bm25StdNorm),
+        ("BM25STD.TANH", Scorer::Bm25StdTanh),
+        ("BM25", Scorer::Bm25),
+        ("TFIDF", Scorer::TfIdf),
+        ("TFIDF.DOCNORM", Scorer::TfIdfDocNorm),
+        ("DISMAX", Scorer::DisMax),
+        ("DOCSCORE", Scorer::DocScore),
+    ];
+
+    pub(crate) fn named(name: &[u8]) -> Outcome<Scorer> {
+        let found =
+            Self::NAMES.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
+        found.map(|(_, scorer)| *scorer).ok_or_else(|| {
+            let (name, known) = (name.escape_ascii(), Self::NAMES.map(|(name, _)| name).join(", "));
+            Failure::text(format!("ERR no such scorer '{name}': there are {known}"))
+        })
+    }
+
+    /// The weight of a term that so many of all documents have.
+    fn rarity(self, documents: f64, with_term: f64) -> f64 {
+        match self {
+            Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh => {
+                libm::log(1.0 + ((documents - with_term).max(0.0) + 0.5) / (with_term + 0.5))
+            }
+            Scorer::DisMax | Scorer::DocScore => 1.0,
+            _ => libm::log2(1.0 + (documents + 1.0) / with_term.max(1.0)).floor(),
+        }
+    }
+
+    /// The share of that weight for a document of `len` words, where documents have `average`.
+    fn share(self, frequency: f64, len: f64, average: f64) -> f64 {
+        match self {
+            Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh => {
+                let fullness = if average > 0.0 { len / average } else { 1.0 };
+                frequency * (K1 + 1.0) / (frequency + K1 * (0.25 + 0.75 * fullness))
+            }
+            Scorer::Bm25 => frequency / (frequency + K1 * (0.5 + 0.5 * average)),
+            Scorer::TfIdfDocNorm => frequency / len.max(1.0),
+            Scorer::TfIdf | Scorer::DisMax | Scorer::DocScore => frequency,
+        }
+    }
+}
+
+/// The counts that scores depend on. Those of several shards are added up first, so that a document scores the same
+/// wherever it lies.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Counts {
+    pub(crate) documents: u64,
+    pub(crate) words: u64,
+    /// The number of documents that have each term of the query.
+    pub(crate) with_term: BTreeMap<Vec<u8>, u64>,
+}
+
+impl Counts {
+    pub(crate) fn add(&mut self, other: Counts) {
+        self.documents += other.documents;
+        self.words += other.words;
+        for (term, count) in other.with_term {
+            *self.with_term.entry(term).or_default() += count;
+        }
+    }
+}
+
+/// The scores of documents, in the order of their numbers.
+#[derive(Default)]
+pub(crate) struct Scores {
+    numbers: Vec<Number>,
+    values: Vec<f64>,
+}
+
+impl Scores {
+    pub(crate) fn of(&self, number: Number) -> f64 {
+        self.numbers.binary_search(&number).map_or(0.0, |at| self.values[at])
+    }
+
+    pub(crate) fn highest(&self) -> f64 {
+        self.values.iter().copied().fold(0.0, f64::max)
+    }
+
+    /// The documents with the highest scores; the older of two equal ones comes first.
+    pub(crate) fn best(&self, most: usize) -> Vec<Number> {
+        let mut places: Vec<usize> = (0..self.numbers.len()).collect();
+        let compare = |one: &usize, other: &usize| {
+            self.values[*other].total_cmp(&self.values[*one]).then(one.cmp(other))
+        };
+        if most < places.len() {
+            places.select_nth_unstable_by(most, compare);
+            places.truncate(most);
+        }
+        places.sort_unstable_by(compare);
+        places.into_iter().map(|at| self.numbers[at]).collect()
+    }
+}
+
+/// The count of each occurrence in a text field: a whole number.
 pub(crate) fn occurrence(weight: f64) -> u32 {
     weight.clamp(1.0, 1e6) as u32
 }
@@ -36,91 +152,209 @@ pub(crate) fn has_words(node: &Node) -> bool {
     }
 }
 
+/// All that the parts of one query are scored with.
+struct Scoring<'s> {
+    scorer: Scorer,
+    /// The counts of all shards, if there are several.
+    shared: Option<&'s Counts>,
+    documents: f64,
+    average: f64,
+    numbers: &'s [Number],
+    /// The words of each of these documents.
+    lens: Vec<u32>,
+}
+
+impl Scoring<'_> {
+    fn add(&self, number: Number, weight: f64, frequency: f64, values: &mut [f64]) {
+        if let Ok(at) = self.numbers.binary_search(&number) {
+            let score = weight * self.scorer.share(frequency, self.lens[at].into(), self.average);
+            values[at] += score;
+        }
+    }
+}
+
 impl Evaluation<'_> {
-    /// The scores of the documents that a query has found.
-    pub(crate) fn scores(&mut self, root: &Node, found: &RoaringBitmap) -> Outcome<Scores> {
-        let mut scores = Scores::new();
-        self.add_scores(root, self.definition.score, found, &mut scores)?;
-        Ok(scores)
+    /// This shard's share of the counts that a query is scored with.
+    pub(crate) fn counts(&mut self, root: &Node) -> Outcome<Counts> {
+        let State { documents, words, .. } = State::of(&self.tree)?;
+        let mut with_term = BTreeMap::new();
+        for term in self.terms_in(root)? {
+            let (count, _) = self.frequencies(&term, None, &RoaringBitmap::new())?;
+            with_term.insert(term, count);
+        }
+        Ok(Counts { documents, words, with_term })
     }
 
+    /// The scores of the documents that a query has found.
+    pub(crate) fn scores(
+        &mut self,
+        root: &Node,
+        found: &RoaringBitmap,
+        (scorer, shared): (Scorer, Option<&Counts>),
+    ) -> Outcome<Scores> {
+        self.charge(found.len())?;
+        let numbers: Vec<Number> = found.iter().collect();
+        let (mut values, own) = (vec![0.0; numbers.len()], self.definition.score);
+        if scorer == Scorer::DocScore {
+            values.fill(own);
+            return Ok(Scores { numbers, values });
+        }
+        let state = State::of(&self.tree)?;
+        let (documents, words) =
+            shared.map_or((state.documents, state.words), |all| (all.documents, all.words));
+        let (documents, lens) = (documents as f64, self.lens(found, state.documents)?);
+        let average = words as f64 / documents.max(1.0);
+        let scoring = Scoring { scorer, shared, documents, average, numbers: &numbers, lens };
+        self.add_scores(&scoring, (root, root.weight), found, &mut values)?;
+        for (value, number) in values.iter_mut().zip(&numbers) {
+            *value = match scorer {
+                Scorer::DisMax => *value,
+                Scorer::Bm25StdTanh => libm::tanh(*value * own / 4.0),
+                Scorer::TfIdf if *value > 0.0 => *value * own / self.highest_frequency(*number)?,
+                _ => *value * own,
+            };
+        }
+        Ok(Scores { numbers, values })
+    }
+
+    /// The words of each document.
+    fn lens(&mut self, found: &RoaringBitmap, documents: u64) -> Outcome<Vec<u32>> {
+        let mut lens = Vec::with_capacity(found.len() as usize);
+        if found.len() * LOOK_UP > documents {
+            self.walk(&[DOCUMENT], &mut |name, value| {
+                let known = Known::read(name, value).filter(|known| found.contains(known.number));
+                lens.extend(known.map(|known| known.words));
+                true
+            })?;
+            lens.resize(found.len() as usize, 0);
+            return Ok(lens);
+        }
+        for number in found {
+            self.charge(LOOK_UP)?;
+            lens.push(document(&self.tree, number)?.map_or(0, |(_, known)| known.words));
+        }
+        Ok(lens)
+    }
+
+    /// Adds the scores of a part to those of the documents, which all match it unless it is a single word or pattern.
     fn add_scores(
         &mut self,
-        node: &Node,
-        weight: f64,
+        scoring: &Scoring<'_>,
+        (node, weight): (&Node, f64),
         found: &RoaringBitmap,
-        scores: &mut Scores,
+        values: &mut [f64],
     ) -> Outcome {
-        let weight = weight * node.weight;
-        let terms = match &node.kind {
-            Kind::And(parts) | Kind::Or(parts) => {
-                return parts
-                    .iter()
-                    .try_for_each(|part| self.add_scores(part, weight, found, scores));
-            }
-            Kind::Optional(part) => return self.add_scores(part, weight, found, scores),
-            Kind::Word { word, stem } => terms_of(word, stem.as_deref()),
-            Kind::Phrase(words) => words.clone(),
-            Kind::Prefix(prefix) => {
-                let mut terms = Vec::new();
-                let from = [&[TERM], &prefix[..]].concat();
-                self.each_word(
-                    &from,
-                    |name| term_posting(name).map(|posting| posting.term.to_vec()),
-                    &mut |term| terms.push(term.to_vec()),
-                )?;
-                terms
-            }
-            Kind::Suffix(_) | Kind::Infix(_) | Kind::Wildcard(_) | Kind::Fuzzy { .. } => {
-                self.expand(&node.kind)?
-            }
-            _ => return Ok(()),
+        let is_union = !matches!(node.kind, Kind::And(_) | Kind::Phrase(_));
+        // DISMAX counts only the best of alternatives.
+        let mut best = (scoring.scorer == Scorer::DisMax && is_union).then(|| values.to_vec());
+        let mut alternative = |values: &mut [f64], add: &mut dyn FnMut(&mut [f64]) -> Outcome| {
+            let Some(before) = &mut best else { return add(values) };
+            let mut own = before.clone();
+            add(&mut own)?;
+            values.iter_mut().zip(own).for_each(|(value, own)| *value = value.max(own));
+            Ok(())
         };
-        let fields = self.fields_of(node);
-        for term in terms {
-            self.score_term(&term, fields.as_deref(), weight, found, scores)?;
+        let parts = match &node.kind {
+            Kind::And(parts) | Kind::Or(parts) => &parts[..],
+            Kind::Optional(part) => std::slice::from_ref(&**part),
+            Kind::All => {
+                found.iter().for_each(|number| scoring.add(number, weight, 1.0, values));
+                return Ok(());
+            }
+            _ => {
+                let fields = self.fields_of(node);
+                for term in self.terms_in(node)? {
+                    let (with_term, frequencies) =
+                        self.frequencies(&term, fields.as_deref(), found)?;
+                    let shared = scoring.shared.and_then(|all| all.with_term.get(&term));
+                    let with_term = shared.copied().unwrap_or(with_term) as f64;
+                    let weight = weight * scoring.scorer.rarity(scoring.documents, with_term);
+                    alternative(values, &mut |values| {
+                        let add = |&(number, frequency): &(Number, u32)| {
+                            scoring.add(number, weight, frequency.into(), values);
+                        };
+                        frequencies.iter().for_each(add);
+                        Ok(())
+                    })?;
+                }
+                return Ok(());
+            }
+        };
+        for part in parts.iter().filter(|part| has_words(part) || part.kind == Kind::All) {
+            // Words that belong together count only where the document has them all.
+            let is_whole = is_union && matches!(part.kind, Kind::And(_) | Kind::Phrase(_));
+            let narrowed = if is_whole { Some(self.narrow(found, part)?) } else { None };
+            let (found, weight) = (narrowed.as_ref().unwrap_or(found), weight * part.weight);
+            alternative(values, &mut |values| {
+                self.add_scores(scoring, (part, weight), found, values)
+            })?;
         }
         Ok(())
     }
 
-    fn score_term(
+    /// The number of documents with a term, and its frequency in those found that have it in one of the fields. As in
+    /// RediSearch the frequency is that of the whole document.
+    fn frequencies(
         &mut self,
         term: &[u8],
         fields: Option<&[u8]>,
-        weight: f64,
         found: &RoaringBitmap,
-        scores: &mut Scores,
-    ) -> Outcome {
-        let stem = if term.first() == Some(&STEM_MARK) { STEM_WEIGHT } else { 1.0 };
-        let weights = self.definition.fields.iter().map(|field| match field.kind {
-            FieldKind::Text { weight, .. } => occurrence(weight * stem),
-            _ => 1,
-        });
-        let each: Vec<u32> = weights.collect();
-        let (mut with_term, mut frequencies) = (RoaringBitmap::new(), HashMap::new());
+    ) -> Outcome<(u64, Vec<(Number, u32)>)> {
+        let (definition, mut with_term, mut postings) =
+            (self.definition, RoaringBitmap::new(), Vec::new());
         self.walk(&term_name(term), &mut |name, value| {
-            if let Some(posting) = term_posting(name)
-                && fields.is_none_or(|fields| fields.contains(&posting.field))
+            let Some(posting) = term_posting(name) else { return true };
+            with_term.insert(posting.number);
+            if found.contains(posting.number)
+                && let Some(field) = definition.fields.get(usize::from(posting.field))
             {
-                with_term.insert(posting.number);
-                if found.contains(posting.number) {
-                    let each = each.get(usize::from(posting.field)).copied().unwrap_or(1);
-                    *frequencies.entry(posting.number).or_insert(0) += frequency(value) * each;
-                }
+                let is_meant = fields.is_none_or(|fields| fields.contains(&posting.field));
+                let frequency = frequency(value).saturating_mul(count_of(field.kind, term));
+                postings.push((posting.number, frequency, is_meant));
             }
             true
         })?;
-        let state = State::of(&self.tree)?;
-        let (all, with_term) = (state.documents as f64, with_term.len() as f64);
-        let average = state.words as f64 / all.max(1.0);
-        let rarity = libm::log(1.0 + (all - with_term + 0.5) / (with_term + 0.5));
-        for (number, frequency) in frequencies {
-            let len = document(&self.tree, number)?.map_or(0, |(_, known)| known.words);
-            let (frequency, len) = (f64::from(frequency), f64::from(len));
-            let fullness = K1 * (1.0 - B + B * len / average.max(1.0));
-            let score = weight * rarity * frequency * (K1 + 1.0) / (frequency + fullness);
-            *scores.entry(number).or_insert(0.0) += score;
+        postings.sort_by_key(|(number, ..)| *number);
+        let documents = postings.chunk_by(|one, other| one.0 == other.0);
+        let meant = documents.filter(|postings| postings.iter().any(|posting| posting.2));
+        let sum = |postings: &[(Number, u32, bool)]| {
+            (
+                postings[0].0,
+                postings.iter().fold(0u32, |sum, posting| sum.saturating_add(posting.1)),
+            )
+        };
+        Ok((with_term.len(), meant.map(sum).collect()))
+    }
+
+    /// The frequency of a document's commonest term. Only TFIDF asks for it, so it is counted here and not kept.
+    fn highest_frequency(&mut self, number: Number) -> Outcome<f64> {
+        let Some((_, record)) = self.key_of(number)? else { return Ok(1.0) };
+        let (definition, mut frequencies) = (self.definition, BTreeMap::<Vec<u8>, u64>::new());
+        for field in definition.fields.iter().filter(|field| !field.unindexed) {
+            let FieldKind::Text { stemmed, .. } = field.kind else { continue };
+            let (values, mut terms) = (values_of(&self.view, &record, field)?, Terms::default());
+            self.charge(FIELD_WORK + values.len() as u64)?;
+            for value in each(&values) {
+                if let Value::Text(text) = value {
+                    terms.add(text, &definition.analysis, stemmed);
+                }
+            }
+            for (term, positions) in terms.positions {
+                let count = u64::from(count_of(field.kind, &term)) * positions.len() as u64;
+                *frequencies.entry(term).or_default() += count;
+            }
         }
-        Ok(())
+        Ok(frequencies.into_values().max().unwrap_or(1) as f64)
+    }
+}
+
+/// The count of each occurrence of a term in a field.
+fn count_of(field: FieldKind, term: &[u8]) -> u32 {
+    match field {
+        FieldKind::Text { weight, .. } if term.first() == Some(&STEM_MARK) => {
+            occurrence(weight * STEM_WEIGHT)
+        }
+        FieldKind::Text { weight, .. } => occurrence(weight),
+        _ => 1,
     }
 }

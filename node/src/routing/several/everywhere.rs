@@ -1,6 +1,5 @@
 //! Commands about a whole database, or all of them: every shard that has keys there is asked the same.
 
-use cairn_engine::{merged_searches, words_for_each};
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{CommandId, Spec};
@@ -33,6 +32,7 @@ impl Asker<'_> {
         match merge {
             Merge::Cursor => self.scan(spec, argv).await,
             Merge::Any => self.draw(spec, argv).await,
+            Merge::Definitions => self.define(spec, argv).await,
             _ => {
                 let ways = self.shards.table().ways_of(self.db).cloned().collect();
                 self.ask_alike(spec, argv, self.means(spec, ways), merge).await
@@ -48,10 +48,7 @@ impl Asker<'_> {
         ways: Vec<Way>,
         merge: Merge,
     ) -> Result<Outcome, Lost> {
-        let words: Vec<Vec<u8>> = match merge {
-            Merge::Documents => words_for_each(spec.id, argv),
-            _ => argv.iter().map(<[u8]>::to_vec).collect(),
-        };
+        let words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
         let mut parts: Vec<Part> = ways.iter().map(|way| Part::of(way, &words)).collect();
         let mut replies = self.ask_all(spec, &parts).await?;
         // One that is giving keys away is asked again when they have arrived. What has moved meanwhile may have
@@ -73,10 +70,7 @@ impl Asker<'_> {
             parts.extend(again);
         }
         let replies: Vec<Vec<u8>> = replies.into_iter().map(|answered| answered.reply).collect();
-        Ok(match merge {
-            Merge::Documents => Outcome::One(merged_searches(spec.id, argv, &replies, self.proto)),
-            _ => merged(merge, replies),
-        })
+        Ok(merged(merge, replies))
     }
 
     /// SCAN of database 0: one shard after the other, in the order of their slots. The cursor says at which

@@ -3,12 +3,14 @@
 //!
 //! Whoever asks is an [`Asker`]: a client's connection, or any other part of the node that needs an answer of all
 //! shards. [`divided`] has the commands whose keys lie in several shards, [`everywhere`] those that concern a whole
-//! database, [`snapshots`] what is known of snapshots.
+//! database, [`search`] and [`definitions`] those about indexes, [`snapshots`] what is known of snapshots.
 
+mod definitions;
 mod divided;
 mod everywhere;
 mod outcome;
 mod reply;
+mod search;
 mod snapshots;
 
 use std::time::Duration;
@@ -21,6 +23,7 @@ use futures_util::future::join_all;
 
 pub use outcome::Outcome;
 pub use reply::{LaneReplies, ShardReply, take_lane};
+pub use search::Searched;
 
 use super::router::Lost;
 use super::target::Target;

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use cairn_protocol::command::keys::keys_and_flags;
 use cairn_protocol::command::spec::KeyFlags;
+use cairn_protocol::command::spec::{Merge, Shards};
 use cairn_protocol::command::{Categories, CommandId, Flags, Spec, TABLE, lookup_full};
 use cairn_protocol::glob;
 use cairn_protocol::resp::Argv;
@@ -295,6 +296,15 @@ impl Selector {
         Ok(())
     }
 
+    /// The patterns of the keys that a command may read by it; none if it does not allow the command.
+    pub fn readable(&self, spec: &Spec, argv: Argv<'_>) -> impl Iterator<Item = &[u8]> {
+        let is_allowed = self.allows_command(spec, argv);
+        self.keys
+            .iter()
+            .filter(move |known| is_allowed && known.reads)
+            .map(|known| &known.pattern[..])
+    }
+
     fn allows_command(&self, spec: &Spec, argv: Argv<'_>) -> bool {
         let row = spec.id.row();
         if self.all_commands || self.commands[row] || spec.flags.contains(Flags::NO_AUTH) {
@@ -401,16 +411,17 @@ fn channels_of(command: CommandId, count: usize) -> std::ops::Range<usize> {
     }
 }
 
-/// Where a command is about keys that it does not name, so that only who may read all keys may do that: SORT with a
-/// pattern, and searches, whose index may have any.
+/// Whether a command reads the keys of an index.
+#[inline]
+pub fn is_search(spec: &Spec) -> bool {
+    spec.shards == Shards::All(Merge::Documents)
+}
+
+/// Where a command is about keys that it does not name, so that it needs the right to all keys: SORT with a pattern,
+/// and commands about an index, which may have any. A search that is sent by itself is judged by the prefixes of its
+/// index instead.
 fn other_keys(spec: &Spec, argv: Argv<'_>) -> Option<usize> {
-    if matches!(
-        spec.id,
-        CommandId::FtSearch
-            | CommandId::FtAggregate
-            | CommandId::FtTagVals
-            | CommandId::FtDropIndex
-    ) {
+    if is_search(spec) || spec.id == CommandId::FtDropIndex {
         return Some(1);
     }
     if !matches!(spec.id, CommandId::Sort | CommandId::SortRo) {

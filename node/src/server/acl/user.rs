@@ -186,6 +186,12 @@ impl User {
         Err(worst)
     }
 
+    /// The patterns of the keys that the user may read by a command.
+    pub fn readable(&self, spec: &Spec, argv: Argv<'_>) -> Vec<Vec<u8>> {
+        let patterns = self.selectors.iter().flat_map(|selector| selector.readable(spec, argv));
+        patterns.map(<[u8]>::to_vec).collect()
+    }
+
     /// Whether the user may subscribe to a channel, or to a pattern.
     pub fn may_listen(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.allows_channel(channel, is_pattern))

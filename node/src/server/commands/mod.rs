@@ -9,6 +9,7 @@ mod client;
 mod cluster;
 mod config;
 mod connection;
+mod cursor;
 mod debug;
 mod diagnostics;
 mod hot_keys;
@@ -263,6 +264,7 @@ fn run(
         Id::LatencyHistory => diagnostics::history(cx, argv, w),
         Id::LatencyLatest => diagnostics::latest(cx, w),
         Id::LatencyReset => diagnostics::reset(cx, argv, w),
+        Id::FtCursor => cursor::cursor(cx, argv, w)?,
         Id::ModuleList => diagnostics::modules(w),
         Id::ModuleLoad | Id::ModuleLoadEx | Id::ModuleUnload => {
             return Err(diagnostics::no_modules());

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::blocking::may_wait;
+use cairn_protocol::command::spec::{Merge, Shards};
 use cairn_protocol::command::{
     AnsweredBy, CommandId, Flags, Spec, is_http, keys, lookup_full, resolve,
 };
@@ -24,6 +25,7 @@ use crate::ops::metrics::Counter;
 use crate::routing::staging;
 use crate::routing::target::Target;
 use crate::server::acl::log::{self, Entry};
+use crate::server::acl::selector::is_search;
 use crate::server::acl::selector::{Denied, denied_text};
 use crate::server::acl::user::User;
 use crate::server::io_thread::Scratch;
@@ -171,6 +173,12 @@ impl Connection {
                 false => spec.answered_by,
             };
             let step = match answered_by {
+                AnsweredBy::Read
+                    if is_search(spec) && self.needs_node(spec, requests.argv(*at)) =>
+                {
+                    self.close(&mut run, scratch, requests);
+                    return Next::FanOut(spec, Target::Database(Merge::Documents));
+                }
                 AnsweredBy::Read if is_long(spec) && self.reads_here() => {
                     self.close(&mut run, scratch, requests);
                     return Next::PinnedRead(spec);
@@ -210,6 +218,10 @@ impl Connection {
                     let mut batch = self.open_batch(scratch);
                     batch.push_read(spec, self.session.db, requests.argv(*at), silent);
                     (batch.held_bytes() >= SUBMIT_BYTES || exact).then_some(Next::Submit)
+                }
+                AnsweredBy::Write if spec.shards == Shards::All(Merge::Definitions) => {
+                    self.close(&mut run, scratch, requests);
+                    return Next::FanOut(spec, Target::Database(Merge::Definitions));
                 }
                 AnsweredBy::Script if staging::is_too_long(requests.argv(*at)) => {
                     self.close(&mut run, scratch, requests);
@@ -339,7 +351,7 @@ impl Connection {
                 spec.name
             )));
         }
-        if self.session.is_restricted {
+        if self.session.is_restricted && !self.leaves_keys_to_shards(spec, argv) {
             self.check_permission(&self.session.user, spec, argv)?;
         }
         Ok(spec)
@@ -352,7 +364,17 @@ impl Connection {
         spec: &'static Spec,
         argv: Argv<'_>,
     ) -> Result<(), WireError> {
-        let Err(denied) = user.check(spec, argv) else { return Ok(()) };
+        user.check(spec, argv).map_err(|denied| self.deny(user, denied, spec, argv))
+    }
+
+    /// Notes a denial, and returns the error that tells of it.
+    pub(super) fn deny(
+        &self,
+        user: &User,
+        denied: Denied,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+    ) -> WireError {
         self.thread.stats.count(
             match denied {
                 Denied::Command => Counter::acl_access_denied_cmd,
@@ -368,7 +390,7 @@ impl Connection {
         let entry = Entry::new(reason, context, object, user.name(), self.client.line(now));
         let max_len = self.thread.settings().acllog_max_len;
         self.thread.shared.acl.log.push(entry, clock::wall_ms(), max_len);
-        Err(WireError::NoPerm(denied_text(denied, user.name(), spec, argv, false)))
+        WireError::NoPerm(denied_text(denied, user.name(), spec, argv, false))
     }
 
     /// Whether the client may still wait for what it waits for, by what its user may do now.

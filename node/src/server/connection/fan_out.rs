@@ -1,6 +1,7 @@
 //! Commands that several shards have a part in, as a client's connection answers them.
 
 use cairn_protocol::command::Spec;
+use cairn_protocol::command::spec::Merge;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::tally::{note_call, note_failure};
@@ -25,6 +26,7 @@ impl Connection {
         let start = clock::now();
         let ordered = match target {
             Target::Together => self.order_snapshot(spec, argv).await,
+            Target::Database(Merge::Documents) => Some(self.search(spec, argv).await?),
             _ => None,
         };
         let outcome = match ordered {
@@ -44,7 +46,7 @@ impl Connection {
     }
 
     /// Asks several shards for this client.
-    fn asker(&self) -> Asker<'_> {
+    pub(super) fn asker(&self) -> Asker<'_> {
         Asker {
             shards: &self.thread.shared.shards,
             stats: &self.thread.stats,

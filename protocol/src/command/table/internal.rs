@@ -59,4 +59,5 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::InternalIndex, "_index", -3, Space::Indexed, Effort::Documents, Shards::One)
         .changes(ChangedKeys::Nothing)
         .engine_version(3),
+    Spec::read(Id::InternalSearch, "_search", -5, Effort::Documents, Shards::One).engine_version(3),
 ];

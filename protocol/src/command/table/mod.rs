@@ -240,7 +240,8 @@ mod tests {
                 | Merge::Any
                 | Merge::Cursor
                 | Merge::First
-                | Merge::Documents => None,
+                | Merge::Documents
+                | Merge::Definitions => None,
             };
             // What changes a setting or the members is for all nodes.
             let told = policy("request_policy:").filter(|told| *told != "all_nodes");

@@ -3,6 +3,7 @@
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
     Arg, ArgType, Categories, ChangedKeys, Effort, Flags, Group, Merge, Reply, Shards, Space, Spec,
+    Timing,
 };
 
 const INDEX: Arg = Arg::value("index", ArgType::String);
@@ -32,7 +33,7 @@ const FIELD: Arg = Arg::block(
 
 /// A command that changes definitions. It is in no script: those know their keys beforehand.
 const fn define(id: Id, name: &'static str, arity: i16, space: Space, effort: Effort) -> Spec {
-    Spec::write(id, name, arity, space, effort, Shards::All(Merge::Documents))
+    Spec::write(id, name, arity, space, effort, Shards::All(Merge::Definitions))
         .changes(ChangedKeys::Nothing)
         .flags(Flags::NOSCRIPT)
         .acl(Categories::SEARCH)
@@ -40,9 +41,16 @@ const fn define(id: Id, name: &'static str, arity: i16, space: Space, effort: Ef
         .reply(Reply::Simple)
 }
 
-/// A command that asks an index.
+/// A command that asks an index about its documents.
 const fn ask(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
     Spec::read(id, name, arity, effort, Shards::All(Merge::Documents))
+        .acl(Categories::SEARCH)
+        .engine_version(3)
+}
+
+/// A command that any shard can answer, since it concerns no document.
+const fn look_up(id: Id, name: &'static str, arity: i16) -> Spec {
+    Spec::read(id, name, arity, Effort::Short, Shards::All(Merge::First))
         .acl(Categories::SEARCH)
         .engine_version(3)
 }
@@ -73,7 +81,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Deletes an index, and its keys as well with DD.")
         .complexity("O(1), or O(N) with DD where N is the number of its keys.")
         .args(&[INDEX, Arg::flag("dd", "DD").optional()]),
-    ask(Id::FtList, "ft._list", 1, Effort::Short)
+    look_up(Id::FtList, "ft._list", 1)
         .docs(Group::Search, "2.0.0")
         .reply(Reply::Array)
         .summary("Returns the names of all indexes.")
@@ -107,19 +115,19 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Returns the different tags of a field.")
         .complexity("O(N) where N is the number of tags.")
         .args(&[INDEX, Arg::value("field_name", ArgType::String)]),
-    ask(Id::FtExplain, "ft.explain", -3, Effort::Short)
+    look_up(Id::FtExplain, "ft.explain", -3)
         .docs(Group::Search, "1.0.0")
         .reply(Reply::Bulk)
         .summary("Returns what a query is taken for.")
         .complexity("O(1)")
         .args(&[INDEX, QUERY, DIALECT]),
-    ask(Id::FtExplainCli, "ft.explaincli", -3, Effort::Short)
+    look_up(Id::FtExplainCli, "ft.explaincli", -3)
         .docs(Group::Search, "1.0.0")
         .reply(Reply::Array)
         .summary("Returns what a query is taken for, line by line.")
         .complexity("O(1)")
         .args(&[INDEX, QUERY, DIALECT]),
-    ask(Id::FtConfig, "ft.config", -3, Effort::Short)
+    look_up(Id::FtConfig, "ft.config", -3)
         .docs(Group::Search, "1.0.0")
         .reply(Reply::Array)
         .summary("Returns the bounds of searches, which cannot be changed.")
@@ -176,5 +184,43 @@ pub(super) const ROWS: &[Spec] = &[
             )
             .optional(),
             DIALECT,
+        ]),
+    ask(Id::FtHybrid, "ft.hybrid", -7, Effort::Documents)
+        .docs(Group::Search, "8.4.0")
+        .reply(Reply::Map)
+        .summary("Fuses a search by text and a search by vector into one list.")
+        .complexity("O(N) where N is the number of documents that match, or have a vector.")
+        .args(&[
+            INDEX,
+            QUERY.token("SEARCH"),
+            Arg::value("vector_field", ArgType::String).token("VSIM"),
+            Arg::value("vector", ArgType::String),
+        ]),
+    ask(Id::FtProfile, "ft.profile", -5, Effort::Documents)
+        .docs(Group::Search, "2.2.0")
+        .reply(Reply::Any)
+        .summary("Answers a search or an aggregation, and says what it took.")
+        .complexity("That of the query.")
+        .args(&[
+            INDEX,
+            Arg::one_of(
+                "querytype",
+                &[Arg::flag("search", "SEARCH"), Arg::flag("aggregate", "AGGREGATE")],
+            ),
+            Arg::flag("limited", "LIMITED").optional(),
+            QUERY.token("QUERY"),
+        ]),
+    Spec::server(Id::FtCursor, "ft.cursor", -4, Timing::InTurn, Shards::Node)
+        .flags(Flags::READONLY.or(Flags::NOSCRIPT))
+        .acl(Categories::SEARCH)
+        .docs(Group::Search, "1.1.0")
+        .reply(Reply::Any)
+        .summary("Returns the next rows of an aggregation, or drops the rest.")
+        .complexity("O(N) where N is the number of rows.")
+        .args(&[
+            Arg::one_of("action", &[Arg::flag("read", "READ"), Arg::flag("del", "DEL")]),
+            INDEX,
+            Arg::value("cursor_id", ArgType::Integer),
+            Arg::value("read_size", ArgType::Integer).token("COUNT").optional(),
         ]),
 ];

@@ -1,12 +1,11 @@
 //! FT.CONFIG: clients ask for some settings when they start. They are bounds of this build, which nobody changes.
 
 use cairn_protocol::command::Args;
-use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::resp::{Argv, Proto, Writer};
 
-use super::options::RESULTS_MAX;
-use super::refused;
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
+use crate::search::request::RESULTS_MAX;
 
 /// FT.CONFIG GET option | FT.CONFIG SET option value
 pub(crate) fn config(_: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -21,7 +20,7 @@ pub(crate) fn config(_: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     let mut args = Args::new(argv, 1);
     if args.keyword("SET") {
         let name = args.take()?.escape_ascii();
-        return Err(refused(format!(
+        return Err(Failure::text(format!(
             "ERR {name} cannot be changed: FT.CONFIG GET * says what holds"
         )));
     }
@@ -33,9 +32,14 @@ pub(crate) fn config(_: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     let is_meant =
         |setting: &&(&str, &str)| name == b"*" || name.eq_ignore_ascii_case(setting.0.as_bytes());
     let found: Vec<_> = settings.iter().filter(is_meant).collect();
-    w.array(found.len());
+    let is_mapped = w.proto() == Proto::Resp3;
+    if is_mapped {
+        w.map(found.len())
+    } else {
+        w.array(found.len())
+    }
     for (name, value) in found {
-        w.array(2);
+        (!is_mapped).then(|| w.array(2));
         w.bulk(name.as_bytes());
         w.bulk(value.as_bytes());
     }

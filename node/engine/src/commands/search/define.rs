@@ -4,7 +4,6 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Store, Tree};
 
-use super::refused;
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 use crate::search::catalogue;
@@ -65,7 +64,7 @@ pub(crate) fn alter(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     let view = cx.store.view();
     let (mut index, tree) = catalogue::find(&view, cx.db, &argv[1])?;
     let mut state = State::of(&tree)?;
-    let mut kept = catalogue::definition(&view, cx.db, &index.name)?;
+    let mut kept = index.kept.clone();
     let words = rest(argv, args.position());
     index.definition.extend(Argv::from(&words[..]))?;
     push(&mut kept, Argv::from(&words[..]));
@@ -100,10 +99,10 @@ pub(crate) fn drop_index(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
         cx.remove(&key)?;
     }
     if !is_done {
-        return Err(refused(format!(
-            "ERR {} keys of the index are deleted, and {left} are left: send the same command again until it \
-             answers OK",
-            keys.len()
+        return Err(Failure::text(format!(
+            "ERR {} keys of the index are deleted, and {left} are left: {}",
+            keys.len(),
+            catalogue::UNFINISHED
         )));
     }
     w.ok();

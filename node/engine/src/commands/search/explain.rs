@@ -1,19 +1,18 @@
 //! FT.EXPLAIN and FT.EXPLAINCLI: what a query is taken for. Whoever wonders why it finds nothing reads that here.
 
-use cairn_protocol::command::Args;
+use cairn_protocol::command::{Args, CommandId};
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::Options;
 use crate::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::search::ask::query_of;
 use crate::search::catalogue;
 use crate::search::query::explain as print;
+use crate::search::request::Search;
 
 fn explained(cx: &ReadContext<'_>, argv: Argv<'_>) -> Outcome<String> {
     let (index, _) = catalogue::find(&cx.view, cx.db, &argv[1])?;
-    let options = Options::parse(Args::new(argv, 3))?;
-    Ok(print::explain(&query_of(&index.definition, &argv[2], &options)?))
+    let search = Search::parse(CommandId::FtSearch, Args::new(argv, 2))?;
+    Ok(print::explain(&search.matching.query(&index.definition, search.query)?))
 }
 
 /// FT.EXPLAIN index query [DIALECT dialect]

@@ -1,14 +1,16 @@
 //! The commands about indexes, as clients send them.
 
+mod documents;
 mod follow;
 mod libraries;
 mod recorded;
+mod scores;
+mod shards;
+mod vectors;
 
-use cairn_protocol::command::resolve;
-use cairn_protocol::resp::{Argv, Proto};
+use cairn_protocol::resp::Proto;
 
 use crate::commands::test::Bench;
-use crate::search::several::{merged, words_for_each};
 
 /// Has indexes take in the keys that were there before.
 pub(super) fn index_all(bench: &mut Bench) {
@@ -18,10 +20,13 @@ pub(super) fn index_all(bench: &mut Bench) {
     }
 }
 
-/// A command whose words are separated by `~`, so that blanks may stand in them.
+/// The words of a command are separated by `~`, so that blanks may stand in them.
+fn words(command: &str) -> Vec<&[u8]> {
+    command.split('~').map(str::as_bytes).collect()
+}
+
 pub(super) fn run(bench: &mut Bench, command: &str) -> String {
-    let words: Vec<&[u8]> = command.split('~').map(str::as_bytes).collect();
-    let reply = bench.run(&words).escape_ascii().to_string();
+    let reply = bench.run(&words(command)).escape_ascii().to_string();
     reply.replace("\\r\\n", "|").replace("\\'", "'")
 }
 
@@ -172,57 +177,15 @@ fn options_that_are_not_there_are_errors_that_say_so() {
     let mut bench = with_people();
     for (command, wanted) in [
         ("FT.CREATE~i~FILTER~x~SCHEMA~a~TAG", "FILTER is not supported"),
-        ("FT.CREATE~i~SCHEMA~a~VECTOR~FLAT~0", "vectors cannot be indexed yet"),
+        ("FT.CREATE~i~SCHEMA~a~VECTOR~FLAT~0", "TYPE is one of FLOAT32"),
         ("FT.CREATE~i~SCHEMA~a~TEXT~PHONETIC~dm:en", "PHONETIC is not supported"),
         ("FT.CREATE~i~SCHEMA~a~TAG~a~TAG", "Duplicate field"),
         ("FT.CREATE~i~SCHEMA~a~TAG~b", "needs a type"),
         ("FT.CREATE~people~SCHEMA~a~TAG", "Index already exists"),
-        ("FT.SEARCH~people~*~HIGHLIGHT", "HIGHLIGHT is not supported"),
+        ("FT.SEARCH~people~*~EXPLAINSCORE", "EXPLAINSCORE is not supported"),
         ("FT.SEARCH~people~*~SORTBY~nothing", "not loaded nor in schema"),
     ] {
         let reply = run(&mut bench, command);
         assert!(reply.starts_with("-ERR") && reply.contains(wanted), "{command}: {reply}");
-    }
-}
-
-#[test]
-fn several_shards_answer_as_one_would() {
-    let (mut whole, mut parts) = (Bench::new(), [Bench::new(), Bench::new(), Bench::new()]);
-    let create = "FT.CREATE~i~SCHEMA~t~TAG~n~NUMERIC~SORTABLE~w~TEXT";
-    run(&mut whole, create);
-    parts.iter_mut().for_each(|part| drop(run(part, create)));
-    for n in 0..40 {
-        let command = format!("HSET~k{n}~t~{}~n~{}~w~word {n}", n % 3, n * 7 % 40);
-        run(&mut whole, &command);
-        run(&mut parts[n * n % 3], &command);
-    }
-    for proto in [Proto::Resp2, Proto::Resp3] {
-        whole.speak(proto);
-        parts.iter_mut().for_each(|part| part.speak(proto));
-        for command in [
-            "FT.SEARCH~i~@t:{1}~SORTBY~n~LIMIT~2~5",
-            "FT.SEARCH~i~*~SORTBY~n~DESC~NOCONTENT~WITHSORTKEYS",
-            "FT.SEARCH~i~@n:[3 9]~SORTBY~n~RETURN~1~w",
-            "FT.SEARCH~i~*~LIMIT~0~0",
-            "FT.SEARCH~i~@t:{}",
-            "FT.SEARCH~none~*",
-            "FT.AGGREGATE~i~*~GROUPBY~1~@t~REDUCE~SUM~1~@n~AS~sum~SORTBY~1~@t",
-            "FT.AGGREGATE~i~@n:[3 20]~APPLY~@n * 2~AS~double~SORTBY~2~@n~DESC~LIMIT~1~4",
-            "FT.TAGVALS~i~t",
-            "FT._LIST",
-        ] {
-            let words: Vec<&[u8]> = command.split('~').map(str::as_bytes).collect();
-            let argv = Argv::from(&words[..]);
-            let id = resolve(argv).expect("a command").id;
-            let asked = words_for_each(id, argv);
-            let asked: Vec<&[u8]> = asked.iter().map(Vec::as_slice).collect();
-            let replies: Vec<Vec<u8>> = parts.iter_mut().map(|part| part.run(&asked)).collect();
-            let merged = merged(id, argv, &replies, proto);
-            assert_eq!(
-                merged.escape_ascii().to_string(),
-                whole.run(&words).escape_ascii().to_string(),
-                "{command}"
-            );
-        }
     }
 }

@@ -1,11 +1,13 @@
 //! Reads what FT.CREATE and FT.ALTER say.
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::args::Args;
 use cairn_protocol::resp::Argv;
 
+use super::vector::vector;
 use super::{Definition, FIELDS_MAX, Field, Kind, Source};
 use crate::failure::{Failure, Outcome};
+use crate::search::arguments::{counted, unknown};
+use crate::search::document::Place;
 use crate::search::text::language::Language;
 use crate::search::text::stop_words::StopWords;
 use crate::search::text::tags::TagRules;
@@ -13,10 +15,6 @@ use crate::search::text::terms::Analysis;
 
 /// What separates the tags of a hash's field unless SEPARATOR says otherwise.
 const SEPARATOR: u8 = b',';
-
-fn refused(text: String) -> Failure {
-    Failure::Reply(WireError::Custom(text))
-}
 
 /// An option that is not there, with the reason.
 const REFUSED: [(&str, &str); 6] = [
@@ -45,11 +43,6 @@ pub(super) fn definition(arguments: Argv<'_>) -> Outcome<Definition> {
         let Some(word) = args.peek() else {
             return Err(Failure::reply("ERR FT.CREATE needs SCHEMA and fields behind it"));
         };
-        if let Some((name, reason)) =
-            REFUSED.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()))
-        {
-            return Err(refused(format!("ERR {name} is not supported: {reason}")));
-        }
         if args.keyword("ON") {
             definition.source = match args.take()? {
                 word if word.eq_ignore_ascii_case(b"HASH") => Source::Hash,
@@ -57,7 +50,8 @@ pub(super) fn definition(arguments: Argv<'_>) -> Outcome<Definition> {
                 _ => return Err(Failure::reply("ERR an index is ON HASH or ON JSON")),
             };
         } else if args.keyword("PREFIX") {
-            definition.prefixes = counted(&mut args, "PREFIX")?;
+            definition.prefixes =
+                counted(&mut args, "PREFIX")?.into_iter().map(<[u8]>::to_vec).collect();
             if definition.prefixes.is_empty() {
                 return Err(Failure::reply(
                     "ERR PREFIX needs at least one prefix; leave it out for all keys",
@@ -66,7 +60,7 @@ pub(super) fn definition(arguments: Argv<'_>) -> Outcome<Definition> {
         } else if args.keyword("LANGUAGE") {
             let name = args.take()?;
             definition.analysis.language = Language::named(name).ok_or_else(|| {
-                refused(format!("ERR no stems for language '{}'", name.escape_ascii()))
+                Failure::text(format!("ERR no stems for language '{}'", name.escape_ascii()))
             })?;
         } else if args.keyword("SCORE") {
             definition.score = args.float()?;
@@ -75,14 +69,11 @@ pub(super) fn definition(arguments: Argv<'_>) -> Outcome<Definition> {
             }
         } else if args.keyword("STOPWORDS") {
             let words = counted(&mut args, "STOPWORDS")?;
-            definition.analysis.stop_words = StopWords::only(words.iter().map(Vec::as_slice));
+            definition.analysis.stop_words = StopWords::only(words);
         } else if args.keyword("SKIPINITIALSCAN") {
             definition.skips_existing = true;
         } else if !WITHOUT_EFFECT.iter().any(|option| args.keyword(option)) {
-            return Err(refused(format!(
-                "ERR FT.CREATE does not know '{}'; fields stand behind SCHEMA",
-                word.escape_ascii()
-            )));
+            return Err(unknown("FT.CREATE", word, &REFUSED));
         }
     }
     let from = args.position();
@@ -91,15 +82,6 @@ pub(super) fn definition(arguments: Argv<'_>) -> Outcome<Definition> {
     }
     fields_from(&mut definition, arguments, from)?;
     Ok(definition)
-}
-
-/// A number, and so many arguments.
-fn counted(args: &mut Args<'_>, what: &str) -> Outcome<Vec<Vec<u8>>> {
-    let count = args.uint()?;
-    if count > args.left() as u64 {
-        return Err(refused(format!("ERR {what} names {count} arguments, and fewer follow")));
-    }
-    (0..count).map(|_| Ok(args.take()?.to_vec())).collect()
 }
 
 pub(super) fn fields(definition: &mut Definition, arguments: Argv<'_>) -> Outcome {
@@ -112,7 +94,7 @@ fn fields_from(definition: &mut Definition, arguments: Argv<'_>, from: usize) ->
         let field = field(&mut args, definition.source)?;
         if definition.field(&field.name).is_some() {
             let name = field.name.escape_ascii();
-            return Err(refused(format!("ERR Duplicate field in schema - {name}")));
+            return Err(Failure::text(format!("ERR Duplicate field in schema - {name}")));
         }
         definition.fields.push(field);
     }
@@ -126,6 +108,7 @@ fn field(args: &mut Args<'_>, source: Source) -> Outcome<Field> {
     let path = args.take()?.to_vec();
     let name = args.keyword_with_value("AS").map_or_else(|| path.clone(), <[u8]>::to_vec);
     let separator = (source == Source::Hash).then_some(SEPARATOR);
+    let mut described = Vec::new();
     let kind = if args.keyword("TEXT") {
         Kind::Text { weight: 1.0, stemmed: true }
     } else if args.keyword("TAG") {
@@ -134,20 +117,22 @@ fn field(args: &mut Args<'_>, source: Source) -> Outcome<Field> {
         Kind::Numeric
     } else if args.keyword("GEO") {
         Kind::Geo
+    } else if args.keyword("VECTOR") {
+        let space;
+        (space, described) = vector(args, &name)?;
+        Kind::Vector(space)
     } else {
         let field = name.escape_ascii();
-        return Err(refused(match args.peek() {
-            None => format!("ERR field '{field}' needs a type: TEXT, TAG, NUMERIC or GEO"),
-            Some(word) if word.eq_ignore_ascii_case(b"VECTOR") => {
-                format!("ERR field '{field}': vectors cannot be indexed yet")
-            }
+        return Err(Failure::text(match args.peek() {
+            None => format!("ERR field '{field}' needs a type: TEXT, TAG, NUMERIC, GEO or VECTOR"),
             Some(word) => format!(
-                "ERR Invalid field type for field `{field}`: '{}' is none of TEXT, TAG, NUMERIC and GEO",
+                "ERR Invalid field type for field `{field}`: '{}' is none of TEXT, TAG, NUMERIC, GEO and VECTOR",
                 word.escape_ascii()
             ),
         }));
     };
     let mut field = Field {
+        place: Place::parse(source, &path)?,
         path,
         name,
         kind,
@@ -157,12 +142,13 @@ fn field(args: &mut Args<'_>, source: Source) -> Outcome<Field> {
         missing: false,
         empty: false,
         with_suffixes: false,
+        described,
     };
     while let Some(word) = args.peek() {
         if !option(&mut field, args)? {
             // The next field begins, unless this was meant to be an option.
             if is_option(word) {
-                return Err(refused(format!(
+                return Err(Failure::text(format!(
                     "ERR field '{}' is {}, which has no option {}",
                     field.name.escape_ascii(),
                     field.kind.name(),

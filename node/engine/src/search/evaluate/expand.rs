@@ -1,9 +1,9 @@
 //! Words and tags that fit a pattern: the different ones of an index are gone through, and each is looked at once.
 
-use super::{Evaluation, LOOK_UP};
+use super::{Evaluation, LOOK_UP, terms_of};
 use crate::failure::Outcome;
 use crate::search::postings::{TAG, TERM, push_word, read_word, tag_of, term_posting};
-use crate::search::query::ast::{Kind, TagValue};
+use crate::search::query::ast::{Kind, Node, TagValue};
 use crate::search::text::fuzzy::Fuzzy;
 use crate::search::text::wildcard::Pattern;
 
@@ -14,9 +14,27 @@ const FIRST_OF_WORDS: u8 = 2;
 type Fits<'a> = Box<dyn FnMut(&[u8]) -> bool + 'a>;
 
 impl Evaluation<'_> {
+    /// The terms that a part of a query looks for; not those that it rules out.
+    pub(crate) fn terms_in(&mut self, node: &Node) -> Outcome<Vec<Vec<u8>>> {
+        match &node.kind {
+            Kind::Word { word, stem } => Ok(terms_of(word, stem.as_deref())),
+            Kind::Phrase(words) => Ok(words.clone()),
+            Kind::Optional(part) => self.terms_in(part),
+            Kind::And(parts) | Kind::Or(parts) => {
+                let mut terms = Vec::new();
+                for part in parts {
+                    terms.extend(self.terms_in(part)?);
+                }
+                Ok(terms)
+            }
+            pattern => self.expand(pattern),
+        }
+    }
+
     /// The terms that a pattern of a query means.
-    pub(crate) fn expand(&mut self, kind: &Kind) -> Outcome<Vec<Vec<u8>>> {
+    pub(super) fn expand(&mut self, kind: &Kind) -> Outcome<Vec<Vec<u8>>> {
         let (mut beginning, mut fits): (Vec<u8>, Fits<'_>) = match kind {
+            Kind::Prefix(prefix) => (prefix.clone(), Box::new(|_| true)),
             Kind::Suffix(end) => (Vec::new(), Box::new(|word| word.ends_with(end))),
             Kind::Infix(part) => (Vec::new(), Box::new(|word| holds(word, part))),
             Kind::Wildcard(text) => {
@@ -66,7 +84,7 @@ impl Evaluation<'_> {
     }
 
     /// Shows `visit` each different word, as names have it, among those that begin so.
-    pub(crate) fn each_word(
+    fn each_word(
         &mut self,
         beginning: &[u8],
         word_of: impl Fn(&[u8]) -> Option<Vec<u8>>,

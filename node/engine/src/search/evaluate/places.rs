@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use cairn_protocol::WireError;
 use roaring::RoaringBitmap;
 
-use super::{Evaluation, LOOK_UP, terms_of};
-use crate::failure::{Failure, Outcome};
+use super::{Evaluation, LOOK_UP};
+use crate::failure::Outcome;
 use crate::search::postings::{Number, read_positions, term_name, term_posting, with_number};
 use crate::search::query::ast::{Kind, Node};
 
@@ -48,27 +47,19 @@ impl Evaluation<'_> {
         slop: Option<u32>,
         in_order: bool,
     ) -> Outcome<RoaringBitmap> {
-        let has_places = |part: &&Node| {
-            matches!(
-                part.kind,
-                Kind::Word { .. }
-                    | Kind::Phrase(_)
-                    | Kind::Prefix(_)
-                    | Kind::Suffix(_)
-                    | Kind::Infix(_)
-                    | Kind::Wildcard(_)
-                    | Kind::Fuzzy { .. }
-                    | Kind::Or(_)
-            )
-        };
         let mut words = Vec::new();
-        for part in parts.iter().filter(has_places) {
-            let mut terms = Vec::new();
-            self.terms_in(part, &mut terms)?;
-            // What is no text, such as tags, stands nowhere.
-            if !terms.is_empty() {
-                words
-                    .push((terms, self.fields_of(if part.fields.is_some() { part } else { node })));
+        for part in parts {
+            let fields = self.fields_of(if part.fields.is_some() { part } else { node });
+            match &part.kind {
+                Kind::Optional(_) => {}
+                Kind::Phrase(phrase) => {
+                    words.extend(phrase.iter().map(|word| (vec![word.clone()], fields.clone())));
+                }
+                _ => {
+                    // A part without words, such as a tag, stands nowhere.
+                    let terms = self.terms_in(part)?;
+                    words.extend((!terms.is_empty()).then_some((terms, fields)));
+                }
             }
         }
         if words.len() < 2 {
@@ -85,24 +76,6 @@ impl Evaluation<'_> {
             }
         }
         Ok(kept)
-    }
-
-    /// The terms that a part stands for.
-    fn terms_in(&mut self, node: &Node, terms: &mut Vec<Vec<u8>>) -> Outcome {
-        match &node.kind {
-            Kind::Word { word, stem } => terms.extend(terms_of(word, stem.as_deref())),
-            Kind::Or(parts) => parts.iter().try_for_each(|part| self.terms_in(part, terms))?,
-            Kind::Suffix(_) | Kind::Infix(_) | Kind::Wildcard(_) | Kind::Fuzzy { .. } => {
-                terms.extend(self.expand(&node.kind)?);
-            }
-            Kind::Phrase(_) | Kind::Prefix(_) => {
-                return Err(Failure::Reply(WireError::Static(
-                    "ERR SLOP and INORDER are for words and patterns: phrases and prefixes have none",
-                )));
-            }
-            _ => {}
-        }
-        Ok(())
     }
 
     fn places_of(
@@ -162,7 +135,7 @@ fn stand_in_order(places: &[&[u32]], slop: Option<u32>) -> bool {
                 None => return false,
             }
         }
-        slop.is_none_or(|slop| end - next < places.len() as u32 + slop)
+        slop.is_none_or(|slop| end - next < slop.saturating_add(places.len() as u32))
     })
 }
 
@@ -176,7 +149,7 @@ fn stand_together(places: &[&[u32]], slop: Option<u32>) -> bool {
         let mut chosen: Vec<u32> = now().collect();
         chosen.sort_unstable();
         chosen.dedup();
-        if chosen.len() == places.len() && last - first < places.len() as u32 + slop {
+        if chosen.len() == places.len() && last - first < slop.saturating_add(places.len() as u32) {
             return true;
         }
         let earliest = (0..places.len()).min_by_key(|&word| places[word][at[word]]).unwrap_or(0);

@@ -11,34 +11,26 @@ use crate::search::index::document;
 use crate::search::postings::{Number, place, tag_name, term_name, with_number};
 use crate::search::query::ast::{Bound, Kind, Node, TagValue};
 
-/// Whether a single document can be asked for this part.
-pub(super) fn can_be_asked(node: &Node) -> bool {
-    match &node.kind {
-        Kind::All | Kind::Nothing | Kind::Optional(_) | Kind::Range { .. } | Kind::Geo { .. } => {
-            true
-        }
-        Kind::Word { .. } => true,
-        Kind::Tags { values, .. } => values.iter().all(|tag| matches!(tag, TagValue::Exact(_))),
-        Kind::Or(parts) => parts.iter().all(can_be_asked),
-        Kind::And(parts) => {
-            node.slop.is_none() && node.in_order.is_none() && parts.iter().all(can_be_asked)
-        }
-        Kind::Not(part) => can_be_asked(part),
-        _ => false,
-    }
-}
-
 impl Evaluation<'_> {
-    /// Those of the documents for which a part says `wanted`.
-    pub(super) fn retain(
-        &mut self,
-        found: RoaringBitmap,
-        node: &Node,
-        wanted: bool,
-    ) -> Outcome<RoaringBitmap> {
+    /// Whether a single document can be asked for this part.
+    pub(super) fn can_be_asked(&self, node: &Node) -> bool {
+        match &node.kind {
+            Kind::All | Kind::Nothing | Kind::Optional(_) => true,
+            Kind::Word { .. } | Kind::Range { .. } | Kind::Geo { .. } => true,
+            Kind::Tags { values, .. } => values.iter().all(|tag| matches!(tag, TagValue::Exact(_))),
+            Kind::And(_) if node.slop.or(self.slop).is_some() => false,
+            Kind::And(_) if node.in_order.unwrap_or(self.in_order) => false,
+            Kind::And(parts) | Kind::Or(parts) => parts.iter().all(|part| self.can_be_asked(part)),
+            Kind::Not(part) => self.can_be_asked(part),
+            _ => false,
+        }
+    }
+
+    /// Those of the documents that a part matches.
+    pub(super) fn retain(&mut self, found: &RoaringBitmap, node: &Node) -> Outcome<RoaringBitmap> {
         let mut kept = RoaringBitmap::new();
         for number in found {
-            if self.is_match(node, number)? == wanted {
+            if self.is_match(node, number)? {
                 kept.insert(number);
             }
         }
@@ -135,7 +127,7 @@ impl Evaluation<'_> {
             return Ok(false);
         }
         let Some(record) = self.view.get(self.db, &self.view.key(key))? else { return Ok(false) };
-        let values = values_of(&self.view, &record, &field.path)?;
+        let values = values_of(&self.view, &record, field)?;
         Ok(each(&values).any(fits))
     }
 }

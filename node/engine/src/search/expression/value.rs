@@ -1,9 +1,10 @@
 //! Values of properties and of expressions.
 
 /// A value.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) enum Value {
     /// Nothing: a property that a row lacks, or what could not be computed.
+    #[default]
     Null,
     /// A number. Truth is 1 or 0.
     Number(f64),
@@ -59,8 +60,8 @@ pub(crate) fn print_number(number: f64) -> String {
     if number.is_nan() {
         return "nan".to_owned();
     }
-    // Every whole number of this range has its own f64. This prints -0 as 0, too.
-    if number.fract() == 0.0 && number.abs() < 9e15 {
+    // This prints -0 as 0, too.
+    if number.fract() == 0.0 && number.abs() < i64::MAX as f64 {
         return format!("{}", number as i64);
     }
     if number.is_infinite() {
@@ -98,6 +99,7 @@ mod tests {
             (1_795_230_204_501_237.0, "1795230204501237"),
             (1_795_230_202_234.420_7, "1.79523020223e+12"),
             (0.000_123_456_789_012_345, "0.000123456789012"),
+            (6_373_878_785_249_699_840.0, "6373878785249699840"),
             (1e300, "1e+300"),
             (999_999_999_999.9, "1e+12"),
             (f64::INFINITY, "inf"),

@@ -4,13 +4,17 @@ use cairn_store::{Record, Store, View};
 
 use crate::keyspace::derived::{Places, Request};
 use crate::search::definition::{Definition, Field, Kind};
-use crate::search::document::{Value, each, is_of, values_of};
+use crate::search::document::{Place, Value, each, is_of, values_in, values_of};
+use crate::search::postings::KEY_MAX;
 use crate::search::text::words::is_separator;
+use crate::search::vector::codes::element_bytes;
 
 /// What an index keeps of each document, whatever its fields are: its key twice, and why one was left out.
 const OWN_PLACES: u64 = 6;
 /// What a posting counts as beside its word.
 const BESIDE_BYTES: u64 = 40;
+/// Bytes of a value that come to a posting at most.
+const BYTES_A_POSTING: u64 = 2;
 
 /// The postings that a text comes to.
 fn of_text(field: &Field, text: &[u8]) -> u64 {
@@ -22,7 +26,7 @@ fn of_text(field: &Field, text: &[u8]) -> u64 {
         // Each word may have a stem, and many places.
         Kind::Text { .. } => 2 * parts(&is_separator) + text.len() as u64 / 1000,
         Kind::Tag(rules) => parts(&|byte| Some(byte) == rules.separator),
-        Kind::Numeric | Kind::Geo => 1,
+        Kind::Numeric | Kind::Geo | Kind::Vector(_) => 1,
     }
 }
 
@@ -31,6 +35,11 @@ fn add(places: &mut Places, field: &Field, value: Value<'_>) {
         Value::Text(text) => (of_text(field, text), text.len() as u64),
         _ => (1, 8),
     };
+    if let Kind::Vector(space) = field.kind {
+        places.count += 1;
+        places.bytes += Store::list_cost() + Store::element_cost(element_bytes(space) as u64);
+        return;
+    }
     places.count += count;
     places.bytes += Store::element_cost(0) * count + BESIDE_BYTES * count + 2 * len;
 }
@@ -42,28 +51,55 @@ pub(super) fn places(
     request: &Request<'_>,
 ) -> Places {
     let argv = request.argv;
-    let names = argv.iter().map(<[u8]>::len).max().unwrap_or(0) as u64;
-    let mut places = Places {
-        count: OWN_PLACES + request.made_bytes / 2,
-        bytes: 2 * (names + BESIDE_BYTES) + 2000 + request.made_bytes * 4,
-    };
+    let names = argv.iter().map(<[u8]>::len).max().unwrap_or(0).min(KEY_MAX) as u64;
+    let mut places = Places { count: OWN_PLACES, bytes: 2 * (names + BESIDE_BYTES) + 2000 };
+    let records = || records.iter().flatten().filter(|record| is_of(definition.source, record));
     for field in &definition.fields {
         places.count += 1;
         places.bytes += BESIDE_BYTES;
-        let given = (1..argv.len()).filter(|&at| argv[at] == field.path[..]);
         let mut is_named = false;
-        for at in given {
-            is_named = true;
-            add(&mut places, field, Value::Text(argv.get(at + 1).unwrap_or_default()));
+        let mut unknown_bytes = request.made_bytes;
+        match &field.place {
+            Place::Member(name) => {
+                for at in (1..argv.len()).filter(|&at| argv[at] == name[..]) {
+                    is_named = true;
+                    add(&mut places, field, Value::Text(argv.get(at + 1).unwrap_or_default()));
+                }
+            }
+            // A change elsewhere in the document may bring any of its values to such a path.
+            Place::Path(path) if !path.is_steady() => {
+                unknown_bytes += argv.total_bytes() as u64;
+                unknown_bytes += records().map(Store::counted_bytes).max().unwrap_or(0);
+            }
+            Place::Path(_) => {
+                let given = request.given.as_ref().and_then(|given| values_in(given, field).ok());
+                each(&given.unwrap_or_default()).for_each(|value| add(&mut places, field, value));
+            }
         }
+        add_unknown(&mut places, field, unknown_bytes);
         if request.names_fields && !is_named {
             continue;
         }
-        for record in records.iter().flatten().filter(|record| is_of(definition.source, record)) {
+        for record in records() {
             // Damage is told by the command itself.
-            let values = values_of(view, record, &field.path).unwrap_or_default();
+            let values = values_of(view, record, field).unwrap_or_default();
             each(&values).for_each(|value| add(&mut places, field, value));
         }
     }
     places
+}
+
+/// Counts values of so many bytes that nobody has looked at.
+fn add_unknown(places: &mut Places, field: &Field, bytes: u64) {
+    match field.kind {
+        _ if bytes == 0 || field.unindexed => {}
+        Kind::Vector(space) => {
+            add(places, field, Value::Other);
+            places.bytes += bytes / space.dimensions as u64 * element_bytes(space) as u64;
+        }
+        _ => {
+            places.count += bytes / BYTES_A_POSTING;
+            places.bytes += 4 * bytes;
+        }
+    }
 }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::sort::compare;
-use super::{Row, property};
+use super::{Row, property, row_bytes};
+use crate::failure::Outcome;
+use crate::search::budget::Budget;
 use crate::search::expression::Value;
 use crate::seed::Draws;
 
@@ -39,10 +41,10 @@ pub(super) enum Kind {
 pub(super) fn group(
     rows: &[Row],
     numeric: &BTreeSet<Vec<u8>>,
-    by: &[Vec<u8>],
-    reducers: &[Reducer],
+    (by, reducers): (&[Vec<u8>], &[Reducer]),
     seed: u64,
-) -> Vec<Row> {
+    budget: &mut Budget,
+) -> Outcome<Vec<Row>> {
     let mut numbers: BTreeMap<Vec<Vec<u8>>, usize> = BTreeMap::new();
     let mut groups: Vec<(Row, Vec<&Row>)> = Vec::new();
     for row in rows {
@@ -54,6 +56,11 @@ pub(super) fn group(
                 Some(value) => vec![value.clone()],
                 None => vec![Value::Null],
             };
+            if each.len() > 1 {
+                // Several lists multiply the keys.
+                let bytes: u64 = keys.iter().map(|key| row_bytes(key)).sum();
+                budget.hold(bytes.saturating_mul(each.len() as u64))?;
+            }
             let with = |key: Row| {
                 each.iter().map(move |value| {
                     key.iter().cloned().chain([(name.clone(), value.clone())]).collect()
@@ -62,7 +69,7 @@ pub(super) fn group(
             keys = keys.into_iter().flat_map(with).collect();
         }
         for key in keys {
-            let printed = key.iter().map(|(_, value)| value.print()).collect();
+            let printed = key.iter().map(|(_, value)| identity(value)).collect();
             let number = *numbers.entry(printed).or_insert_with(|| {
                 groups.push((key, Vec::new()));
                 groups.len() - 1
@@ -73,11 +80,22 @@ pub(super) fn group(
     let mut draws = Draws::new(seed);
     let reduced = groups.into_iter().map(|(mut key, rows)| {
         for reducer in reducers {
+            budget.charge(rows.len() as u64)?;
             key.push((reducer.name.clone(), reducer.kind.reduce(&rows, numeric, &mut draws)));
         }
-        key
+        budget.hold(row_bytes(&key))?;
+        Ok(key)
     });
     reduced.collect()
+}
+
+/// Bytes that are equal for equal values. Printed numbers would not do: they have only twelve digits.
+fn identity(value: &Value) -> Vec<u8> {
+    match value {
+        Value::Null => Vec::new(),
+        Value::Number(number) => format!("={}", number + 0.0).into_bytes(),
+        value => [b"=", &value.print()[..]].concat(),
+    }
 }
 
 impl Kind {
@@ -108,7 +126,7 @@ impl Kind {
             |name: &[u8]| -> Vec<f64> { values(name).iter().filter_map(Value::number).collect() };
         let different = |name: &[u8]| -> Vec<Value> {
             let mut seen = BTreeSet::new();
-            values(name).into_iter().filter(|value| seen.insert(value.print())).collect()
+            values(name).into_iter().filter(|value| seen.insert(identity(value))).collect()
         };
         match self {
             Kind::Count => Value::Number(rows.len() as f64),

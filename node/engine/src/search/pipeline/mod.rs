@@ -7,8 +7,21 @@ mod sort;
 
 use std::collections::BTreeSet;
 
+pub(crate) use parse::take_step;
+pub(crate) use sort::compare;
+
+use super::budget::Budget;
 use super::expression::{Expression, Row as Properties, Value};
-pub(crate) use parse::{Aggregation, Load};
+use crate::failure::Outcome;
+
+/// The property that has a document's key.
+pub(crate) const KEY: &[u8] = b"__key";
+/// The property that has its score.
+pub(crate) const SCORE: &[u8] = b"__score";
+/// Rows that SORTBY leaves where the command does not say how many, as in RediSearch.
+const SORTED_ROWS: usize = 10;
+/// The memory of a property beside its bytes.
+const PROPERTY_BYTES: u64 = 96;
 
 /// Properties of a document, or of a group, in the order in which they came.
 pub(crate) type Row = Vec<(Vec<u8>, Value)>;
@@ -29,7 +42,7 @@ pub(crate) enum Step {
     Filter(Expression),
     /// GROUPBY with its reducers.
     Group(Vec<Vec<u8>>, Vec<group::Reducer>),
-    /// SORTBY, by each property in turn; `true` begins with the greatest. So many rows stay.
+    /// SORTBY, by each property in turn; `true` begins with the greatest. MAX says how many rows stay; 0 stands for all.
     Sort(Vec<(Vec<u8>, bool)>, Option<usize>),
     /// LIMIT: so many rows, behind so many others.
     Limit(usize, usize),
@@ -60,35 +73,82 @@ fn property(row: &Row, numeric: &BTreeSet<Vec<u8>>, name: &[u8]) -> Value {
 }
 
 /// Gives a row a property, in the place of one of the same name.
-fn set(row: &mut Row, name: &[u8], value: Value) {
+pub(crate) fn set(row: &mut Row, name: &[u8], value: Value) {
     match row.iter_mut().find(|(other, _)| other == name) {
         Some((_, old)) => *old = value,
         None => row.push((name.to_vec(), value)),
     }
 }
 
+/// The memory that a property takes.
+pub(crate) fn property_bytes(name: &[u8], value: &Value) -> u64 {
+    let bytes = match value {
+        Value::Null | Value::Number(_) => 0,
+        Value::Text(text) => text.len() as u64,
+        Value::List(values) => values.iter().map(|value| property_bytes(b"", value)).sum(),
+    };
+    PROPERTY_BYTES + name.len() as u64 + bytes
+}
+
+/// The memory that a row takes.
+pub(crate) fn row_bytes(row: &[(Vec<u8>, Value)]) -> u64 {
+    PROPERTY_BYTES + row.iter().map(|(name, value)| property_bytes(name, value)).sum::<u64>()
+}
+
+/// The properties that steps look at before a group hides them.
+pub(crate) fn looked_at(steps: &[Step]) -> Vec<Vec<u8>> {
+    let mut names: Vec<Vec<u8>> = Vec::new();
+    for step in steps {
+        match step {
+            Step::Apply(expression, _) | Step::Filter(expression) => {
+                expression.properties(&mut |name| names.push(name.to_vec()));
+            }
+            Step::Group(by, reducers) => {
+                names.extend(by.iter().cloned());
+                reducers.iter().for_each(|reducer| names.extend(reducer.kind.looked_at()));
+                break;
+            }
+            Step::Sort(by, _) => names.extend(by.iter().map(|(name, _)| name.clone())),
+            Step::Limit(..) => {}
+        }
+    }
+    names
+}
+
 impl Rows {
-    /// Takes the rows through all steps. Samples are drawn from `seed`.
-    pub(crate) fn run(&mut self, steps: &[Step], seed: u64) {
-        for step in steps {
-            let Rows { numeric, rows } = self;
+    /// Takes the rows through all steps; returns how many there were before the last steps cut them. Samples are drawn
+    /// from `seed`.
+    pub(crate) fn run(&mut self, steps: &[Step], seed: u64, budget: &mut Budget) -> Outcome<usize> {
+        let Rows { numeric, rows } = self;
+        let mut total = rows.len();
+        for (at, step) in steps.iter().enumerate() {
+            budget.charge(rows.len() as u64)?;
             match step {
                 Step::Apply(expression, name) => {
                     for row in rows.iter_mut() {
                         let value = expression.evaluate(&Seen { row, numeric });
+                        budget.hold(property_bytes(name, &value))?;
                         set(row, name, value);
                     }
                     numeric.remove(name);
                 }
                 Step::Filter(condition) => {
                     rows.retain(|row| condition.evaluate(&Seen { row, numeric }).holds());
+                    total = rows.len();
                 }
                 Step::Group(by, reducers) => {
-                    *rows = group::group(rows, numeric, by, reducers, seed)
+                    *rows = group::group(rows, numeric, (by, reducers), seed, budget)?;
+                    numeric.retain(|name| by.contains(name));
+                    total = rows.len();
                 }
                 Step::Sort(by, most) => {
                     sort::sort(rows, numeric, by);
-                    rows.truncate(most.unwrap_or(usize::MAX));
+                    let is_cut = steps[at..].iter().any(|step| matches!(step, Step::Limit(..)));
+                    match most {
+                        None if !is_cut => rows.truncate(SORTED_ROWS),
+                        None | Some(0) => {}
+                        Some(most) => rows.truncate(*most),
+                    }
                 }
                 Step::Limit(offset, count) => {
                     rows.drain(..(*offset).min(rows.len()));
@@ -96,5 +156,6 @@ impl Rows {
                 }
             }
         }
+        Ok(total)
     }
 }

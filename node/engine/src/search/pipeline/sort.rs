@@ -7,7 +7,7 @@ use super::{Row, property};
 use crate::search::expression::Value;
 
 /// How two values stand to each other: numbers come before texts, and what is nothing comes last.
-pub(super) fn compare(one: &Value, other: &Value, is_descending: bool) -> Ordering {
+pub(crate) fn compare(one: &Value, other: &Value, is_descending: bool) -> Ordering {
     let order = match (one, other) {
         (Value::Null, Value::Null) => return Ordering::Equal,
         (Value::Null, _) => return Ordering::Greater,
@@ -15,6 +15,7 @@ pub(super) fn compare(one: &Value, other: &Value, is_descending: bool) -> Orderi
         (Value::Number(one), Value::Number(other)) => one.total_cmp(other),
         (Value::Number(_), _) => Ordering::Less,
         (_, Value::Number(_)) => Ordering::Greater,
+        (Value::Text(one), Value::Text(other)) => one.cmp(other),
         (one, other) => one.print().cmp(&other.print()),
     };
     if is_descending { order.reverse() } else { order }

@@ -7,6 +7,7 @@
 pub(crate) mod case;
 mod case_table;
 pub(crate) mod characters;
+pub(crate) mod excerpt;
 pub(crate) mod fuzzy;
 pub(crate) mod language;
 pub(crate) mod stop_words;

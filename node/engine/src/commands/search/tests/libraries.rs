@@ -50,7 +50,7 @@ fn a_history_of_messages_is_kept_and_found() {
     );
 }
 
-/// redisvl's SearchIndex: its filters, without the vectors.
+/// redisvl's SearchIndex: its filters.
 #[test]
 fn filters_of_an_index_are_combined() {
     let mut bench = Bench::new();

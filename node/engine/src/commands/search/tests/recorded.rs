@@ -42,21 +42,6 @@ fn words(command: &Value) -> Vec<Vec<u8>> {
     command.as_array().expect("words").iter().map(bytes).collect()
 }
 
-/// Without its vector field, which stands last: vectors are not indexed.
-fn without_vectors(mut words: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-    if let Some(at) = words.iter().position(|word| word.eq_ignore_ascii_case(b"vector")) {
-        let is_named = words[at - 2].eq_ignore_ascii_case(b"AS");
-        words.truncate(if is_named { at - 3 } else { at - 1 });
-    }
-    words
-}
-
-/// Whether a document has a vector of another length than its index wants. RediSearch leaves it out; here it would be
-/// found, for want of the vector field.
-fn has_bad_vector(words: &[Vec<u8>]) -> bool {
-    words.windows(2).any(|pair| pair[0] == b"v1" && words[0] == b"HSET" && pair[1].len() != 12)
-}
-
 fn run(bench: &mut Bench, words: &[Vec<u8>]) -> Value {
     let argv: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
     let reply = bench.run(&argv);
@@ -102,7 +87,7 @@ fn rows(reply: &Value) -> Vec<(String, BTreeMap<String, String>)> {
     for part in reply.as_array().into_iter().flatten().skip(1) {
         match part {
             Value::Array(fields) => {
-                let pairs = fields.chunks(2).map(|pair| (text(&pair[0]), text(&pair[1])));
+                let pairs = fields.chunks(2).map(|pair| (text(&pair[0]), value(&pair[1])));
                 rows.last_mut().expect("a key").1.extend(pairs);
             }
             key => rows.push((text(key), BTreeMap::new())),
@@ -174,19 +159,13 @@ fn replay(command: &str, agree: impl Fn(&[Vec<u8>], &Value, &Value) -> bool) -> 
     for line in &lines {
         let Some(on) = line.get("on") else { continue };
         let words = words(&line["cmd"]);
-        let asks_for_vectors = words.iter().any(|word| word.windows(3).any(|part| part == b"KNN"));
-        if !words[0].eq_ignore_ascii_case(command.as_bytes()) || asks_for_vectors || on[1] == "json"
-        {
+        if !words[0].eq_ignore_ascii_case(command.as_bytes()) {
             continue;
         }
         let bench = benches.entry(on.to_string()).or_insert_with(|| {
             let mut bench = Bench::new();
             for command in loads[&on.to_string()].as_array().expect("commands") {
-                let words = self::words(command);
-                if has_bad_vector(&words) {
-                    continue;
-                }
-                let reply = run(&mut bench, &without_vectors(words));
+                let reply = run(&mut bench, &self::words(command));
                 assert!(reply.get("error").is_none(), "{command}: {reply}");
             }
             index_all(&mut bench);

@@ -1,56 +1,41 @@
-//! FT.INFO, FT._LIST and FT.TAGVALS: what there is to know of indexes.
+//! The reply to FT.INFO.
 
-use cairn_protocol::resp::{Argv, Proto, Writer};
-use cairn_store::{Store, View};
+use cairn_protocol::number::parse_i64;
+use cairn_protocol::resp::{Proto, Writer};
 
-use super::refused;
-use crate::failure::Outcome;
-use crate::keyspace::{Hold, ReadContext};
-use crate::search::catalogue;
 use crate::search::definition::{Definition, Field, Kind};
-use crate::search::evaluate::Evaluation;
-use crate::search::index::State;
-use crate::search::postings::ERROR;
-use crate::search::query::ast::TagValue;
+use crate::search::part::Facts;
 
-/// FT._LIST
-pub(crate) fn list(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let names = catalogue::indexes(&cx.view, cx.db)?;
-    w.set(names.len());
-    names.iter().for_each(|name| w.bulk(name));
-    Ok(())
+impl Facts {
+    /// Takes in the figures of another shard.
+    pub(super) fn add(mut self, other: Facts) -> Facts {
+        self.state.documents += other.state.documents;
+        self.state.failures += other.state.failures;
+        self.state.last = self.state.last.max(other.state.last);
+        let looked_at = self.keys_looked_at() + other.keys_looked_at();
+        if self.state.looked_at > 0 || other.state.looked_at > 0 {
+            self.state.looked_at = looked_at + 1;
+        }
+        self.keys += other.keys;
+        self.elements += other.elements;
+        self.vectors += other.vectors;
+        self.bytes += other.bytes;
+        self.left_out = self.left_out.or(other.left_out);
+        self
+    }
+
+    fn keys_looked_at(&self) -> u64 {
+        self.state.looked_at.checked_sub(1).unwrap_or(self.keys)
+    }
 }
 
-/// FT.TAGVALS index field
-pub(crate) fn tag_values(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let (index, tree) = catalogue::find(&cx.view, cx.db, &argv[1])?;
-    let field = index.definition.field(&argv[2]);
-    let Some((at, Field { kind: Kind::Tag(_), .. })) = field else {
-        let name = argv[2].escape_ascii();
-        return Err(refused(match field {
-            Some(_) => format!("ERR Not a tag field: '{name}'"),
-            None => format!("ERR No such field: '{name}'"),
-        }));
-    };
-    let mut evaluation = Evaluation::new(cx, &index.definition, tree);
-    let tags = evaluation.expand_tags(at, &TagValue::Infix(Vec::new()))?;
-    w.set(tags.len());
-    tags.iter().for_each(|tag| w.bulk(tag));
-    Ok(())
-}
-
-/// FT.INFO index
-pub(crate) fn info(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let (index, tree) = catalogue::find(&cx.view, cx.db, &argv[1])?;
-    let (definition, state) = (&index.definition, State::of(&tree)?);
-    let elements = catalogue::elements_name(&index.name);
-    let record = cx.view.get(cx.db.derived(), &cx.view.key(&elements))?;
-    let bytes = record.map_or(0, |record| Store::counted_bytes(&record));
+pub(super) fn write(definition: &Definition, facts: &Facts, w: &mut Writer<'_>) {
+    let Facts { state, aliases, .. } = facts;
     let stop_words = definition.analysis.stop_words.named();
     let is_indexing = state.looked_at > 0;
-    w.map(13 + usize::from(stop_words.is_some()));
+    w.map(14 + usize::from(stop_words.is_some()));
     w.simple("index_name");
-    w.bulk(&index.name);
+    w.bulk(&facts.name);
     w.simple("index_options");
     w.array(0);
     w.simple("index_definition");
@@ -72,19 +57,20 @@ pub(crate) fn info(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         w.int(value as i64);
     }
     w.simple("num_records");
-    w.int(tree.names_before(&[0xff])? as i64);
+    w.int(facts.elements as i64);
+    w.simple("num_vectors");
+    w.int(facts.vectors as i64);
     w.simple("total_index_memory_sz_mb");
-    w.double(bytes as f64 / f64::from(1 << 20));
+    w.double(facts.bytes as f64 / f64::from(1 << 20));
     w.simple("hash_indexing_failures");
     w.int(state.failures as i64);
     w.simple("indexing");
     w.int(is_indexing.into());
     w.simple("percent_indexed");
     w.double(match is_indexing {
-        true => (state.looked_at - 1) as f64 / (cx.view.len(cx.db).max(state.looked_at)) as f64,
+        true => facts.keys_looked_at() as f64 / facts.keys.max(state.looked_at) as f64,
         false => 1.0,
     });
-    let aliases = catalogue::aliases(&cx.view, cx.db, &index.name)?;
     w.simple("aliases");
     w.array(aliases.len());
     aliases.iter().for_each(|alias| w.bulk(alias));
@@ -98,11 +84,11 @@ pub(crate) fn info(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     w.map(3);
     w.simple("indexing failures");
     w.int(state.failures as i64);
-    for (at, name) in ["last indexing error", "last indexing error key"].iter().enumerate() {
-        w.simple(name);
-        w.bulk(tree.named(&[ERROR, at as u8])?.unwrap_or(b"N/A"));
-    }
-    Ok(())
+    let left_out = facts.left_out.as_ref();
+    w.simple("last indexing error");
+    w.bulk(left_out.map_or(b"N/A", |(reason, _)| reason));
+    w.simple("last indexing error key");
+    w.bulk(left_out.map_or(b"N/A", |(_, key)| key));
 }
 
 /// A field as clients read it back into a schema: pairs, then words alone. RESP3 keeps the words apart.
@@ -124,6 +110,7 @@ fn attribute(field: &Field, w: &mut Writer<'_>) {
             pairs.push(("SEPARATOR", rules.separator.map_or(Vec::new(), |byte| vec![byte])));
             flags.extend(rules.case_sensitive.then_some("CASESENSITIVE"));
         }
+        Kind::Vector(_) => pairs.extend(field.described.iter().cloned()),
         Kind::Numeric | Kind::Geo => {}
     }
     let others = [
@@ -141,33 +128,16 @@ fn attribute(field: &Field, w: &mut Writer<'_>) {
     }
     for (name, value) in &pairs {
         w.simple(name);
-        w.bulk(value);
+        match (field.kind, parse_i64(value)) {
+            (Kind::Vector(_), Some(number)) if !["identifier", "attribute"].contains(name) => {
+                w.int(number)
+            }
+            _ => w.bulk(value),
+        }
     }
     if w.proto() == Proto::Resp3 {
         w.simple("flags");
         w.array(flags.len());
     }
     flags.iter().for_each(|flag| w.simple(flag));
-}
-
-impl<'a> Evaluation<'a> {
-    /// For one command that reads.
-    pub(crate) fn new(
-        cx: &ReadContext<'a>,
-        definition: &'a Definition,
-        tree: cairn_store::Tree<'a>,
-    ) -> Evaluation<'a> {
-        let view: View<'a> = cx.view;
-        let is_brief = cx.hold == Hold::Lock;
-        Evaluation {
-            view,
-            db: cx.db,
-            tree,
-            definition,
-            is_brief,
-            work: 0,
-            slop: None,
-            in_order: false,
-        }
-    }
 }

@@ -1,0 +1,90 @@
+//! Scores, highlights and summaries.
+
+use super::{check, run};
+use crate::commands::test::Bench;
+
+fn with_texts() -> Bench {
+    let mut bench = Bench::new();
+    check(
+        &mut bench,
+        &[
+            ("FT.CREATE~i~SCHEMA~title~TEXT~WEIGHT~3~NOSTEM~body~TEXT~NOSTEM~tag~TAG", "+OK"),
+            ("HSET~a~title~fox~body~the fox runs home~tag~fox", ":3"),
+            ("HSET~b~body~fox dog dog dog", ":1"),
+            ("HSET~c~body~dog home", ":1"),
+        ],
+    );
+    bench
+}
+
+/// BM25STD by its formula, for three documents of 6, 4 and 2 words.
+fn bm25(with_term: f64, frequency: f64, len: f64) -> f64 {
+    let rarity = (1.0 + (3.0 - with_term + 0.5) / (with_term + 0.5)).ln();
+    rarity * frequency * 2.2 / (frequency + 1.2 * (0.25 + 0.75 * len / 4.0))
+}
+
+#[test]
+fn each_scorer_follows_its_formula() {
+    let (in_a, in_b, dog) = (bm25(2.0, 4.0, 6.0), bm25(2.0, 1.0, 4.0), bm25(2.0, 3.0, 4.0));
+    let rows: &[(&str, &str, &[(&str, f64)])] = &[
+        ("fox", "BM25STD", &[("a", in_a), ("b", in_b)]),
+        ("@title:fox", "BM25STD", &[("a", in_a)]),
+        ("fox=>{$weight: 2}", "BM25STD", &[("a", 2.0 * in_a), ("b", 2.0 * in_b)]),
+        ("fox ~dog", "BM25STD", &[("b", in_b + dog), ("a", in_a)]),
+        ("fox ~(dog home)", "BM25STD", &[("a", in_a), ("b", in_b)]),
+        ("fox", "BM25STD.NORM", &[("a", 1.0), ("b", in_b / in_a)]),
+        ("fox", "BM25STD.TANH", &[("a", (in_a / 4.0).tanh()), ("b", (in_b / 4.0).tanh())]),
+        ("fox", "BM25", &[("a", 4.0 / 7.0), ("b", 1.0 / 4.0)]),
+        ("fox", "TFIDF", &[("a", 1.0), ("b", 1.0 / 3.0)]),
+        ("runs", "TFIDF", &[("a", 2.0 / 4.0)]),
+        ("fox", "TFIDF.DOCNORM", &[("a", 4.0 / 6.0), ("b", 1.0 / 4.0)]),
+        ("fox | dog", "DISMAX", &[("a", 4.0), ("b", 3.0), ("c", 1.0)]),
+        ("fox dog", "DISMAX", &[("b", 4.0)]),
+        ("dog", "DOCSCORE", &[("b", 1.0), ("c", 1.0)]),
+    ];
+    let mut bench = with_texts();
+    for (query, scorer, wanted) in rows {
+        let rest: [&[u8]; 6] =
+            [b"SCORER", scorer.as_bytes(), b"WITHSCORES", b"NOCONTENT", b"DIALECT", b"2"];
+        let reply = bench.run(&[&[&b"FT.SEARCH"[..], b"i", query.as_bytes()], &rest[..]].concat());
+        let reply = String::from_utf8_lossy(&reply);
+        let words: Vec<&str> = reply.lines().skip(3).step_by(2).collect();
+        assert_eq!(words.len(), 2 * wanted.len(), "{query} by {scorer}: {reply}");
+        for (found, (key, score)) in words.chunks(2).zip(*wanted) {
+            let is_near = (found[1].parse::<f64>().expect("a score") - score).abs() < 1e-6;
+            assert!(
+                found[0] == *key && is_near,
+                "{query} by {scorer}: {found:?}, not {key} {score}"
+            );
+        }
+    }
+}
+
+#[test]
+fn only_text_fields_are_highlighted_and_summarised() {
+    check(
+        &mut with_texts(),
+        &[
+            (
+                "FT.SEARCH~i~fo* runs~HIGHLIGHT~TAGS~<~>",
+                "*3|:1|$1|a|*6|$5|title|$5|<fox>|$4|body|$21|the <fox> <runs> home|$3|tag|$3|fox",
+            ),
+            (
+                "FT.SEARCH~i~runs -dog~SUMMARIZE~FIELDS~1~body~LEN~1~SEPARATOR~.~RETURN~4~title~body~AS~b",
+                "*3|:1|$1|a|*4|$5|title|$3|fox|$1|b|$5|runs.",
+            ),
+            ("FT.SEARCH~i~fo* ho*~SLOP~0~NOCONTENT", "*1|:0"),
+            ("FT.SEARCH~i~fo* ho*~SLOP~1~INORDER~NOCONTENT", "*2|:1|$1|a"),
+        ],
+    );
+}
+
+#[test]
+fn an_aggregation_that_outgrows_its_memory_is_an_error() {
+    let mut bench = with_texts();
+    let lists: String =
+        (0..9).map(|n| format!("~APPLY~split('{}')~AS~l{n}", ["x"; 1000].join(","))).collect();
+    let by: String = (0..9).map(|n| format!("~@l{n}")).collect();
+    let reply = run(&mut bench, &format!("FT.AGGREGATE~i~*{lists}~GROUPBY~9{by}"));
+    assert!(reply.starts_with("-ERR") && reply.contains("was given up"), "{reply}");
+}

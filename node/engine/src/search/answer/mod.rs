@@ -1,0 +1,137 @@
+//! One reply of the parts of all shards. A lone shard's part takes the same way, so its reply is the same.
+
+mod facts;
+mod fusion;
+mod reply;
+
+use std::collections::BTreeSet;
+
+use cairn_protocol::resp::Writer;
+
+pub use reply::Pages;
+
+use super::budget::Budget;
+use super::definition::Definition;
+use super::expression::Value;
+use super::part::{Body, Facts, Found, Hit};
+use super::pipeline::{Rows, compare, set};
+use super::request::{Aggregation, Asks, Form, Listing, Request, Search};
+use super::score::Scorer;
+use crate::failure::Outcome;
+
+/// The circumstances in which a reply is made.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment {
+    pub(crate) budget: Budget,
+    /// Samples are drawn from this.
+    pub(crate) seed: u64,
+    /// The time since the request came; 0 where nobody has a clock.
+    pub(crate) elapsed_ms: f64,
+}
+
+/// Writes the reply. For a cursor nothing is written: its rows are returned, to be taken page by page.
+pub(crate) fn answer(
+    request: &Request<'_>,
+    (definition, bodies): (&[u8], Vec<Body>),
+    moment: Moment,
+    w: &mut Writer<'_>,
+) -> Outcome<Option<Pages>> {
+    let (mut facts, mut tags, mut found) = (Vec::new(), BTreeSet::new(), Vec::new());
+    for body in bodies {
+        match body {
+            Body::Facts(part) => facts.push(part),
+            Body::Tags(part) => tags.extend(part),
+            Body::Found(part) => found.push(part),
+            Body::Nothing | Body::Denied | Body::Counts(_) => {}
+        }
+    }
+    match &request.asks {
+        Asks::Facts => {
+            let facts = facts.into_iter().reduce(Facts::add).unwrap_or_default();
+            facts::write(&Definition::decode(definition)?, &facts, w);
+        }
+        Asks::Tags(_) => {
+            w.set(tags.len());
+            tags.iter().for_each(|tag| w.bulk(tag));
+        }
+        Asks::Documents(search) => return documents(search, found, moment, w),
+    }
+    Ok(None)
+}
+
+fn documents(
+    search: &Search<'_>,
+    mut parts: Vec<Found>,
+    mut moment: Moment,
+    w: &mut Writer<'_>,
+) -> Outcome<Option<Pages>> {
+    let mut all = joined(&mut parts, search.matching.scorer);
+    let mut run = |asked: &Aggregation, all: Found| -> Outcome<Pages> {
+        let (names, mut rows) =
+            (asked.score_names(), Rows { numeric: all.numeric, rows: Vec::new() });
+        for Hit { score, mut properties, .. } in all.hits {
+            names.iter().for_each(|name| set(&mut properties, name, Value::Number(score)));
+            rows.rows.push(properties);
+        }
+        let total = rows.run(&asked.steps, moment.seed, &mut moment.budget)?;
+        Ok(Pages::new(rows.rows, total, asked.paging))
+    };
+    let profile = search.is_profiled.then_some(&parts[..]);
+    match &search.form {
+        Form::Listing(listing) => {
+            page(listing, &mut all);
+            reply::profiled(profile, moment.elapsed_ms, w, |w| reply::listing(listing, &all, w));
+        }
+        Form::Aggregation(asked) => {
+            let mut pages = run(asked, all)?;
+            if asked.paging.is_some() && !search.is_profiled {
+                return Ok(Some(pages));
+            }
+            reply::profiled(profile, moment.elapsed_ms, w, |w| pages.write_all(w));
+        }
+        Form::Fusion(fusion, asked) => {
+            fusion::fuse(fusion, &mut all);
+            let pages = run(asked, all)?;
+            reply::profiled(profile, moment.elapsed_ms, w, |w| {
+                pages.write_fused(moment.elapsed_ms, w)
+            });
+        }
+    }
+    Ok(None)
+}
+
+/// The documents of all shards as one shard would have found them. The parts keep their figures.
+fn joined(parts: &mut [Found], scorer: Scorer) -> Found {
+    let mut all = Found::default();
+    for part in parts {
+        all.total += part.total;
+        all.highest_score = all.highest_score.max(part.highest_score);
+        (all.nearest, all.marks_numbers) = (part.nearest, part.marks_numbers);
+        all.numeric.append(&mut part.numeric);
+        all.hits.append(&mut part.hits);
+        all.neighbours.append(&mut part.neighbours);
+    }
+    if let Some(k) = all.nearest {
+        all.total = all.total.min(k);
+        all.hits.sort_by(|one, other| one.distance.total_cmp(&other.distance));
+        all.hits.truncate(all.total as usize);
+        all.highest_score = all.hits.iter().map(|hit| hit.score).fold(0.0, f64::max);
+    }
+    if scorer == Scorer::Bm25StdNorm && all.highest_score > 0.0 {
+        all.hits.iter_mut().for_each(|hit| hit.score /= all.highest_score);
+    }
+    all
+}
+
+/// Leaves the documents that FT.SEARCH lists. Equal ones keep the order of their shards, so pages do not overlap.
+fn page(listing: &Listing<'_>, all: &mut Found) {
+    match listing.sort_by {
+        Some((_, is_descending)) => {
+            all.hits.sort_by(|one, other| compare(&one.sort_key, &other.sort_key, is_descending));
+        }
+        None if all.nearest.is_some() => {}
+        None => all.hits.sort_by(|one, other| other.score.total_cmp(&one.score)),
+    }
+    all.hits.truncate(listing.end());
+    all.hits.drain(..listing.offset.min(all.hits.len()));
+}

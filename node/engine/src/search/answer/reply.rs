@@ -1,0 +1,214 @@
+//! The shapes of replies, in both protocols.
+
+use std::collections::VecDeque;
+
+use cairn_protocol::number::push_f64;
+use cairn_protocol::resp::{Proto, Writer};
+
+use crate::search::expression::{Value, print_number};
+use crate::search::part::{Found, Hit};
+use crate::search::pipeline::{Row, row_bytes};
+use crate::search::request::{Listing, Paging};
+
+/// The reply to FT.SEARCH.
+pub(super) fn listing(listing: &Listing<'_>, all: &Found, w: &mut Writer<'_>) {
+    let is_mapped = w.proto() == Proto::Resp3;
+    let has =
+        [listing.with_scores, listing.with_payloads, listing.with_sort_keys, listing.has_content()];
+    let each = 1 + has.into_iter().filter(|has| *has).count();
+    begin(all.total, all.hits.len(), each, w);
+    let label = |name: &str, w: &mut Writer<'_>| is_mapped.then(|| w.simple(name));
+    for hit in &all.hits {
+        is_mapped.then(|| w.map(each + 1));
+        label("id", w);
+        w.bulk(&hit.key);
+        if listing.with_scores {
+            label("score", w);
+            w.double(hit.score);
+        }
+        if listing.with_payloads {
+            label("payload", w);
+            w.null();
+        }
+        if listing.with_sort_keys {
+            label("sortkey", w);
+            sort_key(hit, all.marks_numbers, w);
+        }
+        if listing.has_content() {
+            label("extra_attributes", w);
+            properties(&hit.properties, w);
+        }
+        label("values", w).inspect(|()| w.array(0));
+    }
+}
+
+/// The beginning of a reply with so many results. In RESP2 each of them is `each` elements.
+fn begin(total: u64, results: usize, each: usize, w: &mut Writer<'_>) {
+    if w.proto() == Proto::Resp2 {
+        w.array(1 + results * each);
+        return w.int(total as i64);
+    }
+    w.map(5);
+    w.simple("attributes");
+    w.array(0);
+    w.simple("warning");
+    w.array(0);
+    w.simple("total_results");
+    w.int(total as i64);
+    w.simple("format");
+    w.simple("STRING");
+    w.simple("results");
+    w.array(results);
+}
+
+fn sort_key(hit: &Hit, marks_numbers: bool, w: &mut Writer<'_>) {
+    match &hit.sort_key {
+        Value::Number(number) => {
+            let mut text = vec![if marks_numbers { b'#' } else { b'$' }];
+            push_f64(&mut text, *number);
+            w.bulk(&text);
+        }
+        Value::Text(text) => w.bulk(&[b"$", &text[..]].concat()),
+        Value::Null | Value::List(_) => w.null(),
+    }
+}
+
+fn properties(row: &Row, w: &mut Writer<'_>) {
+    w.map(row.len());
+    for (name, property) in row {
+        w.bulk(name);
+        value(property, w);
+    }
+}
+
+fn value(property: &Value, w: &mut Writer<'_>) {
+    match property {
+        Value::Null => w.null(),
+        Value::Number(number) => w.bulk(print_number(*number).as_bytes()),
+        Value::Text(text) => w.bulk(text),
+        Value::List(values) => {
+            w.array(values.len());
+            values.iter().for_each(|element| value(element, w));
+        }
+    }
+}
+
+/// Writes a reply, and for FT.PROFILE the work of each shard behind it.
+pub(super) fn profiled(
+    parts: Option<&[Found]>,
+    elapsed_ms: f64,
+    w: &mut Writer<'_>,
+    reply: impl FnOnce(&mut Writer<'_>),
+) {
+    let Some(parts) = parts else { return reply(w) };
+    let is_mapped = w.proto() == Proto::Resp3;
+    if is_mapped {
+        w.map(2);
+        w.simple("Results");
+    } else {
+        w.array(2);
+    }
+    reply(w);
+    is_mapped.then(|| w.simple("Profile"));
+    w.map(2);
+    w.simple("Shards");
+    w.array(parts.len());
+    for part in parts {
+        w.map(3);
+        w.simple("Warning");
+        w.simple("None");
+        w.simple("Iterators profile");
+        w.map(3);
+        w.simple("Query");
+        w.bulk(&part.plan);
+        w.simple("Counter");
+        w.int(part.total as i64);
+        w.simple("Number of reading operations");
+        w.int(part.work as i64);
+        w.simple("Result processors profile");
+        w.array(0);
+    }
+    w.simple("Coordinator");
+    w.map(1);
+    w.simple("Total Coordinator time");
+    w.double(elapsed_ms);
+}
+
+/// The finished rows of an aggregation that its client has yet to take. They hold nothing of the pool.
+#[derive(Debug)]
+pub struct Pages {
+    rows: VecDeque<Row>,
+    total: usize,
+    paging: Option<Paging>,
+}
+
+impl Pages {
+    pub(super) fn new(rows: Vec<Row>, total: usize, paging: Option<Paging>) -> Pages {
+        Pages { rows: rows.into(), total, paging }
+    }
+
+    /// The memory that the rows take.
+    pub fn bytes(&self) -> u64 {
+        self.rows.iter().map(|row| row_bytes(row)).sum()
+    }
+
+    /// The time for which the rows are kept after each page.
+    pub fn idle_ms(&self) -> u64 {
+        self.paging.map_or(0, |paging| paging.idle_ms)
+    }
+
+    /// Whether the next page is the last; it has `count` rows, or as many as the aggregation said.
+    pub fn ends_with(&self, count: Option<usize>) -> bool {
+        self.rows.len() <= self.page_len(count)
+    }
+
+    fn page_len(&self, count: Option<usize>) -> usize {
+        count.or(self.paging.map(|paging| paging.count)).unwrap_or(usize::MAX)
+    }
+
+    /// Writes the next page, and the cursor that goes on behind it: `cursor`, or 0 behind the last row.
+    pub fn write_page(&mut self, count: Option<usize>, cursor: i64, w: &mut Writer<'_>) {
+        let is_last = self.ends_with(count);
+        w.array(2);
+        self.write(self.page_len(count), w);
+        w.int(if is_last { 0 } else { cursor });
+    }
+
+    /// Writes all rows; as one page, if the aggregation asked for a cursor.
+    pub(crate) fn write_all(&mut self, w: &mut Writer<'_>) {
+        match self.paging {
+            Some(_) => self.write_page(Some(usize::MAX), 0, w),
+            None => self.write(usize::MAX, w),
+        }
+    }
+
+    fn write(&mut self, count: usize, w: &mut Writer<'_>) {
+        let count = count.min(self.rows.len());
+        begin(self.total as u64, count, 1, w);
+        for row in self.rows.drain(..count) {
+            if w.proto() == Proto::Resp2 {
+                properties(&row, w);
+                continue;
+            }
+            w.map(2);
+            w.simple("extra_attributes");
+            properties(&row, w);
+            w.simple("values");
+            w.array(0);
+        }
+    }
+
+    /// The reply to FT.HYBRID.
+    pub(super) fn write_fused(&self, elapsed_ms: f64, w: &mut Writer<'_>) {
+        w.map(4);
+        w.simple("total_results");
+        w.int(self.total as i64);
+        w.simple("results");
+        w.array(self.rows.len());
+        self.rows.iter().for_each(|row| properties(row, w));
+        w.simple("warnings");
+        w.array(0);
+        w.simple("execution_time");
+        w.double(elapsed_ms);
+    }
+}

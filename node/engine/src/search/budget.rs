@@ -1,0 +1,72 @@
+//! The work and the memory that one query may take. A query that needs more is an error, never a shorter reply.
+
+use crate::failure::{Failure, Outcome};
+
+/// Elements that a query may look at: some seconds.
+const WORK_MAX: u64 = 100_000_000;
+/// Elements that it may look at while others wait for the shard's lock: some 50 us.
+const WORK_UNDER_LOCK: u64 = 1000;
+/// Bytes that its rows may take.
+const MEMORY_MAX: u64 = 1 << 30;
+/// Bytes that are copied in the time of one element.
+const BYTES_AN_ELEMENT: u64 = 256;
+
+/// The share of both that a query has used.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Budget {
+    /// Others wait for the shard's lock: a query that takes long is put off.
+    is_brief: bool,
+    pub(crate) work: u64,
+    bytes: u64,
+}
+
+impl Budget {
+    pub(crate) fn new(is_brief: bool) -> Budget {
+        Budget { is_brief, ..Budget::default() }
+    }
+
+    /// Counts elements that are looked at.
+    #[inline]
+    pub(crate) fn charge(&mut self, elements: u64) -> Outcome {
+        self.work = self.work.saturating_add(elements);
+        if self.is_brief && self.work > WORK_UNDER_LOCK {
+            return Err(Failure::Deferred);
+        }
+        match self.work <= WORK_MAX {
+            true => Ok(()),
+            false => Err(Failure::text(format!(
+                "ERR this query looks at more than {WORK_MAX} entries of its index, and was given up: ask for less \
+                 by adding a filter with few matches"
+            ))),
+        }
+    }
+
+    /// Counts bytes that are kept until the query is answered.
+    pub(crate) fn hold(&mut self, bytes: u64) -> Outcome {
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.charge(bytes / BYTES_AN_ELEMENT)?;
+        match self.bytes <= MEMORY_MAX {
+            true => Ok(()),
+            false => Err(Failure::reply(
+                "ERR the rows of this query take more than 1 GiB, and it was given up: ask for fewer documents or \
+                 fewer fields",
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_past_its_budget_is_an_error() {
+        assert!(matches!(Budget::new(true).charge(1001), Err(Failure::Deferred)));
+        let mut budget = Budget::new(false);
+        assert!(budget.charge(WORK_MAX).is_ok());
+        assert!(matches!(budget.charge(1), Err(Failure::Reply(_))));
+        let mut budget = Budget::new(false);
+        assert!(budget.hold(MEMORY_MAX).is_ok());
+        assert!(matches!(budget.hold(1), Err(Failure::Reply(_))));
+    }
+}

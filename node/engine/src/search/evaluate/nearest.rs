@@ -1,0 +1,248 @@
+//! The documents whose vectors are nearest to that of a query.
+
+use std::cmp::Ordering;
+use std::collections::BinaryHeap;
+
+use cairn_store::Value as Element;
+use roaring::RoaringBitmap;
+
+use super::{Evaluation, FIELD_WORK, LOOK_UP};
+use crate::failure::{Failure, Outcome};
+use crate::search::definition::{Field, Kind};
+use crate::search::document::{Value, each, values_of};
+use crate::search::postings::Number;
+use crate::search::vector::codes::{self, Probe};
+
+/// Candidates that are gathered before their vectors are read, the most promising first.
+const BATCH: usize = 4096;
+/// Seeking one code costs as much as passing over so many.
+const SEEK: u64 = 64;
+/// Dimensions that count as one element of an index.
+const DIMENSIONS_AN_ELEMENT: usize = 128;
+
+/// The documents that a search may find.
+#[derive(Clone, Copy)]
+pub(crate) enum Among<'a> {
+    These(&'a RoaringBitmap),
+    AllBut(&'a RoaringBitmap),
+}
+
+impl Among<'_> {
+    #[inline]
+    fn has(self, number: Number) -> bool {
+        match self {
+            Among::These(found) => found.contains(number),
+            Among::AllBut(gone) => !gone.contains(number),
+        }
+    }
+}
+
+/// How many documents are wanted, and how far away they may be.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reach {
+    pub(crate) count: u64,
+    pub(crate) radius: Option<f64>,
+}
+
+/// A document and its distance. The older of two equally near ones comes first.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Near {
+    pub(crate) distance: f64,
+    pub(crate) number: Number,
+}
+
+impl Ord for Near {
+    fn cmp(&self, other: &Near) -> Ordering {
+        self.distance.total_cmp(&other.distance).then(self.number.cmp(&other.number))
+    }
+}
+
+impl PartialOrd for Near {
+    fn partial_cmp(&self, other: &Near) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Near {
+    fn eq(&self, other: &Near) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Near {}
+
+/// A search that is under way.
+struct Neighbours<'a> {
+    field: &'a Field,
+    probe: Probe,
+    reach: Reach,
+    /// The nearest so far, the farthest of them on top.
+    best: BinaryHeap<Near>,
+    /// Documents that may be nearer than those, each with the least distance that its code allows.
+    candidates: Vec<Near>,
+    /// No document that is farther away is wanted.
+    limit: f64,
+    /// Work that has yet to be charged.
+    work: u64,
+}
+
+impl Neighbours<'_> {
+    #[inline]
+    fn consider(&mut self, number: Number, codes: &[u8]) {
+        self.work += (codes.len() / DIMENSIONS_AN_ELEMENT) as u64;
+        let distance = self.probe.least_distance(codes);
+        if distance <= self.limit {
+            self.candidates.push(Near { distance, number });
+        }
+    }
+
+    fn take(&mut self, near: Near) {
+        if self.reach.radius.is_some_and(|radius| near.distance.total_cmp(&radius).is_gt()) {
+            return;
+        }
+        self.best.push(near);
+        if self.best.len() as u64 > self.reach.count {
+            self.best.pop();
+        }
+        if self.best.len() as u64 == self.reach.count
+            && let Some(farthest) = self.best.peek()
+        {
+            // A distance that is no number lowers no limit.
+            self.limit = self.limit.min(farthest.distance);
+        }
+    }
+}
+
+/// Shows `visit` an element's bytes; only those of thousands of dimensions are copied for that.
+#[inline]
+fn with_bytes<T>(element: Element<'_>, visit: impl FnOnce(&[u8]) -> T) -> cairn_store::Result<T> {
+    match element.as_inline() {
+        Some(bytes) => Ok(visit(bytes)),
+        None => Ok(visit(&element.to_vec()?)),
+    }
+}
+
+impl<'a> Evaluation<'a> {
+    /// The documents within reach of a vector, the nearest first.
+    pub(crate) fn nearest(
+        &mut self,
+        (field, blob): (&[u8], &[u8]),
+        among: Among<'_>,
+        reach: Reach,
+    ) -> Outcome<Vec<Near>> {
+        let (at, field, probe) = self.probe(field, blob)?;
+        if reach.count == 0 {
+            return Ok(Vec::new());
+        }
+        let limit = reach.radius.unwrap_or(f64::INFINITY);
+        let (best, candidates) = (BinaryHeap::new(), Vec::new());
+        let mut search = Neighbours { field, probe, reach, best, candidates, limit, work: 0 };
+        match among {
+            Among::These(found) if found.len() * SEEK < self.tree.len() => {
+                self.seek_codes(at, found, &mut search)?;
+            }
+            _ => self.scan_codes(at, among, &mut search)?,
+        }
+        self.read_candidates(&mut search)?;
+        Ok(search.best.into_sorted_vec())
+    }
+
+    fn probe(&self, name: &[u8], blob: &[u8]) -> Outcome<(usize, &'a Field, Probe)> {
+        let shown = name.escape_ascii();
+        let Some((at, field @ Field { kind: Kind::Vector(space), .. })) =
+            self.definition.field(name)
+        else {
+            return Err(Failure::text(format!("ERR the index has no vector field '{shown}'")));
+        };
+        let numbers = space.numbers(blob).ok_or_else(|| {
+            Failure::text(format!(
+                "ERR query vector blob size ({}) does not match index's expected size ({}): field '{shown}' has {} \
+                 dimensions of {}",
+                blob.len(),
+                space.blob_bytes(),
+                space.dimensions,
+                space.element.name()
+            ))
+        })?;
+        Ok((at, field, Probe::new(*space, numbers)))
+    }
+
+    /// Goes through all codes of a field.
+    fn scan_codes(&mut self, at: usize, among: Among<'_>, search: &mut Neighbours<'_>) -> Outcome {
+        let (tree, mut outcome) = (self.tree, Ok(()));
+        let first = codes::seek(&tree, &codes::head(at, 0))?.place;
+        tree.elements(first, false, &mut |element| {
+            let is_of_field = with_bytes(element, |element| match codes::split(element) {
+                Some((field, number, codes)) if field == at => {
+                    if among.has(number) {
+                        search.consider(number, codes);
+                    }
+                    true
+                }
+                _ => false,
+            })?;
+            search.work += 1;
+            if search.work >= 256 {
+                outcome = self.keep_up(search);
+            }
+            Ok(is_of_field && outcome.is_ok())
+        })?;
+        outcome
+    }
+
+    /// Looks up the codes of a few documents.
+    fn seek_codes(
+        &mut self,
+        at: usize,
+        found: &RoaringBitmap,
+        search: &mut Neighbours<'_>,
+    ) -> Outcome {
+        for number in found {
+            let sought = codes::seek(&self.tree, &codes::head(at, number))?;
+            if sought.is_there
+                && let Some(element) = self.tree.element(sought.place)?
+            {
+                with_bytes(element, |element| {
+                    codes::split(element).map(|(_, _, codes)| search.consider(number, codes))
+                })?;
+            }
+            search.work += LOOK_UP;
+            self.keep_up(search)?;
+        }
+        Ok(())
+    }
+
+    fn keep_up(&mut self, search: &mut Neighbours<'_>) -> Outcome {
+        self.charge(std::mem::take(&mut search.work))?;
+        match search.candidates.len() < BATCH {
+            true => Ok(()),
+            false => self.read_candidates(search),
+        }
+    }
+
+    /// Reads vectors from their keys, until no further candidate can be near enough.
+    fn read_candidates(&mut self, search: &mut Neighbours<'_>) -> Outcome {
+        let mut candidates = std::mem::take(&mut search.candidates);
+        candidates.sort_unstable();
+        let space = search.probe.space;
+        for Near { distance: least, number } in candidates.drain(..) {
+            if least > search.limit {
+                break;
+            }
+            let Some((_, record)) = self.key_of(number)? else { continue };
+            let values = values_of(&self.view, &record, search.field)?;
+            self.charge(FIELD_WORK + (values.len() / DIMENSIONS_AN_ELEMENT) as u64)?;
+            let distances = each(&values).filter_map(|value| match value {
+                Value::Text(blob) => {
+                    Some(space.distance(&search.probe.numbers, &space.numbers(blob)?))
+                }
+                _ => None,
+            });
+            if let Some(distance) = distances.min_by(f64::total_cmp) {
+                search.take(Near { distance, number });
+            }
+        }
+        search.candidates = candidates;
+        Ok(())
+    }
+}

@@ -1,0 +1,46 @@
+//! FT.HYBRID: the best documents by text, and the nearest by vector.
+
+use super::Gathering;
+use crate::failure::{Failure, Outcome};
+use crate::search::definition::Kind as FieldKind;
+use crate::search::evaluate::{Near, Reach};
+use crate::search::part::{Found, Hit};
+use crate::search::query::ast::{Kind, Node};
+use crate::search::request::{Aggregation, Fusion};
+
+impl Gathering<'_> {
+    pub(super) fn fuse(&mut self, fusion: &Fusion<'_>, asked: &Aggregation) -> Outcome<Found> {
+        let definition = self.evaluation.definition;
+        let filter = fusion.filter.map(|text| self.matching.query(definition, text)).transpose()?;
+        if self.query.knn.is_some() || filter.as_ref().is_some_and(|filter| filter.knn.is_some()) {
+            return Err(Failure::reply(
+                "ERR the vector of FT.HYBRID stands behind VSIM, not in a query",
+            ));
+        }
+        let filter = filter.map_or(Node::new(Kind::All), |filter| filter.root);
+        let reach =
+            Reach { count: fusion.neighbours.min(fusion.window as u64), radius: fusion.radius };
+        let nearest = self.nearest(&filter, (&fusion.field, fusion.blob(self.matching)?), reach)?;
+        let matches = self.matches()?;
+        let scores = self.scores(&matches.all)?;
+        let mut found = self.found(&matches, &scores);
+        let columns = self.aggregated(asked, &mut found)?;
+        for number in scores.best(fusion.window) {
+            let score = scores.of(number);
+            found.hits.extend(self.hit(number, &columns)?.map(|hit| Hit { score, ..hit }));
+        }
+        if let Some(FieldKind::Vector(space)) =
+            definition.field(&fusion.field).map(|(_, field)| field.kind)
+        {
+            for Near { distance, number } in nearest {
+                let score = if distance.is_nan() { 0.0 } else { space.metric.similarity(distance) };
+                found.neighbours.extend(self.hit(number, &columns)?.map(|hit| Hit {
+                    score,
+                    distance,
+                    ..hit
+                }));
+            }
+        }
+        Ok(found)
+    }
+}

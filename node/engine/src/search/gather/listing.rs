@@ -1,0 +1,126 @@
+//! FT.SEARCH: the first documents in the order that was asked for.
+
+use std::collections::BTreeSet;
+
+use super::order::SortedBy;
+use super::{Gathering, has_words};
+use crate::failure::Outcome;
+use crate::search::arguments::Load;
+use crate::search::definition::{Field, Kind, Source};
+use crate::search::expression::Value;
+use crate::search::part::{Found, Hit};
+use crate::search::postings::Number;
+use crate::search::query::ast::Query;
+use crate::search::request::{ForFields, Listing};
+use crate::search::score::Scores;
+use crate::search::text::excerpt::Marked;
+
+/// Whether scores are shown, or decide the order.
+pub(super) fn is_scored(listing: &Listing<'_>, query: &Query) -> bool {
+    let decide = listing.sort_by.is_none() && query.knn.is_none() && has_words(&query.root);
+    listing.count > 0 && (listing.with_scores || decide)
+}
+
+impl Gathering<'_> {
+    pub(super) fn list(&mut self, listing: &Listing<'_>) -> Outcome<Found> {
+        let matches = self.matches()?;
+        let sorted_by =
+            listing.sort_by.map(|(name, _)| self.sorted_by(name, listing)).transpose()?;
+        let is_scored = is_scored(listing, self.query);
+        let scores = if is_scored { self.scores(&matches.all)? } else { Scores::default() };
+        let (mut found, end) = (self.found(&matches, &scores), listing.end());
+        let is_descending = listing.sort_by.is_some_and(|(_, is_descending)| is_descending);
+        let by_number =
+            |numbers: Vec<Number>| numbers.into_iter().map(|number| (number, 0.0)).collect();
+        let first: Vec<(Number, f64)> = match (&sorted_by, &self.query.knn) {
+            _ if end == 0 => Vec::new(),
+            (_, Some(knn)) => {
+                // In any other order a near document of this shard may have to make way for one of another.
+                let is_by_distance = !is_scored
+                    && listing.sort_by.is_none_or(|by| by == (&knn.distance_as[..], false));
+                matches.in_order().take(if is_by_distance { end } else { usize::MAX }).collect()
+            }
+            (Some(by), None) => by_number(self.sorted(&matches.all, by, is_descending, end)?),
+            (None, None) if is_scored => by_number(scores.best(end)),
+            (None, None) => matches.in_order().take(end).collect(),
+        };
+        let loads = self.returned(listing, sorted_by.as_ref());
+        let has_all = listing.has_content() && listing.returned.is_none();
+        let columns = self.columns(&loads, has_all, false)?;
+        let terms = match listing.highlight.is_some() || listing.summary.is_some() {
+            true => Some(self.evaluation.terms_in(&self.query.root)?.into_iter().collect()),
+            false => None,
+        };
+        for (number, distance) in first {
+            let Some(mut hit) = self.hit(number, &columns)? else { continue };
+            (hit.score, hit.distance) = (scores.of(number), distance);
+            if let Some(by) = &sorted_by {
+                hit.sort_key = self.sort_key(number, by)?;
+            }
+            if let Some(terms) = &terms {
+                self.excerpt(&mut hit, listing, terms)?;
+            }
+            found.hits.push(hit);
+        }
+        found.marks_numbers = listing.returned.is_some()
+            || self.evaluation.definition.source == Source::Json
+            || !matches!(sorted_by, Some(SortedBy::Field(Field { sortable: false, .. })));
+        Ok(found)
+    }
+
+    /// The properties that a document has by name.
+    fn returned(&self, listing: &Listing<'_>, sorted_by: Option<&SortedBy<'_>>) -> Vec<Load> {
+        match &listing.returned {
+            _ if !listing.has_content() => Vec::new(),
+            Some(returned) => returned.clone(),
+            None => {
+                let mut loads: Vec<Load> = self.yielded().collect();
+                // RediSearch shows the field that it sorts by beside a whole document.
+                if let Some(SortedBy::Field(field)) = sorted_by
+                    && self.evaluation.definition.source == Source::Json
+                {
+                    loads.push(Load::of(&field.name));
+                }
+                loads
+            }
+        }
+    }
+
+    /// Highlights and summarises the text fields of a document.
+    fn excerpt(
+        &mut self,
+        hit: &mut Hit,
+        listing: &Listing<'_>,
+        terms: &BTreeSet<Vec<u8>>,
+    ) -> Outcome {
+        fn meant<T: Copy>(way: Option<&ForFields<'_, T>>, names: [&[u8]; 3]) -> Option<T> {
+            let is_meant = |fields: &[&[u8]]| {
+                fields.is_empty() || names.iter().any(|name| fields.contains(name))
+            };
+            way.filter(|(fields, _)| is_meant(fields)).map(|(_, way)| *way)
+        }
+        let definition = self.evaluation.definition;
+        for (name, value) in &mut hit.properties {
+            let load = listing.returned.iter().flatten().find(|load| load.name == *name);
+            let path = load.map_or(&*name, |load| &load.path);
+            let field =
+                definition.fields.iter().find(|field| field.name == *path || field.path == *path);
+            let (Some(field @ Field { kind: Kind::Text { stemmed, .. }, .. }), Value::Text(text)) =
+                (field, value)
+            else {
+                continue;
+            };
+            let names = [&name[..], &field.name, &field.path];
+            let tags = meant(listing.highlight.as_ref(), names);
+            let summary = meant(listing.summary.as_ref(), names);
+            if tags.is_some() || summary.is_some() {
+                self.evaluation.charge(text.len() as u64)?;
+                let marked =
+                    Marked::new(text, terms, stemmed.then_some(definition.analysis.language));
+                self.evaluation.budget.hold(marked.most_bytes(tags, summary))?;
+                *text = marked.show(tags, summary);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,213 @@
+//! One shard's part of the answer to a request.
+
+mod fusion;
+mod listing;
+mod order;
+mod rows;
+
+use cairn_protocol::glob;
+use cairn_store::{Store, Tree};
+use roaring::RoaringBitmap;
+
+use super::catalogue;
+use super::definition::{Field, Kind};
+use super::evaluate::{Among, Evaluation, Near, Reach};
+use super::index::{Index, State, number_of};
+use super::part::{Body, Facts, Found, Question};
+use super::postings::ERROR;
+use super::query::ast::{Kind as Asked, Node, Query, TagValue};
+use super::query::explain::explain;
+use super::request::{Asks, Form, Matching, Request, Search};
+use super::score::{Counts, Scorer, Scores, has_words};
+use crate::failure::{Failure, Outcome};
+use crate::keyspace::ReadContext;
+
+/// Answers a request as far as this shard can; with the definition of its index as that is kept.
+pub(crate) fn gather(
+    cx: &ReadContext<'_>,
+    request: &Request<'_>,
+    question: &Question,
+) -> Outcome<(Vec<u8>, Body)> {
+    let (index, tree) = catalogue::find(&cx.view, cx.db, request.index)?;
+    let may_read = |patterns: &Vec<Vec<u8>>| {
+        let prefixes = &index.definition.prefixes;
+        prefixes.iter().all(|prefix| patterns.iter().any(|pattern| covers(pattern, prefix)))
+    };
+    if !question.readable.as_ref().is_none_or(may_read) {
+        return Ok((Vec::new(), Body::Denied));
+    }
+    let mut evaluation = Evaluation::new(cx, &index.definition, tree);
+    let body = match &request.asks {
+        Asks::Facts => Body::Facts(facts(cx, &index, &tree)?),
+        Asks::Tags(field) => Body::Tags(tags(&mut evaluation, field)?),
+        Asks::Documents(search) => documents(cx, evaluation, search, question)?,
+    };
+    Ok((index.kept, body))
+}
+
+/// Whether a pattern of a user's keys matches all names that begin with a prefix.
+fn covers(pattern: &[u8], prefix: &[u8]) -> bool {
+    // The second name tells a last star from one that is escaped.
+    let names = [prefix.to_vec(), [prefix, b"\0\xff"].concat()];
+    pattern == b"*"
+        || pattern.ends_with(b"*") && names.iter().all(|name| glob::matches(pattern, name, false))
+}
+
+fn facts(cx: &ReadContext<'_>, index: &Index, tree: &Tree<'_>) -> Outcome<Facts> {
+    let elements = catalogue::elements_name(&index.name);
+    let record = cx.view.get(cx.db.derived(), &cx.view.key(&elements))?;
+    let left_out = tree.named(&[ERROR, 0])?.zip(tree.named(&[ERROR, 1])?);
+    Ok(Facts {
+        name: index.name.clone(),
+        aliases: catalogue::aliases(&cx.view, cx.db, &index.name)?,
+        state: State::of(tree)?,
+        keys: cx.view.len(cx.db),
+        elements: tree.names_before(&[0xff])?,
+        vectors: tree.len(),
+        bytes: record.map_or(0, |record| Store::counted_bytes(&record)),
+        left_out: left_out.map(|(reason, key)| (reason.to_vec(), key.to_vec())),
+    })
+}
+
+fn tags(evaluation: &mut Evaluation<'_>, name: &[u8]) -> Outcome<Vec<Vec<u8>>> {
+    let shown = name.escape_ascii();
+    match evaluation.definition.field(name) {
+        Some((at, Field { kind: Kind::Tag(_), .. })) => {
+            evaluation.expand_tags(at, &TagValue::Infix(Vec::new()))
+        }
+        Some(_) => Err(Failure::text(format!("ERR Not a tag field: '{shown}'"))),
+        None => Err(Failure::text(format!("ERR No such field: '{shown}'"))),
+    }
+}
+
+/// A search that is under way in this shard.
+struct Gathering<'a> {
+    cx: &'a ReadContext<'a>,
+    evaluation: Evaluation<'a>,
+    matching: &'a Matching<'a>,
+    query: &'a Query,
+    counts: Option<&'a Counts>,
+}
+
+/// The documents that a query matches.
+struct Matches {
+    all: RoaringBitmap,
+    /// The same by their distance, if the query is a KNN.
+    nearest: Option<Vec<Near>>,
+}
+
+fn documents<'a>(
+    cx: &'a ReadContext<'a>,
+    mut evaluation: Evaluation<'a>,
+    search: &'a Search<'a>,
+    question: &'a Question,
+) -> Outcome<Body> {
+    let Search { matching, form, .. } = search;
+    let query = matching.query(evaluation.definition, search.query)?;
+    (evaluation.slop, evaluation.in_order) = (matching.slop, matching.in_order);
+    let is_scored = match form {
+        Form::Listing(listing) => listing::is_scored(listing, &query),
+        Form::Aggregation(aggregation) => aggregation.adds_scores,
+        Form::Fusion(..) => true,
+    };
+    let needs_counts = is_scored && !matches!(matching.scorer, Scorer::DisMax | Scorer::DocScore);
+    if needs_counts && question.is_shared && question.counts.is_none() {
+        return Ok(Body::Counts(evaluation.counts(&query.root)?));
+    }
+    let counts = question.counts.as_ref();
+    let mut gathering = Gathering { cx, evaluation, matching, query: &query, counts };
+    let mut found = match form {
+        Form::Listing(listing) => gathering.list(listing)?,
+        Form::Aggregation(aggregation) => gathering.rows(aggregation)?,
+        Form::Fusion(fusion, aggregation) => gathering.fuse(fusion, aggregation)?,
+    };
+    if search.is_profiled {
+        (found.plan, found.work) = (explain(&query).into_bytes(), gathering.evaluation.budget.work);
+    }
+    Ok(Body::Found(found))
+}
+
+impl Gathering<'_> {
+    fn matches(&mut self) -> Outcome<Matches> {
+        let Query { root, knn, .. } = self.query;
+        let Some(knn) = knn else {
+            return Ok(Matches { all: self.filtered(root)?, nearest: None });
+        };
+        let reach = Reach { count: knn.k, radius: None };
+        let nearest = self.nearest(root, (&knn.field, &knn.blob), reach)?;
+        self.evaluation.yield_distances(&knn.distance_as, &nearest);
+        Ok(Matches {
+            all: nearest.iter().map(|near| near.number).collect(),
+            nearest: Some(nearest),
+        })
+    }
+
+    /// The documents that a filter matches, and that clients may see.
+    fn filtered(&mut self, filter: &Node) -> Outcome<RoaringBitmap> {
+        let evaluation = &mut self.evaluation;
+        let found = match &self.matching.in_keys {
+            Some(keys) => {
+                let mut named = RoaringBitmap::new();
+                for key in keys {
+                    named.extend(number_of(&evaluation.tree, key)?);
+                }
+                evaluation.narrow(&named, filter)?
+            }
+            None => evaluation.matches(filter)?,
+        };
+        let gone = evaluation.gone(self.cx, Some(&found))?;
+        Ok(found - gone)
+    }
+
+    /// The nearest of them.
+    fn nearest(
+        &mut self,
+        filter: &Node,
+        vector: (&[u8], &[u8]),
+        reach: Reach,
+    ) -> Outcome<Vec<Near>> {
+        if filter.kind == Asked::All && self.matching.in_keys.is_none() {
+            let gone = self.evaluation.gone(self.cx, None)?;
+            return self.evaluation.nearest(vector, Among::AllBut(&gone), reach);
+        }
+        let found = self.filtered(filter)?;
+        self.evaluation.nearest(vector, Among::These(&found), reach)
+    }
+
+    fn scores(&mut self, found: &RoaringBitmap) -> Outcome<Scores> {
+        self.evaluation.scores(&self.query.root, found, (self.matching.scorer, self.counts))
+    }
+
+    /// A part without its documents.
+    fn found(&self, matches: &Matches, scores: &Scores) -> Found {
+        Found {
+            total: matches.all.len(),
+            nearest: self.query.knn.as_ref().map(|knn| knn.k),
+            highest_score: scores.highest(),
+            ..Found::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_covers_a_prefix_only_if_it_matches_all_its_keys() {
+        for (pattern, prefix, wanted) in [
+            ("*", "", true),
+            ("app:*", "app:", true),
+            ("app:*", "app:doc:", true),
+            ("a?p*", "app:", true),
+            ("app:*", "app", false),
+            ("app:*", "", false),
+            ("app:", "app:", false),
+            ("app:?", "app:1", false),
+            ("app:*x", "app:x", false),
+            ("app\\*", "app*", false),
+        ] {
+            assert_eq!(covers(pattern.as_bytes(), prefix.as_bytes()), wanted, "{pattern} {prefix}");
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! SORTBY: which of the documents that match come first.
+
+use cairn_protocol::number::parse_f64;
+use roaring::RoaringBitmap;
+
+use super::Gathering;
+use crate::failure::{Failure, Outcome};
+use crate::search::arguments::property_name;
+use crate::search::definition::{Field, Kind};
+use crate::search::document::{Value as Stored, each, values_of};
+use crate::search::evaluate::FIELD_WORK;
+use crate::search::expression::Value;
+use crate::search::index::State;
+use crate::search::pipeline::compare;
+use crate::search::postings::{NUMERIC, Number, behind, last_number, ordered_bits};
+use crate::search::request::Listing;
+use crate::search::text::case::lower_case;
+
+/// So few documents are always looked at one by one.
+const FEW: u64 = 200;
+/// Reading the field of one document costs as much as passing over so many numbers in the index.
+const NUMBERS_A_FIELD: u64 = 64;
+
+/// The property that SORTBY names.
+pub(super) enum SortedBy<'a> {
+    Field(&'a Field),
+    /// The distances of the evaluation that stand at this place.
+    Distance(usize),
+}
+
+impl<'a> Gathering<'a> {
+    pub(super) fn sorted_by(&self, name: &[u8], listing: &Listing<'_>) -> Outcome<SortedBy<'a>> {
+        let (name, evaluation) = (property_name(name), &self.evaluation);
+        let renamed = listing.returned.iter().flatten().find(|load| load.name == name);
+        let path = renamed.map_or(&name, |load| &load.path);
+        if let Some(at) = evaluation.distances.iter().position(|(other, _)| other == path) {
+            return Ok(SortedBy::Distance(at));
+        }
+        let fields = &evaluation.definition.fields;
+        let field = fields.iter().find(|field| field.name == name);
+        let field = field
+            .or_else(|| fields.iter().find(|field| field.name == *path || field.path == *path));
+        field.map(SortedBy::Field).ok_or_else(|| {
+            let name = name.escape_ascii();
+            Failure::text(format!(
+                "ERR Property `{name}` not loaded nor in schema: SORTBY takes a field of the index"
+            ))
+        })
+    }
+
+    /// The value that a document is sorted by.
+    pub(super) fn sort_key(&mut self, number: Number, by: &SortedBy<'_>) -> Outcome<Value> {
+        let field = match by {
+            SortedBy::Field(field) => field,
+            SortedBy::Distance(at) => {
+                let distance = self.evaluation.distances[*at].1.get(&number);
+                return Ok(distance.map_or(Value::Null, |distance| Value::Number(*distance)));
+            }
+        };
+        let Some((_, record)) = self.evaluation.key_of(number)? else { return Ok(Value::Null) };
+        let values = values_of(&self.evaluation.view, &record, field)?;
+        self.evaluation.charge(FIELD_WORK / 2 + values.len() as u64 / 64)?;
+        Ok(match (field.kind, each(&values).next()) {
+            (Kind::Numeric, Some(Stored::Text(text))) => {
+                parse_f64(text).map_or(Value::Null, |number| Value::Number(number + 0.0))
+            }
+            (_, Some(Stored::Number(number))) => Value::Number(number + 0.0),
+            (_, Some(Stored::Text(text))) if field.unnormalised => Value::Text(text.to_vec()),
+            (_, Some(Stored::Text(text))) => Value::Text(lower_case(text)),
+            (_, Some(Stored::Bool(value))) => Value::Text(value.to_string().into_bytes()),
+            (_, Some(Stored::Other) | None) => Value::Null,
+        })
+    }
+
+    /// The first `most` of the documents in an order.
+    pub(super) fn sorted(
+        &mut self,
+        found: &RoaringBitmap,
+        by: &SortedBy<'_>,
+        is_descending: bool,
+        most: usize,
+    ) -> Outcome<Vec<Number>> {
+        let most = most.min(found.len() as usize);
+        if let SortedBy::Field(field) = by
+            && let Some(at) = self.numbers_in_order(found, field, most)?
+        {
+            return self.by_index(found, (at, by), is_descending, most);
+        }
+        let mut all: Vec<(Value, Number)> = Vec::new();
+        let keep_first = |all: &mut Vec<(Value, Number)>| {
+            all.sort_unstable_by(|one, other| {
+                let by_age = if is_descending { other.1.cmp(&one.1) } else { one.1.cmp(&other.1) };
+                compare(&one.0, &other.0, is_descending).then(by_age)
+            });
+            all.truncate(most);
+        };
+        for number in found {
+            all.push((self.sort_key(number, by)?, number));
+            if all.len() > 2 * most + 1000 {
+                keep_first(&mut all);
+            }
+        }
+        keep_first(&mut all);
+        Ok(all.into_iter().map(|(_, number)| number).collect())
+    }
+
+    /// The number of a field whose index brings the first documents sooner than a look at each of them.
+    fn numbers_in_order(
+        &self,
+        found: &RoaringBitmap,
+        field: &Field,
+        most: usize,
+    ) -> Outcome<Option<u8>> {
+        let tree = self.evaluation.tree;
+        let Some((at, Field { kind: Kind::Numeric, unindexed: false, .. })) =
+            self.evaluation.definition.field(&field.name)
+        else {
+            return Ok(None);
+        };
+        if found.len() <= FEW.max(2 * most as u64) || State::of(&tree)?.looked_at > 0 {
+            return Ok(None);
+        }
+        // The matches may all lie at the far end, so the whole walk has to be cheaper.
+        let prefix = [NUMERIC, at as u8];
+        let numbers = tree.names_before(&behind(&prefix))? - tree.names_before(&prefix)?;
+        Ok((numbers < found.len() * NUMBERS_A_FIELD).then_some(at as u8))
+    }
+
+    /// The first documents, found by going through the numbers of a field in order until there are enough.
+    fn by_index(
+        &mut self,
+        found: &RoaringBitmap,
+        (at, by): (u8, &SortedBy<'_>),
+        is_descending: bool,
+        most: usize,
+    ) -> Outcome<Vec<Number>> {
+        let (prefix, tree) = ([NUMERIC, at], self.evaluation.tree);
+        let (mut first, mut left, mut outcome) = (Vec::new(), found.clone(), Ok(()));
+        let mut take = |name: &[u8], first: &mut Vec<Number>| -> Outcome {
+            self.evaluation.charge(1)?;
+            let Some(number) = last_number(name).filter(|number| left.contains(*number)) else {
+                return Ok(());
+            };
+            // A document with several numbers is sorted by its first.
+            if let Value::Number(key) = self.sort_key(number, by)?
+                && name[prefix.len()..].starts_with(&ordered_bits(key).to_be_bytes())
+            {
+                left.remove(number);
+                first.push(number);
+            }
+            Ok(())
+        };
+        let from = if is_descending { behind(&prefix) } else { prefix.to_vec() };
+        tree.named_from(&from, is_descending, &mut |name, _| {
+            let goes_on = name.starts_with(&prefix) && first.len() < most;
+            if goes_on {
+                outcome = take(name, &mut first);
+            }
+            Ok(goes_on && outcome.is_ok())
+        })?;
+        outcome?;
+        let missing = most - first.len();
+        match is_descending {
+            true => first.extend(left.iter().rev().take(missing)),
+            false => first.extend(left.iter().take(missing)),
+        }
+        Ok(first)
+    }
+}

@@ -1,0 +1,155 @@
+//! Documents as rows of properties.
+
+use cairn_store::Record;
+
+use super::{Gathering, Matches};
+use crate::failure::Outcome;
+use crate::search::arguments::Load;
+use crate::search::definition::{Definition, Kind};
+use crate::search::document::{Place, Style, show_all, shown};
+use crate::search::evaluate::FIELD_WORK;
+use crate::search::expression::Value;
+use crate::search::part::{Found, Hit};
+use crate::search::pipeline::{KEY, Row, SCORE, looked_at, property_bytes, row_bytes};
+use crate::search::postings::Number;
+use crate::search::request::Aggregation;
+use crate::search::score::Scores;
+
+/// The origin of a property.
+enum Origin {
+    Key,
+    /// The node that was asked puts it in, since it may depend on other shards.
+    Score,
+    /// The distances of the evaluation that stand at this place.
+    Distance(usize),
+    Place(Place),
+}
+
+/// The properties that each row gets.
+pub(super) struct Columns {
+    named: Vec<(Vec<u8>, Origin)>,
+    /// All that the key holds comes behind those.
+    has_all: bool,
+    style: Style,
+}
+
+impl Gathering<'_> {
+    /// The columns of a reply. To be asked after the documents were matched, since that yields the distances.
+    pub(super) fn columns(
+        &self,
+        loads: &[Load],
+        has_all: bool,
+        keeps_numbers: bool,
+    ) -> Outcome<Columns> {
+        let mut named: Vec<(Vec<u8>, Origin)> = Vec::new();
+        for Load { path, name } in loads {
+            let distance = self.evaluation.distances.iter().position(|(other, _)| other == path);
+            let origin = match (&path[..], distance) {
+                _ if named.iter().any(|(other, _)| other == name) => None,
+                (_, Some(at)) => Some(Origin::Distance(at)),
+                (KEY, _) => Some(Origin::Key),
+                (SCORE, _) if keeps_numbers => Some(Origin::Score),
+                _ => Place::named(self.evaluation.definition, path)?.map(Origin::Place),
+            };
+            named.extend(origin.map(|origin| (name.clone(), origin)));
+        }
+        let style = Style { lists_matches: self.matching.lists_matches(), keeps_numbers };
+        Ok(Columns { named, has_all, style })
+    }
+
+    /// The distances that the query yields, each as if it had been asked for.
+    pub(super) fn yielded(&self) -> impl Iterator<Item = Load> {
+        self.evaluation.distances.iter().map(|(name, _)| Load::of(name))
+    }
+
+    /// A document with its key and its properties; `None` if the key is gone.
+    pub(super) fn hit(&mut self, number: Number, columns: &Columns) -> Outcome<Option<Hit>> {
+        let Some((key, record)) = self.evaluation.key_of(number)? else { return Ok(None) };
+        let properties = self.properties((number, key, &record), columns)?;
+        self.evaluation.budget.hold((size_of::<Hit>() + key.len()) as u64)?;
+        Ok(Some(Hit { key: key.to_vec(), number, properties, ..Hit::default() }))
+    }
+
+    fn properties(
+        &mut self,
+        (number, key, record): (Number, &[u8], &Record<'_>),
+        columns: &Columns,
+    ) -> Outcome<Row> {
+        let (view, mut row) = (self.evaluation.view, Row::new());
+        if columns.has_all
+            || columns.named.iter().any(|(_, origin)| matches!(origin, Origin::Place(_)))
+        {
+            self.cx.may_copy(cairn_store::Store::counted_bytes(record))?;
+            self.evaluation.charge(FIELD_WORK + 4 * columns.named.len() as u64)?;
+        }
+        for (name, origin) in &columns.named {
+            let value = match origin {
+                Origin::Key => Some(Value::Text(key.to_vec())),
+                Origin::Score => Some(Value::Null),
+                Origin::Distance(at) => {
+                    self.evaluation.distances[*at].1.get(&number).copied().map(Value::Number)
+                }
+                Origin::Place(place) => shown(&view, record, place, columns.style)?,
+            };
+            if let Some(value) = value {
+                self.evaluation.budget.hold(property_bytes(name, &value))?;
+                row.push((name.clone(), value));
+            }
+        }
+        if columns.has_all {
+            let named = row.len();
+            show_all(&view, record, columns.style, &mut row)?;
+            self.evaluation.budget.hold(row_bytes(&row[named..]))?;
+        }
+        Ok(row)
+    }
+
+    /// The columns of an aggregation, and those of them that are numbers kept as text.
+    pub(super) fn aggregated(&self, asked: &Aggregation, found: &mut Found) -> Outcome<Columns> {
+        let definition: &Definition = self.evaluation.definition;
+        let mut loads: Vec<Load> = self.yielded().collect();
+        loads.extend(asked.adds_scores.then(|| Load::of(SCORE)));
+        loads.extend(asked.loads.iter().cloned());
+        let is_known = |name: &Vec<u8>| definition.field(name).is_some() || name == KEY;
+        loads.extend(
+            looked_at(&asked.steps).into_iter().filter(is_known).map(|name| Load::of(&name)),
+        );
+        let is_numeric = |load: &&Load| {
+            definition.field(&load.path).is_some_and(|(_, field)| field.kind == Kind::Numeric)
+        };
+        found.numeric = loads.iter().filter(is_numeric).map(|load| load.name.clone()).collect();
+        self.columns(&loads, asked.loads_all, true)
+    }
+
+    /// FT.AGGREGATE: all documents that match.
+    pub(super) fn rows(&mut self, asked: &Aggregation) -> Outcome<Found> {
+        let matches = self.matches()?;
+        let scores = if asked.adds_scores { self.scores(&matches.all)? } else { Scores::default() };
+        let mut found = self.found(&matches, &scores);
+        let columns = self.aggregated(asked, &mut found)?;
+        for (number, distance) in matches.in_order() {
+            let hit = match columns.named.is_empty() && !columns.has_all {
+                // Rows that are only counted need no look at their keys.
+                true => self
+                    .evaluation
+                    .budget
+                    .hold(size_of::<Hit>() as u64)
+                    .map(|()| Some(Hit::default()))?,
+                false => self.hit(number, &columns)?,
+            };
+            let score = scores.of(number);
+            found.hits.extend(hit.map(|hit| Hit { key: Vec::new(), score, distance, ..hit }));
+        }
+        Ok(found)
+    }
+}
+
+impl Matches {
+    /// The documents with their distances, the nearest first; without a KNN the oldest first.
+    pub(super) fn in_order(&self) -> Box<dyn Iterator<Item = (Number, f64)> + '_> {
+        match &self.nearest {
+            Some(nearest) => Box::new(nearest.iter().map(|near| (near.number, near.distance))),
+            None => Box::new(self.all.iter().map(|number| (number, 0.0))),
+        }
+    }
+}

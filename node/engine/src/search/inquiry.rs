@@ -1,0 +1,251 @@
+//! A request as a node asks it of the shards: [`Inquiry::words`] is sent to each, and their replies go to
+//! [`Inquiry::take`], until that has the answer.
+//!
+//! Each shard says for which keys it has answered. So a reply is made only if every key was answered for once, however
+//! keys move between shards meanwhile.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::{CommandId, Spec, TABLE};
+use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_protocol::slot::SLOTS;
+use cairn_protocol::slot_map::Unit;
+use cairn_store::Db;
+
+use super::answer::{Moment, Pages, answer};
+use super::budget::Budget;
+use super::catalogue;
+use super::gather::gather;
+use super::part::{Body, Part, Question, decode, encode};
+use super::request::{Asks, Form, Request};
+use super::score::Counts;
+use crate::failure::{Failure, Outcome};
+use crate::keyspace::ReadContext;
+use crate::units::{Holding, Units};
+
+/// A client's request, and what is known of its answer so far.
+#[derive(Debug)]
+pub struct Inquiry {
+    command: CommandId,
+    db: u16,
+    words: Vec<Vec<u8>>,
+    question: Question,
+}
+
+/// The state of an inquiry after a round of replies.
+#[derive(Debug)]
+pub enum Progress {
+    /// The shards are to be asked again at once.
+    Again,
+    /// Keys or definitions are on their way: the shards are to be asked again in a moment. The error is for a client
+    /// that has waited too long.
+    Unsettled(WireError),
+    /// The index covers keys that the client may not read.
+    Denied,
+    /// The reply, or an error.
+    Reply(Vec<u8>),
+    /// The rows of an aggregation with a cursor.
+    Pages(Pages),
+}
+
+impl Inquiry {
+    /// Whether a request needs a node even where one shard has all keys: for a cursor, or for a clock.
+    pub fn needs_node(spec: &Spec, argv: Argv<'_>) -> bool {
+        match spec.id {
+            CommandId::FtHybrid | CommandId::FtProfile => true,
+            CommandId::FtAggregate => Request::parse(spec.id, argv).is_ok_and(|request| {
+                matches!(&request.asks, Asks::Documents(search)
+                    if matches!(&search.form, Form::Aggregation(asked) if asked.paging.is_some()))
+            }),
+            _ => false,
+        }
+    }
+
+    /// For a client that may read the keys of these patterns; `None` stands for all keys.
+    pub fn new(spec: &Spec, db: u16, argv: Argv<'_>, readable: Option<Vec<Vec<u8>>>) -> Inquiry {
+        let words = argv.iter().map(<[u8]>::to_vec).collect();
+        Inquiry {
+            command: spec.id,
+            db,
+            words,
+            question: Question { readable, ..Question::default() },
+        }
+    }
+
+    /// The arguments of `_search` for each of so many shards.
+    pub fn words(&mut self, shards: usize) -> Vec<Vec<u8>> {
+        self.question.is_shared = shards > 1;
+        let head = [
+            b"_search".to_vec(),
+            self.command.number().to_le_bytes().to_vec(),
+            encode(&self.question),
+        ];
+        head.into_iter().chain(self.words.iter().cloned()).collect()
+    }
+
+    /// Takes the replies of the shards, which stand in the same order each time. Samples are drawn from `seed`.
+    pub fn take(
+        &mut self,
+        replies: &[Vec<u8>],
+        proto: Proto,
+        seed: u64,
+        elapsed_ms: f64,
+    ) -> Progress {
+        if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-")) {
+            return Progress::Reply(error.clone());
+        }
+        let mut out = Vec::new();
+        let mut w = Writer::new(&mut out, proto);
+        let moment = Moment { budget: Budget::new(false), seed, elapsed_ms };
+        match self.take_parts(replies, moment, &mut w) {
+            Ok(Some(progress)) => return progress,
+            Ok(None) => {}
+            Err(Failure::Reply(error)) => w.error(&error),
+            Err(Failure::Store(_) | Failure::Deferred) => w.error(&foreign()),
+        }
+        Progress::Reply(out)
+    }
+
+    fn take_parts(
+        &mut self,
+        replies: &[Vec<u8>],
+        moment: Moment,
+        w: &mut Writer<'_>,
+    ) -> Outcome<Option<Progress>> {
+        let parts: Option<Vec<Part>> = replies.iter().map(|reply| part_in(reply)).collect();
+        let mut parts = parts.ok_or_else(foreign)?;
+        parts.retain(|part| part.body != Body::Nothing);
+        if parts.iter().any(|part| part.body == Body::Denied) {
+            return Ok(Some(Progress::Denied));
+        }
+        if !are_all(self.db, parts.iter().flat_map(|part| part.units.iter().copied()).collect()) {
+            return Ok(Some(Progress::Unsettled(WireError::TryAgain)));
+        }
+        let definition = std::mem::take(&mut parts[0].definition);
+        if parts[1..].iter().any(|part| part.definition != definition) {
+            return Ok(Some(Progress::Unsettled(WireError::Static(
+                "ERR the shards have different definitions of this index: send its last FT.ALTER again, or drop it \
+                 and create it anew",
+            ))));
+        }
+        let (mut counts, mut bodies) = (None::<Counts>, Vec::new());
+        for part in parts {
+            match part.body {
+                Body::Counts(own) => counts.get_or_insert_default().add(own),
+                body => bodies.push(body),
+            }
+        }
+        if counts.is_some() {
+            self.question.counts = counts;
+            return Ok(Some(Progress::Again));
+        }
+        let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
+        let request = Request::parse(self.command, Argv::from(&words[..]))?;
+        Ok(answer(&request, (&definition, bodies), moment, w)?.map(Progress::Pages))
+    }
+
+    /// The FT.CREATE that gives other shards an index, from one shard's reply to an inquiry of FT.INFO.
+    pub fn creation(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
+        let Part { definition, body: Body::Facts(facts), .. } = part_in(reply)? else {
+            return None;
+        };
+        Some(
+            catalogue::creation(&facts.name, &definition).into_iter().map(<[u8]>::to_vec).collect(),
+        )
+    }
+
+    /// Whether one shard's reply to an inquiry of FT.INFO says that keys are still being taken in.
+    pub fn is_indexing(reply: &[u8]) -> bool {
+        matches!(part_in(reply), Some(Part { body: Body::Facts(facts), .. }) if facts.state.looked_at > 0)
+    }
+
+    /// Whether a reply to FT.DROPINDEX says that keys are left to be deleted.
+    pub fn is_unfinished(reply: &[u8]) -> bool {
+        reply
+            .strip_suffix(b"\r\n")
+            .is_some_and(|text| text.ends_with(catalogue::UNFINISHED.as_bytes()))
+    }
+
+    /// Whether a reply says that an index or an alias of this name is there already.
+    pub fn is_duplicate(reply: &[u8]) -> bool {
+        reply.starts_with(b"-ERR") && reply.ends_with(b" already exists\r\n")
+    }
+
+    /// Whether a reply says that there is no such index.
+    pub fn is_unknown(reply: &[u8]) -> bool {
+        reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(catalogue::UNKNOWN.as_bytes()))
+    }
+}
+
+fn foreign() -> WireError {
+    WireError::Static(
+        "ERR the nodes that were asked for this search have different builds: finish the upgrade",
+    )
+}
+
+fn part_in(reply: &[u8]) -> Option<Part> {
+    let line = reply.iter().position(|&byte| byte == b'\n')?;
+    decode(reply.get(line + 1..)?.strip_suffix(b"\r\n")?)
+}
+
+/// The first and the last unit of a database.
+fn units_of(db: u16) -> (u16, u16) {
+    let whole = Unit::of(db, b"").get();
+    if db == 0 { (0, SLOTS - 1) } else { (whole, whole) }
+}
+
+/// Whether runs of units have each unit of a database once.
+fn are_all(db: u16, mut runs: Vec<(u16, u16)>) -> bool {
+    runs.sort_unstable();
+    let (first, last) = units_of(db);
+    let follows =
+        |next: u32, run: &(u16, u16)| (u32::from(run.0) == next).then(|| u32::from(run.1) + 1);
+    runs.iter().try_fold(first.into(), follows) == Some(u32::from(last) + 1)
+}
+
+/// The runs of a database's units that a shard answers for.
+fn own_units(units: &Units, db: Db) -> Vec<(u16, u16)> {
+    let (first, last) = units_of(db.0);
+    let own = units.runs().filter(|(_, holding)| *holding == Holding::Own);
+    let cut = own.map(|(run, _)| (run.first.get().max(first), run.last.get().min(last)));
+    cut.filter(|(first, last)| first <= last).collect()
+}
+
+/// Whether a shard has all keys of a database, so that it can answer alone.
+pub(crate) fn has_whole(units: &Units, db: Db) -> bool {
+    units.has_all() || are_all(db.0, own_units(units, db))
+}
+
+/// `_search command question argument ...`
+pub(crate) fn answer_part(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let number = argv[1].try_into().map(u16::from_le_bytes).ok();
+    let spec = TABLE.iter().find(|spec| Some(spec.id.number()) == number);
+    let (spec, question) = spec.zip(decode::<Question>(&argv[2])).ok_or_else(foreign)?;
+    let mut part = Part { units: own_units(cx.units, cx.db), ..Part::default() };
+    if !part.units.is_empty() {
+        let words: Vec<&[u8]> = argv.iter().skip(3).collect();
+        let request = Request::parse(spec.id, Argv::from(&words[..]))?;
+        (part.definition, part.body) = gather(cx, &request, &question)?;
+    }
+    w.bulk(&encode(&part));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_key_may_be_left_out_or_answered_for_twice() {
+        for (runs, wanted) in [
+            (vec![(0, 16383)], true),
+            (vec![(100, 16383), (0, 99)], true),
+            (vec![], false),
+            (vec![(0, 98), (100, 16383)], false),
+            (vec![(0, 100), (100, 16383)], false),
+            (vec![(0, 16382)], false),
+        ] {
+            assert_eq!(are_all(0, runs.clone()), wanted, "{runs:?}");
+        }
+        assert!(are_all(3, vec![units_of(3)]) && !are_all(3, vec![units_of(4)]));
+    }
+}

@@ -1,0 +1,127 @@
+//! The options of FT.AGGREGATE: the properties that rows get, and the steps that they go through.
+
+use cairn_protocol::command::Args;
+
+use super::{Fusion, Matching};
+use crate::failure::{Failure, Outcome};
+use crate::search::arguments::{Load, loads, property_name, size, unknown};
+use crate::search::pipeline::{self, KEY, SCORE, Step};
+
+/// Rows that FT.HYBRID answers unless LIMIT says otherwise.
+const FUSED_ROWS: usize = 10;
+/// The longest time for which a cursor waits for its client.
+const IDLE_MS_MAX: u64 = 300_000;
+
+/// Options that FT.HYBRID lacks, each with the reason.
+const REFUSED_IN_FUSION: [(&str, &str); 2] = [
+    ("WITHCURSOR", "FT.HYBRID answers all rows at once; LIMIT takes them page by page"),
+    ("EXPLAINSCORE", "YIELD_SCORE_AS gives the scores of the text and of the vector"),
+];
+
+/// The form of a reply that is made of rows.
+#[derive(Debug, Default)]
+pub(crate) struct Aggregation {
+    pub(crate) loads: Vec<Load>,
+    /// `LOAD *`: all that a document has.
+    pub(crate) loads_all: bool,
+    pub(crate) steps: Vec<Step>,
+    pub(crate) adds_scores: bool,
+    pub(crate) paging: Option<Paging>,
+}
+
+/// WITHCURSOR
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Paging {
+    /// Rows of one page.
+    pub(crate) count: usize,
+    pub(crate) idle_ms: u64,
+}
+
+impl Aggregation {
+    pub(super) fn parse<'a>(
+        mut args: Args<'a>,
+        matching: &mut Matching<'a>,
+    ) -> Outcome<Aggregation> {
+        let mut read = Aggregation::default();
+        while let Some(word) = args.peek() {
+            if args.keyword("WITHCURSOR") {
+                read.paging = Some(paging(&mut args)?);
+            } else if args.keyword("ADDSCORES") {
+                read.adds_scores = true;
+            } else if !(read.take(&mut args)? || matching.take(&mut args)?) {
+                return Err(unknown("FT.AGGREGATE", word, &[]));
+            }
+        }
+        Ok(read)
+    }
+
+    /// The options of FT.HYBRID that stand behind its two searches.
+    pub(super) fn parse_behind_fusion<'a>(
+        mut args: Args<'a>,
+        fusion: &Fusion<'_>,
+        matching: &mut Matching<'a>,
+    ) -> Outcome<Aggregation> {
+        let mut read = Aggregation::default();
+        while let Some(word) = args.peek() {
+            // Fusing sorts the rows anyway.
+            if !(args.keyword("NOSORT") || read.take(&mut args)? || matching.take(&mut args)?) {
+                return Err(unknown("FT.HYBRID", word, &REFUSED_IN_FUSION));
+            }
+        }
+        if read.loads.is_empty() && !read.loads_all {
+            read.loads.push(Load::of(KEY));
+            read.adds_scores = fusion.score_as.is_none();
+        }
+        read.adds_scores |= pipeline::looked_at(&read.steps).iter().any(|name| name == SCORE);
+        if !read.steps.iter().any(|step| matches!(step, Step::Limit(..))) {
+            read.steps.push(Step::Limit(0, FUSED_ROWS));
+        }
+        Ok(read)
+    }
+
+    /// The names under which rows have their score.
+    pub(crate) fn score_names(&self) -> Vec<&[u8]> {
+        let loaded = self.loads.iter().filter(|load| load.path == SCORE).map(|load| &load.name[..]);
+        self.adds_scores.then_some(SCORE).into_iter().chain(loaded).collect()
+    }
+
+    fn take(&mut self, args: &mut Args<'_>) -> Outcome<bool> {
+        if !args.keyword("LOAD") {
+            let is_known = args.keyword("WITHCOUNT") || args.keyword("WITHOUTCOUNT");
+            return Ok(is_known || pipeline::take_step(args, &mut self.steps)?);
+        }
+        if args.keyword("*") {
+            self.loads_all = true;
+            return Ok(true);
+        }
+        for Load { path, name } in loads(args, "LOAD")? {
+            match &path[..] {
+                b"*" => self.loads_all = true,
+                _ => {
+                    self.loads.push(Load { path: property_name(&path), name: property_name(&name) })
+                }
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// `[COUNT rows] [MAXIDLE ms]`
+fn paging(args: &mut Args<'_>) -> Outcome<Paging> {
+    let mut paging = Paging { count: 1000, idle_ms: IDLE_MS_MAX };
+    let positive = |args: &mut Args<'_>| {
+        let number = args.float().ok().filter(|number| *number >= 1.0);
+        number
+            .map(|number| number as u64)
+            .ok_or(Failure::reply("ERR COUNT and MAXIDLE of a cursor are numbers from 1 on"))
+    };
+    loop {
+        if args.keyword("COUNT") {
+            paging.count = size(positive(args)?);
+        } else if args.keyword("MAXIDLE") {
+            paging.idle_ms = positive(args)?.min(IDLE_MS_MAX);
+        } else {
+            return Ok(paging);
+        }
+    }
+}

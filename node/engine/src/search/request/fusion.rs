@@ -1,0 +1,168 @@
+//! The options of FT.HYBRID: a search by text, a search by vector, and how their results become one list.
+
+use cairn_protocol::command::Args;
+use cairn_protocol::number::{parse_f64, parse_u64};
+
+use super::Matching;
+use crate::failure::{Failure, Outcome};
+use crate::search::arguments::{counted, property_name, size, unknown};
+use crate::search::query::Dialect;
+use crate::search::score::Scorer;
+
+/// Neighbours that are looked for unless K says otherwise.
+const NEIGHBOURS: u64 = 10;
+/// Options that tune an approximate search, and mean nothing to an exact one.
+const EFFORTS: [&str; 6] =
+    ["EF_RUNTIME", "EPSILON", "SEARCH_WINDOW_SIZE", "SHARD_K_RATIO", "POLICY", "BATCH_SIZE"];
+
+/// The two searches of FT.HYBRID, but for the text of the first.
+#[derive(Debug)]
+pub(crate) struct Fusion<'a> {
+    pub(crate) field: Vec<u8>,
+    /// The name of a parameter behind `$`, or the vector itself.
+    vector: &'a [u8],
+    /// The documents among which neighbours are looked for.
+    pub(crate) filter: Option<&'a [u8]>,
+    pub(crate) neighbours: u64,
+    pub(crate) radius: Option<f64>,
+    pub(crate) method: Method,
+    /// The first so many documents of each search are fused.
+    pub(crate) window: usize,
+    /// The names under which rows have the score of the text, that of the vector, and the fused one.
+    pub(crate) text_score_as: Option<&'a [u8]>,
+    pub(crate) vector_score_as: Option<&'a [u8]>,
+    pub(crate) score_as: Option<&'a [u8]>,
+}
+
+/// How two scores become one.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Method {
+    /// RRF: each list gives `1 / (constant + rank)`.
+    Ranks { constant: f64 },
+    /// LINEAR: a weighted sum.
+    Linear { alpha: f64, beta: f64 },
+}
+
+impl<'a> Fusion<'a> {
+    pub(super) fn parse(args: &mut Args<'a>, matching: &mut Matching<'a>) -> Outcome<Fusion<'a>> {
+        matching.dialect = Some(Dialect::Two);
+        let mut text_score_as = None;
+        while !args.keyword("VSIM") {
+            if args.keyword("SCORER") {
+                matching.scorer = Scorer::named(args.take()?)?;
+            } else if args.keyword("YIELD_SCORE_AS") {
+                text_score_as = Some(args.take()?);
+            } else {
+                return Err(Failure::reply(
+                    "ERR FT.HYBRID needs VSIM @field $vector behind its query",
+                ));
+            }
+        }
+        let mut fusion = Fusion {
+            field: property_name(args.take()?),
+            vector: args.take()?,
+            filter: None,
+            neighbours: NEIGHBOURS,
+            radius: None,
+            method: Method::Ranks { constant: 60.0 },
+            window: 20,
+            text_score_as,
+            vector_score_as: None,
+            score_as: None,
+        };
+        while fusion.take_of_vectors(args)? {}
+        if args.keyword("COMBINE") {
+            fusion.take_method(args)?;
+        }
+        Ok(fusion)
+    }
+
+    /// The vector as the client sent it.
+    pub(crate) fn blob<'m>(&'m self, matching: &'m Matching<'_>) -> Outcome<&'m [u8]> {
+        let name = self.vector.strip_prefix(b"$").unwrap_or_default();
+        let is_name = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
+        match matching.params.get(name) {
+            Some(blob) => Ok(blob),
+            None if !name.is_empty() && name.iter().all(is_name) => {
+                Err(Failure::text(format!("ERR No such parameter `{}`", name.escape_ascii())))
+            }
+            None => Ok(self.vector),
+        }
+    }
+
+    fn take_of_vectors(&mut self, args: &mut Args<'a>) -> Outcome<bool> {
+        if let Some(clause) = ["KNN", "RANGE"].into_iter().find(|clause| args.keyword(clause)) {
+            for [name, value] in pairs(args, clause)? {
+                match (clause, &name.to_ascii_uppercase()[..]) {
+                    ("KNN", b"K") => self.neighbours = whole(name, value)?,
+                    ("RANGE", b"RADIUS") => {
+                        (self.neighbours, self.radius) = (u64::MAX, Some(number(name, value)?));
+                    }
+                    (_, b"YIELD_SCORE_AS") => self.vector_score_as = Some(value),
+                    _ if is_effort(name) => {}
+                    _ => return Err(unknown(clause, name, &[])),
+                }
+            }
+        } else if args.keyword("FILTER") {
+            // Newer clients count the arguments of the clause.
+            let is_counted = args.peek().and_then(parse_u64).is_some();
+            let words = if is_counted { counted(args, "FILTER")? } else { vec![args.take()?] };
+            self.filter = words.first().copied();
+        } else if args.keyword("YIELD_SCORE_AS") {
+            self.vector_score_as = Some(args.take()?);
+        } else if args.peek().is_some_and(is_effort) {
+            let _ = (args.take()?, args.take()?);
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    fn take_method(&mut self, args: &mut Args<'a>) -> Outcome {
+        let clause = ["RRF", "LINEAR"].into_iter().find(|clause| args.keyword(clause));
+        let clause = clause.ok_or(Failure::reply("ERR COMBINE is RRF or LINEAR"))?;
+        if clause == "LINEAR" {
+            self.method = Method::Linear { alpha: 0.3, beta: 0.7 };
+        }
+        for [name, value] in pairs(args, clause)? {
+            match (&mut self.method, &name.to_ascii_uppercase()[..]) {
+                (Method::Ranks { constant }, b"CONSTANT") => *constant = number(name, value)?,
+                (Method::Linear { alpha, .. }, b"ALPHA") => *alpha = number(name, value)?,
+                (Method::Linear { beta, .. }, b"BETA") => *beta = number(name, value)?,
+                (_, b"WINDOW") => self.window = size(whole(name, value)?),
+                (_, b"YIELD_SCORE_AS") => self.score_as = Some(value),
+                _ => return Err(unknown(clause, name, &[])),
+            }
+        }
+        if args.keyword("YIELD_SCORE_AS") {
+            self.score_as = Some(args.take()?);
+        }
+        Ok(())
+    }
+}
+
+fn is_effort(word: &[u8]) -> bool {
+    EFFORTS.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
+}
+
+/// `count name value ...`, or nothing.
+fn pairs<'a>(args: &mut Args<'a>, clause: &str) -> Outcome<Vec<[&'a [u8]; 2]>> {
+    if args.peek().and_then(parse_u64).is_none() {
+        return Ok(Vec::new());
+    }
+    match counted(args, clause)?.as_chunks() {
+        (pairs, []) => Ok(pairs.to_vec()),
+        _ => Err(Failure::text(format!("ERR {clause} needs a value behind each name"))),
+    }
+}
+
+fn number(name: &[u8], value: &[u8]) -> Outcome<f64> {
+    let wrong = || Failure::text(format!("ERR {} is a number from 0 on", name.escape_ascii()));
+    parse_f64(value).filter(|number| *number >= 0.0).ok_or_else(wrong)
+}
+
+fn whole(name: &[u8], value: &[u8]) -> Outcome<u64> {
+    let wrong =
+        || Failure::text(format!("ERR {} is a whole number from 1 on", name.escape_ascii()));
+    parse_u64(value).filter(|number| *number > 0).ok_or_else(wrong)
+}

@@ -1,0 +1,109 @@
+//! The options that decide which documents a query matches, and how they score.
+
+use std::collections::BTreeMap;
+
+use cairn_protocol::command::Args;
+
+use crate::failure::{Failure, Outcome};
+use crate::search::arguments::counted;
+use crate::search::definition::Definition;
+use crate::search::query::ast::{Kind, Node, Query};
+use crate::search::query::{self, Dialect};
+use crate::search::score::Scorer;
+use crate::search::text::language::Language;
+use crate::search::text::stop_words::StopWords;
+
+/// Options that all queries may have.
+#[derive(Debug, Default)]
+pub(crate) struct Matching<'a> {
+    /// None stands for the command's default.
+    pub(crate) dialect: Option<Dialect>,
+    pub(crate) params: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub(crate) scorer: Scorer,
+    pub(crate) in_order: bool,
+    pub(crate) slop: Option<u32>,
+    pub(crate) in_keys: Option<Vec<&'a [u8]>>,
+    /// FILTER and GEOFILTER of FT.SEARCH: parts of the query that stand beside it.
+    pub(super) filters: Vec<Node>,
+    verbatim: bool,
+    no_stop_words: bool,
+    language: Option<Language>,
+    in_fields: Option<Vec<Vec<u8>>>,
+}
+
+impl<'a> Matching<'a> {
+    /// Takes one option, if one of these stands there.
+    pub(super) fn take(&mut self, args: &mut Args<'a>) -> Outcome<bool> {
+        if args.keyword("VERBATIM") {
+            self.verbatim = true;
+        } else if args.keyword("NOSTOPWORDS") {
+            self.no_stop_words = true;
+        } else if args.keyword("INORDER") {
+            self.in_order = true;
+        } else if args.keyword("SLOP") {
+            // A negative number stands for none.
+            self.slop = u32::try_from(args.int()?).ok();
+        } else if args.keyword("TIMEOUT") {
+            // A query is bounded by its work, which is the same on every node.
+            args.uint()
+                .map_err(|_| Failure::reply("ERR TIMEOUT requires a non negative integer"))?;
+        } else if args.keyword("LANGUAGE") {
+            let name = args.take()?;
+            self.language = Some(Language::named(name).ok_or_else(|| {
+                Failure::text(format!("ERR no stems for language '{}'", name.escape_ascii()))
+            })?);
+        } else if args.keyword("SCORER") {
+            self.scorer = Scorer::named(args.take()?)?;
+        } else if args.keyword("DIALECT") {
+            let dialect = Dialect::numbered(args.uint()?);
+            self.dialect =
+                Some(dialect.ok_or(Failure::reply("ERR DIALECT requires a number from 1 to 4"))?);
+        } else if args.keyword("INKEYS") {
+            self.in_keys = Some(counted(args, "INKEYS")?);
+        } else if args.keyword("INFIELDS") {
+            let fields = counted(args, "INFIELDS")?;
+            self.in_fields = Some(fields.into_iter().map(<[u8]>::to_vec).collect());
+        } else if args.keyword("PARAMS") {
+            let words = counted(args, "PARAMS")?;
+            let (pairs, []) = words.as_chunks() else {
+                return Err(Failure::reply("ERR PARAMS needs a value behind each name"));
+            };
+            self.params.extend(pairs.iter().map(|[name, value]| (name.to_vec(), value.to_vec())));
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Whether a path into a document yields the list of all its matches, not the first.
+    pub(crate) fn lists_matches(&self) -> bool {
+        matches!(self.dialect, Some(Dialect::Three | Dialect::Four))
+    }
+
+    /// Reads the text of a query.
+    ///
+    /// # Errors
+    /// The fault in it, and its place.
+    pub(crate) fn query(&self, definition: &Definition, text: &[u8]) -> Outcome<Query> {
+        let mut analysis = definition.analysis.clone();
+        analysis.language = self.language.unwrap_or(analysis.language);
+        if self.no_stop_words {
+            analysis.stop_words = StopWords::only([]);
+        }
+        let request = query::Request {
+            dialect: self.dialect.unwrap_or(Dialect::One),
+            schema: definition,
+            analysis: &analysis,
+            params: &self.params,
+            verbatim: self.verbatim,
+            in_fields: self.in_fields.as_deref(),
+        };
+        let mut query =
+            query::parse(text, request).map_err(|error| Failure::text(format!("ERR {error}")))?;
+        if !self.filters.is_empty() {
+            let parts = std::iter::once(query.root).chain(self.filters.iter().cloned());
+            query.root = Node::new(Kind::And(parts.collect()));
+        }
+        Ok(query)
+    }
+}

@@ -1,0 +1,110 @@
+//! The commands that ask an index about its documents, read from their arguments.
+
+mod aggregation;
+mod fusion;
+mod listing;
+mod matching;
+
+use cairn_protocol::command::{Args, CommandId};
+use cairn_protocol::resp::Argv;
+
+pub(crate) use aggregation::{Aggregation, Paging};
+pub(crate) use fusion::{Fusion, Method};
+pub(crate) use listing::{ForFields, Listing, RESULTS_MAX};
+pub(crate) use matching::Matching;
+
+use crate::failure::{Failure, Outcome};
+
+/// A command that each shard has a part of the answer to.
+#[derive(Debug)]
+pub(crate) struct Request<'a> {
+    pub(crate) index: &'a [u8],
+    pub(crate) asks: Asks<'a>,
+}
+
+/// The kinds of requests.
+#[derive(Debug)]
+pub(crate) enum Asks<'a> {
+    /// FT.INFO
+    Facts,
+    /// FT.TAGVALS, of this field.
+    Tags(&'a [u8]),
+    Documents(Box<Search<'a>>),
+}
+
+/// A query, and the form of its reply.
+#[derive(Debug)]
+pub(crate) struct Search<'a> {
+    pub(crate) query: &'a [u8],
+    pub(crate) matching: Matching<'a>,
+    pub(crate) form: Form<'a>,
+    /// FT.PROFILE: the reply also says how it was found.
+    pub(crate) is_profiled: bool,
+}
+
+/// The forms of a reply.
+#[derive(Debug)]
+pub(crate) enum Form<'a> {
+    /// FT.SEARCH
+    Listing(Listing<'a>),
+    /// FT.AGGREGATE
+    Aggregation(Aggregation),
+    /// FT.HYBRID
+    Fusion(Fusion<'a>, Aggregation),
+}
+
+impl<'a> Request<'a> {
+    /// Reads a command, whose arity was checked.
+    pub(crate) fn parse(command: CommandId, argv: Argv<'a>) -> Outcome<Request<'a>> {
+        let mut args = Args::new(argv, 1);
+        let index = args.take()?;
+        let documents = |search| Asks::Documents(Box::new(search));
+        let asks = match command {
+            CommandId::FtInfo => Asks::Facts,
+            CommandId::FtTagVals => Asks::Tags(args.take()?),
+            CommandId::FtProfile => {
+                let command = profiled(&mut args)?;
+                documents(Search { is_profiled: true, ..Search::parse(command, args)? })
+            }
+            _ => documents(Search::parse(command, args)?),
+        };
+        Ok(Request { index, asks })
+    }
+}
+
+/// `SEARCH | AGGREGATE | HYBRID [LIMITED] QUERY`
+fn profiled(args: &mut Args<'_>) -> Outcome<CommandId> {
+    let commands = [
+        ("SEARCH", CommandId::FtSearch),
+        ("AGGREGATE", CommandId::FtAggregate),
+        ("HYBRID", CommandId::FtHybrid),
+    ];
+    let command = commands.into_iter().find(|(word, _)| args.keyword(word));
+    args.keyword("LIMITED");
+    match command {
+        Some((_, command)) if args.keyword("QUERY") => Ok(command),
+        _ => Err(Failure::reply(
+            "ERR FT.PROFILE index SEARCH|AGGREGATE|HYBRID [LIMITED] QUERY query ...",
+        )),
+    }
+}
+
+impl<'a> Search<'a> {
+    /// Reads a query and the options behind it.
+    pub(crate) fn parse(command: CommandId, mut args: Args<'a>) -> Outcome<Search<'a>> {
+        if command == CommandId::FtHybrid && !args.keyword("SEARCH") {
+            return Err(Failure::reply("ERR FT.HYBRID index SEARCH query VSIM @field $vector ..."));
+        }
+        let (query, mut matching) = (args.take()?, Matching::default());
+        let form = match command {
+            CommandId::FtAggregate => Form::Aggregation(Aggregation::parse(args, &mut matching)?),
+            CommandId::FtHybrid => {
+                let fusion = Fusion::parse(&mut args, &mut matching)?;
+                let aggregation = Aggregation::parse_behind_fusion(args, &fusion, &mut matching)?;
+                Form::Fusion(fusion, aggregation)
+            }
+            _ => Form::Listing(Listing::parse(args, &mut matching)?),
+        };
+        Ok(Search { query, matching, form, is_profiled: false })
+    }
+}

@@ -1,0 +1,150 @@
+//! HIGHLIGHT and SUMMARIZE: a text with the words of a query marked, and cut down to the places around them.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use super::language::Language;
+use super::terms::stem_term;
+use super::words::{is_separator, normal_form, take_word};
+
+/// The marks before and behind a word that was looked for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Tags<'a> {
+    pub(crate) open: &'a [u8],
+    pub(crate) close: &'a [u8],
+}
+
+/// The size of a summary.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Summary<'a> {
+    pub(crate) fragments: usize,
+    /// The words of each fragment.
+    pub(crate) words: usize,
+    /// Each fragment ends with this.
+    pub(crate) separator: &'a [u8],
+}
+
+/// A text, and the places of its words.
+pub(crate) struct Marked<'a> {
+    text: &'a [u8],
+    /// Each word's bytes, and whether the query looks for it.
+    words: Vec<(Range<usize>, bool)>,
+}
+
+impl<'a> Marked<'a> {
+    /// Finds the words that stand for one of `terms`; by their stems too, if a language is given.
+    pub(crate) fn new(text: &'a [u8], terms: &BTreeSet<Vec<u8>>, stems: Option<Language>) -> Self {
+        let (mut words, mut at) = (Vec::new(), 0);
+        while let Some(gap) = text[at..].iter().position(|&byte| !is_separator(byte)) {
+            let (word, len) = take_word(&text[at + gap..]);
+            let word = normal_form(&word);
+            let has_stem = |language: Language| terms.contains(&stem_term(&language.stem(&word)));
+            words.push((
+                at + gap..at + gap + len,
+                terms.contains(&word) || stems.is_some_and(has_stem),
+            ));
+            at += gap + len;
+        }
+        Marked { text, words }
+    }
+
+    /// The most bytes that [`Marked::show`] makes of it.
+    pub(crate) fn most_bytes(&self, tags: Option<Tags<'_>>, summary: Option<Summary<'_>>) -> u64 {
+        let beside = tags.map_or(0, |tags| tags.open.len() + tags.close.len())
+            + summary.map_or(0, |summary| summary.separator.len());
+        let matches = self.words.iter().filter(|(_, is_match)| *is_match).count() as u64;
+        self.text.len() as u64 + (matches + 1).saturating_mul(beside as u64)
+    }
+
+    /// The text with tags around its matches, or its summary, or both.
+    pub(crate) fn show(&self, tags: Option<Tags<'_>>, summary: Option<Summary<'_>>) -> Vec<u8> {
+        let mut out = Vec::new();
+        let Some(summary) = summary.filter(|_| !self.words.is_empty()) else {
+            self.push(0..self.text.len(), &self.words, tags, &mut out);
+            return out;
+        };
+        for words in self.fragments(summary) {
+            let words = &self.words[words];
+            self.push(words[0].0.start..words[words.len() - 1].0.end, words, tags, &mut out);
+            out.extend_from_slice(summary.separator);
+        }
+        out
+    }
+
+    /// Appends a part of the text, which has these words.
+    fn push(
+        &self,
+        part: Range<usize>,
+        words: &[(Range<usize>, bool)],
+        tags: Option<Tags<'_>>,
+        out: &mut Vec<u8>,
+    ) {
+        let mut from = part.start;
+        for (word, is_match) in words {
+            if let Some(Tags { open, close }) = tags.filter(|_| *is_match) {
+                out.extend(
+                    [&self.text[from..word.start], open, &self.text[word.clone()], close].concat(),
+                );
+                from = word.end;
+            }
+        }
+        out.extend_from_slice(&self.text[from..part.end]);
+    }
+
+    /// The words of the fragments with the most matches, in the order of the text; without any match its beginning.
+    fn fragments(&self, summary: Summary<'_>) -> Vec<Range<usize>> {
+        let (len, count) = (summary.words.clamp(1, self.words.len()), self.words.len());
+        // Matches that fit into one fragment: the first, the last, and how many they are.
+        let mut groups: Vec<(usize, usize, usize)> = Vec::new();
+        for at in (0..count).filter(|at| self.words[*at].1) {
+            match groups.last_mut() {
+                Some((first, last, matches)) if at - *first < len => {
+                    (*last, *matches) = (at, *matches + 1)
+                }
+                _ => groups.push((at, at, 1)),
+            }
+        }
+        if groups.is_empty() {
+            return std::iter::once(0..len).collect();
+        }
+        groups.sort_by_key(|(.., matches)| std::cmp::Reverse(*matches));
+        groups.truncate(summary.fragments.max(1));
+        groups.sort_unstable();
+        let mut fragments: Vec<Range<usize>> = Vec::new();
+        for (at, &(first, last, _)) in groups.iter().enumerate() {
+            let context = (summary.words.max(1) - (last + 1 - first)) / 2;
+            let earliest = fragments.last().map_or(0, |before| before.end);
+            let latest = groups.get(at + 1).map_or(count, |(next, ..)| *next);
+            let start = first.saturating_sub(context).max(earliest);
+            fragments.push(start..(last + 1).saturating_add(context).min(latest));
+        }
+        fragments
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn matches_are_marked_and_summaries_lie_around_them() {
+        let terms = BTreeSet::from([b"fox".to_vec(), stem_term(b"jump")]);
+        let tags = Some(Tags { open: b"[", close: b"]" });
+        let summary = |fragments, words| Some(Summary { fragments, words, separator: b"|" });
+        let long = "one two Fox three four five six fox, jumping seven eight.";
+        for (text, tags, summary, wanted) in [
+            ("", tags, summary(3, 5), ""),
+            ("(The FOX jumps!)", tags, None, "(The [FOX] [jumps]!)"),
+            ("no such word here", tags, summary(3, 2), "no such|"),
+            (long, None, summary(3, 3), "two Fox three|fox, jumping|"),
+            (long, tags, summary(1, 4), "six [fox], [jumping] seven|"),
+            (long, None, summary(0, 0), "Fox|"),
+            ("a fox", None, summary(9, usize::MAX), "a fox|"),
+        ] {
+            let marked = Marked::new(text.as_bytes(), &terms, Some(Language::default()));
+            let shown = marked.show(tags, summary);
+            assert_eq!(String::from_utf8_lossy(&shown), wanted);
+            assert!(shown.len() as u64 <= marked.most_bytes(tags, summary));
+        }
+    }
+}

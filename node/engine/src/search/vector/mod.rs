@@ -1,0 +1,195 @@
+//! Vectors: how a field keeps them, and how far two are apart.
+//!
+//! A vector stays in its key. The index has a [code](codes) of it, one byte a dimension, from which a distance can be
+//! bounded from below. A search goes through the codes and reads only the vectors that may be near enough. So its
+//! answer is exact, whichever algorithm the field names.
+
+pub(crate) mod codes;
+
+use half::{bf16, f16};
+
+/// The most dimensions.
+pub(crate) const DIMENSIONS_MAX: usize = 32_768;
+
+/// The vectors of a field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Space {
+    pub(crate) dimensions: usize,
+    pub(crate) element: Element,
+    pub(crate) metric: Metric,
+}
+
+/// The type of a vector's numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Element {
+    Float32,
+    Float64,
+    Float16,
+    BFloat16,
+    Int8,
+    UInt8,
+}
+
+/// How distances are measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Metric {
+    /// The square of the Euclidean distance.
+    L2,
+    /// One minus the dot product.
+    InnerProduct,
+    /// One minus the cosine of the angle.
+    Cosine,
+}
+
+impl Element {
+    pub(crate) const ALL: [Element; 6] =
+        [Self::Float32, Self::Float64, Self::Float16, Self::BFloat16, Self::Int8, Self::UInt8];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Float32 => "FLOAT32",
+            Self::Float64 => "FLOAT64",
+            Self::Float16 => "FLOAT16",
+            Self::BFloat16 => "BFLOAT16",
+            Self::Int8 => "INT8",
+            Self::UInt8 => "UINT8",
+        }
+    }
+
+    fn len_bytes(self) -> usize {
+        match self {
+            Self::Float64 => 8,
+            Self::Float32 => 4,
+            Self::Float16 | Self::BFloat16 => 2,
+            Self::Int8 | Self::UInt8 => 1,
+        }
+    }
+
+    /// Appends a number of a JSON array to a blob. False if the type has no such number.
+    pub(crate) fn push(self, number: f64, blob: &mut Vec<u8>) -> bool {
+        // The halves go by way of f32: `half` rounds an f64 once or twice, depending on the processor.
+        match self {
+            Self::Float32 => blob.extend((number as f32).to_le_bytes()),
+            Self::Float64 => blob.extend(number.to_le_bytes()),
+            Self::Float16 => blob.extend(f16::from_f32(number as f32).to_le_bytes()),
+            Self::BFloat16 => blob.extend(bf16::from_f32(number as f32).to_le_bytes()),
+            Self::Int8 if f64::from(number as i8) == number => blob.push(number as i8 as u8),
+            Self::UInt8 if f64::from(number as u8) == number => blob.push(number as u8),
+            Self::Int8 | Self::UInt8 => return false,
+        }
+        true
+    }
+}
+
+impl Metric {
+    pub(crate) const ALL: [Metric; 3] = [Self::L2, Self::InnerProduct, Self::Cosine];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::L2 => "L2",
+            Self::InnerProduct => "IP",
+            Self::Cosine => "COSINE",
+        }
+    }
+
+    /// A distance as a score, by which the nearest vector gets the most: from 0 to 1 for vectors of length 1.
+    pub(crate) fn similarity(self, distance: f64) -> f64 {
+        match self {
+            Self::L2 => 1.0 / (1.0 + distance),
+            Self::InnerProduct | Self::Cosine => (2.0 - distance) / 2.0,
+        }
+    }
+}
+
+impl Space {
+    /// The length of a vector as clients send it.
+    pub(crate) fn blob_bytes(self) -> usize {
+        self.dimensions * self.element.len_bytes()
+    }
+
+    /// The numbers of a blob, if it has the right length.
+    pub(crate) fn numbers(self, blob: &[u8]) -> Option<Vec<f64>> {
+        fn each<const N: usize>(blob: &[u8], read: impl Fn([u8; N]) -> f64) -> Vec<f64> {
+            blob.as_chunks().0.iter().map(|bytes| read(*bytes)).collect()
+        }
+        (blob.len() == self.blob_bytes()).then(|| match self.element {
+            Element::Float32 => each(blob, |bytes| f32::from_le_bytes(bytes).into()),
+            Element::Float64 => each(blob, f64::from_le_bytes),
+            Element::Float16 => each(blob, |bytes| f16::from_le_bytes(bytes).into()),
+            Element::BFloat16 => each(blob, |bytes| bf16::from_le_bytes(bytes).into()),
+            Element::Int8 => each(blob, |bytes| i8::from_le_bytes(bytes).into()),
+            Element::UInt8 => each(blob, |bytes| u8::from_le_bytes(bytes).into()),
+        })
+    }
+
+    /// How far two vectors are apart. A vector of zeros has no angle: then the distance is no number.
+    pub(crate) fn distance(self, one: &[f64], other: &[f64]) -> f64 {
+        let dot = |one, other| sum(one, other, |a, b| a * b);
+        let distance = match self.metric {
+            Metric::L2 => sum(one, other, |a, b| (a - b) * (a - b)),
+            Metric::InnerProduct => 1.0 - dot(one, other),
+            Metric::Cosine => {
+                let lengths = (dot(one, one) * dot(other, other)).sqrt();
+                (1.0 - dot(one, other) / lengths).clamp(0.0, 2.0)
+            }
+        };
+        match self.element {
+            // Processors differ in the sign of such a result, and the order of distances depends on it.
+            _ if distance.is_nan() => f64::NAN.abs(),
+            Element::Float64 => distance,
+            _ => f64::from(distance as f32),
+        }
+    }
+}
+
+/// The sum of a term for each dimension. The number of lanes is fixed, so all processors add in the same order.
+#[inline]
+fn sum(one: &[f64], other: &[f64], term: impl Fn(f64, f64) -> f64) -> f64 {
+    const LANES: usize = 8;
+    let ((one, one_rest), (other, other_rest)) = (one.as_chunks(), other.as_chunks());
+    let mut lanes = [0.0; LANES];
+    let mut add = |one: &[f64], other: &[f64]| {
+        for ((lane, a), b) in lanes.iter_mut().zip(one).zip(other) {
+            *lane += term(*a, *b);
+        }
+    };
+    one.iter().zip(other).for_each(|(one, other): (&[f64; LANES], &[f64; LANES])| add(one, other));
+    add(one_rest, other_rest);
+    lanes.iter().sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_type_keeps_its_numbers_and_has_the_three_distances() {
+        for element in Element::ALL {
+            let read = |metric, numbers: [f64; 3]| {
+                let mut blob = Vec::new();
+                assert!(numbers.iter().all(|number| element.push(*number, &mut blob)));
+                let space = Space { dimensions: 3, element, metric };
+                assert_eq!(space.numbers(&blob[1..]), None);
+                (space, space.numbers(&blob).expect("three numbers"))
+            };
+            for (metric, wanted) in Metric::ALL.into_iter().zip([26.0, -11.0, 0.5]) {
+                let (space, one) = read(metric, [0.0, 4.0, 4.0]);
+                let (_, other) = read(metric, [3.0, 3.0, 0.0]);
+                assert_eq!(space.distance(&one, &other), wanted, "{element:?} {metric:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn bytes_take_only_their_own_numbers() {
+        for (element, number, fits) in [
+            (Element::Int8, -128.0, true),
+            (Element::Int8, 128.0, false),
+            (Element::UInt8, 255.0, true),
+            (Element::UInt8, -1.0, false),
+            (Element::UInt8, 0.5, false),
+        ] {
+            assert_eq!(element.push(number, &mut Vec::new()), fits, "{element:?} {number}");
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Searches in an index whose keys may lie in several shards: each shard answers for its own documents.
+
+use cairn_engine::{Inquiry, Pages, Progress};
+use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::resp::Argv;
+
+use super::super::Way;
+use super::super::router::Lost;
+use super::{Asker, Outcome, PATIENCE, PAUSE, Part};
+use crate::ops::{clock, entropy};
+
+/// Bytes of parts from which on they are joined on a thread that no other client waits for.
+const JOINED_ASIDE_BYTES: usize = 32 << 10;
+
+/// The result of a search.
+#[derive(Debug)]
+pub enum Searched {
+    /// Its reply.
+    Answered(Outcome),
+    /// The rows of an aggregation with a cursor.
+    Pages(Pages),
+    /// The index covers keys that the client may not read.
+    Denied,
+}
+
+impl Asker<'_> {
+    /// The shards that may have keys of the database, in the same order on all nodes.
+    pub(super) fn ways_of_database(&self) -> Vec<Way> {
+        match self.shards.is_spread() {
+            true => self.shards.table().ways_of(self.db).cloned().collect(),
+            false => vec![Way::Here(self.shards.first().clone())],
+        }
+    }
+
+    /// Asks an index, for a client that may read the keys of these patterns; `None` stands for all keys.
+    ///
+    /// # Errors
+    /// As [`Asker::execute`].
+    pub async fn search(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+        readable: Option<Vec<Vec<u8>>>,
+    ) -> Result<Searched, Lost> {
+        let (mut inquiry, start) = (Inquiry::new(spec, self.db, argv, readable), clock::now());
+        loop {
+            let ways = self.ways_of_database();
+            let words = inquiry.words(ways.len());
+            let parts: Vec<Part> = ways.iter().map(|way| Part::of(way, &words)).collect();
+            let replies = self.ask_all(CommandId::InternalSearch.spec(), &parts).await?;
+            let replies: Vec<Vec<u8>> =
+                replies.into_iter().map(|answered| answered.reply).collect();
+            let is_long = replies.iter().map(Vec::len).sum::<usize>() > JOINED_ASIDE_BYTES;
+            let (proto, elapsed_ms) = (self.proto, clock::nanos_since(start) as f64 / 1e6);
+            let take = move || {
+                let progress = inquiry.take(&replies, proto, entropy::random_u64(), elapsed_ms);
+                (inquiry, progress)
+            };
+            let progress;
+            // Steps may make much of few rows.
+            (inquiry, progress) = match is_long || spec.id != CommandId::FtSearch {
+                true => tokio::task::spawn_blocking(take).await.map_err(|_| Lost)?,
+                false => take(),
+            };
+            match progress {
+                Progress::Again => {}
+                Progress::Unsettled(_) if start.elapsed() < PATIENCE => {
+                    tokio::time::sleep(PAUSE).await
+                }
+                Progress::Unsettled(error) => {
+                    return Ok(Searched::Answered(Outcome::Refused(error)));
+                }
+                Progress::Reply(reply) => return Ok(Searched::Answered(Outcome::One(reply))),
+                Progress::Pages(pages) => return Ok(Searched::Pages(pages)),
+                Progress::Denied => return Ok(Searched::Denied),
+            }
+        }
+    }
+}

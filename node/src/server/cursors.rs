@@ -1,0 +1,126 @@
+//! Cursors of FT.AGGREGATE: finished rows, which wait at the node that was asked until their client has taken them.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use cairn_engine::Pages;
+use cairn_protocol::WireError;
+use cairn_protocol::ids::NodeId;
+use cairn_protocol::resp::Writer;
+use parking_lot::Mutex;
+
+use crate::ops::entropy;
+
+/// Bytes of rows that all cursors of a node may keep.
+const BYTES_MAX: u64 = 1 << 30;
+/// The low bits of an id are random; those above tell its node. All of it fits a double, as JavaScript needs.
+const RANDOM_BITS: u32 = 42;
+const NODE_MARKS: u64 = 2039;
+
+/// The user and the index that a cursor was made for. Nobody else finds it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Owner {
+    /// The user's name.
+    pub user: Vec<u8>,
+    /// The index, as the aggregation has named it.
+    pub index: Vec<u8>,
+}
+
+/// The rest of an aggregation.
+#[derive(Debug)]
+pub struct Cursor {
+    id: u64,
+    pages: Pages,
+    owner: Owner,
+    bytes: u64,
+    used: Instant,
+}
+
+impl Cursor {
+    fn is_idle(&self, now: Instant) -> bool {
+        now.duration_since(self.used) > Duration::from_millis(self.pages.idle_ms())
+    }
+}
+
+/// The open cursors of a node.
+#[derive(Debug, Default)]
+pub struct Cursors(Mutex<BTreeMap<u64, Cursor>>);
+
+fn mark(node: NodeId) -> u64 {
+    1 + node.0 % NODE_MARKS
+}
+
+impl Cursors {
+    /// Writes the first page, and keeps the rest.
+    ///
+    /// # Errors
+    /// The open cursors take too much memory; nothing was written.
+    pub fn open(
+        &self,
+        mut pages: Pages,
+        owner: Owner,
+        node: NodeId,
+        now: Instant,
+        w: &mut Writer<'_>,
+    ) -> Result<(), WireError> {
+        if pages.ends_with(None) {
+            pages.write_page(None, 0, w);
+            return Ok(());
+        }
+        let (bytes, mut all) = (pages.bytes(), self.0.lock());
+        if all.values().map(|cursor| cursor.bytes).sum::<u64>() + bytes > BYTES_MAX {
+            return Err(WireError::Static(
+                "ERR the open cursors of this node would hold more than 1 GiB: read them to their end, drop them by \
+                 FT.CURSOR DEL, or wait until they are idle for their MAXIDLE",
+            ));
+        }
+        let mut ids = std::iter::repeat_with(|| {
+            mark(node) << RANDOM_BITS | entropy::random_u64() >> (64 - RANDOM_BITS)
+        });
+        let id = ids.find(|id| !all.contains_key(id)).unwrap_or_default();
+        pages.write_page(None, id as i64, w);
+        all.insert(id, Cursor { id, pages, owner, bytes, used: now });
+        Ok(())
+    }
+
+    /// Takes a cursor out, to be read or dropped.
+    ///
+    /// # Errors
+    /// The owner has no such cursor at this node.
+    pub fn take(
+        &self,
+        id: u64,
+        owner: &Owner,
+        node: NodeId,
+        now: Instant,
+    ) -> Result<Cursor, WireError> {
+        let is_meant =
+            |_: &u64, cursor: &mut Cursor| cursor.owner == *owner && !cursor.is_idle(now);
+        let found = self.0.lock().extract_if(id..=id, is_meant).next();
+        found.map(|(_, cursor)| cursor).ok_or_else(|| {
+            let why = match id >> RANDOM_BITS {
+                other @ 1..=NODE_MARKS if other != mark(node) => {
+                    "another node has made it, and only that node has its rows"
+                }
+                _ => "it was read to its end, dropped, or idle for too long",
+            };
+            WireError::Custom(format!("ERR Cursor not found, id: {id}: {why}"))
+        })
+    }
+
+    /// Writes the next page of a cursor that was taken out, and puts it back unless that was the last.
+    pub fn read(&self, mut cursor: Cursor, count: Option<usize>, now: Instant, w: &mut Writer<'_>) {
+        let is_last = cursor.pages.ends_with(count);
+        cursor.pages.write_page(count, cursor.id as i64, w);
+        if !is_last {
+            self.0.lock().insert(cursor.id, Cursor { used: now, ..cursor });
+        }
+    }
+
+    /// Drops the cursors that nobody has read for their MAXIDLE.
+    pub fn drop_idle(&self, now: Instant) {
+        // The rows are freed after the lock is released.
+        let idle: Vec<_> = self.0.lock().extract_if(.., |_, cursor| cursor.is_idle(now)).collect();
+        drop(idle);
+    }
+}
