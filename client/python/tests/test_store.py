@@ -111,12 +111,10 @@ def test_reading_moves_a_deadline(store: CairnStore, url: str, prefix: str) -> N
             assert client.pttl(item) > 30_000
 
 
-def test_what_is_not_there_yet_says_so(store: CairnStore, url: str) -> None:
-    with pytest.raises(NotImplementedError, match="vector"):
-        CairnStore.from_conn_string(url, index={"dims": 3, "embed": len}).__enter__()
-    with pytest.raises(NotImplementedError, match="vector"):
+def test_what_a_store_cannot_do_it_says(store: CairnStore) -> None:
+    with pytest.raises(ValueError, match="with an index"):
         store.put(("a",), "k", {}, index=["text"])
-    with pytest.raises(NotImplementedError, match="vector"):
+    with pytest.raises(ValueError, match="with an index"):
         store.search(("a",), query="tea")
     with pytest.raises(TypeError, match="JSON"):
         store.put(("a",), "k", {"v": object()})

@@ -8,7 +8,7 @@ once for both.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Awaitable, Generator
+from collections.abc import Awaitable, Callable, Generator
 from typing import Any, Protocol, TypeVar, cast
 
 from redis.exceptions import NoScriptError
@@ -40,7 +40,15 @@ class Keys:
         self.pattern = pattern
 
 
-Request = Call | Keys
+class Local:
+    """Work that needs no server, in a blocking form and in one for asyncio."""
+
+    def __init__(self, do: Callable[[], Any], ado: Callable[[], Awaitable[Any]]) -> None:
+        self.do = do
+        self.ado = ado
+
+
+Request = Call | Keys | Local
 Steps = Generator[Request, Any, T]
 
 
@@ -70,7 +78,7 @@ def run(client: Client, steps: Steps[T]) -> T:
         request = next(steps)
         while True:
             try:
-                reply = _send(client, request)
+                reply = request.do() if isinstance(request, Local) else _send(client, request)
                 if isinstance(request, Keys):
                     reply = list(reply)
             except Exception as error:
@@ -87,7 +95,9 @@ async def arun(client: Client, steps: Steps[T]) -> T:
         request = next(steps)
         while True:
             try:
-                if isinstance(request, Keys):
+                if isinstance(request, Local):
+                    reply = await request.ado()
+                elif isinstance(request, Keys):
                     reply = [key async for key in _send(client, request)]
                 else:
                     reply = await cast(Awaitable[Any], _send(client, request))
@@ -99,7 +109,7 @@ async def arun(client: Client, steps: Steps[T]) -> T:
         return cast(T, end.value)
 
 
-def _send(client: Client, request: Request) -> Any:
+def _send(client: Client, request: Call | Keys) -> Any:
     if isinstance(request, Keys):
         return client.scan_iter(match=request.pattern, count=1000)
     return client.execute_command(*request.words)

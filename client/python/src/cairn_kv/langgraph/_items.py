@@ -6,7 +6,8 @@ cluster. There are, for each such label:
 - the index, a sorted set without scores: each item's namespace, its labels joined by periods, a
   zero byte and its key;
 - the deadlines, a sorted set of the same names;
-- a string for each item: when it was made and changed, its TTL, and its value as JSON.
+- a string for each item: when it was made and changed, its TTL, and its value as JSON;
+- a document for each item that has vectors (`_vectors.py`).
 """
 
 from __future__ import annotations
@@ -33,9 +34,14 @@ class Root:
         self.index = f"{tag}:index"
         self.deadlines = f"{tag}:deadlines"
         self._tag = tag
+        self._vectors = f"{all_vectors(prefix)}{{{quote(label)}}}:"
 
     def item(self, name: bytes) -> str:
         return f"{self._tag}:item:{quote(_text(name))}"
+
+    def keys(self, name: bytes) -> list[str]:
+        """The key of an item, and that of its vectors."""
+        return [self.item(name), f"{self._vectors}{quote(_text(name))}"]
 
     def write_id(self) -> str:
         return f"{self._tag}:write:{uuid4().hex}"
@@ -44,6 +50,16 @@ class Root:
 def all_roots(prefix: str) -> str:
     """A pattern for all indexes."""
     return f"{glob(prefix)}:store:{{*}}:index"
+
+
+def all_vectors(prefix: str) -> str:
+    """The beginning of the keys of all vectors."""
+    return f"{prefix}:vectors:"
+
+
+def name_of_vectors(prefix: str, key: bytes) -> bytes:
+    """The name of the item whose vectors lie at `key`."""
+    return _bytes(unquote_name(key.decode().removeprefix(all_vectors(prefix)).partition("}:")[2]))
 
 
 def label_of(index: bytes) -> str:

@@ -14,6 +14,7 @@ from .._runners import AsyncRunner, BlockingRunner, Runner
 from .._steps import ping
 from ._deadlines import Deadlines
 from ._store_steps import batch
+from ._vectors import Vectors
 
 
 class _Store(BaseStore):
@@ -24,31 +25,27 @@ class _Store(BaseStore):
     def __init__(
         self, runner: Runner, index: IndexConfig | None, ttl: TTLConfig | None, prefix: str
     ) -> None:
-        if index is not None:
-            raise NotImplementedError(
-                "The server has no vector search yet: leave `index` out. Items are found by "
-                "namespace, key and `filter`."
-            )
         Deadlines.of(ttl)
         self.ttl_config = ttl
         self._runner = runner
         self._prefix = prefix
+        self._vectors = None if index is None else Vectors(index, prefix)
 
     def setup(self) -> None:
-        """See that the server answers. There is nothing to create."""
-        self._runner.run(ping())
+        """See that the server answers, and create the index. Its first use would do that too."""
+        self._runner.run(ping() if self._vectors is None else self._vectors.create())
 
     async def asetup(self) -> None:
-        """See that the server answers. There is nothing to create."""
-        await self._runner.arun(ping())
+        """See that the server answers, and create the index. Its first use would do that too."""
+        await self._runner.arun(ping() if self._vectors is None else self._vectors.create())
 
     def batch(self, ops: Iterable[Op]) -> list[Result]:
         """Carry out several operations: first what reads, then what writes."""
-        return self._runner.run(batch(self._prefix, ops))
+        return self._runner.run(batch(self._prefix, self._vectors, ops))
 
     async def abatch(self, ops: Iterable[Op]) -> list[Result]:
         """Carry out several operations: first what reads, then what writes."""
-        return await self._runner.arun(batch(self._prefix, ops))
+        return await self._runner.arun(batch(self._prefix, self._vectors, ops))
 
 
 class CairnStore(_Store):
@@ -61,7 +58,7 @@ class CairnStore(_Store):
 
     Args:
         client: A `redis.Redis` or `redis.RedisCluster`.
-        index: Not supported yet.
+        index: For a search by meaning, as `{"dims": 384, "embed": model, "fields": ["text"]}`.
         ttl: When items expire, as `{"default_ttl": minutes, "refresh_on_read": True}`.
         prefix: What the names of all keys begin with.
     """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import islice
 
 from langgraph.store.base import (
@@ -33,14 +33,16 @@ from ._items import (
     ranges,
 )
 from ._thread import WRITE_ID_MS, script
+from ._vectors import Vectors
 
 _WRITE = script("store.lua")
 _TOUCH = script("touch.lua")
 _NAMES = script("names.lua")
 _PAGE = 100
+_NO_INDEX = 'needs a store with an index, such as index={"dims": 384, "embed": model}'
 
 
-def batch(prefix: str, ops: Iterable[Op]) -> Steps[list[Result]]:
+def batch(prefix: str, vectors: Vectors | None, ops: Iterable[Op]) -> Steps[list[Result]]:
     """Carry out operations: first what reads, then what writes, each item's last write alone."""
     results: list[Result] = []
     puts: dict[tuple[Namespace, str], PutOp] = {}
@@ -50,41 +52,41 @@ def batch(prefix: str, ops: Iterable[Op]) -> Steps[list[Result]]:
         if isinstance(op, GetOp):
             result = yield from _get(prefix, op)
         elif isinstance(op, SearchOp):
-            result = yield from _search(prefix, op)
+            result = yield from _search(prefix, vectors, op)
         elif isinstance(op, ListNamespacesOp):
             result = yield from _list_namespaces(prefix, op)
         elif isinstance(op, PutOp):
-            _check_put(op)
+            _check_put(op, vectors)
             puts[op.namespace, op.key] = op
         else:
             raise TypeError(f"A store has no operation {type(op).__name__}")
         results.append(result)
-    yield from _put(prefix, puts.values())
+    yield from _put(prefix, vectors, list(puts.values()))
     return results
 
 
-def _check_put(op: PutOp) -> None:
+def _check_put(op: PutOp, vectors: Vectors | None) -> None:
     if not op.namespace:
         raise ValueError("An item needs a namespace with at least one label")
-    if op.index:
-        raise NotImplementedError(
-            "The server has no vector search yet, so items cannot be indexed: leave `index` out."
-        )
+    if op.index and vectors is None:
+        raise ValueError(f"`index` of an item {_NO_INDEX}")
 
 
-def _put(prefix: str, ops: Iterable[PutOp]) -> Steps[None]:
+def _put(prefix: str, vectors: Vectors | None, ops: list[PutOp]) -> Steps[None]:
     """Write items. Those with the same first label are written all at once, or not at all."""
-    by_root: dict[str, list[PutOp]] = {}
-    for op in ops:
-        by_root.setdefault(op.namespace[0], []).append(op)
+    values = [b"" if op.value is None else pack_value(op.value) for op in ops]
+    documents = [b""] * len(ops) if vectors is None else (yield from vectors.documents(ops))
+    by_root: dict[str, list[tuple[PutOp, bytes, bytes]]] = {}
+    for write in zip(ops, values, documents, strict=True):
+        by_root.setdefault(write[0].namespace[0], []).append(write)
     for label, some in by_root.items():
         root = Root(prefix, label)
         keys = [root.index, root.deadlines, root.write_id()]
         words: list[Word] = [WRITE_ID_MS, now_us()]
-        for op in some:
+        for op, value, document in some:
             name = name_of(op.namespace, op.key)
-            keys.append(root.item(name))
-            words += [name, to_ms(op.ttl), b"" if op.value is None else pack_value(op.value)]
+            keys += root.keys(name)
+            words += [name, to_ms(op.ttl), value, document]
         yield from _WRITE.call(keys, words)
 
 
@@ -108,15 +110,55 @@ def _get(prefix: str, op: GetOp) -> Steps[Item | None]:
     )
 
 
-def _search(prefix: str, op: SearchOp) -> Steps[list[SearchItem]]:
-    """Look through a namespace and those below it, in the order of namespaces and keys."""
-    if op.query:
-        raise NotImplementedError(
-            "The server has no vector search yet, so it cannot search for the meaning of a text: "
-            "leave `query` out, and use `filter` for what values have to be."
-        )
+def _search(prefix: str, vectors: Vectors | None, op: SearchOp) -> Steps[list[SearchItem]]:
     if op.limit < 0 or op.offset < 0:
         raise ValueError(f"limit and offset are 0 or more, got {op.limit} and {op.offset}")
+    if not op.query:
+        return (yield from _list(prefix, op))
+    if vectors is None:
+        raise ValueError(f"`query` {_NO_INDEX}")
+    return (yield from _nearest(prefix, vectors, op, (yield from vectors.embed(op.query))))
+
+
+def _nearest(prefix: str, vectors: Vectors, op: SearchOp, vector: bytes) -> Steps[list[SearchItem]]:
+    """The items nearest to a vector, and behind them those without vectors.
+
+    The filter is applied here. So more and more items are asked for, until enough have passed it.
+    """
+    end = count = op.offset + op.limit
+    stored: dict[bytes, Stored] = {}
+    while True:
+        near = dict((yield from vectors.nearest(op.namespace_prefix, vector, count)))
+        for root, names in _by_root(prefix, (name for name in near if name not in stored)):
+            stored.update((yield from _items(root, names)))
+        passed = [name for name in near if name in stored and _passes(stored[name], op)]
+        if len(passed) >= end or len(near) < count:
+            break
+        count *= 4
+    chosen = passed[op.offset : end]
+    if op.refresh_ttl:
+        for root, names in _by_root(prefix, chosen):
+            yield from _touch(root, [(name, stored[name]) for name in names])
+    found = [_search_item(name, stored[name], near[name]) for name in chosen]
+    if len(found) < op.limit:
+        rest = op._replace(offset=max(0, op.offset - len(passed)), limit=op.limit - len(found))
+        found += yield from _list(prefix, rest, near)
+    return found
+
+
+def _by_root(prefix: str, names: Iterable[bytes]) -> list[tuple[Root, list[bytes]]]:
+    by_label: dict[str, list[bytes]] = {}
+    for name in names:
+        by_label.setdefault(parts_of(name)[0][0], []).append(name)
+    return [(Root(prefix, label), some) for label, some in by_label.items()]
+
+
+def _passes(stored: Stored, op: SearchOp) -> bool:
+    return not op.filter or matches(stored.value, op.filter)
+
+
+def _list(prefix: str, op: SearchOp, but: Container[bytes] = ()) -> Steps[list[SearchItem]]:
+    """Look through a namespace and those below it, in the order of namespaces and keys."""
     found: list[SearchItem] = []
     to_skip = op.offset
     for root in (yield from _roots(prefix, op.namespace_prefix)):
@@ -124,12 +166,8 @@ def _search(prefix: str, op: SearchOp) -> Steps[list[SearchItem]]:
             while start and len(found) < op.limit:
                 names: list[bytes] = yield from _names(root, start, end, _PAGE)
                 start = b"(" + names[-1] if len(names) == _PAGE else b""
-                items = yield from _items(root, names)
-                chosen = (
-                    (name, stored)
-                    for name, stored in items
-                    if not op.filter or matches(stored.value, op.filter)
-                )
+                items = yield from _items(root, [name for name in names if name not in but])
+                chosen = ((name, stored) for name, stored in items if _passes(stored, op))
                 to_skip -= sum(1 for _ in islice(chosen, to_skip))
                 here = list(islice(chosen, op.limit - len(found)))
                 found += (_search_item(name, stored) for name, stored in here)
@@ -138,7 +176,7 @@ def _search(prefix: str, op: SearchOp) -> Steps[list[SearchItem]]:
     return found
 
 
-def _search_item(name: bytes, stored: Stored) -> SearchItem:
+def _search_item(name: bytes, stored: Stored, score: float | None = None) -> SearchItem:
     namespace, key = parts_of(name)
     return SearchItem(
         namespace=namespace,
@@ -146,6 +184,7 @@ def _search_item(name: bytes, stored: Stored) -> SearchItem:
         value=stored.value,
         created_at=stored.created_at,
         updated_at=stored.updated_at,
+        score=score,
     )
 
 
@@ -165,7 +204,7 @@ def _touch(root: Root, items: list[tuple[bytes, Stored]]) -> Steps[None]:
     """Have items with a TTL live on from now."""
     mortal = [(name, stored.ttl_ms) for name, stored in items if stored.ttl_ms]
     if mortal:
-        keys = [root.deadlines, *(root.item(name) for name, _ in mortal)]
+        keys = [root.deadlines, *(key for name, _ in mortal for key in root.keys(name))]
         yield from _TOUCH.call(keys, [word for pair in mortal for word in pair])
 
 

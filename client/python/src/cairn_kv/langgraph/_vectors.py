@@ -1,0 +1,158 @@
+"""Search by meaning: the vectors of a store's items, and the server's index of them.
+
+An item with vectors has a JSON document beside it, under the same hash tag. The script that writes
+the item writes that document too, and both expire together. It holds:
+
+- `within`: a tag for the item's namespace, and for each namespace above it;
+- `vectors`: one for each text of the item. The nearest of them counts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import struct
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from langgraph.store.base import IndexConfig, PutOp, ensure_embeddings, get_text_at_path
+from redis.exceptions import ResponseError
+
+from .._steps import Call, Local, Steps, Word
+from ._items import Namespace, all_vectors, name_of_vectors
+
+_INDEXING_PAUSE_S = 0.02
+
+
+class Vectors:
+    """The `index` of a store."""
+
+    def __init__(self, config: IndexConfig, prefix: str) -> None:
+        if "dims" not in config or "embed" not in config:
+            raise ValueError(
+                'index needs "dims" and "embed", such as {"dims": 384, "embed": model}'
+            )
+        self._dims = config["dims"]
+        self._model = ensure_embeddings(config["embed"])
+        self._fields = config.get("fields") or ["$"]
+        self._prefix = prefix
+        self._index = f"{all_vectors(prefix)}{self._dims}"
+        self._is_created = False
+
+    def create(self) -> Steps[None]:
+        """Have the server index the vectors, and wait until it has those that were there."""
+        vector = ["VECTOR", "FLAT", "6", "TYPE", "FLOAT32", "DIM", str(self._dims)]
+        try:
+            yield Call(
+                *("FT.CREATE", self._index, "ON", "JSON", "PREFIX", 1, all_vectors(self._prefix)),
+                *("SCHEMA", "$.within[*]", "AS", "within", "TAG"),
+                *("$.vectors[*]", "AS", "vectors", *vector, "DISTANCE_METRIC", "COSINE"),
+            )
+        except ResponseError as error:
+            if "unknown command" in str(error):
+                raise NotImplementedError(
+                    "This server has no vector search: use Cairn, or leave `index` out."
+                ) from error
+            if "already exists" not in str(error):
+                raise
+        while int(_pairs((yield Call("FT.INFO", self._index)))[b"indexing"]):
+            yield Local(
+                lambda: time.sleep(_INDEXING_PAUSE_S), lambda: asyncio.sleep(_INDEXING_PAUSE_S)
+            )
+        self._is_created = True
+
+    def documents(self, ops: Sequence[PutOp]) -> Steps[list[bytes]]:
+        """The document for each of these writes; empty where the item gets no vectors."""
+        texts = [self._texts(op) for op in ops]
+        different = list(dict.fromkeys(text for some in texts for text in some))
+        if not different:
+            return [b""] * len(ops)
+        if not self._is_created:
+            yield from self.create()
+        made = yield Local(
+            lambda: self._model.embed_documents(different),
+            lambda: self._model.aembed_documents(different),
+        )
+        vectors = dict(zip(different, map(self._checked, made), strict=True))
+        return [
+            _document(op.namespace, [vectors[text] for text in some]) if some else b""
+            for op, some in zip(ops, texts, strict=True)
+        ]
+
+    def embed(self, query: str) -> Steps[bytes]:
+        """The vector of a query, as the server takes it."""
+        vector = yield Local(
+            lambda: self._model.embed_query(query), lambda: self._model.aembed_query(query)
+        )
+        return struct.pack(f"<{self._dims}f", *self._checked(vector))
+
+    def nearest(
+        self, namespace: Namespace, vector: bytes, count: int
+    ) -> Steps[list[tuple[bytes, float]]]:
+        """The names of the nearest items in a namespace or below it, each with its cosine."""
+        among = f"@within:{{{_tag(namespace)}}}" if namespace else "*"
+        search = Call(
+            *("FT.SEARCH", self._index, f"{among}=>[KNN {count} @vectors $vector AS distance]"),
+            *("PARAMS", 2, "vector", vector, "SORTBY", "distance", "RETURN", 1, "distance"),
+            *("LIMIT", 0, count, "DIALECT", 2),
+        )
+        if not self._is_created:
+            yield from self.create()
+        try:
+            reply = yield search
+        except ResponseError as error:
+            if "no such index" not in str(error).lower():
+                raise
+            # FLUSHDB takes the index along.
+            yield from self.create()
+            reply = yield search
+        return [
+            (name_of_vectors(self._prefix, key), _cosine(float(fields[b"distance"])))
+            for key, fields in _rows(reply)
+        ]
+
+    def _texts(self, op: PutOp) -> list[str]:
+        if op.value is None or op.index is False:
+            return []
+        value = dict(op.value)
+        paths = self._fields if op.index is None else op.index
+        return [text for path in paths for text in get_text_at_path(value, path)]
+
+    def _checked(self, vector: Sequence[float]) -> list[float]:
+        if len(vector) != self._dims:
+            raise ValueError(
+                f'The model makes vectors of {len(vector)} numbers, and "dims" says {self._dims}'
+            )
+        # Nine digits tell any two 32-bit numbers apart.
+        return [float(f"{number:.9g}") for number in vector]
+
+
+def _tag(namespace: Namespace) -> str:
+    """A namespace in letters and digits, which no query has to escape."""
+    path = ".".join(namespace).encode("utf-8", "surrogatepass")
+    return hashlib.blake2b(path, digest_size=16).hexdigest()
+
+
+def _document(namespace: Namespace, vectors: list[list[float]]) -> bytes:
+    within = [_tag(namespace[: depth + 1]) for depth in range(len(namespace))]
+    document = {"within": within, "vectors": vectors}
+    return json.dumps(document, separators=(",", ":"), allow_nan=False).encode()
+
+
+def _cosine(distance: float) -> float:
+    """A vector of zeros has no angle to any other: LangGraph counts that as 0."""
+    return 1 - distance if distance == distance else 0.0
+
+
+def _pairs(reply: Any) -> dict[Word, Any]:
+    """A map in either protocol."""
+    return reply if isinstance(reply, dict) else dict(zip(reply[::2], reply[1::2], strict=True))
+
+
+def _rows(reply: Any) -> list[tuple[bytes, dict[Word, Any]]]:
+    """The keys and fields of a reply to FT.SEARCH, in either protocol."""
+    if isinstance(reply, dict):
+        return [(row[b"id"], row[b"extra_attributes"]) for row in reply[b"results"]]
+    return list(zip(reply[1::2], map(_pairs, reply[2::2]), strict=True))
