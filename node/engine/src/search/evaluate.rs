@@ -75,6 +75,18 @@ impl<'a> Evaluation<'a> {
         Ok(self.view.get(self.db, &self.view.key(key))?.map(|record| (key, record)))
     }
 
+    /// Names the distances that a part of a query may yield: a shard without a match has to know them too.
+    pub(crate) fn name_distances(&mut self, node: &Node) {
+        match &node.kind {
+            Kind::VectorRange { distance_as: Some(name), .. } => self.yield_distances(name, &[]),
+            Kind::And(parts) | Kind::Or(parts) => {
+                parts.iter().for_each(|part| self.name_distances(part))
+            }
+            Kind::Not(part) | Kind::Optional(part) => self.name_distances(part),
+            _ => {}
+        }
+    }
+
     /// Keeps distances for the reply, under a name.
     pub(crate) fn yield_distances(&mut self, name: &[u8], found: &[Near]) {
         let known = self.distances.iter().position(|(other, _)| other == name);

@@ -255,6 +255,8 @@ impl Request<'_> {
                 format!("name:{}", rng.below(3))
             }
             (_, "name") => format!("name:{}", rng.below(3)),
+            (_, "vector_field") => "@v".to_owned(),
+            (_, "vector") => "x".to_owned(),
             (_, "query") => "*".to_owned(),
             (_, "field_name") => "member:0".to_owned(),
             (_, "db" | "destination-db" | "index1" | "index2") => rng.below(3).to_string(),

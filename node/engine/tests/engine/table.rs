@@ -136,14 +136,17 @@ fn reads_are_put_off_whose_effort_grows_with_their_keys() {
     }
     run(&["XREADGROUP", "GROUP", "group:0", "consumer:0", "STREAMS", "stream:0", ">"]);
     run(&["JSON.SET", "json:0", "$", &format!("[{}[]]", "[1,true],".repeat(50_000))]);
-    run(&["FT.CREATE", "name:0", "PREFIX", "1", "document:", "SCHEMA", "member:0", "TAG"]);
+    let create = "FT.CREATE name:0 PREFIX 1 document: SCHEMA member:0 TAG v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2";
+    run(&create.split(' ').collect::<Vec<_>>());
     for n in 0..950 {
-        run(&["HSET", &format!("document:{n}"), "member:0", &n.to_string()]);
+        run(&["HSET", &format!("document:{n}"), "member:0", &n.to_string(), "v", "x"]);
     }
     for spec in TABLE.iter().filter(|spec| spec.answered_by == AnsweredBy::Read) {
         let grows = match spec.effort {
             // Nobody asks those under the lock.
             Effort::Long => continue,
+            // No client can name it, so it has no arguments to make requests of.
+            _ if spec.is_internal() => continue,
             Effort::Short => false,
             _ => true,
         };

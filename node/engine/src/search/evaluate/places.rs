@@ -166,7 +166,8 @@ mod tests {
 
     #[test]
     fn words_stand_near_each_other_or_not() {
-        let rows: &[(&[&[u32]], Option<u32>, bool, bool)] = &[
+        type Row<'a> = (&'a [&'a [u32]], Option<u32>, bool, bool);
+        let rows: &[Row<'_>] = &[
             (&[&[0], &[1]], Some(0), true, true),
             (&[&[1], &[0]], Some(0), true, false),
             (&[&[1], &[0]], Some(0), false, true),

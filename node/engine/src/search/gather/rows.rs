@@ -128,6 +128,7 @@ impl Gathering<'_> {
         let mut found = self.found(&matches, &scores);
         let columns = self.aggregated(asked, &mut found)?;
         for (number, distance) in matches.in_order() {
+            self.evaluation.charge(2)?;
             let hit = match columns.named.is_empty() && !columns.has_all {
                 // Rows that are only counted need no look at their keys.
                 true => self

@@ -85,6 +85,7 @@ fn several_shards_answer_as_one_would() {
             "FT.SEARCH~i~@t:{0}=>[KNN 5 @v $v AS d]~PARAMS~2~v~!A~DIALECT~2~SORTBY~n~LIMIT~0~2",
             "FT.SEARCH~i~*=>[KNN 5 @v $v AS d]~PARAMS~2~v~!A~DIALECT~2~SORTBY~d~DESC~LIMIT~0~2",
             "FT.SEARCH~i~@v:[VECTOR_RANGE 600 $v]=>{$yield_distance_as: d}~PARAMS~2~v~!A~DIALECT~2~SORTBY~d",
+            "FT.SEARCH~i~@n:[7 7] @v:[VECTOR_RANGE 600 $v]=>{$yield_distance_as: d}~PARAMS~2~v~!A~DIALECT~2~SORTBY~d",
             "FT.AGGREGATE~i~*~GROUPBY~1~@t~REDUCE~SUM~1~@n~AS~sum~SORTBY~1~@t",
             "FT.AGGREGATE~i~@n:[3 20]~APPLY~@n * 2~AS~double~SORTBY~2~@n~DESC~LIMIT~1~4",
             "FT.AGGREGATE~i~rare~ADDSCORES~SORTBY~2~@__score~DESC",
