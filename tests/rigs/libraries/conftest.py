@@ -44,7 +44,7 @@ class Nodes:
 
     def _start(self, port: int) -> subprocess.Popen[bytes]:
         words = ["--dir", str(self._directory / str(port)), "--port", str(port), "--memory", "1gb"]
-        words += ["--http-port", "no", "--direct-port", "no"]
+        words += ["--http-port", "no"]
         if len(self._ports) > 1:
             peers = ",".join(f"127.0.0.1:{port + 10_000}" for port in self._ports)
             words += ["--join", peers, "--expect", str(len(self._ports)), "--shards", str(SHARDS)]
@@ -63,6 +63,11 @@ class Nodes:
     @property
     def url(self) -> str:
         return f"redis://127.0.0.1:{self._ports[0]}"
+
+    @property
+    def direct_port(self) -> int:
+        """The port for clients of Redis Cluster."""
+        return self._ports[0] + 1000
 
     def crash(self) -> None:
         """Kill the node that leads, and start it again once any other has taken over."""

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import redis
 import remember
 from langgraph.checkpoint.redis import AsyncRedisSaver, RedisSaver, ShallowRedisSaver
 from langgraph.graph import START, MessagesState, StateGraph
@@ -28,16 +29,27 @@ def _agent(saver: Any) -> Any:
     return StateGraph(MessagesState).add_node(ask).add_edge(START, "ask").compile(saver)
 
 
+def _client(nodes: Nodes, way: str) -> Any:
+    """The savers delete in transactions over many keys. Where the data are spread, that takes a
+    database in one shard, or a client that knows of slots."""
+    if way == "database":
+        return redis.Redis.from_url(f"{nodes.url}/1")
+    return redis.RedisCluster("127.0.0.1", nodes.direct_port)
+
+
+@pytest.mark.parametrize("way", ["database", "slots"])
 @pytest.mark.parametrize("kind", [RedisSaver, ShallowRedisSaver])
-def test_a_thread_goes_on_after_a_crash(nodes: Nodes, kind: Any) -> None:
-    with kind.from_conn_string(nodes.url, ttl={"default_ttl": 60}) as saver:
+def test_a_thread_goes_on_after_a_crash(nodes: Nodes, kind: Any, way: str) -> None:
+    with _client(nodes, way) as client:
+        saver = kind(redis_client=client, ttl={"default_ttl": 60})
         saver.setup()
         for turn in range(3):
             _agent(saver).invoke({"messages": [("user", "x" * 50_000)]}, THREAD)
             if turn < 2:
                 _agent(saver).invoke(Command(resume="yes"), THREAD)
     nodes.crash()
-    with kind.from_conn_string(nodes.url) as saver:
+    with _client(nodes, way) as client:
+        saver = kind(redis_client=client)
         saver.setup()
         state = _agent(saver).invoke(Command(resume="again"), THREAD)
         assert state["messages"][-1].content == "5 so far, again"
@@ -50,7 +62,7 @@ def test_a_thread_goes_on_after_a_crash(nodes: Nodes, kind: Any) -> None:
 
 def test_history_is_filtered_and_pruned_with_asyncio(nodes: Nodes) -> None:
     async def run() -> None:
-        async with AsyncRedisSaver.from_conn_string(nodes.url) as saver:
+        async with AsyncRedisSaver.from_conn_string(f"{nodes.url}/1") as saver:
             for _ in range(3):
                 await _agent(saver).ainvoke({"messages": [("user", "Hello")]}, THREAD)
                 await _agent(saver).ainvoke(Command(resume="yes"), THREAD)
