@@ -70,9 +70,22 @@ impl Engine {
             self.room_in_collection(op, Engine::added_to(op.command), &added)
         } else {
             let staged = if op.has_staged() { self.staged_bytes(op) } else { 0 };
+            // FT.ALTER writes all of the definition again.
+            let kept = if spec.space == Space::Definition { self.definition_bytes(op) } else { 0 };
+            let bytes = bytes + kept;
             bytes + bytes / 4 + argv.len() as u64 * ARGUMENT_BYTES + staged
         };
-        own.saturating_add(self.made(op).content_bytes).saturating_add(self.growth_of_derived(op))
+        let asked = own.saturating_add(self.made(op).content_bytes);
+        // Indexes grow without asking. Their bound must not make an operation count as one that can never fit.
+        match self.growth_of_derived(op) {
+            0 => asked,
+            more if asked.saturating_add(more)
+                > self.store.admitted_bytes(self.store.limit_bytes()) =>
+            {
+                asked
+            }
+            more => asked + more,
+        }
     }
 
     /// What elements add to the collection that they are put into.
