@@ -139,9 +139,8 @@ impl Engine {
     }
 
     fn made_at(&self, op: &OpRef<'_>, name: &[u8], target: &Target<'_>) -> Made {
-        let bounds = target.values.clone().map(|at| self.size_bound(op, at));
-        let (bytes, values) =
-            bounds.fold((0, 0), |sum, one| (sum.0 + one.bytes(), sum.1 + one.values()));
+        let sizes = target.values.clone().map(|at| self.size_of_value(op, at));
+        let (bytes, values) = sizes.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
         let path = self.argument(op, target.path_at);
         let text = if target.path_at < op.argv().len() { &*path } else { target.path };
         if is_for_whole(op.command) && Path::spells_root(text) {
@@ -150,34 +149,24 @@ impl Engine {
         // The command itself refuses a path that makes no sense.
         let Ok(path) = Path::parse(text) else { return Made::default() };
         let record = self.record(Db(op.db), name);
-        // A path into a key that is not there is for a document that an operation before this one makes.
-        let unknown = if path.is_root() { 0 } else { WHOLE_BYTES_MAX as u64 };
-        let held = record.map_or(unknown, |record| record.bytes());
+        let held = record.map_or(0, |record| record.bytes());
         let reach = self.reach(op.command, &path, record);
-        let unpacked = (reach.packed * UNPACKED_BYTES_MAX as u64).min(HEAD_BYTES * held);
-        let added = reach.matches.saturating_mul(bytes + text.len() as u64);
-        let growth = (added.min(BYTES_MAX as u64) + reach.heads * HEAD_BYTES + unpacked)
-            .min(BYTES_MAX as u64);
+        let added = reach.matches.saturating_mul(bytes + text.len() as u64).min(BYTES_MAX as u64);
+        let added = added + reach.heads * HEAD_BYTES;
         // Each member of a patch is a place of its own.
         let patched = if op.command == CommandId::JsonMerge { reach.matches * values } else { 0 };
         let places = reach.heads + patched + 1;
-        // A place may lie across two parts, and have a third joined to them.
-        let written = held.min(places.saturating_mul(3 * PART_BYTES as u64)) + growth;
-        if held + growth <= WHOLE_BYTES_MAX as u64 {
-            return whole(name.len(), written);
-        }
-        let parts = (held + growth) / PART_BYTES_MIN as u64 + 1;
-        // Each place may leave a part that is not full.
-        let loose = places.min(parts) * BESIDE_BYTES + written / 8;
-        let content_bytes =
-            Change::cost_of_whole(name.len(), written.max(WHOLE_BYTES_MAX as u64 + 1))
-                + loose
-                + Store::element_cost(2 * parts);
-        let list = Store::demand_of_places(
-            parts * POINTER_BYTES + SHORT_PARTS_BYTES,
-            places + written / PART_BYTES as u64,
-        );
-        Made { content_bytes, demand: Demand::of_any_size(content_bytes).and(list) }
+        let with_unpacked = |held: u64, arrays: u64| {
+            let unpacked = (arrays * UNPACKED_BYTES_MAX as u64).min(HEAD_BYTES * held);
+            changed(name.len(), held, (added + unpacked).min(BYTES_MAX as u64), places)
+        };
+        // A path into a key that is not there is for a document that an operation before this one makes.
+        let most = if held == 0 && !path.is_root() { WHOLE_BYTES_MAX as u64 } else { held };
+        let demand = with_unpacked(most, reach.packed).demand;
+        // Keys are evicted for this estimate. It leaves out the one array that hardly ever is unpacked.
+        let written = with_unpacked(held, reach.packed - 1).content_bytes;
+        let is_replaced = record.is_some_and(|record| !record.value().is_tree());
+        Made { content_bytes: written.saturating_sub(if is_replaced { held } else { 0 }), demand }
     }
 
     /// A path that names one place is not followed: what it finds may change before the operation is applied.
@@ -211,17 +200,38 @@ impl Engine {
         Cow::Owned(staged.unwrap_or_default())
     }
 
-    /// Of the text that is an argument, or was staged for it.
-    fn size_bound(&self, op: &OpRef<'_>, at: usize) -> SizeBound {
-        let (mut bound, argument) = (SizeBound::default(), op.argv().get(at).unwrap_or_default());
-        if !op.has_staged() || op.staged(at).is_none() {
-            bound.add(argument);
-        } else if let Some(record) = self.record(Db::STAGE, argument) {
-            // Damage is told by the command itself.
-            let _ = record.value().read(0..record.value().len(), |piece| bound.add(piece));
+    /// The bytes in the binary form of the text that is an argument, and the values in it: both at most.
+    fn size_of_value(&self, op: &OpRef<'_>, at: usize) -> (u64, u64) {
+        let (mut bound, text) = (SizeBound::default(), self.argument(op, at));
+        bound.add(&text);
+        // The bound is far too high for many short values. But with FPHA they may come to it.
+        let is_loose = bound.bytes() > 2 * text.len() as u64 + 1024;
+        let is_rounded = op.command == CommandId::JsonSet && op.argv().len() > 5;
+        match is_loose && !is_rounded {
+            true => {
+                (parse(&text, None).map_or(0, |value| value.bytes.len() as u64), bound.values())
+            }
+            false => (bound.bytes(), bound.values()),
         }
-        bound
     }
+}
+
+/// What is written of a document that counts as `held` bytes, grows by `growth`, and changes at so many places.
+fn changed(key_len: usize, held: u64, growth: u64, places: u64) -> Made {
+    // A place may lie across two parts, and have a third joined to them.
+    let written = held.min(places.saturating_mul(3 * PART_BYTES as u64)) + growth;
+    if held + growth <= WHOLE_BYTES_MAX as u64 {
+        return whole(key_len, written);
+    }
+    let parts = (held + growth) / PART_BYTES_MIN as u64 + 1;
+    // Each place may leave a part that is not full.
+    let loose = places.min(parts) * BESIDE_BYTES + written / 8;
+    let content_bytes = Change::cost_of_whole(key_len, written.max(WHOLE_BYTES_MAX as u64 + 1))
+        + loose
+        + Store::element_cost(2 * parts);
+    let pointers = parts * POINTER_BYTES + SHORT_PARTS_BYTES;
+    let list = Store::demand_of_places(pointers, places + written / PART_BYTES as u64);
+    Made { content_bytes, demand: Demand::of_any_size(content_bytes).and(list) }
 }
 
 /// A document of at most so many bytes that is written whole.

@@ -66,6 +66,10 @@ fn fill(replica: &mut Replica, names: &[&str], group: Group, value: &str) {
             "XGROUP CREATE KEY group 0",
         ],
         Group::HyperLogLog => &["PFADD KEY VALUE"],
+        Group::Json => &[
+            r#"JSON.SET KEY $ {"vector":[2,3],"flag":true,"list":[2,[3]]}"#,
+            "JSON.SET KEY $.text QUOTED",
+        ],
         _ => &["SET KEY VALUE"],
     };
     for name in names {
@@ -73,6 +77,7 @@ fn fill(replica: &mut Replica, names: &[&str], group: Group, value: &str) {
             let words = command.split(' ').map(|word| match word {
                 "KEY" => name.as_bytes().to_vec(),
                 "VALUE" => value.into(),
+                "QUOTED" => format!("\"{value}\"").into(),
                 word => word.into(),
             });
             let reply = replica.run(&words.collect::<Vec<_>>());
@@ -104,7 +109,7 @@ fn odd_request(rng: &mut Rng, spec: &'static Spec) -> Vec<Vec<u8>> {
         if begins(&word) {
             options.push(Vec::new());
         }
-        let is_name = word.contains(&b':') && !word.starts_with(b"member");
+        let is_name = word.contains(&b':') && !word.starts_with(b"member") && word[0] != b'{';
         if is_name || rng.one_in(20) {
             let own = rng.one_in(2) && !names.is_empty();
             word = rng.pick(if own { &names } else { &NAMES }).into();

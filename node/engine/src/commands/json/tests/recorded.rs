@@ -241,7 +241,7 @@ impl Past {
     }
 
     /// Why two replies differ; None if nothing explains it.
-    fn explain(&self, command: &str, ours: &Value, theirs: &Value) -> Option<&'static str> {
+    fn explain(&mut self, command: &str, ours: &Value, theirs: &Value) -> Option<&'static str> {
         let exact = Leniency::default();
         if exact.same(ours, theirs) {
             return Some(SAME);
@@ -261,12 +261,12 @@ impl Past {
             || command.ends_with(r#","*"]"#);
         let reasons = [
             (self.has_rounded && is_rounded, "the digits of numbers that FPHA has rounded"),
-            (has("NUMPOWBY") && is_rounded, "the last bit of a power"),
+            (has("NUMPOWBY") && is_rounded, POWER),
             (self.has_removed && is_reordered, "the order of members after a removal"),
             (has("JSON.DEBUG") && has("HELP"), "the words of HELP"),
             (
                 has("EXEC") && ours.is_array() && (theirs.is_null() || theirs.get("*").is_some()),
-                "a write that changes nothing breaks no WATCH here",
+                UNBROKEN,
             ),
             (
                 our_text.contains("127 levels") && theirs.is_null(),
@@ -283,11 +283,17 @@ impl Past {
                 "RedisJSON fails at a match within one that it has cleared",
             ),
         ];
-        reasons.into_iter().find(|(holds, _)| *holds).map(|(_, why)| why).or(self.parted)
+        let why = reasons.into_iter().find(|(holds, _)| *holds).map(|(_, why)| why);
+        if matches!(why, Some(POWER | UNBROKEN)) {
+            self.parted = why;
+        }
+        why.or(self.parted)
     }
 }
 
 const SAME: &str = "the same";
+const POWER: &str = "the last bit of a power";
+const UNBROKEN: &str = "a write that changes nothing breaks no WATCH here";
 
 #[test]
 fn replies_are_those_of_redisjson() {
