@@ -1,10 +1,10 @@
 //! Commands, transactions and scripts that are longer than a record of the log: done whole or not at all.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_tests::cluster::{Cluster, open};
 use cairn_tests::node::NodeOptions;
-use cairn_tests::process::eventually;
+use cairn_tests::process::{assert_in_time, eventually};
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -13,8 +13,21 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const SETS: usize = 80_000;
 const MEMBERS: usize = 100_000;
 
+/// A follower waits so long for its leader's answer, and then closes its client's connection.
+const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+
+/// The reply that `call` gets. A busy machine may take longer for a long command than a follower waits.
+fn answered(call: impl FnOnce() -> std::io::Result<Reply>) -> Reply {
+    let start = Instant::now();
+    let reply = call();
+    if reply.is_err() {
+        assert_in_time(start.elapsed(), LEADER_ANSWERS_WITHIN);
+    }
+    reply.expect("a reply")
+}
+
 fn ask(conn: &mut Conn, args: &[&str]) -> Reply {
-    conn.call(args).expect("a reply")
+    answered(|| conn.call(args))
 }
 
 /// Sends a transaction whole, as client libraries do, and takes the reply to its EXEC.
@@ -43,7 +56,7 @@ fn wide(name: &str, key: &str, words: impl Fn(usize) -> Vec<String>) -> Vec<Stri
 
 /// All that the issue of a long command can be, each with what Redis answers.
 fn write_all(conn: &mut Conn) {
-    let done = exec(conn, sets(1)).expect("a reply");
+    let done = answered(|| exec(conn, sets(1)));
     assert_eq!(done.items().len(), SETS, "{}", done.text());
     assert!(done.items().iter().all(|reply| reply.text() == "OK"));
     let member = |n: usize| format!("{n:0>50}");
@@ -54,7 +67,7 @@ fn write_all(conn: &mut Conn) {
         wide("RPUSH", "list", |n| vec![member(n)]),
     ];
     for command in commands {
-        let reply = conn.call(&command).expect("a reply");
+        let reply = answered(|| conn.call(&command));
         assert_eq!(reply.int(), Some(MEMBERS as i64), "{} {}", command[0], reply.text());
     }
     // A job with a file in it.
@@ -64,7 +77,7 @@ fn write_all(conn: &mut Conn) {
     let sha = ask(conn, &["SCRIPT", "LOAD", "return redis.call('RPUSH', KEYS[1], ARGV[1])"]).text();
     let job = "j".repeat(1000);
     let jobs = (0..5000).map(|_| ["EVALSHA", &sha, "1", "jobs", &job].map(str::to_owned).to_vec());
-    let done = exec(conn, jobs).expect("a reply");
+    let done = answered(|| exec(conn, jobs));
     assert_eq!(done.items().last().and_then(Reply::int), Some(5000), "{}", done.text());
     let fill = "for i = 1, 200000 do redis.call('SET', 'script:' .. i, 'value') end return 'done'";
     assert_eq!(ask(conn, &["EVAL", fill, "0"]).text(), "done");
