@@ -72,7 +72,15 @@ impl Request {
 }
 
 /// Commands that read or delete whichever keys an index has.
-const THROUGH_AN_INDEX: [&str; 4] = ["ft.aggregate", "ft.dropindex", "ft.search", "ft.tagvals"];
+const THROUGH_AN_INDEX: [&str; 7] = [
+    "ft.aggregate",
+    "ft.dropindex",
+    "ft.hybrid",
+    "ft.info",
+    "ft.profile",
+    "ft.search",
+    "ft.tagvals",
+];
 
 fn requests() -> Vec<Request> {
     // What has subcommands, and does nothing by itself, cannot be asked for.
@@ -202,6 +210,11 @@ fn every_command_is_held_to_what_its_user_may_do() {
     let node = NodeOptions::new(scratch.path()).start();
     let (mut admin, users, requests) = (node.connect(), users(), requests());
     make(&mut admin, &users);
+    // The requests name this index, and it covers all keys.
+    assert_eq!(
+        admin.call(&["FT.CREATE", "1", "SCHEMA", "1", "TAG"]).expect("answered").text(),
+        "OK"
+    );
     let mut wrong = Vec::new();
     for (user, rules) in &users {
         let mut conn = open(node.address(), PATIENCE).expect("it listens");
