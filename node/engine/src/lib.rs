@@ -39,6 +39,8 @@ pub mod rdb;
 mod read;
 mod recency;
 mod reclaim;
+#[cfg(test)]
+mod recordings;
 mod rehearsal;
 mod running;
 pub mod script;

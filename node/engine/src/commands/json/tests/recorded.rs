@@ -4,8 +4,6 @@
 //! test says so and passes.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 
 use cairn_protocol::command::{AnsweredBy, help, resolve};
@@ -15,32 +13,8 @@ use cairn_store::Db;
 use serde_json::{Value, json};
 
 use crate::commands::test::Bench;
+use crate::recordings::{bytes, recorded};
 use crate::{Asks, At, ENGINE_VERSION, Rehearsal, Scripts, Watch, encode_exec};
-
-fn recorded() -> Option<Vec<Value>> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/json/replies.jsonl.gz");
-    if !path.exists() {
-        println!("no recorded replies beside the repository: nothing was compared");
-        return None;
-    }
-    let unpacked = Command::new("gzip").arg("-dc").arg(path).output().expect("gzip runs");
-    assert!(unpacked.status.success());
-    let lines = unpacked.stdout.split(|&byte| byte == b'\n').filter(|line| !line.is_empty());
-    Some(lines.map(|line| serde_json::from_slice(line).expect("JSON")).collect())
-}
-
-/// A text of the recording. Bytes that are none stand there in base 64.
-fn bytes(text: &Value) -> Vec<u8> {
-    let Some(coded) = text.get("b64").and_then(Value::as_str) else {
-        return text.as_str().expect("a text").as_bytes().to_vec();
-    };
-    let digits = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let values = coded.bytes().filter_map(|byte| digits.iter().position(|&digit| digit == byte));
-    let bits: Vec<bool> =
-        values.flat_map(|value| (0..6).rev().map(move |bit| value >> bit & 1 == 1)).collect();
-    let whole = bits.chunks_exact(8);
-    whole.map(|bits| bits.iter().fold(0, |byte, &bit| byte << 1 | u8::from(bit))).collect()
-}
 
 /// A reply as the recording has it.
 fn read(rest: &mut &[u8]) -> Value {
@@ -297,7 +271,7 @@ const UNBROKEN: &str = "a write that changes nothing breaks no WATCH here";
 
 #[test]
 fn replies_are_those_of_redisjson() {
-    let Some(lines) = recorded() else { return };
+    let Some(lines) = recorded("json") else { return };
     let (mut scripts, mut counts) = (Scripts::new(64 << 20), BTreeMap::<_, u32>::new());
     for stream in lines.chunk_by(|one, other| one["stream"] == other["stream"]) {
         let proto = if stream[0]["proto"] == 3 { Proto::Resp3 } else { Proto::Resp2 };

@@ -4,39 +4,12 @@
 //! test says so and passes.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::Command;
 
 use serde_json::Value;
 
 use super::index_all;
 use crate::commands::test::Bench;
-
-fn recorded() -> Option<Vec<Value>> {
-    let path =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/search/replies.jsonl.gz");
-    if !path.exists() {
-        println!("no recorded replies beside the repository: nothing was compared");
-        return None;
-    }
-    let unpacked = Command::new("gzip").arg("-dc").arg(path).output().expect("gzip runs");
-    assert!(unpacked.status.success());
-    let lines = unpacked.stdout.split(|&byte| byte == b'\n').filter(|line| !line.is_empty());
-    Some(lines.map(|line| serde_json::from_slice(line).expect("JSON")).collect())
-}
-
-/// A text of the recording. Bytes that are none stand there in base 64.
-fn bytes(text: &Value) -> Vec<u8> {
-    let Some(coded) = text.get("b64").and_then(Value::as_str) else {
-        return text.as_str().unwrap_or_default().as_bytes().to_vec();
-    };
-    let digits = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let values = coded.bytes().filter_map(|byte| digits.iter().position(|&digit| digit == byte));
-    let bits: Vec<bool> =
-        values.flat_map(|value| (0..6).rev().map(move |bit| value >> bit & 1 == 1)).collect();
-    let whole = bits.chunks_exact(8);
-    whole.map(|bits| bits.iter().fold(0, |byte, &bit| byte << 1 | u8::from(bit))).collect()
-}
+use crate::recordings::{bytes, recorded};
 
 fn words(command: &Value) -> Vec<Vec<u8>> {
     command.as_array().expect("words").iter().map(bytes).collect()
@@ -149,7 +122,7 @@ fn computed(reply: &Value, is_sorted: bool) -> Vec<BTreeMap<String, String>> {
 
 /// Asks what was recorded of one command, and compares.
 fn replay(command: &str, agree: impl Fn(&[Vec<u8>], &Value, &Value) -> bool) -> (u32, Vec<String>) {
-    let Some(lines) = recorded() else { return (0, Vec::new()) };
+    let Some(lines) = recorded("search") else { return (0, Vec::new()) };
     let loads: BTreeMap<String, &Value> = lines
         .iter()
         .filter_map(|line| Some((line.get("set")?.to_string(), line.get("load")?)))

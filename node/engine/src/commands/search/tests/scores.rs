@@ -26,7 +26,8 @@ fn bm25(with_term: f64, frequency: f64, len: f64) -> f64 {
 #[test]
 fn each_scorer_follows_its_formula() {
     let (in_a, in_b, dog) = (bm25(2.0, 4.0, 6.0), bm25(2.0, 1.0, 4.0), bm25(2.0, 3.0, 4.0));
-    let rows: &[(&str, &str, &[(&str, f64)])] = &[
+    type Scored<'a> = &'a [(&'a str, f64)];
+    let rows: &[(&str, &str, Scored<'_>)] = &[
         ("fox", "BM25STD", &[("a", in_a), ("b", in_b)]),
         ("@title:fox", "BM25STD", &[("a", in_a)]),
         ("fox=>{$weight: 2}", "BM25STD", &[("a", 2.0 * in_a), ("b", 2.0 * in_b)]),

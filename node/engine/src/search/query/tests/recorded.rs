@@ -4,30 +4,14 @@
 //! The replies lie beside the repository, in `shared/search`; its README describes them. Where they
 //! are missing, the test says so and passes.
 
-use std::path::Path;
-use std::process::Command;
-
 use serde_json::Value;
 
 use super::super::ast::{Kind, Node, TagValue};
 use super::*;
+use crate::recordings::recorded;
 use crate::search::text::fuzzy::Fuzzy;
 use crate::search::text::terms::{STEM_MARK, Terms, stem_term};
 use crate::search::text::wildcard::Pattern;
-
-/// The recorded lines, or `None` where they are missing.
-fn recorded() -> Option<Vec<Value>> {
-    let path =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/search/replies.jsonl.gz");
-    if !path.exists() {
-        println!("no recorded replies beside the repository: nothing was compared");
-        return None;
-    }
-    let unpacked = Command::new("gzip").arg("-dc").arg(path).output().expect("gzip runs");
-    assert!(unpacked.status.success());
-    let lines = unpacked.stdout.split(|&byte| byte == b'\n').filter(|line| !line.is_empty());
-    Some(lines.map(|line| serde_json::from_slice(line).unwrap()).collect())
-}
 
 /// A document as the index sees it.
 struct Document {
@@ -173,7 +157,7 @@ fn matches(node: &Node, document: &Document, fields: &Fields) -> bool {
 
 #[test]
 fn queries_find_what_redisearch_found() {
-    let Some(lines) = recorded() else { return };
+    let Some(lines) = recorded("search") else { return };
     let mut indexes = BTreeMap::new();
     let (mut read, mut compared, mut refused_by_both, mut wrong) = (0, 0, 0, Vec::new());
     for line in lines {
