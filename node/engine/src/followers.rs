@@ -10,7 +10,7 @@ use cairn_store::{Db, Demand, Record, Store, Ways};
 use crate::apply::Engine;
 use crate::commands::search::keys_of_index;
 use crate::data::json::Document;
-use crate::json_room::given_document;
+use crate::json_room::given_documents;
 use crate::keyspace::derived::{Places, Request};
 use crate::search::catalogue;
 
@@ -128,7 +128,8 @@ impl Engine {
         // Whatever one of them holds may come to another.
         let moves =
             !matches!(spec.space, Space::Deleted | Space::Evicted | Space::Indexed | Space::Index);
-        let names_fields = spec.categories.contains(Categories::HASH);
+        let fields = spec.categories.contains(Categories::HASH).then_some(argv);
+        let edits_document = spec.space == Space::Document;
         // What else a command makes of other keys is nothing that an index covers.
         let made = match spec.space {
             Space::Restored | Space::Document => self.made(op).content_bytes,
@@ -138,14 +139,14 @@ impl Engine {
         let view = self.store.view();
         let records: Vec<Option<Record<'_>>> =
             names.iter().map(|name| self.record(db, name)).collect();
-        let mut sum = Places::default();
+        let (mut sum, documents) = (Places::default(), given_documents(op));
         for (name, record) in names.iter().zip(&records).filter(|(name, _)| is_followed(name)) {
             let sources: &[Option<Record<'_>>] =
                 if moves && names.len() < 8 { &records } else { std::slice::from_ref(record) };
-            let parsed = given_document(op, name);
-            let given = parsed.as_ref().map(|parsed| Document::of(&parsed.bytes));
+            let parsed = documents.get(name).and_then(Option::as_ref);
+            let given = parsed.map(|parsed| Document::of(&parsed.bytes));
             let made_bytes = if given.is_some() { 0 } else { made };
-            let request = Request { argv, names_fields, made_bytes, given };
+            let request = Request { key: name, fields, edits_document, made_bytes, given };
             for derived in &self.derived {
                 if dbs.iter().any(|db| derived.depends_on(*db, name)) {
                     let places = derived.places(&view, sources, &request);

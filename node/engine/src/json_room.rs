@@ -54,18 +54,28 @@ fn targets(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = Target<'_
     })
 }
 
-/// A document that has nothing but the value which an operation puts into a key, at its place. None where the
-/// arguments alone do not tell that.
-pub(crate) fn given_document(op: &OpRef<'_>, name: &[u8]) -> Option<Parsed> {
+/// For each key into which an operation puts a value, a document that has nothing but this value at its place. None
+/// where the arguments alone do not tell that.
+pub(crate) fn given_documents<'a>(op: &'a OpRef<'_>) -> BTreeMap<&'a [u8], Option<Parsed>> {
     use CommandId as Id;
-    let argv = op.argv();
-    let mut targets = targets(op.command, argv).filter(|target| argv.get(target.key) == Some(name));
-    let (target, None) = (targets.next()?, targets.next()) else { return None };
+    let (argv, mut given) = (op.argv(), BTreeMap::new());
     if op.has_staged() || !matches!(op.command, Id::JsonSet | Id::JsonMSet | Id::JsonMerge) {
-        return None;
+        return given;
     }
-    let (mut path, mut text) =
-        (Path::parse(target.path).ok()?, argv.get(target.values.start)?.to_vec());
+    for target in targets(op.command, argv) {
+        let (Some(name), Some(text)) = (argv.get(target.key), argv.get(target.values.start)) else {
+            continue;
+        };
+        given
+            .entry(name)
+            .and_modify(|twice| *twice = None)
+            .or_insert_with(|| at_its_place(target.path, text));
+    }
+    given
+}
+
+fn at_its_place(path: &[u8], text: &[u8]) -> Option<Parsed> {
+    let (mut path, mut text) = (Path::parse(path).ok()?, text.to_vec());
     while !path.is_root() {
         let (before, Last::Name(name)) = path.split_last()? else { return None };
         text = [b"{\"", name, b"\":", &text, b"}"].concat();

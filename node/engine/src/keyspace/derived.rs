@@ -52,9 +52,11 @@ pub(crate) trait Derived: Send + Sync {
 
 /// What a command says that changes a key.
 pub(crate) struct Request<'a> {
-    pub(crate) argv: Argv<'a>,
-    /// It changes only the fields of a hash that it names.
-    pub(crate) names_fields: bool,
+    pub(crate) key: &'a [u8],
+    /// Its arguments, if it changes only the fields of a hash that it names.
+    pub(crate) fields: Option<Argv<'a>>,
+    /// It may change any part of a JSON document.
+    pub(crate) edits_document: bool,
     /// Bytes that it makes of more than its arguments.
     pub(crate) made_bytes: u64,
     /// The values that it puts into a JSON document, each at its place, where they are known.

@@ -2,6 +2,7 @@
 
 use cairn_store::{Record, Store, View};
 
+use crate::data::json::Document;
 use crate::keyspace::derived::{Places, Request};
 use crate::search::definition::{Definition, Field, Kind};
 use crate::search::document::{Place, Value, each, is_of, values_in, values_of};
@@ -50,8 +51,7 @@ pub(super) fn places(
     records: &[Option<Record<'_>>],
     request: &Request<'_>,
 ) -> Places {
-    let argv = request.argv;
-    let names = argv.iter().map(<[u8]>::len).max().unwrap_or(0).min(KEY_MAX) as u64;
+    let names = request.key.len().min(KEY_MAX) as u64;
     let mut places = Places { count: OWN_PLACES, bytes: 2 * (names + BESIDE_BYTES) + 2000 };
     let records = || records.iter().flatten().filter(|record| is_of(definition.source, record));
     for field in &definition.fields {
@@ -59,25 +59,26 @@ pub(super) fn places(
         places.bytes += BESIDE_BYTES;
         let mut is_named = false;
         let mut unknown_bytes = request.made_bytes;
-        match &field.place {
-            Place::Member(name) => {
+        match (&field.place, request.fields, &request.given) {
+            (Place::Member(name), Some(argv), _) => {
                 for at in (1..argv.len()).filter(|&at| argv[at] == name[..]) {
                     is_named = true;
                     add(&mut places, field, Value::Text(argv.get(at + 1).unwrap_or_default()));
                 }
             }
             // A change elsewhere in the document may bring any of its values to such a path.
-            Place::Path(path) if !path.is_steady() => {
-                unknown_bytes += argv.total_bytes() as u64;
+            (Place::Path(path), _, given) if request.edits_document && !path.is_steady() => {
+                unknown_bytes += given.as_ref().map_or(0, Document::len_bytes) as u64;
                 unknown_bytes += records().map(Store::counted_bytes).max().unwrap_or(0);
             }
-            Place::Path(_) => {
-                let given = request.given.as_ref().and_then(|given| values_in(given, field).ok());
-                each(&given.unwrap_or_default()).for_each(|value| add(&mut places, field, value));
+            (Place::Path(_), _, Some(given)) => {
+                let values = values_in(given, field).unwrap_or_default();
+                each(&values).for_each(|value| add(&mut places, field, value));
             }
+            _ => {}
         }
         add_unknown(&mut places, field, unknown_bytes);
-        if request.names_fields && !is_named {
+        if request.fields.is_some() && !is_named {
             continue;
         }
         for record in records() {
