@@ -183,6 +183,8 @@ fn options_that_are_not_there_are_errors_that_say_so() {
         ("FT.CREATE~i~SCHEMA~a~TAG~b", "needs a type"),
         ("FT.CREATE~people~SCHEMA~a~TAG", "Index already exists"),
         ("FT.SEARCH~people~*~EXPLAINSCORE", "EXPLAINSCORE is not supported"),
+        ("FT.AGGREGATE~people~*~FILTER~@aeg > 1", "`aeg` not loaded nor in schema"),
+        ("FT.AGGREGATE~people~*~GROUPBY~1~@tags~SORTBY~1~@age", "GROUPBY leaves only"),
         ("FT.SEARCH~people~*~SORTBY~nothing", "not loaded nor in schema"),
     ] {
         let reply = run(&mut bench, command);

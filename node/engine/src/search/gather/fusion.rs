@@ -24,7 +24,9 @@ impl Gathering<'_> {
         let matches = self.matches()?;
         let scores = self.scores(&matches.all)?;
         let mut found = self.found(&matches, &scores);
-        let columns = self.aggregated(asked, &mut found)?;
+        let yielded = [fusion.text_score_as, fusion.vector_score_as, fusion.score_as];
+        let yielded: Vec<&[u8]> = yielded.into_iter().flatten().collect();
+        let columns = self.aggregated(asked, &yielded, &mut found)?;
         for number in scores.best(fusion.window) {
             let score = scores.of(number);
             found.hits.extend(self.hit(number, &columns)?.map(|hit| Hit { score, ..hit }));

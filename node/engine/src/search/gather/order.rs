@@ -4,14 +4,14 @@ use cairn_protocol::number::parse_f64;
 use roaring::RoaringBitmap;
 
 use super::Gathering;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::search::arguments::property_name;
 use crate::search::definition::{Field, Kind};
 use crate::search::document::{Value as Stored, each, values_of};
 use crate::search::evaluate::FIELD_WORK;
 use crate::search::expression::Value;
 use crate::search::index::State;
-use crate::search::pipeline::compare;
+use crate::search::pipeline::{compare, unknown_property};
 use crate::search::postings::{NUMERIC, Number, behind, last_number, ordered_bits};
 use crate::search::request::Listing;
 use crate::search::text::case::lower_case;
@@ -40,12 +40,9 @@ impl<'a> Gathering<'a> {
         let field = fields.iter().find(|field| field.name == name);
         let field = field
             .or_else(|| fields.iter().find(|field| field.name == *path || field.path == *path));
-        field.map(SortedBy::Field).ok_or_else(|| {
-            let name = name.escape_ascii();
-            Failure::text(format!(
-                "ERR Property `{name}` not loaded nor in schema: SORTBY takes a field of the index"
-            ))
-        })
+        field
+            .map(SortedBy::Field)
+            .ok_or_else(|| unknown_property(&name, "SORTBY takes a field of the index"))
     }
 
     /// The value that a document is sorted by.

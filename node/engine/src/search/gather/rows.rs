@@ -10,7 +10,9 @@ use crate::search::document::{Place, Style, show_all, shown};
 use crate::search::evaluate::FIELD_WORK;
 use crate::search::expression::Value;
 use crate::search::part::{Found, Hit};
-use crate::search::pipeline::{KEY, Row, SCORE, looked_at, property_bytes, row_bytes};
+use crate::search::pipeline::{
+    KEY, Row, SCORE, needed, property_bytes, row_bytes, unknown_property,
+};
 use crate::search::postings::Number;
 use crate::search::request::Aggregation;
 use crate::search::score::Scores;
@@ -104,16 +106,28 @@ impl Gathering<'_> {
         Ok(row)
     }
 
-    /// The columns of an aggregation, and those of them that are numbers kept as text.
-    pub(super) fn aggregated(&self, asked: &Aggregation, found: &mut Found) -> Outcome<Columns> {
+    /// The columns of an aggregation, and those of them that are numbers kept as text. The node that was asked adds
+    /// the properties of `later`.
+    pub(super) fn aggregated(
+        &self,
+        asked: &Aggregation,
+        later: &[&[u8]],
+        found: &mut Found,
+    ) -> Outcome<Columns> {
         let definition: &Definition = self.evaluation.definition;
         let mut loads: Vec<Load> = self.yielded().collect();
         loads.extend(asked.adds_scores.then(|| Load::of(SCORE)));
         loads.extend(asked.loads.iter().cloned());
-        let is_known = |name: &Vec<u8>| definition.field(name).is_some() || name == KEY;
-        loads.extend(
-            looked_at(&asked.steps).into_iter().filter(is_known).map(|name| Load::of(&name)),
-        );
+        for name in needed(&asked.steps)? {
+            if definition.field(&name).is_some() || name == KEY {
+                loads.push(Load::of(&name));
+            } else if !(asked.loads_all
+                || later.contains(&&name[..])
+                || loads.iter().any(|load| load.name == name))
+            {
+                return Err(unknown_property(&name, "LOAD it, or name a field of the index"));
+            }
+        }
         let is_numeric = |load: &&Load| {
             definition.field(&load.path).is_some_and(|(_, field)| field.kind == Kind::Numeric)
         };
@@ -126,7 +140,7 @@ impl Gathering<'_> {
         let matches = self.matches()?;
         let scores = if asked.adds_scores { self.scores(&matches.all)? } else { Scores::default() };
         let mut found = self.found(&matches, &scores);
-        let columns = self.aggregated(asked, &mut found)?;
+        let columns = self.aggregated(asked, &[], &mut found)?;
         for (number, distance) in matches.in_order() {
             self.evaluation.charge(2)?;
             let hit = match columns.named.is_empty() && !columns.has_all {

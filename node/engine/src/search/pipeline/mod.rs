@@ -12,7 +12,7 @@ pub(crate) use sort::compare;
 
 use super::budget::Budget;
 use super::expression::{Expression, Row as Properties, Value};
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 
 /// The property that has a document's key.
 pub(crate) const KEY: &[u8] = b"__key";
@@ -95,24 +95,63 @@ pub(crate) fn row_bytes(row: &[(Vec<u8>, Value)]) -> u64 {
     PROPERTY_BYTES + row.iter().map(|(name, value)| property_bytes(name, value)).sum::<u64>()
 }
 
-/// The properties that steps look at before a group hides them.
-pub(crate) fn looked_at(steps: &[Step]) -> Vec<Vec<u8>> {
-    let mut names: Vec<Vec<u8>> = Vec::new();
-    for step in steps {
-        match step {
+impl Step {
+    /// The properties that it looks at.
+    fn looked_at(&self) -> Vec<Vec<u8>> {
+        let mut names: Vec<Vec<u8>> = Vec::new();
+        match self {
             Step::Apply(expression, _) | Step::Filter(expression) => {
                 expression.properties(&mut |name| names.push(name.to_vec()));
             }
             Step::Group(by, reducers) => {
                 names.extend(by.iter().cloned());
                 reducers.iter().for_each(|reducer| names.extend(reducer.kind.looked_at()));
-                break;
             }
             Step::Sort(by, _) => names.extend(by.iter().map(|(name, _)| name.clone())),
             Step::Limit(..) => {}
         }
+        names
     }
-    names
+}
+
+/// The properties that steps need of the documents: those that no step before has made.
+///
+/// # Errors
+/// A step looks at a property that a group before it has hidden.
+pub(crate) fn needed(steps: &[Step]) -> Outcome<Vec<Vec<u8>>> {
+    let (mut needed, mut made, mut is_grouped) = (Vec::new(), BTreeSet::new(), false);
+    for step in steps {
+        for name in step.looked_at().into_iter().filter(|name| !made.contains(name)) {
+            if is_grouped {
+                return Err(unknown_property(
+                    &name,
+                    "GROUPBY leaves only its own properties and reducers",
+                ));
+            }
+            needed.push(name);
+        }
+        match step {
+            Step::Apply(_, name) => drop(made.insert(name.clone())),
+            Step::Group(by, reducers) => {
+                made = by
+                    .iter()
+                    .chain(reducers.iter().map(|reducer| &reducer.name))
+                    .cloned()
+                    .collect();
+                is_grouped = true;
+            }
+            Step::Filter(_) | Step::Sort(..) | Step::Limit(..) => {}
+        }
+    }
+    Ok(needed)
+}
+
+/// The error for a property that no row can have. Without it a misspelt name would silently filter out all rows.
+pub(crate) fn unknown_property(name: &[u8], remedy: &str) -> Failure {
+    Failure::text(format!(
+        "ERR Property `{}` not loaded nor in schema: {remedy}",
+        name.escape_ascii()
+    ))
 }
 
 impl Rows {

@@ -72,7 +72,7 @@ impl Aggregation {
             read.loads.push(Load::of(KEY));
             read.adds_scores = fusion.score_as.is_none();
         }
-        read.adds_scores |= pipeline::looked_at(&read.steps).iter().any(|name| name == SCORE);
+        read.adds_scores |= pipeline::needed(&read.steps)?.iter().any(|name| name == SCORE);
         if !read.steps.iter().any(|step| matches!(step, Step::Limit(..))) {
             read.steps.push(Step::Limit(0, FUSED_ROWS));
         }
