@@ -34,7 +34,8 @@ def _client(nodes: Nodes, way: str) -> Any:
     database in one shard, or a client that knows of slots."""
     if way == "database":
         return redis.Redis.from_url(f"{nodes.url}/1")
-    return redis.RedisCluster("127.0.0.1", nodes.direct_port)
+    # Through such a client redisvl reads FT.INFO as a list, which it is only in RESP2.
+    return redis.RedisCluster("127.0.0.1", nodes.direct_port, protocol=2)
 
 
 @pytest.mark.parametrize("way", ["database", "slots"])
