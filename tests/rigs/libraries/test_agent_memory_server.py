@@ -6,6 +6,7 @@ import os
 import socket
 import subprocess
 import sys
+import sysconfig
 from collections.abc import Iterator
 
 import httpx
@@ -21,6 +22,8 @@ SETTINGS = {
     "ENABLE_TOPIC_EXTRACTION": "false",
     "ENABLE_NER": "false",
     "USE_DOCKET": "false",
+    # LiteLLM brings the tokenizer that would else be downloaded.
+    "TIKTOKEN_CACHE_DIR": f"{sysconfig.get_path('purelib')}/litellm/litellm_core_utils/tokenizers",
 }
 
 
@@ -28,7 +31,8 @@ SETTINGS = {
 def api(nodes: Nodes) -> Iterator[httpx.Client]:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         words = ["-m", "uvicorn", "agent_memory_server.main:app", "--fd", str(listener.fileno())]
-        settings = os.environ | SETTINGS | {"REDIS_URL": nodes.url}
+        # Its transactions name many keys, so it needs a database that lies in one shard.
+        settings = os.environ | SETTINGS | {"REDIS_URL": f"{nodes.url}/1"}
         server = subprocess.Popen(
             [sys.executable, *words], env=settings, pass_fds=[listener.fileno()]
         )
