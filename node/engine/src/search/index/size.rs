@@ -66,6 +66,8 @@ pub(super) fn places(
                     add(&mut places, field, Value::Text(argv.get(at + 1).unwrap_or_default()));
                 }
             }
+            // No JSON command makes a hash.
+            (Place::Member(_), ..) if request.edits_document => unknown_bytes = 0,
             // A change elsewhere in the document may bring any of its values to such a path.
             (Place::Path(path), _, given) if request.edits_document && !path.is_steady() => {
                 unknown_bytes += given.as_ref().map_or(0, Document::len_bytes) as u64;
