@@ -49,6 +49,9 @@ type Answers = BTreeMap<char, Vec<Reply>>;
 impl Side {
     fn start(address: SocketAddr, protocol: u8) -> Side {
         let mut control = Conn::open(address).expect("it listens");
+        // A client of the play before would take elements, until the server has noticed that it is gone.
+        let mut clients = || control.call(&["INFO", "clients"]).expect("answered").text();
+        assert!(eventually(PATIENCE, || clients().contains("\nblocked_clients:0\r")));
         control.call(&["FLUSHALL"]).expect("answered");
         Side { address, control, clients: BTreeMap::new(), protocol }
     }
