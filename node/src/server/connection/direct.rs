@@ -82,9 +82,14 @@ impl Connection {
     /// Waits a while until somebody leads each shard, so that no client learns of a cluster with holes.
     pub(super) async fn await_leaders(&self) {
         let (start, shared) = (clock::now(), &self.thread.shared);
+        // A leader is known a moment before its direct port is.
+        let is_reached = |leader| {
+            !self.session.is_direct || address_of(shared, leader, self.client.local.ip()).is_some()
+        };
+        let has_leader = |way: &Way| shared.keeper.leader(way).is_some_and(is_reached);
         let is_led = || match self.table() {
-            None => shared.keeper.leader(&Way::Here(shared.shards.first().clone())).is_some(),
-            Some(table) => table.ways_of(0).all(|way| shared.keeper.leader(way).is_some()),
+            None => has_leader(&Way::Here(shared.shards.first().clone())),
+            Some(table) => table.ways_of(0).all(has_leader),
         };
         while start.elapsed() < LED_WITHIN && !is_led() {
             tokio::time::sleep(PAUSE * 10).await;
