@@ -37,10 +37,11 @@ impl Messenger {
         let stop = Arc::new(Notify::new());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let stopped = Arc::clone(&stop);
+        let (begun, beginning) = std::sync::mpsc::channel();
         let work = move || {
             runtime.block_on(async {
                 tokio::select! {
-                    () = notifications::tell_all(&shared) => {}
+                    () = notifications::tell_all(&shared, begun) => {}
                     () = feeds::follow_all(&shared) => {}
                     () = courier::meet(&shared) => {}
                     () = courier::receive(&shared, arrivals) => {}
@@ -56,6 +57,8 @@ impl Messenger {
             });
         };
         let thread = std::thread::Builder::new().name("cairn-messages".to_owned()).spawn(work)?;
+        // The first clients come after this. Else the events of their writes are dropped with those of the log.
+        let _ = beginning.recv();
         Ok((Messenger { stop, thread }, courier::taker(sender)))
     }
 

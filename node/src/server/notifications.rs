@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use cairn_engine::{EventClasses, Events, Happened, Happening, Noted};
@@ -52,8 +53,10 @@ pub fn listen_to(shared: &Shared, replica: &Replica) {
     replica.listen(wanted(shared));
 }
 
-/// Tells whatever happens to the keys of all replicas that this node has, for ever.
-pub async fn tell_all(shared: &Arc<Shared>) {
+/// Tells whatever happens to the keys of all replicas that this node has, for ever. `begun` is dropped once
+/// nothing that happens from then on can be taken for old news.
+pub async fn tell_all(shared: &Arc<Shared>, begun: Sender<()>) {
+    let mut begun = Some(begun);
     let (mut changes, mut telling) =
         (shared.shards.changes(), Vec::<(Arc<Replica>, JoinSet<()>)>::new());
     loop {
@@ -65,28 +68,34 @@ pub async fn tell_all(shared: &Arc<Shared>) {
         for router in &here {
             if !telling.iter().any(|(replica, _)| is(replica, router)) {
                 let (shared, replica) = (Arc::clone(shared), Arc::clone(router.replica()));
+                drop_old_news(&shared, &replica);
                 let (told, mut task) = (Arc::clone(&replica), JoinSet::new());
                 task.spawn(async move { tell(&shared, &told).await });
                 telling.push((replica, task));
             }
         }
+        drop(begun.take());
         if changes.changed().await.is_err() {
             return;
         }
     }
 }
 
-/// The same of one replica.
+/// What the log had when this node started was told before, or to nobody. Who reads that early may keep it.
+fn drop_old_news(shared: &Shared, replica: &Replica) {
+    let watches = Arc::clone(replica.read().watches());
+    if !replica.take_happened(&watches.events).happenings.is_empty() {
+        shared.tracking.forget_kept(shared, &shared.config.get());
+    }
+}
+
+/// Tells whatever happens to the keys of one replica.
 async fn tell(shared: &Shared, replica: &Replica) {
     let bell = Arc::new(Bell::new());
     let watches = Arc::clone(replica.read().watches());
     let ringing = Arc::clone(&bell);
     watches.events.ring_by(Box::new(move || ringing.notify_one()));
     let telling = shared.tracking.tell_of(&watches);
-    // What the log had when this node started was told before, or to nobody. Who reads that early may keep it.
-    if !replica.take_happened(&watches.events).happenings.is_empty() {
-        shared.tracking.forget_kept(shared, &shared.config.get());
-    }
     loop {
         let round = tell_some(shared, replica, &watches.events).await;
         telling.note_told(round);
