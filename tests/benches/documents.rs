@@ -1,4 +1,4 @@
-//! What documents and indexes cost, all in memory:
+//! The costs of documents and indexes, all in memory:
 //!
 //! - `documents`: JSON of a kilobyte set and read, beside hashes of the same bytes, and a flag merged into a
 //!   checkpoint of 200 KB;

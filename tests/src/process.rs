@@ -71,7 +71,7 @@ pub fn wait(child: &mut Child, patience: Duration) -> Option<ExitStatus> {
     }
 }
 
-/// What a test says first that has waited for too long. `.ci/again` runs such a test once more, alone.
+/// The first words of a test that fails because it waited too long. `.ci/again` runs such a test once more, alone.
 const LATE: &str = "late: ";
 
 /// Waits until `condition` holds, for at most `patience`. Returns whether it does.

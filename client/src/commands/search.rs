@@ -44,7 +44,7 @@ pub struct SearchOptions<'a> {
 /// A key with its fields.
 pub type Document = (Vec<u8>, Vec<Field>);
 
-/// What a search has found.
+/// The result of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
     /// How many documents match, returned or not.

@@ -1,6 +1,6 @@
-//! What applying an entry of the log means. Every replica does it by these rules: the one that proposed the entry, those
-//! that follow, and any that replays its log after a start. A rule that only one of them knew would make a replica that
-//! differs.
+//! The rules for applying an entry of the log. Every replica follows them: the one that proposed the entry, its
+//! followers, and any that replays its log after a start. A rule that only one of them knew would make that replica
+//! differ.
 
 use std::fmt;
 

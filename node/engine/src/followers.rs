@@ -1,5 +1,5 @@
-//! What operations take of the pool for data that follow from their keys, told before they are proposed: bounds from
-//! above.
+//! Upper bounds on the room that operations take in the pool for data derived from their keys. The bounds are computed
+//! before the operations are proposed.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::command::keys::keys_of;
@@ -32,7 +32,7 @@ const MAKE_NO_DOCUMENTS: [Categories; 8] = [
 ];
 
 impl Engine {
-    /// What derived data may take for operations of so many bytes, at a glance.
+    /// A quick bound on the room that derived data may take for operations of so many bytes.
     pub fn demand_of_derived_at_most(&self, bytes: u64, ops: u64) -> Demand {
         if self.derived.is_empty() {
             return Demand::default();
@@ -47,7 +47,7 @@ impl Engine {
         Store::demand_of_names(held, places.count, places.bytes)
     }
 
-    /// What derived data may take for an operation.
+    /// The room that derived data may take for an operation.
     pub(crate) fn demand_of_derived(&self, op: &OpRef<'_>, ways: &mut Ways) -> Demand {
         let (places, mut keys) = (self.places(op), Demand::default());
         if op.command == CommandId::FtDropIndex && op.argv().len() > 2 {
@@ -130,7 +130,7 @@ impl Engine {
             !matches!(spec.space, Space::Deleted | Space::Evicted | Space::Indexed | Space::Index);
         let fields = spec.categories.contains(Categories::HASH).then_some(argv);
         let edits_document = spec.space == Space::Document;
-        // What else a command makes of other keys is nothing that an index covers.
+        // An index covers none of the other values that commands make from other keys.
         let made = match spec.space {
             Space::Restored | Space::Document => self.made(op).content_bytes,
             Space::Fields | Space::ExpiringFields if op.has_staged() => self.staged_bytes(op),

@@ -1,4 +1,4 @@
-//! What writes to JSON documents take of the pool, told before they are proposed: bounds from above.
+//! Upper bounds on the room that writes to JSON documents take in the pool, computed before they are proposed.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -19,9 +19,9 @@ use crate::data::json::{
 
 /// Header and fields in a block beside key and document.
 const BESIDE_BYTES: u64 = 96;
-/// What a head or a number grows by, and a name beside its text.
+/// The bytes by which a head or a number grows, and those that a name takes beside its text.
 const HEAD_BYTES: u64 = 9;
-/// What a part takes in the chunks of its list.
+/// The bytes that a part takes in the chunks of its list.
 const POINTER_BYTES: u64 = 16;
 /// Elements so short that they lie in those chunks themselves: the lengths, and the last part.
 const SHORT_PARTS_BYTES: u64 = 2 << 10;
@@ -226,7 +226,7 @@ impl Engine {
     }
 }
 
-/// What is written of a document that counts as `held` bytes, grows by `growth`, and changes at so many places.
+/// The data written for a document that counts as `held` bytes, grows by `growth`, and changes at so many places.
 fn changed(key_len: usize, held: u64, growth: u64, places: u64) -> Made {
     // A place may lie across two parts, and have a third joined to them.
     let written = held.min(places.saturating_mul(3 * PART_BYTES as u64)) + growth;

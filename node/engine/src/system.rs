@@ -1,4 +1,4 @@
-//! What the cluster keeps for itself: records in a database that no client sees, each known by how its name begins.
+//! The cluster's own records. They lie in a database that no client sees, and each is known by how its name begins.
 //!
 //! | record | who owns it | after a rollback | in every shard | swept |
 //! |---|---|---|---|---|
@@ -27,7 +27,7 @@ pub(crate) const GROWING: &[u8] = b"result of BITOP";
 pub enum SystemRecord {
     /// A long argument or an operation that was sent ahead, by its number.
     Staged(u64),
-    /// Who may do what.
+    /// The users and their permissions.
     Users,
     /// A script or a function.
     Script,

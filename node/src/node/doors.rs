@@ -18,7 +18,7 @@ const HTTP_BACKLOG: u32 = 64;
 pub(super) struct Doors {
     plain: Vec<Socket>,
     tls: Vec<Socket>,
-    /// What clients under TLS are shown.
+    /// The certificate that clients under TLS are shown.
     pub(super) certificate: Option<Arc<Certificate>>,
     http: Bound,
     direct: Bound,

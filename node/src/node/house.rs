@@ -1,5 +1,5 @@
-//! What the node does again and again, beside what is done for each shard: it counts, closes idle connections, and
-//! knows the users that its cluster has agreed on.
+//! The node's periodic work, beside that for each shard: it counts, closes idle connections, and learns the users that
+//! its cluster has agreed on.
 
 use super::Node;
 use crate::background::{eviction, expiry};
@@ -20,7 +20,7 @@ impl Node {
         std::future::pending().await
     }
 
-    /// What the node does again and again, beside what is done for each shard: sampling, closing idle connections.
+    /// Does the node's periodic work, beside that for each shard: sampling, closing idle connections.
     pub(super) async fn keep_house(&self) {
         let mut ticks = tokio::time::interval(expiry::EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -84,7 +84,7 @@ impl Node {
     /// agreed one holds. False while there is nobody yet to have it from.
     fn compare_limit(&self) -> bool {
         if self.shared.shards.is_spread() {
-            // What a shard may hold is shared out anew all the time.
+            // The shards' shares of the memory are computed anew all the time.
             return true;
         }
         let replica = self.shared.replica();

@@ -1,4 +1,4 @@
-//! What this machine can give a node: memory for its data, files for its clients.
+//! The resources that this machine can give a node: memory for its data, files for its clients.
 
 use std::path::Path;
 
@@ -54,8 +54,8 @@ pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64,
     Ok(chosen)
 }
 
-/// What was chosen for want of `--memory`, but no less than the limit was so far, as far as this machine
-/// has the memory: a disk that is full at a start may have room again later.
+/// The limit that was chosen for want of `--memory`, raised to the previous limit as far as this machine has the
+/// memory. A disk that is full at a start may have room again later.
 pub(super) fn no_less_than_before(chosen: u64, store: &Store) -> u64 {
     let half_of_ram = machine::memory_bytes().map_or(chosen, |ram| ram / 2);
     let mapped = limit_within(store.capacity_bytes_max());

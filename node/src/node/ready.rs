@@ -52,7 +52,7 @@ pub(super) fn console_text(http: &[SocketAddr]) -> String {
     format!("; {CONSOLE_AT}http://{at}/")
 }
 
-/// What pool and log lie on, for the ready line.
+/// The media that pool and log lie on, for the ready line.
 pub(super) fn medium_text(medium: Medium, dax: Option<Dax>, log_medium: Medium) -> String {
     let mut text = medium.name().to_owned();
     if let Some(Dax { map_sync, instruction }) = dax {
@@ -65,7 +65,7 @@ pub(super) fn medium_text(medium: Medium, dax: Option<Dax>, log_medium: Medium) 
     text
 }
 
-/// What an acknowledged write survives, for INFO.
+/// The failures that an acknowledged write survives, for INFO.
 pub(super) fn durability_on(log_medium: Medium, durability: Durability) -> &'static str {
     match (log_medium, durability) {
         (Medium::Dax, _) => "always (in persistent memory before the answer)",

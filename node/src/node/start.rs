@@ -50,14 +50,14 @@ use crate::shard::threads::committer::Pace;
 /// Descriptors the node needs beside those of its clients.
 const OWN_FILES: u64 = 128;
 
-/// What knows of the clients' side of the node, once there is one.
+/// A handle on the clients' side of the node, set once that side exists.
 type Late = Arc<OnceLock<Weak<Shared>>>;
 
 impl Node {
     /// Recovers what lies in `--dir` and binds the listeners. `started` is when `main` began.
     ///
     /// # Errors
-    /// What is wrong, or that it was told to stop.
+    /// The reason why the node cannot start, or that it was told to stop.
     pub fn start(
         mut settings: Settings,
         started: Instant,
@@ -282,7 +282,7 @@ impl Base {
     }
 }
 
-/// What the clients' side of the node has of others.
+/// The handles that the clients' side of the node gets from its other parts.
 struct Ends {
     metrics: Arc<Metrics>,
     certificate: Option<Arc<Certificate>>,
@@ -290,7 +290,7 @@ struct Ends {
     keeper: Arc<Keeper>,
 }
 
-/// What all connections share.
+/// Makes the state that all connections share.
 fn share(
     settings: Settings,
     base: &Base,

@@ -46,11 +46,11 @@ pub struct CommandLog {
 /// Those that a node keeps.
 #[derive(Debug, Default)]
 pub struct CommandLogs {
-    /// What took long.
+    /// Commands that took long.
     pub slow: CommandLog,
-    /// What was long itself.
+    /// Commands with large requests.
     pub large_requests: CommandLog,
-    /// What was answered much.
+    /// Commands with large replies.
     pub large_replies: CommandLog,
 }
 

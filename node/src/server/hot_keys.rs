@@ -11,7 +11,7 @@ use super::top_keys::TopKeys;
 use crate::ops::entropy::Seeds;
 use crate::ops::{clock, host};
 
-/// What HOTKEYS START asks for.
+/// The options of HOTKEYS START.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wish {
     /// Keys by the time that they take.
@@ -28,7 +28,7 @@ pub struct Wish {
     pub slots: BTreeSet<SlotId>,
 }
 
-/// What some commands took.
+/// The cost of some commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Taken {
     /// Nanoseconds of work.
@@ -44,10 +44,10 @@ impl Taken {
     }
 }
 
-/// What was found since a start.
+/// The findings since a start.
 #[derive(Debug)]
 pub struct Session {
-    /// What was asked for.
+    /// The options that were asked for.
     pub wish: Wish,
     /// When it began, in Unix milliseconds.
     pub started_ms: u64,
@@ -139,7 +139,7 @@ impl Session {
     }
 }
 
-/// What HOTKEYS knows.
+/// The state of HOTKEYS.
 #[derive(Debug, Default)]
 pub struct HotKeys {
     /// Whether commands are to be noted: looked at for each, so it costs nothing where nobody asks.
@@ -154,7 +154,7 @@ impl HotKeys {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// What there is, after its end too.
+    /// The session, also after it has ended.
     pub fn session(&self) -> MutexGuard<'_, Option<Session>> {
         let mut session = self.session.lock();
         if let Some(session) = session.as_mut()

@@ -332,7 +332,7 @@ fn executable() -> String {
 /// A section: its name and how its lines are written.
 type Section = (&'static str, fn(&Snapshot, &mut Lines));
 
-/// What clients look for among the modules, though it is built in: each name with the version whose commands there are.
+/// The modules that clients look for, though they are built in: each name with the version whose commands Cairn has.
 pub(super) const MODULES: [(&str, i64); 2] = [("search", 80800), ("ReJSON", 80800)];
 
 /// In the order of Redis, ours last.

@@ -163,7 +163,7 @@ pub struct Shared {
     pub listening: Mutex<()>,
     /// Commands that took long, and large ones.
     pub command_logs: CommandLogs,
-    /// What the commands on each slot took.
+    /// The cost of the commands on each slot.
     pub slot_stats: SlotStats,
     /// Which keys take the most, while somebody wants to know.
     pub hot_keys: HotKeys,

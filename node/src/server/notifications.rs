@@ -81,7 +81,8 @@ pub async fn tell_all(shared: &Arc<Shared>, begun: Sender<()>) {
     }
 }
 
-/// What the log had when this node started was told before, or to nobody. Who reads that early may keep it.
+/// Drops the changes that the log had when this node started: they were told before, or to nobody. A client that read
+/// so early may have cached old values, and is told to forget them.
 fn drop_old_news(shared: &Shared, replica: &Replica) {
     let watches = Arc::clone(replica.read().watches());
     if !replica.take_happened(&watches.events).happenings.is_empty() {

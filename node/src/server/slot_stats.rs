@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_protocol::slot::{SLOTS, SlotId};
 
-/// What commands took together.
+/// The total cost of some commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Use {
     /// Nanoseconds of work.
@@ -37,7 +37,7 @@ impl SlotStats {
         counters.bytes_out.fetch_add(used.bytes_out, Ordering::Relaxed);
     }
 
-    /// What the commands on keys of `slot` took.
+    /// The cost of the commands on keys of `slot`.
     pub fn of(&self, slot: SlotId) -> Use {
         let Some(all) = self.0.get() else { return Use::default() };
         let Counters { nanos, bytes_in, bytes_out } = &all[usize::from(slot.get())];

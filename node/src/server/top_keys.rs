@@ -24,7 +24,7 @@ struct Weight {
 pub struct TopKeys {
     weights: HashMap<Box<[u8]>, Weight>,
     name_bytes: usize,
-    /// What has been taken from the claims of those that stayed each time.
+    /// The sum of the amounts that each halving took from the claims of the keys that stayed.
     forgotten: u64,
 }
 

@@ -1,5 +1,5 @@
-//! What the process's allocator does with memory that is free again. It is here because to tell it is unsafe; the node
-//! alone does.
+//! The allocator's handling of memory that is free again. This module is here because setting that is unsafe. Only the
+//! node sets it.
 
 /// Blocks up to this length come from memory that the process has.
 #[cfg(target_env = "gnu")]

@@ -119,7 +119,7 @@ pub enum Space {
     Definition,
     /// Gives back an index, and some of its keys if an argument says so.
     Index,
-    /// What an index keeps of the keys that it names, from the fourth argument on.
+    /// The data that an index keeps for the keys that the command names, from the fourth argument on.
     Indexed,
 
     /// Gives back the keys it names, from the first argument on.

@@ -60,7 +60,7 @@ pub(super) fn hsetex(argv: Argv<'_>) -> bool {
     false
 }
 
-/// What XADD says before its id that came with engine version 3. What stands behind the id is data.
+/// The options before XADD's id that came with engine version 3. The arguments behind the id are data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Add {
     /// Groups are asked of entries that go.
@@ -103,7 +103,7 @@ pub(super) fn xadd(argv: Argv<'_>) -> bool {
     add.asks_groups || add.producer.is_some()
 }
 
-/// What says what becomes of deliveries of entries that go.
+/// The options that say what becomes of the deliveries of removed entries.
 const REFERENCES: [&str; 3] = ["KEEPREF", "DELREF", "ACKED"];
 
 /// XTRIM that asks groups of the entries it takes out.

@@ -367,7 +367,7 @@ fn what_is_sent_behind_a_blocked_command_has_its_turn() {
     node.stop();
 }
 
-/// What is there is popped at once, and the first that finds nothing waits, with all behind it.
+/// Elements that are there are popped at once. The first pop that finds nothing waits, with all behind it.
 #[test]
 fn alike_pops_find_what_is_there_and_the_next_one_waits() {
     let (_scratch, node) = start();
@@ -382,7 +382,7 @@ fn alike_pops_find_what_is_there_and_the_next_one_waits() {
     assert_eq!([next(), next()], ["2", "1"]);
     assert!(eventually(PATIENCE, || node.info("blocked_clients") == "1"));
     assert_eq!(ask(&node, &["EXISTS", "behind"]).int(), Some(0));
-    // Who came later does not overtake it.
+    // A client that came later does not overtake it.
     let (mut other, _) = blocked(&node, &["BRPOP", "l", "0"]);
     ask(&node, &["RPUSH", "l", "3"]);
     assert_eq!(next(), "3");

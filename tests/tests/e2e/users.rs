@@ -82,7 +82,7 @@ fn a_user_does_what_it_may_and_no_more() {
         entry[2..10],
         ["reason", "key", "context", "lua", "object", "other", "username", "app"]
     );
-    // Who asks why something was denied is told the command.
+    // The log of denials names the command.
     check(&mut app, &[("GET other", no_key)]);
     let log = admin.call(&["ACL", "LOG", "1"]).expect("answered");
     let client = log.items()[0].items().iter().map(Reply::text).find(|part| part.contains("addr="));

@@ -75,7 +75,7 @@ def _start(words: list[str], log: Path) -> tuple[subprocess.Popen[bytes], str]:
                 stdin=subprocess.PIPE,
                 stdout=output,
                 stderr=output,
-                # What is meant for another server does not concern this one.
+                # `CAIRN_` variables are meant for another server, so this one does not get them.
                 env={name: value for name, value in os.environ.items() if name[:6] != "CAIRN_"},
                 # Ctrl-C is for Python, which then stops the server in order.
                 start_new_session=True,

@@ -28,7 +28,7 @@ pub(crate) trait Derived: Send + Sync {
     /// Whether it depends on a key of this name.
     fn depends_on(&self, db: Db, name: &[u8]) -> bool;
 
-    /// What follows from a key as it is stored, or from its absence. Its time may have passed.
+    /// The data derived from a key as it is stored, or from its absence. The key may have expired.
     fn of(&self, view: &View<'_>, record: Option<&Record<'_>>) -> cairn_store::Result<Vec<u8>>;
 
     /// Has what follows from a key `now` take the place of what did `before`.
@@ -50,7 +50,7 @@ pub(crate) trait Derived: Send + Sync {
     ) -> Places;
 }
 
-/// What a command says that changes a key.
+/// The request of a command that changes a key.
 pub(crate) struct Request<'a> {
     pub(crate) key: &'a [u8],
     /// Its arguments, if it changes only the fields of a hash that it names.
@@ -68,7 +68,7 @@ pub(crate) struct Request<'a> {
 pub(crate) struct Places {
     /// Those that come, go or change.
     pub(crate) count: u64,
-    /// What the new ones count as.
+    /// The bytes that the new places count as.
     pub(crate) bytes: u64,
 }
 
@@ -110,7 +110,7 @@ impl WriteContext<'_> {
 
     #[cold]
     fn look_behind(&mut self) -> cairn_store::Result<()> {
-        // What follows grows without asking.
+        // Derived data grow without asking for room.
         self.room.forget();
         for ((number, db, name), before) in std::mem::take(&mut self.store.followed) {
             let (derived, view) = (&self.store.derived[number], self.store.inner.view());
@@ -222,7 +222,7 @@ mod tests {
         }
     }
 
-    /// What is kept must be what a look at all keys finds.
+    /// The stored data must agree with a scan of all keys.
     fn check(bench: &Bench, what: &str) {
         let view = bench.engine.store().view();
         for db in (0..Db::COUNT).map(Db) {

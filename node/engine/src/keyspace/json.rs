@@ -13,7 +13,7 @@ pub(crate) struct Planned {
     pub(crate) change: Change,
     /// The key keeps its deadline.
     deadline_ms: Option<u64>,
-    /// What the key counts as so far.
+    /// The bytes that the key counts as so far.
     held_bytes: u64,
 }
 

@@ -1,4 +1,4 @@
-//! What writers change beside users' keys: the system's records, and what concerns the shard as a whole.
+//! Writes to data other than users' keys: the system's records, and the state of the shard as a whole.
 
 use cairn_store::{Db, Encoding, Key, Meta, Result, SnapshotOutcome, Type};
 

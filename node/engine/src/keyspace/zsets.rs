@@ -11,14 +11,14 @@ use crate::data::zset::{
 };
 use crate::failure::Outcome;
 
-/// What an edit does about a key that does not exist.
+/// The way in which an edit treats a key that does not exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Missing {
     Create,
     Leave,
 }
 
-/// What an edit needs to know beforehand.
+/// The facts that an edit needs to know beforehand.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ZSetPlan {
     pub(crate) missing: Missing,
@@ -35,7 +35,7 @@ impl ZSetPlan {
     }
 }
 
-/// What is at a key before an edit.
+/// The state of a key before an edit.
 struct Stored<T> {
     meta: Meta,
     /// Bytes of content, as the store counts them.
@@ -205,7 +205,7 @@ fn change_tree<T>(
     Ok((done, changed))
 }
 
-/// What a tree of these members costs.
+/// The cost of a tree of these members.
 fn tree_cost(key: &Key<'_>, members: &[Member]) -> u64 {
     let members: u64 = members.iter().map(|(name, _)| member_cost(name)).sum();
     Store::cost(key.bytes.len(), 0) + members

@@ -1,4 +1,4 @@
-//! What modules write: RedisJSON's documents, and the names of RediSearch's indexes.
+//! The data that modules write: RedisJSON's documents, and the names of RediSearch's indexes.
 //!
 //! ```text
 //! value:  id | pieces | 0          id: a length, with the type's name in 9 x 6 bits and its version in 10
@@ -33,7 +33,7 @@ pub(super) struct Module {
     version: u64,
 }
 
-/// What a module keeps beside all keys.
+/// The data that a module keeps outside all keys.
 pub(super) enum Data {
     Nothing,
     /// The names of indexes.
@@ -92,7 +92,7 @@ impl Module {
     }
 }
 
-/// What stands behind [`KIND`] for the document with this text.
+/// The bytes that follow [`KIND`] for the document with this text.
 #[must_use]
 pub fn json(text: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len() + 20);

@@ -44,7 +44,7 @@ impl Slice {
 }
 
 impl Engine {
-    /// What an index is to take in next, if any waits for keys. Damage is told by the commands that meet it.
+    /// The next keys to index, if any index waits for keys. Damage is reported by the commands that meet it.
     pub fn next_to_index(&self) -> Option<Slice> {
         if self.derived.is_empty() {
             return None;

@@ -46,7 +46,7 @@ fn text(view: &View<'_>, db: Db, kind: u8, name: &[u8]) -> Outcome<Option<Vec<u8
     Ok(record.map(|record| record.value().to_vec()).transpose()?)
 }
 
-/// What a client is told who names an index that is not there. Client libraries look for these words.
+/// The error for a client that names an index that does not exist. Client libraries look for these words.
 fn unknown(name: &[u8]) -> Failure {
     Failure::text(format!("{UNKNOWN} Unknown index name, no such index: '{}'", name.escape_ascii()))
 }
@@ -216,7 +216,7 @@ impl Engine {
         let view = self.store.view();
         let mut derived: Vec<Box<dyn Derived>> = Vec::new();
         for db in (0..Db::COUNT).map(Db) {
-            // What cannot be read is told by the commands that name it.
+            // An index that cannot be read is reported by the commands that name it.
             for name in indexes(&view, db).unwrap_or_default() {
                 if let Ok((index, _)) = find(&view, db, &name) {
                     derived.push(Box::new(index));

@@ -1,4 +1,4 @@
-//! What an index is defined as: which keys it covers, and which of their fields it has.
+//! The definition of an index: which keys it covers, and which of their fields it has.
 //!
 //! A definition is kept as the arguments of its FT.CREATE, and read from them again: what clients may say is parsed in
 //! one place, and options of later versions need no other form.
@@ -24,7 +24,7 @@ const TEXT_VERSION: u8 = 1;
 #[derive(Clone, Debug)]
 pub(crate) struct Definition {
     pub(crate) source: Source,
-    /// What the names of its keys begin with; one of them is empty where it covers all.
+    /// The prefixes of its keys' names. An empty prefix covers all keys.
     pub(crate) prefixes: Vec<Vec<u8>>,
     pub(crate) analysis: Analysis,
     pub(crate) score: f64,
@@ -71,7 +71,7 @@ pub(crate) struct Field {
     pub(crate) described: vector::Described,
 }
 
-/// What a field is searched as.
+/// The type as which a field is searched.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Kind {
     Text { weight: f64, stemmed: bool },
@@ -94,15 +94,15 @@ impl Kind {
 }
 
 impl Definition {
-    /// What stands behind the name in FT.CREATE.
+    /// Parses the arguments that follow the name in FT.CREATE.
     ///
     /// # Errors
-    /// What a person needs who has written that.
+    /// A message that tells the command's author what is wrong.
     pub(crate) fn parse(arguments: Argv<'_>) -> Outcome<Definition> {
         options::definition(arguments)
     }
 
-    /// What stands behind `SCHEMA ADD` in FT.ALTER: more fields.
+    /// Adds the fields that follow `SCHEMA ADD` in FT.ALTER.
     ///
     /// # Errors
     /// As [`Definition::parse`].
@@ -124,7 +124,7 @@ impl Definition {
     /// A definition that was kept: the arguments of FT.CREATE, with those of each FT.ALTER behind them.
     ///
     /// # Errors
-    /// What is wrong with it: it comes from a newer build, or is damaged.
+    /// The definition comes from a newer build, or is damaged.
     pub(crate) fn decode(bytes: &[u8]) -> Outcome<Definition> {
         if bytes.first() != Some(&TEXT_VERSION) {
             return Err(Failure::reply(

@@ -1,4 +1,4 @@
-//! What an index looks at of a key: the values of its fields, as they stand there.
+//! The parts of a key that an index looks at: the values of its fields, as they stand there.
 //!
 //! Hashes and JSON documents differ here and nowhere else.
 
@@ -61,7 +61,7 @@ pub(crate) type Values = Vec<u8>;
 /// Reads the values of all fields of a key.
 ///
 /// # Errors
-/// What the store says.
+/// The errors of the store.
 pub(crate) fn values(
     definition: &Definition,
     view: &View<'_>,

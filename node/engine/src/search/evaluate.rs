@@ -431,7 +431,7 @@ pub(crate) fn terms_of(word: &[u8], stem: Option<&[u8]>) -> Vec<Vec<u8>> {
     terms
 }
 
-/// What the numbers of a field begin with, and the first and last of their bits between two bounds.
+/// The prefix of a field's numbers, and the first and last of their bit patterns between two bounds.
 fn bits_between(field: usize, min: Bound, max: Bound) -> Option<([u8; 2], u64, u64)> {
     let first = ordered_bits(min.value).checked_add(u64::from(!min.inclusive))?;
     let last = ordered_bits(max.value).checked_sub(u64::from(!max.inclusive))?;

@@ -14,7 +14,7 @@ use super::postings::{DOCUMENT, ERROR, KEY, KEY_MAX, Number, Postings, with_numb
 use super::vector::codes;
 use crate::keyspace::derived::{Derived, Places, Request};
 
-/// What is known of an index as a whole, beside its elements.
+/// The state of an index as a whole, beside its elements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State {
     /// The number that was given last.
@@ -44,7 +44,7 @@ impl State {
     }
 }
 
-/// What is known of a document.
+/// The facts that an index keeps about a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Known {
     pub(crate) number: Number,
@@ -87,7 +87,7 @@ pub(crate) fn number_of(tree: &Tree<'_>, key: &[u8]) -> cairn_store::Result<Opti
     Ok(value.and_then(|value| value.try_into().ok()).map(Number::from_be_bytes))
 }
 
-/// What is known of the document of this number, with its key.
+/// The facts about the document of this number, with its key.
 pub(crate) fn document<'a>(
     tree: &Tree<'a>,
     number: Number,
@@ -267,7 +267,7 @@ fn free_number(tree: &Tree<'_>, last: u64) -> cairn_store::Result<Number> {
     }
 }
 
-/// What a changed key comes to.
+/// The changes to an index that follow from a changed key.
 #[derive(Default)]
 struct Change<'a> {
     /// Fields that differ, with what they had.

@@ -126,7 +126,7 @@ pub(crate) struct Postings {
 }
 
 impl Postings {
-    /// What the values of a field come to.
+    /// The postings that the values of a field give.
     ///
     /// # Errors
     /// Why the document cannot be indexed: a value has the wrong type.

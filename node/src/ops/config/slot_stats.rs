@@ -2,7 +2,7 @@
 
 use super::values::{one_of, text_value};
 
-/// What is counted for each slot.
+/// The metrics that are counted for each slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotMetrics {
     /// The time that commands take.

@@ -172,7 +172,7 @@ impl Asker<'_> {
     }
 }
 
-/// What replies to the same question come to.
+/// Merges the replies to the same question into one outcome.
 fn merged(merge: Merge, replies: Vec<Vec<u8>>) -> Outcome {
     let is_error = |reply: &&Vec<u8>| reply.starts_with(b"-");
     if merge == Merge::First {

@@ -51,13 +51,13 @@ pub struct Asker<'a> {
     pub proto: Proto,
     /// Whether its reads count as uses of their keys.
     pub touch: Touch,
-    /// What this node has will do, however old it is.
+    /// This node's own data will do, however old they are.
     pub takes_stale: bool,
     /// Only the shards that this node leads are meant, as clients of Redis Cluster ask each master for what it has.
     pub means_led_here: bool,
 }
 
-/// What a shard is asked.
+/// The part of a command that one shard is asked.
 struct Part {
     way: Way,
     words: Vec<Vec<u8>>,

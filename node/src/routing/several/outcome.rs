@@ -1,16 +1,16 @@
-//! What several shards have answered together.
+//! The combined answer of several shards.
 
 use cairn_protocol::WireError;
 use cairn_protocol::resp::Writer;
 
 use super::snapshots::{Described, write_fields};
 
-/// What became of a command of several shards.
+/// The outcome of a command of several shards.
 #[derive(Debug)]
 pub enum Outcome {
     /// All have done it.
     Done,
-    /// What each has counted, added up.
+    /// The sum of the shards' counts.
     Sum(i64),
     /// A reply for each key, in the order of the keys.
     Each(Vec<Vec<u8>>),
@@ -18,7 +18,7 @@ pub enum Outcome {
     Elements(Vec<(u64, Vec<u8>)>),
     /// A page of a walk through all keys: where it goes on, and what was found.
     Page(u64, Vec<u8>),
-    /// What is known of snapshots: of one, or of all.
+    /// The description of one snapshot, or of all.
     Snapshots(Described),
     /// The whole reply of one of them, in the protocol that was asked for.
     One(Vec<u8>),

@@ -1,11 +1,11 @@
-//! What one shard has answered to a batch, made whole: long reads are executed, and long replies fetched.
+//! One shard's answer to a batch, made whole: long reads are executed, and long replies fetched.
 
 use super::super::Way;
 use super::super::router::Lost;
 use crate::shard::batch::replies::{Sent, ends};
 use crate::shard::batch::{Batch, Submission};
 
-/// What a shard has answered to one command.
+/// A shard's answer to one command.
 #[derive(Clone, Debug, Default)]
 pub struct ShardReply {
     /// The whole reply.
@@ -21,7 +21,7 @@ pub struct LaneReplies {
     pub replies: Vec<u8>,
     /// Where each ends.
     pub ends: Vec<usize>,
-    /// What has yet to be executed, by another shard; empty where nothing has.
+    /// The commands that another shard has yet to execute; empty if there are none.
     pub again: Vec<Option<Sent>>,
 }
 

@@ -1,4 +1,4 @@
-//! What is known of snapshots where several shards hold their parts of each: added up, so that clients see one.
+//! Descriptions of snapshots of which several shards each hold a part. The parts are added up, so that clients see one.
 
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder, Writer};
@@ -10,10 +10,10 @@ use super::{Asker, Outcome, Part};
 /// The fields that tell the same of each part, or of any of them.
 const ALIKE: [&[u8]; 4] = [b"name", b"taken-ms", b"log-index", b"count-max"];
 
-/// What a shard says of a snapshot, or of all: names and values in its order.
+/// A shard's description of a snapshot, or of all: names and values in the shard's order.
 pub type Fields = Vec<(Vec<u8>, Value)>;
 
-/// What is known of snapshots.
+/// A description of snapshots.
 #[derive(Debug)]
 pub enum Described {
     /// Of each.

@@ -204,7 +204,7 @@ enum Counted {
     Ordered { by: Metric, most: usize, is_rising: bool },
 }
 
-/// What is counted of a slot.
+/// A metric that is counted for a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Metric {
     Keys,

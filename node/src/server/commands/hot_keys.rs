@@ -213,7 +213,7 @@ mod tests {
         let wanted = Wish { by_time: true, by_bytes: true, count: 3, longest, sample: 7, slots };
         assert_eq!(read(all, true), Ok(wanted));
         assert!(read(all, false).is_err_and(|error| error.contains("non-cluster mode")));
-        // What is no metric is passed over beside one that is.
+        // An unknown metric is ignored if a known one stands beside it.
         let wish = read("HOTKEYS START METRICS 2 CPU X", false).expect("it is asked for");
         assert_eq!((wish.by_time, wish.by_bytes, wish.count), (true, false, COUNT));
         assert_eq!(ranges(&wish.slots), [(0, 16383)]);

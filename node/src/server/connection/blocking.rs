@@ -155,7 +155,7 @@ impl Connection {
             out.clear();
         }
         if self.session.tracked.is_some() {
-            // What changed while it waited comes before the reply.
+            // Notices of keys that changed while the client waited come before the reply.
             Box::pin(self.hear_of_changes()).await?;
         }
         self.socket.flush(&mut out).await

@@ -1,4 +1,4 @@
-//! What commands did and what they took: counted for INFO, kept for SLOWLOG and COMMANDLOG.
+//! The effects and costs of commands: counted for INFO, kept for SLOWLOG and COMMANDLOG.
 
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{Flags, Spec, resolve};
@@ -68,7 +68,7 @@ impl Connection {
         let (settings, shared) = (self.thread.settings(), &self.thread.shared);
         for ran in commands {
             let bytes = ran.reply_bytes as u64;
-            // What has no reply is not answered too much.
+            // A command without a reply never counts as one with a large reply.
             if bytes > 0 && bytes >= settings.reply_larger_than && is_kept(ran.spec) {
                 let entry = self.entry(bytes, cut_args(ran.spec, ran.argv));
                 shared.command_logs.large_replies.push(entry, settings.large_reply_max_len);
@@ -107,7 +107,7 @@ impl Connection {
         }
         for argv in (0..requests.len()).map(|at| requests.argv(at)) {
             let bytes = request_bytes(argv);
-            // What was no command has not been executed.
+            // A request that names no command has not been executed.
             let spec = resolve(argv).ok().filter(|spec| is_kept(spec));
             if let Some(spec) = spec.filter(|_| bytes >= settings.request_larger_than) {
                 let entry = self.entry(bytes, cut_args(spec, argv));
@@ -117,7 +117,7 @@ impl Connection {
         }
     }
 
-    /// What the logs keep of a command of this client's.
+    /// The entry that the logs keep for a command of this client.
     fn entry(&self, amount: u64, args: Vec<Vec<u8>>) -> Entry {
         Entry {
             id: 0,

@@ -299,7 +299,7 @@ impl<'a> Walk<'a> {
         self.store.mem_arc().word(Cell::new(block, index).at)
     }
 
-    /// What follows from the keys of databases.
+    /// Checks the data that are derived from the keys of databases.
     fn derived(&mut self) -> Result<()> {
         let at = self.word(self.store.root, root::DERIVED)?;
         if at == 0 {

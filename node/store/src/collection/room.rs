@@ -64,8 +64,8 @@ impl Store {
         Demand::of_nodes(all.min(places.saturating_mul(PLACE_BYTES)))
     }
 
-    /// What `count` names take that come, go or change anywhere in second lists which hold `held_bytes`, `bytes` of them
-    /// new: a chunk is copied once, however many of them lie in it.
+    /// The room for `count` names that come, go or change anywhere in second lists. The lists hold `held_bytes`, and
+    /// `bytes` of the names are new. A chunk is copied once, however many of the names lie in it.
     pub fn demand_of_names(held_bytes: u64, count: u64, bytes: u64) -> Demand {
         let all = held_bytes.saturating_add(bytes).saturating_mul(2);
         let each = count.saturating_mul(NAME_PLACE_BYTES);

@@ -22,7 +22,7 @@ pub const MAGIC: u64 = u64::from_ne_bytes(*b"cairnrsm");
 pub const VERSION: u64 = 2;
 /// The version where the pool makes use of more than [`FEATURES`]: its superblocks may not say so yet.
 pub const VERSION_WITH_MORE: u64 = 3;
-/// What builds know that know no version but the first.
+/// The features that a build knows if it knows only the first version.
 pub const FEATURES: u32 = FILLS_LIMIT | STREAMS | OVERFLOWING_KEYS | FIELD_DEADLINES | SPREAD;
 
 /// Where in the pool's file, behind its first superblock, the sequence stands too: a moment before it counts

@@ -83,7 +83,7 @@ pub struct Store {
     pub(crate) chains: Chains,
     pub(crate) hash_key: [u64; 2],
     pub(crate) limit_bytes: u64,
-    /// What the pool makes use of, or did: bits of [`INCOMPAT`](crate::layout::pool::INCOMPAT).
+    /// The features that the pool uses, or has used: bits of [`INCOMPAT`](crate::layout::pool::INCOMPAT).
     pub(crate) features: u32,
     /// Trees that were cut off whole since the pool was opened.
     pub(crate) dropped_trees: u64,

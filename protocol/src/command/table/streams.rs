@@ -42,7 +42,7 @@ const REFERENCES: Arg = Arg::one_of(
     &[Arg::flag("keepref", "KEEPREF"), Arg::flag("delref", "DELREF"), Arg::flag("acked", "ACKED")],
 )
 .optional();
-/// Who sends an entry, so that it is there once though it comes twice.
+/// The producer of an entry. With it an entry that is sent twice is added once.
 const PRODUCER: Arg = Arg::one_of(
     "idmp",
     &[

@@ -37,7 +37,7 @@ class Changes:
     """What one script does to a thread."""
 
     encoder: Encoder
-    # What is described must be there in the end, be it sent or not.
+    # The described values must be on the server in the end, whether or not they are sent.
     described: Iterable[Description]
     member: bytes
     expected: Mapping[bytes, bytes] = default(default_factory=dict)

@@ -165,7 +165,7 @@ fn write(
             while let Some((number, word)) =
                 words.next_if(|(number, _)| chunk(*number) == chunk(first))
             {
-                // What lies between stays.
+                // The bytes between the two words stay as they are.
                 let at = (number * WORD_BYTES - start) as usize;
                 if let Some(record) = string.record()? {
                     let between = start + bytes.len() as u64..start + at as u64;

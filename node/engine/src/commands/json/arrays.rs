@@ -117,7 +117,7 @@ pub(crate) fn arrtrim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     })
 }
 
-/// What `change` says of each match that is an array. It `walks` them if it looks for an element.
+/// The result of `change` for each match that is an array. `walks` says that `change` looks for an element.
 fn each_array<'d, T>(
     nodes: &[Node<'d>],
     walks: bool,

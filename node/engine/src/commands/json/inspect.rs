@@ -10,7 +10,7 @@ use crate::keyspace::ReadContext;
 
 const NO_OBJECT: &str = "ERR Path does not exist or not an object";
 
-/// What a command is about, and its errors. Where it has none, it answers null.
+/// The matches that a command is about, and its errors. Where it has no error, it answers null.
 #[derive(Clone, Copy, Default)]
 struct Asked {
     /// The kind of the matches that it answers for; None for all.

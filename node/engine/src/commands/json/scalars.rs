@@ -9,7 +9,7 @@ use crate::data::json::{Document, Kind, Number, Path, parse, print_number};
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 
-/// What is done with two integers, None being an overflow; and with two floats.
+/// An operation on two integers, which gives None on overflow, and the same on two floats.
 type Operation = (fn(i64, i64) -> Option<i64>, fn(f64, f64) -> f64);
 
 /// JSON.NUMINCRBY key path number

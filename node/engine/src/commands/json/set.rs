@@ -15,7 +15,7 @@ use crate::keyspace::{Planned, WriteContext};
 
 const ONLY_AT_ROOT: &str = "ERR new objects must be created at the root";
 
-/// What is done with a value.
+/// The way in which a value is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Set,

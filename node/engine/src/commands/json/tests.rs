@@ -1,4 +1,4 @@
-//! What the recorded replies do not show: bounds, room, long documents and long keys.
+//! Tests of the cases that the recorded replies do not show: bounds, room, long documents and long keys.
 
 mod model;
 mod recorded;

@@ -127,7 +127,7 @@ pub(crate) struct Survey {
     pub(crate) len: u64,
     /// What they come to in a packed collection.
     packed_bytes: usize,
-    /// What they count as in a tree; of a string or a document its length.
+    /// The bytes that the elements count as in a tree; for a string or a document, its length.
     bytes: u64,
     encoding: Encoding,
 }

@@ -373,7 +373,7 @@ fn a_stream_forgets_the_oldest_ids_of_its_producers() {
     };
     let long = "p".repeat(5000);
     for producer in ["p", &long] {
-        // What redis-server 8.8 does with as many.
+        // redis-server 8.8 adds the same entries when it remembers as many ids.
         let added = ["1", "2", "3", "2", "1", "3", "2"].map(|id| add(producer, id));
         assert_eq!(added, [true, true, true, false, true, false, true], "{}", producer.len());
     }

@@ -1,4 +1,4 @@
-//! What is written when a document changes: all of a short one, and of a long one the parts that differ.
+//! The bytes that are written when a document changes: all of a short one, and of a long one the parts that differ.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -90,7 +90,7 @@ impl Change {
         }
     }
 
-    /// What it may add to the content.
+    /// The bytes that the change may add to the content.
     pub(crate) fn cost(&self, key_len: usize) -> u64 {
         match self {
             Change::Whole(bytes) => Change::cost_of_whole(key_len, bytes.len() as u64),
@@ -101,7 +101,7 @@ impl Change {
         }
     }
 
-    /// What a key with a document of so many bytes counts as, at most.
+    /// The most bytes that a key with a document of `len` bytes counts as.
     pub(crate) fn cost_of_whole(key_len: usize, len: u64) -> u64 {
         if Store::holds_inline(key_len, len) && len <= WHOLE_BYTES_MAX as u64 {
             return Store::cost(key_len, len);

@@ -129,7 +129,7 @@ impl<'v> Edits<'v> {
         Ok(())
     }
 
-    /// What is to be written for them; None if there are none.
+    /// The change that writes these edits; None if there are none.
     pub(crate) fn finish(mut self, document: &Document<'_>) -> Outcome<Option<Change>> {
         if let Some(bytes) = self.root {
             return Ok(Some(Change::Whole(bytes.into_owned())));

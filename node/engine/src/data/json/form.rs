@@ -35,7 +35,7 @@ const PACKED: u8 = 16;
 /// Bytes of the longest head.
 pub(super) const HEAD_BYTES_MAX: usize = 9;
 
-/// What a value is.
+/// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Null,
@@ -80,7 +80,7 @@ impl Number {
     }
 }
 
-/// What a value's first bytes say. A value without a body is all head.
+/// The meaning of a value's first bytes. A value without a body is all head.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Head {
     Null,

@@ -67,7 +67,7 @@ fn quoted(printed: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// What stands between the parts of a text.
+/// The separators between the parts of a text.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Layout<'l> {
     /// Before an element, once for each container around it.

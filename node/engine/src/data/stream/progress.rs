@@ -47,8 +47,8 @@ impl Progress {
         self.len > 0 && !self.is_gapless() && id <= self.totals.deleted
     }
 
-    /// What a client says that a group has read, as far as that can be. Engines before [`NO_MORE_THAN_ADDED`] believe
-    /// all.
+    /// The number of entries that a client says a group has read, capped at the possible number. Engines before
+    /// [`NO_MORE_THAN_ADDED`] believe any number.
     pub(crate) fn read_by_word(
         totals: &Totals,
         said: Option<u64>,
@@ -67,7 +67,7 @@ impl Progress {
         id: StreamId,
         engine_version: u16,
     ) -> Option<u64> {
-        // What was trimmed before the group came to it does not count as read.
+        // Entries that were trimmed before the group came to them do not count as read.
         let has_passed_some = engine_version >= NO_MORE_THAN_ADDED && group.last < self.first;
         match group.entries_read {
             Some(read) if !self.has_gap_from(id) && !has_passed_some => Some(read.wrapping_add(1)),

@@ -13,7 +13,7 @@ use crate::search::text::stop_words::StopWords;
 use crate::search::text::tags::TagRules;
 use crate::search::text::terms::Analysis;
 
-/// What separates the tags of a hash's field unless SEPARATOR says otherwise.
+/// The byte that separates the tags of a hash's field unless SEPARATOR says otherwise.
 const SEPARATOR: u8 = b',';
 
 /// An option that is not there, with the reason.

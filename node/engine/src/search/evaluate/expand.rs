@@ -90,7 +90,7 @@ impl Evaluation<'_> {
         word_of: impl Fn(&[u8]) -> Option<Vec<u8>>,
         visit: &mut dyn FnMut(&[u8]),
     ) -> Outcome {
-        // What stands before the word in its name.
+        // In a name, a head of one or two bytes stands before the word.
         let (mut from, tree) = (beginning.to_vec(), self.tree);
         loop {
             let mut found = None;

@@ -167,7 +167,7 @@ fn field(moment: Moment, sign: u8) -> Option<String> {
     })
 }
 
-/// What was read of a time.
+/// The parts of a time that were read so far.
 #[derive(Default)]
 struct Reading {
     seconds: Option<i64>,

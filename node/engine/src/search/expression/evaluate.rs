@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use super::tree::{Expression, Operator};
 use super::value::Value;
 
-/// What an expression is evaluated for.
+/// The row for which an expression is evaluated.
 pub(crate) trait Row {
     /// The value of a property; `Null` if the row has none of this name.
     fn value(&self, name: &[u8]) -> Value;

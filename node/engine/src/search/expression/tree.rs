@@ -1,4 +1,4 @@
-//! What an expression means.
+//! The syntax tree of an expression.
 
 use super::functions::Function;
 use super::value::Value;
@@ -22,7 +22,7 @@ pub(crate) enum Expression {
     Call(&'static Function, Vec<Expression>),
 }
 
-/// What stands between two operands.
+/// An operator between two operands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operator {
     Or,

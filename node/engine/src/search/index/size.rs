@@ -10,9 +10,9 @@ use crate::search::postings::KEY_MAX;
 use crate::search::text::words::is_separator;
 use crate::search::vector::codes::element_bytes;
 
-/// What an index keeps of each document, whatever its fields are: its key twice, and why one was left out.
+/// The places that each document takes in an index, whatever its fields are: its key twice, and why it was left out.
 const OWN_PLACES: u64 = 6;
-/// What a posting counts as beside its word.
+/// The bytes that a posting counts as beside its word.
 const BESIDE_BYTES: u64 = 40;
 /// Bytes of a value that come to a posting at most.
 const BYTES_A_POSTING: u64 = 2;

@@ -9,7 +9,7 @@ use crate::search::budget::Budget;
 use crate::search::expression::Value;
 use crate::seed::Draws;
 
-/// What becomes of a group's rows, and under which name.
+/// A function that reduces a group's rows, and the name of its result.
 #[derive(Debug)]
 pub(crate) struct Reducer {
     pub(super) kind: Kind,

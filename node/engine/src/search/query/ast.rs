@@ -1,4 +1,4 @@
-//! What a query means: the tree that the parser makes and the evaluation walks.
+//! The syntax tree of a query, which the parser makes and the evaluation walks.
 //!
 //! Everything in it is ready for use. Parameters are put in, words are in lower case and stemmed as
 //! those of documents are, tags are written as the field keeps them, and each leaf says by itself
@@ -14,14 +14,14 @@ pub(crate) struct Query {
     pub(crate) root: Node,
     /// The search for the nearest vectors, if the query asks for one.
     pub(crate) knn: Option<Knn>,
-    /// What a person should know who wonders why this query finds nothing. FT.EXPLAIN prints it.
+    /// Hints for a person who wonders why this query finds nothing. FT.EXPLAIN prints them.
     pub(crate) notes: Vec<String>,
 }
 
 /// One part of a query, with its attributes `=>{$weight: 2; $slop: 1; $inorder: true}`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Node {
-    /// What the part asks for.
+    /// The condition that the part asks for.
     pub(crate) kind: Kind,
     /// The text fields in which words are looked for; `None` stands for all. It concerns the kinds
     /// from [`Kind::Word`] to [`Kind::Phrase`]; the others name their field themselves. An empty
@@ -44,7 +44,7 @@ impl Node {
     }
 }
 
-/// What a part of a query asks for.
+/// The condition that a part of a query asks for.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Kind {
     /// `*`: every document.
@@ -214,7 +214,7 @@ pub(crate) struct Knn {
     pub(crate) effort: Effort,
 }
 
-/// What a query says about the way an approximate index is searched.
+/// A query's options for searching an approximate index.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Effort {
     /// `EF_RUNTIME`: how many candidates an HNSW index keeps.

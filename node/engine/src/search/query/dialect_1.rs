@@ -1,4 +1,4 @@
-//! What binds in dialect 1, the default of old clients.
+//! The precedence of operators in dialect 1, the default of old clients.
 //!
 //! Words in a row bind first, then `|`, then blanks between other parts; a sign takes all that
 //! follows, up to the next sign. So `hello world | "goodbye" moon` means

@@ -1,4 +1,4 @@
-//! What binds in dialects 2, 3 and 4: signs bind their operand only, then come blanks, then `|`.
+//! The precedence of operators in dialects 2, 3 and 4: signs bind their operand only, then come blanks, then `|`.
 //!
 //! ```text
 //! union    = sequence ("|" sequence)*

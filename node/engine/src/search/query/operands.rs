@@ -371,6 +371,6 @@ impl Parser<'_> {
     }
 }
 
-/// What RediSearch says in this case; client libraries look for it.
+/// RediSearch's message for this case; client libraries look for it.
 pub(super) const NEEDS_INDEXEMPTY: &str =
     "Use `INDEXEMPTY` in field creation in order to index and query for empty strings";

@@ -30,7 +30,7 @@ const MAX_NOTES: usize = 10;
 pub(crate) enum Dialect {
     /// The default.
     One = 1,
-    /// What client libraries use.
+    /// The dialect that client libraries use.
     Two,
     /// As two; replies have JSON arrays whole.
     Three,
@@ -47,7 +47,7 @@ impl Dialect {
     }
 }
 
-/// What a query is read with.
+/// The options with which a query is parsed.
 #[derive(Clone, Copy)]
 pub(crate) struct Request<'a> {
     /// DIALECT.
@@ -101,7 +101,7 @@ pub(super) struct Parser<'a> {
     pub(super) notes: Vec<String>,
 }
 
-/// What one pair of brackets holds, or the whole query.
+/// The content of one pair of brackets, or of the whole query.
 #[derive(Default)]
 pub(super) struct Group {
     /// How many operands there are. One that is a stop word counts.
@@ -111,8 +111,8 @@ pub(super) struct Group {
 }
 
 impl Parser<'_> {
-    /// What stands between brackets, up to the closing one, or the whole query. `None` if there are
-    /// only stop words.
+    /// Parses the text between brackets, up to the closing one, or the whole query. `None` if there are only stop
+    /// words.
     pub(super) fn group(&mut self) -> Result<(Option<Node>, Group), QueryError> {
         let mut group = Group::default();
         let node = match self.request.dialect {

@@ -11,7 +11,7 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// What was not read yet.
+    /// The text that was not read yet.
     pub(super) fn rest(&self) -> &'a [u8] {
         &self.text[self.at..]
     }

@@ -1,5 +1,4 @@
-//! What the parser must know of an index: which fields it has, as far as they decide what a query
-//! means.
+//! The parser's knowledge of an index: its fields, as far as they decide the meaning of a query.
 
 use crate::search::text::tags::TagRules;
 
@@ -16,7 +15,7 @@ pub(crate) trait Schema {
 /// A field of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Field {
-    /// What it holds.
+    /// The type of its values.
     pub(crate) kind: FieldKind,
     /// INDEXEMPTY: whether empty texts and tags can be looked for.
     pub(crate) indexes_empty: bool,
@@ -24,7 +23,7 @@ pub(crate) struct Field {
     pub(crate) indexes_missing: bool,
 }
 
-/// What a field holds.
+/// The type of a field's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FieldKind {
     /// Words. `stemmed` is false for NOSTEM.

@@ -147,7 +147,7 @@ impl Parser<'_> {
 }
 
 impl TagValue {
-    /// What is looked for, without its stars.
+    /// The text that is looked for, without its stars.
     pub(super) fn text(&self) -> &[u8] {
         match self {
             Self::Exact(text)

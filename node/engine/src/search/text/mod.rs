@@ -1,4 +1,4 @@
-//! What text means to an index: words, stems, tags, and how terms are held against patterns.
+//! The analysis of text for an index: words, stems, tags, and how terms are matched against patterns.
 //!
 //! Whatever is here decides what replicas keep, so that none of it may change with the compiler or
 //! the machine: letters have their case from a table of this module, and the version of the

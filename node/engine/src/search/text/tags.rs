@@ -5,7 +5,7 @@ use super::case::lower_case;
 /// How a TAG field keeps its tags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TagRules {
-    /// What separates the tags in a text; `None` makes each text one tag, as JSON has it by default.
+    /// The byte that separates the tags in a text; `None` makes each text one tag, as JSON has it by default.
     pub(crate) separator: Option<u8>,
     /// Whether `Red` and `red` are two tags.
     pub(crate) case_sensitive: bool,

@@ -37,7 +37,7 @@ impl Pattern {
         Self(places)
     }
 
-    /// What each match begins with: all that an index in order has to go through.
+    /// The prefix of every match. An ordered index has to go through only the terms that begin with it.
     pub(crate) fn beginning(&self) -> Vec<u8> {
         let mut beginning = Vec::new();
         for place in &self.0 {

@@ -1,4 +1,4 @@
-//! What one client may use up.
+//! Limits on the resources that one client may use.
 
 use super::{Change, Group, OptionRow};
 use crate::ops::config::values::{

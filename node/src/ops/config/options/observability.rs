@@ -1,4 +1,4 @@
-//! What is logged, and kept to be looked at.
+//! Options for logging, and for the records that are kept to be looked at.
 
 use super::{Change, Group, OptionRow};
 use crate::ops::config::notify::Notify;
@@ -9,7 +9,7 @@ use crate::ops::telemetry::LogLevel;
 /// Entries that a log of commands may have.
 const LOG_ENTRIES_MAX: u64 = 100_000;
 
-/// What is kept from so much on; -1 keeps nothing.
+/// Parses the threshold from which on a command is kept; -1 keeps nothing.
 fn threshold(text: &str) -> Result<i64, String> {
     match text_value(text) {
         "-1" => Ok(-1),

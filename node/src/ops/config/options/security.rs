@@ -1,4 +1,4 @@
-//! Who may connect, and what they may do.
+//! Options that say who may connect, and what they may do.
 
 use super::{Change, Group, OptionRow};
 use crate::ops::config::values::{integer, one_of, path_or_none, path_text, yes_no};

@@ -188,7 +188,7 @@ impl Leniency {
     }
 }
 
-/// What has happened in a stream that explains later differences.
+/// Earlier events in a stream that explain later differences.
 #[derive(Default)]
 struct Past {
     has_removed: bool,

@@ -1,4 +1,4 @@
-//! What client libraries send, word for word.
+//! The commands that client libraries send, word for word.
 
 use super::{check, run};
 use crate::commands::test::Bench;

@@ -13,7 +13,7 @@ use crate::failure::Outcome;
 
 /// Bytes of a compiled pattern. The time of a match grows with them.
 const PATTERN_BYTES_MAX: usize = 64 << 10;
-/// What compiling a pattern counts as, in values that are looked at.
+/// The cost of compiling a pattern, counted in values that are looked at.
 const COMPILING_LOOKS: usize = 500;
 
 #[derive(Clone, Debug)]
@@ -110,7 +110,7 @@ impl Filter {
 }
 
 impl Term {
-    /// What `test` says of its value. A path without a match, or with several, has no value: that is false.
+    /// The result of `test` for the value. A path without a match, or with several, has no value and gives false.
     fn with(
         &self,
         current: Node<'_>,

@@ -1,4 +1,4 @@
-//! What queries mean in each dialect, as RediSearch's documentation tells it.
+//! The meaning of queries in each dialect, as RediSearch's documentation tells it.
 
 use super::super::Dialect::{One, Two};
 use super::*;

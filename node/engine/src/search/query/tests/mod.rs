@@ -81,7 +81,7 @@ fn read(dialect: Dialect, text: &str) -> Result<Query, String> {
     parse(text.as_bytes(), request).map_err(|error| error.to_string())
 }
 
-/// What a query was taken for, on one line and without its notes.
+/// A parsed query as text, on one line and without its notes.
 fn tree(dialect: Dialect, text: &str) -> String {
     let query = read(dialect, text).unwrap_or_else(|error| panic!("{text}: {error}"));
     let printed = explain(&Query { notes: Vec::new(), ..query });

@@ -154,7 +154,7 @@ fn no_text_makes_the_parser_panic() {
         let part = |_| parts[draws.below(parts.len() as u64) as usize];
         let text: String = (0..count).map(part).collect();
         for dialect in [One, Two] {
-            // What was understood can be printed, and says the same when it is read again.
+            // A query that was understood can be printed, and says the same when it is read again.
             if let Ok(query) = read(dialect, &text) {
                 assert!(!explain(&query).is_empty());
                 assert_eq!(read(dialect, &text), Ok(query));
