@@ -84,8 +84,8 @@ impl Keeper {
     pub async fn begin_backup(&self) -> Result<SpreadBackup, String> {
         let first = self.shards.first().replica();
         first.check_no_backup()?;
-        let (id, begun_ms) = (entropy::random_16(), first.wall_ms());
-        let taken = self.take_moment(&id).await;
+        let begun_ms = first.wall_ms();
+        let (id, taken) = take_moment(|order| self.order(Order::Snapshot(order))).await;
         let begun = match taken {
             Ok(()) => self.begin_parts(id).await,
             Err(why) => Err(why),
@@ -117,20 +117,6 @@ impl Keeper {
             kept: clock::now(),
             took: Duration::ZERO,
         })
-    }
-
-    /// Has all shards take a snapshot at one moment.
-    async fn take_moment(&self, id: &[u8; 16]) -> Result<(), String> {
-        let start = clock::now();
-        loop {
-            let order = Order::Snapshot(SnapshotOrder::Create(moment(id)));
-            let Err(why) = self.order(order).await else { return Ok(()) };
-            let Some(later) = why.strip_prefix("TRYAGAIN ") else { return Err(why) };
-            if start.elapsed() > SETTLED_WITHIN {
-                return Err(format!("{later}: take the backup when they have arrived"));
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
     }
 
     /// Has a node hold each shard's pool with that moment in it; in the order of the shards, the first of which is
@@ -183,6 +169,26 @@ impl Keeper {
             }
         }
         Err(refusal)
+    }
+}
+
+/// Has all shards take a snapshot at one moment; the id that names the last attempt, and how that ended.
+///
+/// Each attempt has an id of its own. A failed one may have left its snapshot in some shards, or in their last
+/// commit, and a backup finds its moment by the name alone.
+async fn take_moment<Done>(order: impl Fn(SnapshotOrder) -> Done) -> ([u8; 16], Result<(), String>)
+where
+    Done: Future<Output = Result<String, String>>,
+{
+    let start = clock::now();
+    loop {
+        let id = entropy::random_16();
+        let Err(why) = order(SnapshotOrder::Create(moment(&id))).await else { return (id, Ok(())) };
+        let Some(later) = why.strip_prefix("TRYAGAIN ") else { return (id, Err(why)) };
+        if start.elapsed() > SETTLED_WITHIN {
+            return (id, Err(format!("{later}: take the backup when they have arrived")));
+        }
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
@@ -295,5 +301,28 @@ impl Drop for SpreadBackup {
                 runtime.spawn(async move { place.ask(shard, id, BackupStep::End).await });
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_moment_of_a_backup_is_not_named_like_one_that_failed() {
+        let orders = RefCell::new(Vec::new());
+        let (id, taken) = take_moment(|order| {
+            orders.borrow_mut().push(order);
+            std::future::ready(match orders.borrow().len() {
+                1 => Err("TRYAGAIN the shards had no common moment".to_owned()),
+                _ => Ok("OK".to_owned()),
+            })
+        })
+        .await;
+        let orders = orders.into_inner();
+        assert_eq!((taken, &orders[1]), (Ok(()), &SnapshotOrder::Create(moment(&id))));
+        assert_ne!(orders[0], orders[1]);
     }
 }
