@@ -63,8 +63,15 @@ def test_all_kinds_of_queries(nodes: Nodes, storage: str, algorithm: str) -> Non
     assert texts(VectorQuery(food, "v", num_results=1, **asked)) == TEXTS[:1]
     assert texts(VectorRangeQuery(food, "v", distance_threshold=0.75, **asked)) == TEXTS[:1]
     assert texts(TextQuery("hikes in the hills", "text", **words))[0] == TEXTS[3]
-    for kind in (HybridQuery, AggregateHybridQuery):
-        assert set(texts(kind("Lisbon", "text", food, "v", **words))[:2]) == set(TEXTS[:2])
+    # Ranks would depend on the random keys: the texts without the word are equal, in any order.
+    linear: dict[str, Any] = {"combination_method": "LINEAR", **words}
+    for query in (
+        HybridQuery("Lisbon", "text", food, "v", **linear),
+        AggregateHybridQuery("Lisbon", "text", food, "v", **words),
+    ):
+        assert set(texts(query)[:2]) == set(TEXTS[:2])
+    [sister] = embed([MEMORIES[TEXTS[1]]])
+    assert texts(HybridQuery("Lisbon", "text", sister, "v", **words))[0] == TEXTS[1]
     index.update_by_filter(own, {"day": 9}, batch_size=3)
     assert index.query(CountQuery(Num("day") == 9)) == 4
     index.delete()
