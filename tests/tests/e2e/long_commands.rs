@@ -122,6 +122,8 @@ fn any_node_takes_what_is_long_and_all_replicas_have_it() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
     cluster.set("memory", "1gb");
+    // Three nodes that copy so much keep a small machine busy, and their heartbeats wait.
+    cluster.set("peer-rtt-ms", "300");
     let mut cluster = cluster.started();
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;

@@ -309,7 +309,8 @@ fn a_peer_on_another_continent_is_reached() {
         let a = QuicTransport::start(Options { limits, ..options(1) }).expect("a transport");
         a.set_peer(NodeId(2), &between.to_string());
         let outcome = wait(a.call(Call { deadline: DEADLINE, ..ask() }));
-        assert_eq!(outcome.is_ok(), is_reached, "{outcome:?}");
+        assert!(outcome.is_ok() || !is_reached, "late: {outcome:?}");
+        assert_eq!(outcome.is_ok(), is_reached);
     }
 }
 
@@ -327,7 +328,7 @@ fn a_silent_connection_is_replaced_when_the_peer_answers_on_another() {
     let since = Instant::now();
     let long = on_its_way(&a, Call { deadline: DEADLINE * 2, ..ask() });
     eventually("it answers", || {
-        wait(a.call(brief(Class::Heartbeat))).expect("on its own connection");
+        wait(a.call(brief(Class::Heartbeat))).expect("late: it has a connection of its own");
         std::thread::sleep(Duration::from_millis(50));
         wait(a.call(brief(Class::Replication))).is_ok()
     });
