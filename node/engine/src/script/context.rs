@@ -5,7 +5,6 @@ use parking_lot::Mutex;
 
 use cairn_protocol::resp::Proto;
 
-use super::json::Settings;
 use super::random::Random;
 use super::thrown::Thrown;
 
@@ -30,7 +29,6 @@ struct State {
     registered: Vec<Registered>,
     proto: Proto,
     random: Random,
-    json: Settings,
 }
 
 /// What a function of ours wants of the host.
@@ -70,7 +68,6 @@ impl Context {
             registered: Vec::new(),
             proto: Proto::Resp2,
             random: Random::default(),
-            json: Settings::default(),
         };
         Context { state: Mutex::new(state), memory_limit_bytes }
     }
@@ -84,7 +81,6 @@ impl Context {
         state.failure = None;
         state.is_loading = is_loading;
         state.proto = Proto::Resp2;
-        state.json = Settings::default();
     }
 
     /// The script is over, and its host is gone.
@@ -192,15 +188,6 @@ impl Context {
 
     pub(super) fn with_random<R>(&self, f: impl FnOnce(&mut Random) -> R) -> R {
         f(&mut self.state.lock().random)
-    }
-
-    /// How cjson is set; from its beginning on, each script finds the defaults.
-    pub(super) fn json(&self) -> Settings {
-        self.state.lock().json
-    }
-
-    pub(super) fn set_json(&self, settings: Settings) {
-        self.state.lock().json = settings;
     }
 
     /// Does `f` without Lua's memory limit, which costs more than what `f` does, if the state is far

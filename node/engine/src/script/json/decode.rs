@@ -9,7 +9,7 @@ use super::super::number::scan;
 use super::super::thrown::fail;
 use super::{MAX_DEPTH, Settings};
 
-pub(super) fn decode(call: &Call<'_>, mark: &Table) -> mlua::Result<Value> {
+pub(super) fn decode(call: &Call<'_>, mark: &Table, settings: Settings) -> mlua::Result<Value> {
     if call.args.len() != 1 {
         return Err(call.bad(1, "expected 1 argument"));
     }
@@ -19,7 +19,6 @@ pub(super) fn decode(call: &Call<'_>, mark: &Table) -> mlua::Result<Value> {
         return Err(fail(call.lua, "JSON parser does not support UTF-16 or UTF-32"));
     }
     call.context.spent(text.len())?;
-    let settings = call.context.json();
     let mut decoder =
         Decoder { call, lua: call.lua, settings, mark, text: &text, at: 0, unasked: 0 };
     // An empty list takes two bytes in JSON, and some 80 in Lua.

@@ -7,11 +7,10 @@ use super::super::number::push_general;
 use super::super::thrown::fail;
 use super::{InvalidNumbers, MAX_DEPTH, Settings};
 
-pub(super) fn encode(call: &Call<'_>, mark: &Table) -> mlua::Result<LuaString> {
+pub(super) fn encode(call: &Call<'_>, mark: &Table, settings: Settings) -> mlua::Result<LuaString> {
     if call.args.len() != 1 {
         return Err(call.bad(1, "expected 1 argument"));
     }
-    let settings = call.context.json();
     let mut encoder = Encoder { call, settings, mark, out: Vec::new(), unasked: 0 };
     encoder.value(call.get(1), 0)?;
     let out = encoder.out;

@@ -6,6 +6,7 @@ mod encode;
 use std::sync::Arc;
 
 use mlua::{Lua, MultiValue, Table, Value};
+use parking_lot::Mutex;
 
 use super::context::Context;
 use super::native::{Call, native};
@@ -13,9 +14,9 @@ use super::native::{Call, native};
 /// Arrays and objects within each other, whatever a script sets. Each takes some of the stack.
 const MAX_DEPTH: usize = 1000;
 
-/// What scripts can set. Each finds the defaults.
+/// The settings of one module. As in Redis, they outlast the script that changes them.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Settings {
+struct Settings {
     /// Write lists with many holes as objects, and do not refuse them.
     sparse_as_object: bool,
     /// A list has many holes when its last index is more than so many times its elements,
@@ -66,17 +67,19 @@ pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> 
 
 fn module(lua: &Lua, context: &Arc<Context>, mark: &Table) -> mlua::Result<Table> {
     let cjson = lua.create_table()?;
-    let of_encode = mark.clone();
-    let encode = move |call: &Call<'_>| encode::encode(call, &of_encode);
+    let settings = Arc::new(Mutex::new(Settings::default()));
+    let (of_encode, set) = (mark.clone(), Arc::clone(&settings));
+    let encode = move |call: &Call<'_>| encode::encode(call, &of_encode, copy_of(&set));
     cjson.raw_set("encode", native(lua, context, encode)?)?;
-    let of_decode = mark.clone();
-    let decode = move |call: &Call<'_>| decode::decode(call, &of_decode);
+    let (of_decode, set) = (mark.clone(), Arc::clone(&settings));
+    let decode = move |call: &Call<'_>| decode::decode(call, &of_decode, copy_of(&set));
     cjson.raw_set("decode", native(lua, context, decode)?)?;
     for (name, set) in SETTERS {
+        let settings = Arc::clone(&settings);
         let change = move |call: &Call<'_>| {
-            let mut settings = call.context.json();
-            let answer = set(call, &mut settings)?;
-            call.context.set_json(settings);
+            let mut changed = copy_of(&settings);
+            let answer = set(call, &mut changed)?;
+            *settings.lock() = changed;
             Ok(answer)
         };
         cjson.raw_set(*name, native(lua, context, change)?)?;
@@ -88,6 +91,11 @@ fn module(lua: &Lua, context: &Arc<Context>, mark: &Table) -> mlua::Result<Table
     cjson.raw_set("_NAME", "cjson")?;
     cjson.raw_set("_VERSION", "2.1.0")?;
     Ok(cjson)
+}
+
+/// No lock is held while Lua runs: a finalizer might ask for it, too.
+fn copy_of(settings: &Mutex<Settings>) -> Settings {
+    *settings.lock()
 }
 
 type Setter = fn(&Call<'_>, &mut Settings) -> mlua::Result<MultiValue>;

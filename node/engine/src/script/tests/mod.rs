@@ -141,12 +141,21 @@ fn machines_move_between_threads() {
 }
 
 #[test]
+fn settings_of_cjson_outlast_their_script() {
+    let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
+    let mut run = |script: &str| eval(&mut machine, &mut server, script.as_bytes(), Proto::Resp2);
+    assert_eq!(run("return cjson.encode_number_precision(3)"), ":3\\r\\n");
+    assert_eq!(run("return cjson.encode(1/3)"), "$5\\r\\n0.333\\r\\n");
+    assert_eq!(run("return cjson.new().encode_number_precision()"), ":14\\r\\n");
+}
+
+#[test]
 fn scripts_leave_nothing_behind() {
     let mut machine = Machine::new(MEMORY_LIMIT_BYTES);
     let mut server = Server::new();
     let mut run = |script: &str| eval(&mut machine, &mut server, script.as_bytes(), Proto::Resp2);
     for script in [
-        "cjson.encode_max_depth(1) cjson.encode_number_precision(3)",
+        "local own = cjson.new() own.encode_max_depth(1) own.encode_number_precision(3)",
         "redis.setresp(3)",
         "KEYS[3] = 'x' ARGV.y = 'z'",
         "pcall(function() getmetatable('').__index = nil end)",
