@@ -155,6 +155,7 @@ impl Engine {
                 }
             }
         }
-        sum
+        let only_removes = matches!(spec.space, Space::Deleted | Space::Evicted | Space::Index);
+        Places { bytes: if only_removes { 0 } else { sum.bytes }, ..sum }
     }
 }

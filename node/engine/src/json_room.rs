@@ -13,8 +13,8 @@ use crate::added::Made;
 use crate::apply::Engine;
 use crate::commands::json::length_after;
 use crate::data::json::{
-    BYTES_MAX, Change, Document, Kind, Last, PART_BYTES, PART_BYTES_MIN, Parsed, Path, SizeBound,
-    UNPACKED_BYTES_MAX, WHOLE_BYTES_MAX, parse,
+    BYTES_MAX, Change, DEPTH_MAX, Document, Kind, Last, PART_BYTES, PART_BYTES_MIN, Parsed, Path,
+    SizeBound, UNPACKED_BYTES_MAX, WHOLE_BYTES_MAX, parse,
 };
 
 /// Header and fields in a block beside key and document.
@@ -75,13 +75,14 @@ pub(crate) fn given_documents<'a>(op: &'a OpRef<'_>) -> BTreeMap<&'a [u8], Optio
 }
 
 fn at_its_place(path: &[u8], text: &[u8]) -> Option<Parsed> {
-    let (mut path, mut text) = (Path::parse(path).ok()?, text.to_vec());
+    let mut path = Path::parse(path).ok().filter(|path| path.len() <= DEPTH_MAX)?;
+    let (mut opening, closing) = (Vec::new(), vec![b'}'; path.len()]);
     while !path.is_root() {
         let (before, Last::Name(name)) = path.split_last()? else { return None };
-        text = [b"{\"", name, b"\":", &text, b"}"].concat();
+        opening = [b"{\"", name, b"\":", &opening].concat();
         path = before;
     }
-    parse(&text, None).ok()
+    parse(&[&opening, text, &closing].concat(), None).ok()
 }
 
 /// Whether a command sets or deletes whole documents, so that its arguments say all about its cost.

@@ -1,5 +1,6 @@
 //! The work and the memory that one query may take. A query that needs more is an error, never a shorter reply.
 
+use crate::data::json::{Node, Path, Work};
 use crate::failure::{Failure, Outcome};
 
 /// Elements that a query may look at: some seconds.
@@ -10,6 +11,8 @@ const WORK_UNDER_LOCK: u64 = 1000;
 const MEMORY_MAX: u64 = 1 << 30;
 /// Bytes that are copied in the time of one element.
 const BYTES_AN_ELEMENT: u64 = 256;
+/// Values of a document that a path looks at in that time.
+const LOOKS_AN_ELEMENT: u64 = 4;
 
 /// The share of both that a query has used.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,6 +42,19 @@ impl Budget {
                  by adding a filter with few matches"
             ))),
         }
+    }
+
+    /// The matches of a path; the values that it looks at are counted.
+    pub(crate) fn find<'d>(&mut self, path: &Path, root: Node<'d>) -> Outcome<Vec<Node<'d>>> {
+        let mut work = if self.is_brief { Work::under_lock() } else { Work::for_document(&root) };
+        let allowed = work.left();
+        let matches = path.find_within(root, &mut work)?;
+        self.charge((allowed - work.left()) / LOOKS_AN_ELEMENT).map(|()| matches)
+    }
+
+    /// Refuses bytes before they are made, if they could not be kept.
+    pub(crate) fn may_hold(mut self, bytes: u64) -> Outcome {
+        self.hold(bytes)
     }
 
     /// Counts bytes that are kept until the query is answered.

@@ -5,6 +5,7 @@
 use cairn_protocol::number::push_f64;
 use cairn_store::{Record, Type, View};
 
+use super::budget::Budget;
 use super::definition::{Definition, Field, Kind, Source};
 use super::expression::Value as Shown;
 use super::pipeline::Row;
@@ -15,6 +16,8 @@ use crate::failure::{Failure, Outcome};
 
 /// The name under which a reply has a whole document.
 const WHOLE: &[u8] = b"$";
+/// Bytes by which the matches of a field may exceed their document: a path can lead to one value a million times.
+const REPEATED_BYTES_MAX: u64 = 1024;
 
 /// Where values stand in a key.
 #[derive(Clone, Debug)]
@@ -96,6 +99,13 @@ pub(crate) fn values_in(document: &Document<'_>, field: &Field) -> cairn_store::
     Ok(out)
 }
 
+/// The values that a field of a hash would have with this text.
+pub(crate) fn values_with(text: &[u8]) -> Values {
+    let mut out = 1u32.to_le_bytes().to_vec();
+    push(&mut out, Value::Text(text));
+    out
+}
+
 /// Whether a key has the type that the index is on.
 pub(crate) fn is_of(source: Source, record: &Record<'_>) -> bool {
     match source {
@@ -157,8 +167,11 @@ fn push_matches(
     path: &Path,
     kind: Kind,
 ) -> Outcome<u32> {
-    let mut count = 0;
-    for node in path.find(document.root()?)? {
+    let (matches, mut count) = (path.find(document.root()?)?, 0);
+    if bytes_of(&matches) > document.len_bytes() as u64 + REPEATED_BYTES_MAX {
+        return Err(Failure::reply("ERR the path leads to the same values too often"));
+    }
+    for node in matches {
         match (kind, node.kind()) {
             (_, json::Kind::Null) => {}
             (Kind::Vector(space), _) => {
@@ -174,6 +187,10 @@ fn push_matches(
         }
     }
     Ok(count)
+}
+
+fn bytes_of(matches: &[Node<'_>]) -> u64 {
+    matches.iter().map(|node| node.range().len() as u64).sum()
 }
 
 /// Writes a value of a document; false if it is null.
@@ -213,16 +230,18 @@ pub(crate) fn shown(
     record: &Record<'_>,
     place: &Place,
     style: Style,
+    budget: &mut Budget,
 ) -> Outcome<Option<Shown>> {
     let path = match place {
         Place::Member(name) => return Ok(member(view, record, name)?.map(Shown::Text)),
         Place::Path(path) => path,
     };
     let Some(document) = Document::open(view, record)? else { return Ok(None) };
-    let (matches, mut text) = (path.find(document.root()?)?, Vec::new());
+    let (matches, mut text) = (budget.find(path, document.root()?)?, Vec::new());
     let Some(first) = matches.first() else { return Ok(None) };
     match (first.string()?, first.as_f64(), first.as_bool()) {
         _ if style.lists_matches && !(style.keeps_numbers && is_one_scalar(&matches)) => {
+            budget.may_hold(bytes_of(&matches))?;
             for node in &matches {
                 text.push(if text.is_empty() { b'[' } else { b',' });
                 node.print(&mut text)?;

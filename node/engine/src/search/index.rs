@@ -142,7 +142,7 @@ impl Derived for Index {
         records: &[Option<Record<'_>>],
         request: &Request<'_>,
     ) -> Places {
-        size::places(&self.definition, view, records, request)
+        size::places(self, view, records, request)
     }
 }
 

@@ -214,6 +214,10 @@ impl Evaluation<'_> {
                 _ => *value * own,
             };
         }
+        if matches!(scorer, Scorer::Bm25 | Scorer::TfIdf | Scorer::TfIdfDocNorm) {
+            let spans = self.spans(root, found)?;
+            values.iter_mut().zip(spans).for_each(|(value, span)| *value /= f64::from(span));
+        }
         Ok(Scores { numbers, values })
     }
 

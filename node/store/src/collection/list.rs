@@ -43,6 +43,18 @@ impl<'a> Tree<'a> {
         list::walk(self.mem(), self.roots.tree, from_index, reverse, visit)
     }
 
+    /// The same forwards, for a walk that is long: each chunk comes from memory while the one before is shown.
+    ///
+    /// # Errors
+    /// As [`Tree::elements`].
+    pub fn many_elements(
+        &self,
+        from_index: u64,
+        visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
+    ) -> Result<()> {
+        list::walk_far(self.mem(), self.roots.tree, from_index, visit)
+    }
+
     /// The element of a list at place `index`, if there is one.
     ///
     /// # Errors

@@ -154,32 +154,72 @@ pub(crate) fn walk<'a>(
     reverse: bool,
     visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
 ) -> Result<()> {
-    let mut show = |item: Item<'a>| visit(value(mem, item)?);
     Sequence::walk(mem, root, from, reverse, &mut |_, &[pointer], rank| {
+        let skipped = from.saturating_sub(rank);
+        if !reverse {
+            return walk_chunk(mem, pointer, skipped, visit);
+        }
         let chunk = Chunk::read(mem, pointer)?;
-        let (bytes, count) = (chunk.bytes(mem)?, chunk.sum.count);
-        if reverse {
-            let left = from.saturating_sub(rank).saturating_add(1).min(count);
-            let mut at = chunk.position(mem, left)?;
-            while at > 0 {
-                let (item, begin) = chunk.before(bytes, at)?;
-                if !show(item)? {
-                    return Ok(false);
-                }
-                at = begin;
+        let bytes = chunk.bytes(mem)?;
+        let mut at = chunk.position(mem, skipped.saturating_add(1).min(chunk.sum.count))?;
+        while at > 0 {
+            let (item, begin) = chunk.before(bytes, at)?;
+            if !visit(value(mem, item)?)? {
+                return Ok(false);
             }
-        } else {
-            let mut at = chunk.position(mem, from.saturating_sub(rank).min(count))?;
-            while at < bytes.len() {
-                let (item, end) = chunk.after(bytes, at)?;
-                if !show(item)? {
-                    return Ok(false);
-                }
-                at = end;
-            }
+            at = begin;
         }
         Ok(true)
     })
+}
+
+/// The same forwards, one chunk behind the one that is fetched.
+///
+/// # Errors
+/// As [`walk`].
+pub(crate) fn walk_far<'a>(
+    mem: &'a Mem,
+    root: Offset,
+    from: u64,
+    visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
+) -> Result<()> {
+    const LINE_BYTES: usize = 64;
+    let mut waiting = None;
+    Sequence::walk(mem, root, from, false, &mut |_, &[pointer], rank| {
+        for line in (0..layout::LEN as u64).step_by(LINE_BYTES) {
+            mem.prefetch((pointer & OFFSET_MASK) + line);
+        }
+        let go_on = match waiting {
+            Some((pointer, skipped)) => walk_chunk(mem, pointer, skipped, visit)?,
+            None => true,
+        };
+        waiting = go_on.then_some((pointer, from.saturating_sub(rank)));
+        Ok(go_on)
+    })?;
+    waiting
+        .map_or(Ok(true), |(pointer, skipped)| walk_chunk(mem, pointer, skipped, visit))
+        .map(drop)
+}
+
+/// Shows `visit` a chunk's elements but the first `skipped`; false when it said so.
+#[inline]
+fn walk_chunk<'a>(
+    mem: &'a Mem,
+    pointer: u64,
+    skipped: u64,
+    visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
+) -> Result<bool> {
+    let chunk = Chunk::read(mem, pointer)?;
+    let bytes = chunk.bytes(mem)?;
+    let mut at = chunk.position(mem, skipped.min(chunk.sum.count))?;
+    while at < bytes.len() {
+        let (item, end) = chunk.after(bytes, at)?;
+        if !visit(value(mem, item)?)? {
+            return Ok(false);
+        }
+        at = end;
+    }
+    Ok(true)
 }
 
 /// Where what is sought stands in a list, or would stand.

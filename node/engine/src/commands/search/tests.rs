@@ -1,5 +1,6 @@
 //! The commands about indexes, as clients send them.
 
+mod bounds;
 mod documents;
 mod follow;
 mod libraries;

@@ -143,7 +143,9 @@ pub struct Pages {
 }
 
 impl Pages {
-    pub(super) fn new(rows: Vec<Row>, total: usize, paging: Option<Paging>) -> Pages {
+    pub(super) fn new(mut rows: Vec<Row>, total: usize, paging: Option<Paging>) -> Pages {
+        // A LIMIT leaves the room of all matches, which no bound would count.
+        rows.shrink_to_fit();
         Pages { rows: rows.into(), total, paging }
     }
 

@@ -171,7 +171,7 @@ impl<'a> Evaluation<'a> {
     fn scan_codes(&mut self, at: usize, among: Among<'_>, search: &mut Neighbours<'_>) -> Outcome {
         let (tree, mut outcome) = (self.tree, Ok(()));
         let first = codes::seek(&tree, &codes::head(at, 0))?.place;
-        tree.elements(first, false, &mut |element| {
+        tree.many_elements(first, &mut |element| {
             let is_of_field = with_bytes(element, |element| match codes::split(element) {
                 Some((field, number, codes)) if field == at => {
                     if among.has(number) {
@@ -197,11 +197,9 @@ impl<'a> Evaluation<'a> {
         found: &RoaringBitmap,
         search: &mut Neighbours<'_>,
     ) -> Outcome {
+        let mut finder = codes::Finder::new(self.tree, at)?;
         for number in found {
-            let sought = codes::seek(&self.tree, &codes::head(at, number))?;
-            if sought.is_there
-                && let Some(element) = self.tree.element(sought.place)?
-            {
+            if let Some(element) = finder.element(number)? {
                 with_bytes(element, |element| {
                     codes::split(element).map(|(_, _, codes)| search.consider(number, codes))
                 })?;

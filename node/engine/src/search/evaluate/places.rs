@@ -8,9 +8,15 @@ use super::{Evaluation, LOOK_UP};
 use crate::failure::Outcome;
 use crate::search::postings::{Number, read_positions, term_name, term_posting, with_number};
 use crate::search::query::ast::{Kind, Node};
+use crate::search::score::has_words;
+
+/// The memory that the places of a word in one document take, beside the numbers themselves.
+const PLACES_BYTES: u64 = 400;
 
 /// Where words stand in a document: in each field, in order.
 type Places = BTreeMap<u8, Vec<u32>>;
+/// A word of a query: the terms that it stands for, and the fields that it is sought in.
+type Word = (Vec<Vec<u8>>, Option<Vec<u8>>);
 
 impl Evaluation<'_> {
     /// The documents that have these words one behind the other.
@@ -47,21 +53,8 @@ impl Evaluation<'_> {
         slop: Option<u32>,
         in_order: bool,
     ) -> Outcome<RoaringBitmap> {
-        let mut words = Vec::new();
-        for part in parts {
-            let fields = self.fields_of(if part.fields.is_some() { part } else { node });
-            match &part.kind {
-                Kind::Optional(_) => {}
-                Kind::Phrase(phrase) => {
-                    words.extend(phrase.iter().map(|word| (vec![word.clone()], fields.clone())));
-                }
-                _ => {
-                    // A part without words, such as a tag, stands nowhere.
-                    let terms = self.terms_in(part)?;
-                    words.extend((!terms.is_empty()).then_some((terms, fields)));
-                }
-            }
-        }
+        let words = self
+            .words_of(node, parts.iter().filter(|part| !matches!(part.kind, Kind::Optional(_))))?;
         if words.len() < 2 {
             return Ok(found);
         }
@@ -76,6 +69,84 @@ impl Evaluation<'_> {
             }
         }
         Ok(kept)
+    }
+
+    /// How far apart the words of a query stand in each document. TFIDF and BM25 divide their scores by that.
+    pub(crate) fn spans(&mut self, root: &Node, found: &RoaringBitmap) -> Outcome<Vec<u32>> {
+        let words = match &root.kind {
+            Kind::And(parts) | Kind::Or(parts) => {
+                let parts: Vec<&Node> = parts.iter().filter(|part| has_words(part)).collect();
+                match parts[..] {
+                    // The others are filters.
+                    [part] => return self.spans(part, found),
+                    _ => self.words_of(root, parts.into_iter())?,
+                }
+            }
+            Kind::Phrase(_) => self.words_of(root, [root].into_iter())?,
+            _ => Vec::new(),
+        };
+        if words.len() < 2 {
+            return Ok(vec![1; found.len() as usize]);
+        }
+        let mut all: BTreeMap<Number, Vec<Places>> = BTreeMap::new();
+        for word in &words {
+            for (number, places) in self.places_in(word, found)? {
+                all.entry(number).or_default().push(places);
+            }
+        }
+        Ok(found.iter().map(|number| all.get(&number).map_or(1, |words| span(words))).collect())
+    }
+
+    /// The places of a word in those of the documents that have it, by one walk for each term.
+    fn places_in(
+        &mut self,
+        (terms, fields): &Word,
+        found: &RoaringBitmap,
+    ) -> Outcome<BTreeMap<Number, Places>> {
+        let mut all: BTreeMap<Number, Places> = BTreeMap::new();
+        for term in terms {
+            let mut bytes = 0;
+            self.walk(&term_name(term), &mut |name, value| {
+                let is_meant = |field| fields.as_ref().is_none_or(|fields| fields.contains(field));
+                if let Some(at) = term_posting(name)
+                    && found.contains(at.number)
+                    && is_meant(&at.field)
+                {
+                    let positions = all.entry(at.number).or_default().entry(at.field).or_default();
+                    read_positions(value, positions);
+                    bytes += PLACES_BYTES + 4 * value.len() as u64;
+                }
+                true
+            })?;
+            self.budget.hold(bytes)?;
+        }
+        all.values_mut()
+            .flat_map(Places::values_mut)
+            .for_each(|positions| positions.sort_unstable());
+        Ok(all)
+    }
+
+    /// The words of these parts of a query.
+    fn words_of<'n>(
+        &mut self,
+        node: &Node,
+        parts: impl Iterator<Item = &'n Node>,
+    ) -> Outcome<Vec<Word>> {
+        let mut words = Vec::new();
+        for part in parts {
+            let fields = self.fields_of(if part.fields.is_some() { part } else { node });
+            match &part.kind {
+                Kind::Phrase(phrase) => {
+                    words.extend(phrase.iter().map(|word| (vec![word.clone()], fields.clone())));
+                }
+                _ => {
+                    // A part without words, such as a tag, stands nowhere.
+                    let terms = self.terms_in(part)?;
+                    words.extend((!terms.is_empty()).then_some((terms, fields)));
+                }
+            }
+        }
+        Ok(words)
     }
 
     fn places_of(
@@ -109,6 +180,26 @@ impl Evaluation<'_> {
         }
         Ok(places)
     }
+}
+
+/// The root of the summed squares of the least distances between neighbouring words, rounded down as in RediSearch.
+/// Words that share no field count as next to each other.
+fn span(words: &[Places]) -> u32 {
+    let square = |pair: &[Places]| {
+        let shared = pair[0].iter().filter_map(|(field, one)| Some((one, pair[1].get(field)?)));
+        let distances = shared.flat_map(|(one, other)| {
+            one.iter().flat_map(|place| {
+                let after = other.partition_point(|other| other < place);
+                other
+                    .iter()
+                    .skip(after.saturating_sub(1))
+                    .take(2)
+                    .map(|other| other.abs_diff(*place))
+            })
+        });
+        u64::from(distances.min().unwrap_or(1)).pow(2)
+    };
+    words.windows(2).map(square).fold(0, u64::saturating_add).isqrt().max(1) as u32
 }
 
 /// Whether one place of each word can be chosen, all in one field, with at most `slop` other words between them.

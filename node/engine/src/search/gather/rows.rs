@@ -3,7 +3,7 @@
 use cairn_store::Record;
 
 use super::{Gathering, Matches};
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::search::arguments::Load;
 use crate::search::definition::{Definition, Kind};
 use crate::search::document::{Place, Style, show_all, shown};
@@ -16,6 +16,19 @@ use crate::search::pipeline::{
 use crate::search::postings::Number;
 use crate::search::request::Aggregation;
 use crate::search::score::Scores;
+
+/// Properties that a query may name: a row finds each by going through all.
+const PROPERTIES_MAX: usize = 2048;
+
+fn check_count(loads: &[Load]) -> Outcome {
+    match loads.len() <= PROPERTIES_MAX {
+        true => Ok(()),
+        false => Err(Failure::text(format!(
+            "ERR a query may name {PROPERTIES_MAX} properties, not {}: ask for whole documents",
+            loads.len()
+        ))),
+    }
+}
 
 /// The origin of a property.
 enum Origin {
@@ -43,6 +56,7 @@ impl Gathering<'_> {
         has_all: bool,
         keeps_numbers: bool,
     ) -> Outcome<Columns> {
+        check_count(loads)?;
         let mut named: Vec<(Vec<u8>, Origin)> = Vec::new();
         for Load { path, name } in loads {
             let distance = self.evaluation.distances.iter().position(|(other, _)| other == path);
@@ -91,7 +105,9 @@ impl Gathering<'_> {
                 Origin::Distance(at) => {
                     self.evaluation.distances[*at].1.get(&number).copied().map(Value::Number)
                 }
-                Origin::Place(place) => shown(&view, record, place, columns.style)?,
+                Origin::Place(place) => {
+                    shown(&view, record, place, columns.style, &mut self.evaluation.budget)?
+                }
             };
             if let Some(value) = value {
                 self.evaluation.budget.hold(property_bytes(name, &value))?;
@@ -118,13 +134,14 @@ impl Gathering<'_> {
         let mut loads: Vec<Load> = self.yielded().collect();
         loads.extend(asked.adds_scores.then(|| Load::of(SCORE)));
         loads.extend(asked.loads.iter().cloned());
+        check_count(&loads)?;
         for name in needed(&asked.steps)? {
+            if loads.iter().any(|load| load.name == name) {
+                continue;
+            }
             if definition.field(&name).is_some() || name == KEY {
                 loads.push(Load::of(&name));
-            } else if !(asked.loads_all
-                || later.contains(&&name[..])
-                || loads.iter().any(|load| load.name == name))
-            {
+            } else if !(asked.loads_all || later.contains(&&name[..])) {
                 return Err(unknown_property(&name, "LOAD it, or name a field of the index"));
             }
         }

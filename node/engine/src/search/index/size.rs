@@ -1,12 +1,15 @@
 //! How many postings may change with a key, counted without making them.
 
+use cairn_protocol::resp::Argv;
 use cairn_store::{Record, Store, View};
 
+use super::{Index, document, number_of};
 use crate::data::json::Document;
 use crate::keyspace::derived::{Places, Request};
-use crate::search::definition::{Definition, Field, Kind};
-use crate::search::document::{Place, Value, each, is_of, values_in, values_of};
-use crate::search::postings::KEY_MAX;
+use crate::search::catalogue;
+use crate::search::definition::{Field, Kind};
+use crate::search::document::{Place, Value, each, is_of, values_in, values_of, values_with};
+use crate::search::postings::{KEY_MAX, Postings};
 use crate::search::text::words::is_separator;
 use crate::search::vector::codes::element_bytes;
 
@@ -45,15 +48,39 @@ fn add(places: &mut Places, field: &Field, value: Value<'_>) {
     places.bytes += Store::element_cost(0) * count + BESIDE_BYTES * count + 2 * len;
 }
 
+/// Whether a command changes no postings but those of the fields that it names: its hash is a document of the index
+/// with all fields, and stays one.
+fn keeps_other_fields(index: &Index, view: &View<'_>, key: &[u8], argv: Argv<'_>) -> bool {
+    let definition = &index.definition;
+    let is_taken = |(at, field): (usize, &Field)| {
+        let Place::Member(name) = &field.place else { return true };
+        let values = argv.iter().zip(argv.iter().skip(1)).filter(|(word, _)| word == name);
+        values.into_iter().all(|(_, text)| match field.kind {
+            Kind::Text { .. } | Kind::Tag(_) => true,
+            _ => Postings::of(definition, 0, at, &values_with(text)).is_ok(),
+        })
+    };
+    let known = || {
+        let name = catalogue::elements_name(&index.name);
+        let tree = view.tree(&view.get(index.db.derived(), &view.key(&name)).ok()??)?;
+        Some(document(&tree, number_of(&tree, key).ok()??).ok()??.1)
+    };
+    definition.fields.iter().enumerate().all(is_taken)
+        && known().is_some_and(|known| known.fields == definition.fields.len())
+}
+
 pub(super) fn places(
-    definition: &Definition,
+    index: &Index,
     view: &View<'_>,
     records: &[Option<Record<'_>>],
     request: &Request<'_>,
 ) -> Places {
+    let definition = &index.definition;
     let names = request.key.len().min(KEY_MAX) as u64;
     let mut places = Places { count: OWN_PLACES, bytes: 2 * (names + BESIDE_BYTES) + 2000 };
     let records = || records.iter().flatten().filter(|record| is_of(definition.source, record));
+    let keeps_others = records().next().is_some()
+        && request.fields.is_some_and(|argv| keeps_other_fields(index, view, request.key, argv));
     for field in &definition.fields {
         places.count += 1;
         places.bytes += BESIDE_BYTES;
@@ -80,7 +107,7 @@ pub(super) fn places(
             _ => {}
         }
         add_unknown(&mut places, field, unknown_bytes);
-        if request.fields.is_some() && !is_named {
+        if keeps_others && !is_named {
             continue;
         }
         for record in records() {

@@ -9,7 +9,7 @@
 //! before. Only the four basic operations and square roots go into a code, so all replicas make the same one.
 
 use cairn_store::vectors::dot;
-use cairn_store::{Edit, Sought, Tree};
+use cairn_store::{Edit, Sought, Tree, Value};
 
 use super::{Metric, Space, sum};
 use crate::search::postings::Number;
@@ -37,6 +37,53 @@ pub(crate) fn split(element: &[u8]) -> Option<(usize, Number, &[u8])> {
 /// Where the element stands that begins so, or would stand.
 pub(crate) fn seek(tree: &Tree<'_>, head: &[u8]) -> cairn_store::Result<Sought> {
     tree.seek(&mut |element| Ok(element[..HEAD_BYTES.min(element.len())].cmp(head)))
+}
+
+/// Finds the elements of one field for documents in ascending order.
+///
+/// Numbers mostly have few gaps, so the last element tells where the next one stands. A binary search would read
+/// twenty chunks for each, and after a start each of those is a page fault.
+pub(crate) struct Finder<'a> {
+    tree: Tree<'a>,
+    field: usize,
+    /// A document, and the place of the first element that does not stand before its own.
+    last: (Number, u64),
+}
+
+impl<'a> Finder<'a> {
+    /// Places that are tried before a binary search takes over.
+    const GUESSES: usize = 4;
+
+    pub(crate) fn new(tree: Tree<'a>, field: usize) -> cairn_store::Result<Finder<'a>> {
+        Ok(Finder { tree, field, last: (0, seek(&tree, &head(field, 0))?.place) })
+    }
+
+    /// The element of a document, which is not older than the one before.
+    pub(crate) fn element(&mut self, number: Number) -> cairn_store::Result<Option<Value<'a>>> {
+        let (last, mut place) = (self.last, self.last.1 + u64::from(number - self.last.0));
+        for _ in 0..Self::GUESSES {
+            let Some(element) = self.tree.element(place)? else { break };
+            let Some((field, there, _)) = split(element.head()?) else { break };
+            if field != self.field {
+                break;
+            }
+            if there == number {
+                self.last = (number, place);
+                return Ok(Some(element));
+            }
+            let share = u64::from(number - last.0) * (place - last.1);
+            let guess = last.1 + share / u64::from(there.saturating_sub(last.0)).max(1);
+            place = if there > number {
+                guess.min(place.saturating_sub(1))
+            } else {
+                guess.max(place + 1)
+            };
+            place = place.max(last.1);
+        }
+        let sought = seek(&self.tree, &head(self.field, number))?;
+        self.last = (number, sought.place);
+        if sought.is_there { self.tree.element(sought.place) } else { Ok(None) }
+    }
 }
 
 /// Gives a field of a document these codes, or takes away those that it has.

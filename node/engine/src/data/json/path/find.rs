@@ -33,6 +33,10 @@ impl Work {
         Work { left: LOOKS_AT_ONCE, defers: true }
     }
 
+    pub(crate) fn left(&self) -> u64 {
+        self.left
+    }
+
     #[inline]
     pub(crate) fn spend(&mut self, looks: usize) -> Outcome {
         match self.left.checked_sub(looks as u64) {
