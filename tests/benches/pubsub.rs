@@ -6,7 +6,6 @@
 //! use). Ten thousand subscribers need as many open files here and there (`ulimit -n`).
 
 use std::io::Read;
-use std::path::Path;
 
 use cairn_tests::bench::conditions;
 use cairn_tests::bench::servers::{Comparison, Sample, Server, in_memory};
@@ -27,7 +26,7 @@ const SIZES: [(usize, usize, usize); 6] = [
 
 fn main() {
     println!("{}\n", conditions(Medium::Memory));
-    let Some(servers) = in_memory(Path::new(env!("CARGO_TARGET_TMPDIR"))) else { return };
+    let Some(servers) = in_memory() else { return };
     let mut table = Comparison::default();
     for (subscribers, pipeline, messages) in SIZES {
         let subscribers = subscribers.min(open_files_max() as usize - 200);

@@ -58,7 +58,7 @@ const PIPELINES: [(u64, u64, u64); 3] =
 fn main() {
     let Some(benchmark) = tools::find("redis-benchmark", REDIS_REMEDY) else { return };
     let Some(redis) = tools::find("redis-server", REDIS_REMEDY) else { return };
-    let valkey = valkey(Path::new(env!("CARGO_TARGET_TMPDIR")));
+    let valkey = valkey();
     for (name, safety) in [
         ("memory", Safety::Memory),
         ("file-always", Safety::Always),

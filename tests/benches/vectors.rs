@@ -2,15 +2,17 @@
 //!
 //! `cargo bench -p cairn-tests --bench vectors`; `CAIRN_BENCH_KEYS` (100,000), `CAIRN_BENCH_SECONDS` (of each
 //! measurement, 5). Where `CAIRN_PYTHON` has numpy and usearch, their exact searches of as many vectors are timed too.
+//! `CAIRN_BENCH_ONLY=lone` leaves out the three nodes, which need 9 KB of memory for each vector.
 
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_tests::bench::{Table, pour, seconds};
+use cairn_tests::bench::{Table, is_wanted, pour, seconds};
+use cairn_tests::cluster::{Cluster, insist};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::cpu_seconds;
-use cairn_tests::resp::Conn;
+use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -63,13 +65,7 @@ fn main() {
     }
     let query = search(&mut rng, "@user:{u7}");
     let wanted = node.connect().call(&query).expect("answered");
-    let until_right = |node: &Node, start: Instant| {
-        let ask = || Conn::open(node.address()).and_then(|mut conn| conn.call(&query));
-        while !ask().is_ok_and(|reply| reply == wanted) {
-            assert!(start.elapsed() < Duration::from_secs(60), "it is never right again");
-        }
-        format!("{} ms", start.elapsed().as_millis())
-    };
+    let until_right = |node: &Node, start| until_right(node.address(), &query, &wanted, start);
     let (options, start) = (node.kill9(), Instant::now());
     let node = options.start();
     row("the 10 nearest of 1 % after kill -9", until_right(&node, start));
@@ -78,7 +74,10 @@ fn main() {
     let start = Instant::now();
     conn.call(&words("CAIRN.SNAPSHOT ROLLBACK s")).expect("answered");
     row("the same after a rollback", until_right(&node, start));
-    drop(node);
+    drop((node, scratch));
+    if is_wanted("leader") {
+        row("the same at a new leader", at_new_leader(keys));
+    }
     println!("\n{keys} vectors of {DIMENSIONS}:\n");
     table.print();
     if let Ok(python) = std::env::var("CAIRN_PYTHON") {
@@ -86,6 +85,36 @@ fn main() {
         let ran = Command::new(python).args([script, &keys.to_string()]).status();
         assert!(ran.is_ok_and(|status| status.success()), "numpy or usearch is missing");
     }
+}
+
+/// The time from `start` until a query gets the right answer.
+fn until_right(address: SocketAddr, query: &[Vec<u8>], wanted: &Reply, start: Instant) -> String {
+    let ask = || Conn::open(address).and_then(|mut conn| conn.call(query));
+    while !ask().is_ok_and(|reply| reply == *wanted) {
+        assert!(start.elapsed() < Duration::from_secs(60), "it is never right again");
+    }
+    format!("{} ms", start.elapsed().as_millis())
+}
+
+/// The same on three nodes, from the election after their leader was killed.
+fn at_new_leader(keys: u64) -> String {
+    let (scratch, mut rng) = (Scratch::new(Medium::Memory), Rng::new(1));
+    let mut cluster = Cluster::plan(scratch.path());
+    cluster.set("memory", "4gb");
+    let mut cluster = cluster.started();
+    let first = cluster.leader();
+    let address = cluster.node(first).address();
+    insist(address, &DEFINITION.split(' ').collect::<Vec<_>>());
+    pour(address, (0..keys).map(|number| document(&mut rng, number))).expect("taken");
+    let query = search(&mut rng, "@user:{u7}");
+    let wanted = cluster.node(first).connect().call(&query).expect("answered");
+    let (killed, leads) = (Instant::now(), |node: &&Node| node.info("role") == "master");
+    cluster.kill9(first);
+    let others = (0..3).filter(|at| *at != first).map(|at| cluster.node(at));
+    let leader = others.cycle().find(leads).expect("one is elected");
+    let (election_ms, start) = (killed.elapsed().as_millis(), Instant::now());
+    let right = until_right(leader.address(), &query, &wanted, start);
+    format!("{right}, after {election_ms} ms for the election")
 }
 
 /// The server's processor time for each of so many writes, in microseconds.

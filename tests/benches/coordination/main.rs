@@ -43,13 +43,15 @@ fn main() {
     println!("{}\n", conditions(Medium::Memory));
     let Some(servers) = in_memory() else { return };
     let mut table = Comparison::default();
-    for row in ROWS.iter().filter(|row| is_wanted(row.name)) {
+    for row in ROWS {
         for (pipeline, sets) in PIPELINES {
             // One at a time, the network's share is the same for all rows.
             let weight = if pipeline == 1 { row.weight.div_ceil(10) } else { row.weight };
             let turns = sets / weight / (CLIENTS * pipeline);
             let name = format!("{} P{pipeline}", row.name);
-            table.add(&name, &servers, |server| ask(server, row, pipeline, turns));
+            if is_wanted(&name) {
+                table.add(&name, &servers, |server| ask(server, row, pipeline, turns));
+            }
         }
     }
     for clients in [1, 50].into_iter().filter(|_| is_wanted("hand-over")) {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use super::{Table, median, rounds, valkey};
-use crate::node::{Node, NodeOptions};
+use crate::node::{Node, NodeOptions, binary};
 use crate::peer::Peer;
 use crate::process::cpu_seconds;
 use crate::scratch::{Medium, Scratch};
@@ -60,14 +60,18 @@ impl Server {
 /// Clients that each of [`in_memory`] takes.
 const CLIENTS: &str = "11000";
 
-/// Cairn with its log, redis-server and Valkey without persistence, all on memory. Valkey is left out where
-/// it cannot be had, and it is looked for in `base`. None without redis-server; the reason has been printed.
-pub fn in_memory(base: &Path) -> Option<Vec<Server>> {
+/// Cairn with its log, redis-server and Valkey without persistence, all on memory; also the older build that
+/// `CAIRN_OLD` names. Valkey is left out where it is missing. None without redis-server; the reason has been printed.
+pub fn in_memory() -> Option<Vec<Server>> {
     let redis = tools::find("redis-server", REDIS_REMEDY)?;
-    let dir = Scratch::new(Medium::Memory);
-    let options = NodeOptions::new(dir.path()).set("maxclients", CLIENTS);
-    let mut servers = vec![Server::cairn(dir, &options)];
-    for (name, program) in [("redis", Some(redis)), ("valkey", valkey(base))] {
+    let cairn = |name, program: &Path| {
+        let dir = Scratch::new(Medium::Memory);
+        let options = NodeOptions::new(dir.path()).set("maxclients", CLIENTS).set("memory", "2gb");
+        Server { name, ..Server::cairn(dir, &options.program(program)) }
+    };
+    let mut servers = vec![cairn("cairn", binary())];
+    servers.extend(std::env::var_os("CAIRN_OLD").map(|old| cairn("old", Path::new(&old))));
+    for (name, program) in [("redis", Some(redis)), ("valkey", valkey())] {
         let args = ["--save", "", "--appendonly", "no", "--maxclients", CLIENTS];
         let start =
             |program: &Path| Server::peer(name, program, Scratch::new(Medium::Memory), &args);
@@ -96,28 +100,13 @@ impl Sample {
     }
 }
 
-/// What operations cost each server, and how that compares.
-#[derive(Debug)]
-pub struct Comparison(Table);
-
-impl Default for Comparison {
-    fn default() -> Comparison {
-        Comparison(Table::new(&[
-            "",
-            "server",
-            "k ops/s",
-            "CPU us/op",
-            "k ops/CPU s",
-            "vs redis",
-            "per CPU",
-            "vs valkey",
-            "per CPU",
-        ]))
-    }
-}
+/// What operations cost Cairn, and how that compares.
+#[derive(Debug, Default)]
+pub struct Comparison(Option<Table>);
 
 impl Comparison {
-    /// Measures all servers in turns, in another order each round, and adds the medians.
+    /// Measures all servers in turns, in another order each round, and adds the medians: those of the first server,
+    /// and its speed and its operations in a second of processor time as multiples of each other server's.
     pub fn add(&mut self, name: &str, servers: &[Server], run: impl Fn(&Server) -> Sample) {
         let mut samples: Vec<Vec<Sample>> = vec![Vec::new(); servers.len()];
         for round in 0..rounds(3) as usize {
@@ -126,27 +115,21 @@ impl Comparison {
                 samples[at].push(run(&servers[at]));
             }
         }
-        let medians: Vec<Sample> = samples.iter().map(|samples| median_of(samples)).collect();
-        for (server, sample) in servers.iter().zip(&medians) {
-            let mut row = vec![
-                name.to_owned(),
-                server.name.to_owned(),
-                format!("{:.2}", sample.per_second / 1e3),
-                format!("{:.2}", sample.cpu_us),
-                format!("{:.2}", 1e3 / sample.cpu_us),
-            ];
-            row.extend(["redis", "valkey"].iter().flat_map(|peer| {
-                let is_peer = |other: &Server| other.name == *peer && server.name != *peer;
-                ratios(sample, servers.iter().position(is_peer).map(|at| &medians[at]))
-            }));
-            self.0.row(row);
-        }
-        eprintln!("{name} done");
+        let own = median_of(&samples[0]);
+        let ratios = samples[1..]
+            .iter()
+            .map(|samples| median_of(samples))
+            .flat_map(|other| [own.per_second / other.per_second, other.cpu_us / own.cpu_us]);
+        let numbers = [own.per_second / 1e3, own.cpu_us].into_iter().chain(ratios);
+        let row: Vec<String> =
+            [name.to_owned()].into_iter().chain(numbers.map(|it| format!("{it:.2}"))).collect();
+        eprintln!("{}", row.join("  "));
+        self.0.get_or_insert_with(|| heading(servers)).row(row);
     }
 
     /// Prints it as [`Table::print`] does.
     pub fn print(&self) {
-        self.0.print();
+        self.0.iter().for_each(Table::print);
     }
 }
 
@@ -155,10 +138,9 @@ fn median_of(samples: &[Sample]) -> Sample {
     Sample { per_second: of(|sample| sample.per_second), cpu_us: of(|sample| sample.cpu_us) }
 }
 
-fn ratios(sample: &Sample, peer: Option<&Sample>) -> [String; 2] {
-    match peer {
-        Some(peer) => [sample.per_second / peer.per_second, peer.cpu_us / sample.cpu_us]
-            .map(|ratio| format!("{ratio:.2}")),
-        None => ["".into(), "".into()],
-    }
+fn heading(servers: &[Server]) -> Table {
+    let others: Vec<String> =
+        servers[1..].iter().map(|other| format!("vs {}", other.name)).collect();
+    let others = others.iter().flat_map(|other| [other, "per CPU"]);
+    Table::new(&["", "k ops/s", "CPU us/op"].into_iter().chain(others).collect::<Vec<_>>())
 }
