@@ -27,6 +27,8 @@ const STAGE_FROM_BYTES: usize = 1 << 20;
 /// Bytes of one piece, and pieces proposed together.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECES_AT_ONCE: usize = 4;
+/// Bytes of an operation beside its piece, at most.
+const HEAD_BYTES: usize = 64;
 /// Bytes that the command's own operation may keep after its long arguments are staged.
 pub const OPERATION_BYTES: usize = RECORD_BYTES;
 /// Arguments at least this long are staged; shorter ones only when that does not suffice.
@@ -219,7 +221,13 @@ async fn stage(way: &mut ShardClient<'_>, id: u64, arg: &[u8]) -> Result<(), Wir
             let mut batch = way.batch();
             for piece in pieces.chunks(PIECE_BYTES) {
                 let spec = CommandId::InternalStage.spec();
-                batch.push_encoded(spec, |out| encode_stage(out, id, offset as u64, piece));
+                batch.push_encoded(spec, |out| {
+                    // Room for all pieces at once: growing would copy those before.
+                    out.reserve(
+                        (pieces.len() + PIECES_AT_ONCE * HEAD_BYTES).saturating_sub(out.len()),
+                    );
+                    encode_stage(out, id, offset as u64, piece);
+                });
                 offset += piece.len();
             }
         }

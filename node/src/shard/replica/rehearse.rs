@@ -303,6 +303,7 @@ impl Replica {
         let mut held = Held { replica: self, engine: &mut *engine, until, evicts, stopped: None };
         while bytes < ENTRY_BYTES
             && work < ENTRY_OPS
+            && (submissions.is_empty() || held.until < until + HOLD)
             && let Some(submission) = driver.taken.pop_front()
         {
             let mut batch = submission.batch();
@@ -336,6 +337,8 @@ impl Replica {
             written += u64::from(batch.write_count());
             drop(batch);
             submissions.push(submission);
+            // A batch that is cut off is executed again, so each one that begins has all of the time.
+            held.until = clock::now() + HOLD;
         }
         let stopped = held.stopped;
         // They come next, in the order in which they came.

@@ -33,6 +33,10 @@ const KEEP: usize = 3;
 /// The same once the medium had no room for somebody.
 const KEEP_WHEN_SHORT: usize = 1;
 
+/// Those files stay until none was given back for this long. While long values are written, each commit frees many
+/// files that are needed again at once, and a new file costs more than the bytes that go into it.
+const LINGER: Duration = Duration::from_millis(300);
+
 /// How often the medium is asked again for a file that it had no room for.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
@@ -86,6 +90,8 @@ impl Spares {
         let mut shelf = self.shelf.lock();
         loop {
             if let Some(file) = shelf.files.pop() {
+                let next = shelf.surplus.pop();
+                shelf.files.extend(next);
                 self.is_bare.store(shelf.files.is_empty(), Ordering::Release);
                 shelf.wanted = self.ahead && shelf.files.is_empty();
                 if shelf.wanted {
@@ -194,8 +200,12 @@ impl Spares {
     pub(crate) fn run(&self) {
         let mut shelf = self.shelf.lock();
         while !shelf.stop {
-            if let Some(file) = shelf.surplus.pop() {
-                MutexGuard::unlocked(&mut shelf, || self.remove(&file.name));
+            if !shelf.surplus.is_empty() {
+                if self.changed.wait_for(&mut shelf, LINGER).timed_out() {
+                    let surplus = std::mem::take(&mut shelf.surplus);
+                    let remove = || surplus.iter().for_each(|file| self.remove(&file.name));
+                    MutexGuard::unlocked(&mut shelf, remove);
+                }
                 continue;
             }
             if !std::mem::take(&mut shelf.wanted) {
@@ -223,6 +233,9 @@ impl Spares {
             }
             self.changed.notify_all();
         }
+        let surplus = std::mem::take(&mut shelf.surplus);
+        drop(shelf);
+        surplus.iter().for_each(|file| self.remove(&file.name));
     }
 
     /// Ends [`run`](Self::run).
