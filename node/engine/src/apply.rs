@@ -32,8 +32,8 @@ use crate::watch::Watches;
 ///
 /// 2 knows the operations that set the shard's clock, and that have the memory limit admit content up to
 /// itself. 3 leaves users as they are when the data are rolled back ([`KEEPS_USERS`](crate::KEEPS_USERS)), takes
-/// operations that are too long for a record of the log ([`LONG_OPERATIONS`](crate::LONG_OPERATIONS)), and has no
-/// group of a stream count as having read more than was added.
+/// operations that are too long for a record of the log ([`LONG_OPERATIONS`](crate::LONG_OPERATIONS)), has no
+/// group of a stream count as having read more than was added, and numbers the fields of small hashes.
 pub const ENGINE_VERSION: u16 = 3;
 /// What every entry needs that has nothing newer in it, so that older builds apply it too.
 pub const ENGINE_VERSION_USUAL: u16 = 1;

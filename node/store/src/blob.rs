@@ -284,11 +284,14 @@ impl<'a> Record<'a> {
     #[inline(always)]
     fn read_as<const OVERFLOWING: bool>(mem: &'a Mem, at: Offset) -> Result<Record<'a>> {
         let word = mem.word(at)?;
-        let count = mem.half(at + 8)?;
+        let mut count = mem.half(at + 8)?;
         if (word >> 48) as u8 != kind::BLOB {
             return Err(StoreError::corrupt("a block where a key should be", at));
         }
-        let aux = (word >> 56) as u8;
+        let mut aux = (word >> 56) as u8;
+        if aux & blob::TYPE_MASK == blob::NUMBERED {
+            (aux, count) = (aux & !blob::TYPE_MASK, count & blob::BESIDE_NUMBER);
+        }
         let (ty, encoding) = (Type::from_u8(aux & blob::TYPE_MASK), Encoding::from_u8(count as u8));
         let (Some(ty), Some(encoding)) = (ty, encoding) else {
             return Err(StoreError::corrupt("a key of a type nobody knows", at));

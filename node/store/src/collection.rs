@@ -6,6 +6,7 @@
 
 mod expiring;
 mod list;
+pub(crate) mod numbered;
 mod ranked;
 mod room;
 mod stream;
@@ -75,6 +76,8 @@ pub struct Tree<'a> {
     is_hash: bool,
     /// How many fields of a hash have expired and are still stored.
     due: u64,
+    /// The number of a small hash's next field.
+    next_number: u16,
 }
 
 impl<'a> View<'a> {
@@ -87,6 +90,7 @@ impl<'a> View<'a> {
                 fields: record.fields_at(),
                 is_hash: record.ty() == Type::Hash,
                 due: expiring::due_of(self, record),
+                next_number: numbered::next_number(self.mem, record),
             }),
             _ => None,
         }
@@ -274,6 +278,8 @@ pub struct Edit<'s> {
     encoding: Encoding,
     /// Fields of a hash that have expired by then are not there; 0 while nobody has said when it is.
     now_ms: u64,
+    /// The number of a small hash's next field.
+    next_number: u16,
 }
 
 impl Edit<'_> {
@@ -319,6 +325,7 @@ impl Edit<'_> {
             fields: self.fields.at,
             is_hash: self.ty == Type::Hash,
             due: self.due(),
+            next_number: self.next_number,
         })
     }
 
@@ -397,6 +404,7 @@ impl Edit<'_> {
         let cell = self.tree_cell();
         let place = trie::upsert(&mut self.store.heap, cell, name.hash, &by_name)?;
         place.fill(&mut self.store.heap, at)?;
+        self.number(at, place.old)?;
         let mem = &self.store.heap.mem;
         let (member, mut old_deadline) = (Record::read(mem, at)?, None);
         let new_deadline = member.deadline_ms();
@@ -452,7 +460,10 @@ impl Edit<'_> {
             heap.set(Cell { at: self.fields.at + index * 8 }, word)?;
         }
         let count = heap.mem.half(at + 8)?;
-        heap.set_count(at, count & !0xff | self.encoding as u32)?;
+        heap.set_count(
+            at,
+            count & 0xff00 | self.encoding as u32 | u32::from(self.next_number) << 16,
+        )?;
         let record = Record::read(&heap.mem, at)?;
         let (len, bytes) = (record.len(), record.bytes());
         heap.seal(at, len)?;
@@ -542,7 +553,8 @@ impl Store {
             return Err(StoreError::corrupt("a packed value where trees should be", at));
         };
         let (fields, Meta { ty, encoding, .. }) = (Cell { at: record.fields_at() }, record.meta);
-        Ok(Edit { store: self, fields, len, bytes, ty, encoding, now_ms: 0 })
+        let next_number = numbered::next_number(&self.heap.mem, &record);
+        Ok(Edit { store: self, fields, len, bytes, ty, encoding, now_ms: 0, next_number })
     }
 
     /// Copies a collection in trees, element by element.
@@ -553,10 +565,12 @@ impl Store {
         to: &Key<'_>,
     ) -> Result<()> {
         let mem = self.heap.mem.clone();
-        let Value::Tree(roots) = Record::read(&mem, source.at)?.value() else { return Ok(()) };
+        let source = Record::read(&mem, source.at)?;
+        let Value::Tree(roots) = source.value() else { return Ok(()) };
         let view = View::new(&mem, 0, self.hash_key);
-        let is_hash = source.ty() == Type::Hash;
-        let tree = Tree { view, roots, fields: source.fields_at(), is_hash, due: 0 };
+        let (is_hash, next_number) =
+            (source.ty() == Type::Hash, numbered::next_number(&mem, &source));
+        let tree = Tree { view, roots, fields: source.fields_at(), is_hash, due: 0, next_number };
         self.build(to_db, to, source.meta, |edit| -> Result<()> {
             if source.ty() == Type::ZSet {
                 return tree
@@ -574,7 +588,10 @@ impl Store {
                     Ok(true)
                 });
             }
-            tree.for_each(&mut |member| {
+            if next_number != numbered::UNNUMBERED {
+                edit.keep_order();
+            }
+            tree.for_each_as_listed(&mut |member| {
                 let deadline_ms = member.deadline_ms();
                 match member.value().as_inline() {
                     Some(value) => edit.put_until(&member.key()?, value, deadline_ms)?,

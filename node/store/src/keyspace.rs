@@ -20,6 +20,7 @@ mod ways;
 use crate::blob::{
     self, Body, Encoding, Meta, Record, Type, VALUE_MAX, Value, Writing, content_bytes,
 };
+use crate::collection::numbered;
 use crate::error::{Result, StoreError};
 use crate::hash::siphash13;
 use crate::heap::{Cell, Heap, Offset, expect};
@@ -779,7 +780,9 @@ impl Store {
             }
             Value::Tree(roots) => {
                 let body = Body::Tree(roots, record.stream_fields(&mem)?);
-                self.write_blob(key, meta, &body)
+                let at = self.write_blob(key, meta, &body)?;
+                numbered::take_over(&mut self.heap, at, numbered::next_number(&mem, &record))?;
+                Ok(at)
             }
             Value::Inline(bytes) if blob::is_inline(key.bytes.len(), bytes.len() as u64) => {
                 self.write_blob(key, meta, &Body::Inline(bytes))

@@ -86,7 +86,7 @@ impl<'a> Members<'a> {
         Ok(self.get(name)?.is_some())
     }
 
-    /// Shows `visit` the members, in their order: as they came, or by hash in a tree.
+    /// Shows `visit` the members, in their order: as they came, or by hash where they are many.
     pub(crate) fn for_each(&self, visit: &mut Visit<'_>) -> Outcome {
         match self {
             Members::Packed(packed, ty) => {
@@ -100,7 +100,7 @@ impl<'a> Members<'a> {
                 Ok(())
             }
             Members::Tree(tree) => {
-                Ok(tree.for_each(&mut |record| visit(&record.key()?, record.value()))?)
+                Ok(tree.for_each_as_listed(&mut |record| visit(&record.key()?, record.value()))?)
             }
         }
     }

@@ -21,6 +21,17 @@ pub(crate) struct Door<'a> {
     pub(super) followed: Followed,
 }
 
+/// The engine version from which on small hashes keep the order of their fields in trees, too.
+const ORDERED_FIELDS: u16 = 3;
+
+#[inline]
+fn ordered<'e, 's>(edit: &'e mut Edit<'s>, engine_version: u16) -> &'e mut Edit<'s> {
+    if engine_version >= ORDERED_FIELDS {
+        edit.keep_order();
+    }
+    edit
+}
+
 impl<'a> Door<'a> {
     pub(crate) fn new(store: &'a mut Store, derived: &'a [Box<dyn Derived>]) -> Door<'a> {
         Door { inner: store, derived, followed: Followed::default() }
@@ -73,7 +84,9 @@ impl WriteContext<'_> {
         fill: impl FnOnce(&mut Edit<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
         self.follow(self.db, key)?;
-        let done = self.store.inner.build(self.db, key, meta, fill)?;
+        let version = self.version;
+        let done =
+            self.store.inner.build(self.db, key, meta, |edit| fill(ordered(edit, version)))?;
         self.note_change(self.db, key);
         Ok(done)
     }
@@ -87,8 +100,9 @@ impl WriteContext<'_> {
         change: impl FnOnce(&mut Edit<'_>) -> Result<(T, bool), E>,
     ) -> Result<T, E> {
         self.follow(self.db, key)?;
-        let now_ms = self.now_ms;
-        let done = self.store.inner.edit(self.db, key, |edit| change(edit.at(now_ms)))?;
+        let (now_ms, version) = (self.now_ms, self.version);
+        let change = |edit: &mut Edit<'_>| change(ordered(edit, version).at(now_ms));
+        let done = self.store.inner.edit(self.db, key, change)?;
         let Some((done, has_changed)) = done else {
             return Err(StoreError::corrupt("a collection that is in trees no more", 0).into());
         };

@@ -44,7 +44,8 @@ pub const INCOMPAT: u32 = FILLS_LIMIT
     | SPREAD
     | NEWER_STREAMS
     | DERIVED
-    | JSON;
+    | JSON
+    | NUMBERED_FIELDS;
 /// That of them which a pool gets when its group's memory limit admits content up to itself: an older
 /// build would refuse writes that the other replicas take.
 pub const FILLS_LIMIT: u32 = 1;
@@ -64,6 +65,8 @@ pub const NEWER_STREAMS: u32 = 32;
 pub const DERIVED: u32 = 128;
 /// And that which it gets with its first JSON document, which an older build would take for damage.
 pub const JSON: u32 = 256;
+/// And that which it gets with the first field of a hash that has a number, which an older build would take for damage.
+pub const NUMBERED_FIELDS: u32 = 512;
 /// Features without which a build may only read the pool.
 pub const RO_COMPAT: u32 = 0;
 
@@ -420,12 +423,18 @@ pub mod named {
 /// A collection without NESTED is packed into the value. In the place of a key that is longer than
 /// KEY_INLINE_MAX stands {tree u64, hash u64}: the key is chunks below that tree, as a long value is,
 /// and this is its keyed hash.
+///
+/// A field of a small hash may have the type NUMBERED: a string of up to 255 bytes, whose number stands in bytes 8
+/// and 11. The hash's own blob has the next number in the place of the inline value length.
 pub mod blob {
     #![allow(missing_docs)]
     pub const DEADLINE: u8 = 0x10;
     pub const LONG_KEY: u8 = 0x20;
     pub const NESTED: u8 = 0x40;
     pub const TYPE_MASK: u8 = 0x0f;
+    pub const NUMBERED: u8 = 0x0f;
+    /// The bits of a NUMBERED blob's count that mean the same as in any other.
+    pub const BESIDE_NUMBER: u32 = 0x00ff_ff00;
     /// Longest key that lies in its blob: a block less every optional field.
     pub const KEY_INLINE_MAX: usize = 15_000;
     /// Bytes that stand in the place of a longer one.

@@ -33,6 +33,7 @@ const fn expire(
     args: &'static [Arg; 4],
 ) -> Spec {
     Spec::write(id, name, -6, Space::FieldDeadlines, Effort::Short, Shards::One)
+        .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(UPDATES)
@@ -117,6 +118,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity(COMPLEXITY)
         .args(HASH_AND_FIELDS),
     Spec::write(Id::HGetEx, "hgetex", -5, Space::FieldDeadlines, Effort::Short, Shards::One)
+        .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
@@ -144,6 +146,7 @@ pub(super) const ROWS: &[Spec] = &[
             FIELDS,
         ]),
     Spec::write(Id::HSetEx, "hsetex", -6, Space::ExpiringFields, Effort::Short, Shards::One)
+        .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(UPDATES)

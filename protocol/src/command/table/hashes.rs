@@ -7,6 +7,7 @@ use crate::command::spec::{
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::HSet, "hset", -4, Space::Fields, Effort::Short, Shards::One)
+        .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -28,6 +29,7 @@ pub(super) const ROWS: &[Spec] = &[
             .multiple(),
         ]),
     Spec::write(Id::HSetNx, "hsetnx", 4, Space::Fields, Effort::Short, Shards::One)
+        .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
@@ -61,6 +63,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(N) where N is the number of fields being requested.")
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String).multiple()]),
     Spec::write(Id::HMSet, "hmset", -4, Space::Fields, Effort::Short, Shards::One)
+        .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -138,6 +141,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(N) where N is the size of the hash.")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::HIncrBy, "hincrby", 4, Space::Field, Effort::Short, Shards::One)
+        .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
@@ -155,6 +159,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("increment", ArgType::Integer),
         ]),
     Spec::write(Id::HIncrByFloat, "hincrbyfloat", 4, Space::Field, Effort::Short, Shards::One)
+        .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])

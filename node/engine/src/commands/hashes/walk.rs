@@ -93,6 +93,54 @@ mod tests {
     use crate::commands::internal::encode_limits;
     use crate::commands::test::Bench;
 
+    /// More bytes than a packed hash has, in an order that is neither that of the names nor that of their hashes.
+    fn fill_small(bench: &mut Bench) -> Vec<String> {
+        let names: Vec<String> = (0..128).map(|n| format!("field-{}", n * 37 % 128)).collect();
+        for name in &names {
+            bench.check(&[(&format!("HSET h {name} {}", "v".repeat(64)), ":1")]);
+        }
+        names
+    }
+
+    fn assert_listed(bench: &mut Bench, key: &str, names: &[String]) {
+        let listed: String = names.iter().map(|name| format!("|${}|{name}", name.len())).collect();
+        bench.check(&[(&format!("HKEYS {key}"), &format!("*{}{listed}", names.len()))]);
+    }
+
+    #[test]
+    fn a_small_hash_lists_its_fields_as_they_came() {
+        let mut bench = Bench::new();
+        bench.engine.begin_entry(crate::ENGINE_VERSION);
+        let mut names = fill_small(&mut bench);
+        assert_listed(&mut bench, "h", &names);
+        bench.check(&[
+            ("HSET h field-37 other", ":0"),
+            ("HEXPIRE h 1000 FIELDS 1 field-74", "*1|:1"),
+            ("EXPIRE h 1000", ":1"),
+            ("HDEL h field-0", ":1"),
+            ("RENAME h moved", "+OK"),
+            ("HINCRBY moved field-0 7", ":7"),
+            ("COPY moved copied", ":1"),
+            ("HGET copied field-37", "$5|other"),
+        ]);
+        names.rotate_left(1);
+        assert_listed(&mut bench, "moved", &names);
+        assert_listed(&mut bench, "copied", &names);
+    }
+
+    #[test]
+    fn the_order_of_a_small_hash_holds_when_its_numbers_go_round() {
+        let mut bench = Bench::new();
+        bench.engine.begin_entry(crate::ENGINE_VERSION);
+        let mut names = fill_small(&mut bench);
+        for turn in 0..65_450 {
+            let name = &names[turn % names.len()];
+            bench.check(&[(&format!("HDEL h {name}"), ":1"), (&format!("HSET h {name} v"), ":1")]);
+        }
+        names.rotate_left(65_450 % 128);
+        assert_listed(&mut bench, "h", &names);
+    }
+
     #[test]
     fn all_fields_come_in_each_protocols_shape() {
         let mut bench = Bench::new();

@@ -170,7 +170,7 @@ impl<'a> Dumped<'a> {
                 string(Value::Inline(name), each)?;
                 string(value, each).map(|()| true)
             }),
-            Dumped::Expiring(tree, earliest_ms) => Ok(tree.for_each(&mut |field| {
+            Dumped::Expiring(tree, earliest_ms) => Ok(tree.for_each_as_listed(&mut |field| {
                 each(Piece::Short(fields::time(field.deadline_ms(), *earliest_ms).as_bytes()))?;
                 string(Value::Inline(&field.key()?), each)?;
                 string(field.value(), each).map(|()| true)

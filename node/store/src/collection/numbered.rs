@@ -1,0 +1,115 @@
+//! The order in which the fields of a small hash came.
+//!
+//! Redis lists such fields in that order, and programs rely on it. A short field's blob has its number in two bytes
+//! of the header that the field does not need, and the hash's blob has the next number. So the order takes no room.
+//!
+//! Numbers go round after 65,535 fields. A field that outlives so many later ones counts as new again.
+
+use super::{Edit, Tree};
+use crate::blob::{Encoding, Record, Type};
+use crate::error::Result;
+use crate::heap::{Heap, Offset, head};
+use crate::keyspace::Visit;
+use crate::layout::pool::{NUMBERED_FIELDS, blob, kind};
+use crate::persist::Mem;
+
+/// Fields of a hash that keeps their order, at most: a walk sorts all of them first.
+const FIELDS_MAX: u64 = 4096;
+/// The next number of a hash whose fields have none.
+pub(super) const UNNUMBERED: u16 = 0;
+
+/// The number that the next field of a record gets.
+#[inline]
+pub(crate) fn next_number(mem: &Mem, record: &Record<'_>) -> u16 {
+    match record.ty() == Type::Hash && record.encoding() != Encoding::Hashtable {
+        // The record was read from there.
+        true => mem.half(record.at + 8).map_or(UNNUMBERED, |count| (count >> 16) as u16),
+        false => UNNUMBERED,
+    }
+}
+
+/// Gives the fresh blob of a hash in trees the next number of the blob that it replaces.
+pub(crate) fn take_over(heap: &mut Heap, at: Offset, next: u16) -> Result<()> {
+    if next == UNNUMBERED {
+        return Ok(());
+    }
+    let len = Record::read(&heap.mem, at)?.len();
+    heap.set_count(at, heap.mem.half(at + 8)? | u32::from(next) << 16)?;
+    heap.seal(at, len)
+}
+
+fn number_of(mem: &Mem, field: Offset) -> Result<Option<u16>> {
+    let head = head(mem, field)?;
+    let [low, _, _, high] = head.count.to_le_bytes();
+    Ok((head.aux & blob::TYPE_MASK == blob::NUMBERED).then_some(u16::from_le_bytes([low, high])))
+}
+
+impl<'a> Tree<'a> {
+    /// Shows `visit` all members until it says `false`: those of a small hash as they came, all others by hash.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`](crate::StoreError::Corrupt) when something on the way is not what it should be.
+    pub fn for_each_as_listed(&self, visit: &mut Visit<'_, 'a>) -> Result<()> {
+        if self.next_number == UNNUMBERED || self.roots.len > FIELDS_MAX {
+            return self.for_each(visit);
+        }
+        let mut fields = Vec::with_capacity(self.roots.len as usize);
+        crate::trie::visit_from(self.mem(), self.roots.tree, 0, &mut |_, entries| {
+            entries.iter().for_each(|&entry| self.mem().prefetch(entry));
+            fields.extend(entries.iter().map(|&entry| (None, entry)));
+            Ok(true)
+        })?;
+        for (place, at) in &mut fields {
+            *place =
+                number_of(self.mem(), *at)?.map(|number| number.wrapping_sub(self.next_number));
+        }
+        // Fields without a number come first. Offsets differ between replicas, so hashes decide among equals.
+        let hash =
+            |at| Record::read(self.mem(), at).map_or(0, |it| it.key_hash(&self.view.hash_key));
+        fields.sort_unstable_by(|one, other| {
+            one.0.cmp(&other.0).then_with(|| hash(one.1).cmp(&hash(other.1)))
+        });
+        for (_, at) in fields {
+            let field = Record::read(self.mem(), at)?;
+            if self.shows(&field) && !visit(&field)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Edit<'_> {
+    /// Has a small hash keep the order of the fields that come from now on. Older builds cannot read such fields.
+    pub fn keep_order(&mut self) {
+        if self.ty == Type::Hash && self.next_number == UNNUMBERED {
+            self.next_number = 1;
+        }
+    }
+
+    /// Numbers a field's fresh blob: like the one that it replaces, or as the newest.
+    #[inline]
+    pub(super) fn number(&mut self, at: Offset, old: Option<Offset>) -> Result<()> {
+        let is_small = self.encoding != Encoding::Hashtable && self.len <= FIELDS_MAX;
+        if self.next_number == UNNUMBERED || !is_small {
+            return Ok(());
+        }
+        let field = Record::read(&self.store.heap.mem, at)?;
+        let (len, is_short) = (field.len(), !field.is_nested() && field.value().len() <= 0xff);
+        let number = match old {
+            _ if !is_short => None,
+            Some(old) if self.was_there(old)? => number_of(&self.store.heap.mem, old)?,
+            _ => {
+                let next = self.next_number.checked_add(1).unwrap_or(1);
+                Some(std::mem::replace(&mut self.next_number, next))
+            }
+        };
+        let Some([low, high]) = number.map(u16::to_le_bytes) else { return Ok(()) };
+        self.store.features |= NUMBERED_FIELDS;
+        let heap = &mut self.store.heap;
+        let head = head(&heap.mem, at)?;
+        let count = head.count | u32::from_le_bytes([low, 0, 0, high]);
+        heap.set_head(at, kind::BLOB, head.aux | blob::NUMBERED, count)?;
+        heap.seal(at, len)
+    }
+}
