@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UnixListener};
 
 use crate::cluster::Peers;
 use crate::cluster::kept::Kept;
@@ -30,10 +30,11 @@ use crate::server::Shared;
 use crate::server::drain::drain;
 use crate::server::handshake::Handshakes;
 use crate::server::http::HttpThread;
-use crate::server::listener::{Dealer, Next, accept_all};
+use crate::server::listener::{Dealer, Next, accept_all, accept_local};
 use crate::server::messenger::Messenger;
 use crate::server::registry::Filter;
 use crate::server::stop::{Stop, Why};
+use crate::server::unix_socket::UnixSocket;
 use crate::shard::host::Host;
 
 pub use ready::CONSOLE_AT;
@@ -76,6 +77,7 @@ pub struct Node {
     listeners: Vec<std::net::TcpListener>,
     http_listeners: Vec<std::net::TcpListener>,
     tls_listeners: Vec<std::net::TcpListener>,
+    unix_socket: Option<UnixSocket>,
     /// With clients under TLS.
     handshakes: Option<Handshakes>,
     addresses: Vec<SocketAddr>,
@@ -138,6 +140,16 @@ impl Node {
             let dealer = Dealer::new(Arc::clone(&self.shared), Arc::clone(&self.stats));
             accepting.spawn(self.accept(listener, Next::Serve(dealer))?);
         }
+        if let Some(socket) = &self.unix_socket {
+            let listener = socket.listener.try_clone().and_then(UnixListener::from_std);
+            let listener = listener.map_err(|error| format!("cannot listen: {error}"))?;
+            let shared = Arc::clone(&self.shared);
+            let dealer = Dealer::new(Arc::clone(&shared), Arc::clone(&self.stats));
+            accepting.spawn(async move {
+                shared.acl.known().await;
+                accept_local(listener, dealer).await;
+            });
+        }
         if let Some(handshakes) = &self.handshakes {
             for listener in &self.tls_listeners {
                 let next = Next::Shake(handshakes.shaking());
@@ -179,7 +191,7 @@ impl Node {
     }
 
     fn take_down(self, why: Why) -> Result<(), String> {
-        drop((self.listeners, self.tls_listeners));
+        drop((self.listeners, self.tls_listeners, self.unix_socket));
         if let Some(handshakes) = self.handshakes {
             handshakes.finish();
         }

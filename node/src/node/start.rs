@@ -38,6 +38,7 @@ use crate::server::listener::Dealer;
 use crate::server::messenger::Messenger;
 use crate::server::registry::Registry;
 use crate::server::stop::{Stop, Why};
+use crate::server::unix_socket::UnixSocket;
 use crate::server::{Identity, Shared, notifications, shard_service};
 use crate::shard::batch::Submission;
 use crate::shard::host::{self, Host};
@@ -86,6 +87,7 @@ impl Node {
         };
         let certificate = doors.certificate.clone();
         let listening = doors.listen(&settings)?;
+        let unix_socket = UnixSocket::listen(&mut settings)?;
         let ready = base.ready_line(&settings, &listening, started);
         let identity = base.identity(&settings, &listening, peers.as_ref(), (started, direct_port));
         let stats = metrics.shard();
@@ -125,6 +127,7 @@ impl Node {
             listeners: plain,
             http_listeners: http,
             tls_listeners: tls,
+            unix_socket,
             handshakes,
             addresses,
             stats,
@@ -324,6 +327,7 @@ fn share(
         slot_stats: Default::default(),
         hot_keys: Default::default(),
         cursors: Default::default(),
+        mapped: Default::default(),
         latency: LatencyMonitor::default(),
         memory_peak: AtomicU64::default(),
         http_told_ms: AtomicU64::default(),

@@ -18,6 +18,7 @@ mod direct;
 mod fan_out;
 mod lent;
 mod long;
+mod map;
 mod migrate;
 mod moved;
 mod newer;
@@ -32,6 +33,7 @@ mod spread;
 mod tally;
 mod transaction;
 mod waiting;
+mod whole;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -24,6 +24,7 @@ pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
     let settings = shared.config.get();
     shared.tracking.keep_limit(shared, &settings);
     shared.cursors.drop_idle(now);
+    shared.mapped.drop_idle(now);
     for client in shared.clients.matching(&Filter::default()) {
         client.look(now);
         match judge(&client, &settings, now) {

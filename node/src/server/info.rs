@@ -68,6 +68,7 @@ pub struct Snapshot {
     pub tcp_port: u16,
     pub tls_port: u16,
     pub direct_port: u16,
+    pub unixsocket: String,
     /// It is told to a client of Redis Cluster.
     pub is_direct: bool,
     pub tls_certificate_until: String,
@@ -89,7 +90,9 @@ pub struct Snapshot {
     /// Channels, patterns and shard channels that clients of this node subscribe to.
     pub subscriptions: [usize; 3],
     pub tracking: TrackingCounts,
+    /// Bytes of the data, without the copies that clients map.
     pub used_memory: u64,
+    pub mapped_bytes: u64,
     pub used_memory_peak: u64,
     pub used_memory_rss: u64,
     pub anonymous_bytes: u64,
@@ -181,6 +184,8 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
         tcp_port: identity.port,
         tls_port: identity.tls_port,
         direct_port: identity.direct_port,
+        unixsocket: settings.unixsocket.clone().unwrap_or_default().display().to_string(),
+        mapped_bytes: shared.mapped.usage().bytes,
         tls_certificate_until: certificate.map(Certificate::until).unwrap_or_default(),
         tls_certificate_days: certificate.and_then(Certificate::days_left),
         server_time_usec: clock::wall_us(),
@@ -261,7 +266,7 @@ fn from_store(shared: &Shared, databases: u16, snapshot: &mut Snapshot) {
     let store = engine.store();
     let usage = store.usage();
     snapshot.used_memory = usage.live_bytes;
-    snapshot.used_memory_peak = shared.note_memory(usage.live_bytes);
+    snapshot.used_memory_peak = shared.note_memory(usage.live_bytes + snapshot.mapped_bytes);
     snapshot.dead_bytes = usage.dead_bytes;
     snapshot.leaked_pieces = store.leaked().pieces;
     snapshot.snapshots_kept_bytes = usage.kept_bytes;
@@ -317,7 +322,7 @@ fn from_other_shards(shared: &Shared, databases: u16, snapshot: &mut Snapshot) {
         });
     }
     snapshot.is_moving = shared.shards.table().is_moving;
-    snapshot.used_memory_peak = shared.note_memory(snapshot.used_memory);
+    snapshot.used_memory_peak = shared.note_memory(snapshot.used_memory + snapshot.mapped_bytes);
     snapshot.maxmemory = shared.config.get().memory.unwrap_or_default();
     snapshot.keyspace = vec![Keys::default(); usize::from(databases)];
     for (all, (keys, expires)) in snapshot.keyspace.iter_mut().zip(shared.keeper.keys()) {
@@ -416,6 +421,7 @@ fn server(s: &Snapshot, lines: &mut Lines) {
     lines.field("process_supervised", "no");
     lines.field("run_id", &s.run_id);
     lines.field("tcp_port", s.tcp_port);
+    lines.field("unixsocket", &s.unixsocket);
     lines.field("server_time_usec", s.server_time_usec);
     lines.field("uptime_in_seconds", s.uptime_seconds);
     lines.field("uptime_in_days", s.uptime_seconds / 86_400);
@@ -441,7 +447,8 @@ fn clients(s: &Snapshot, lines: &mut Lines) {
 }
 
 fn memory(s: &Snapshot, lines: &mut Lines) {
-    lines.bytes("used_memory", s.used_memory);
+    lines.bytes("used_memory", s.used_memory + s.mapped_bytes);
+    lines.bytes("used_memory_mapped", s.mapped_bytes);
     lines.bytes("used_memory_rss", s.used_memory_rss);
     lines.bytes("used_memory_peak", s.used_memory_peak);
     let percent = 100.0 * s.used_memory as f64 / s.used_memory_peak.max(1) as f64;

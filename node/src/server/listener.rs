@@ -2,13 +2,13 @@
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
-use tokio::net::TcpListener;
+use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, TcpKeepalive, Type};
+use tokio::net::{TcpListener, UnixListener};
 
 use super::Shared;
 use super::handshake::Shaking;
@@ -95,21 +95,32 @@ pub enum Next {
 /// Accepts on one listener until it is dropped or aborted.
 pub async fn accept_all(listener: TcpListener, next: Next) {
     loop {
-        let (stream, address) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                // Usually no file descriptors: wait for some to be closed.
-                tracing::warn!("cannot accept a connection: {error}");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                continue;
-            }
-        };
+        let Some((stream, address)) = accepted(listener.accept().await).await else { continue };
         let Ok(stream) = stream.into_std() else { continue };
         match &next {
             Next::Serve(dealer) => dealer.take(stream, address),
             Next::Shake(shaking) => shaking.take(stream, address).await,
         }
     }
+}
+
+/// The same on the Unix socket. Its clients count as clients of the port who come from loopback.
+pub async fn accept_local(listener: UnixListener, dealer: Dealer) {
+    let address = SocketAddr::from(([127, 0, 0, 1], dealer.shared.identity.port));
+    loop {
+        let Some((stream, _)) = accepted(listener.accept().await).await else { continue };
+        let Ok(stream) = stream.into_std() else { continue };
+        dealer.take(OwnedFd::from(stream).into(), address);
+    }
+}
+
+async fn accepted<T>(outcome: io::Result<T>) -> Option<T> {
+    if let Err(error) = &outcome {
+        // Usually no file descriptors: wait for some to be closed.
+        tracing::warn!("cannot accept a connection: {error}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    outcome.ok()
 }
 
 /// Lets clients in and hands them to the io threads.
@@ -144,7 +155,9 @@ impl Dealer {
         address: SocketAddr,
     ) -> Result<Arc<Client>, &'static [u8]> {
         let (shared, settings) = (&self.shared, self.shared.config.get());
-        let refusal = if shared.clients.len() as u64 >= settings.maxclients {
+        let refusal = if shared.clients.len() as u64 + shared.mapped.usage().files
+            >= settings.maxclients
+        {
             Some(TOO_MANY)
         } else if shared.acl.default_user(&settings).is_open() && is_protected(&settings, address) {
             Some(PROTECTED)
@@ -157,7 +170,7 @@ impl Dealer {
         }
         self.stats.count(Counter::total_connections_received, 1);
         let socket = SockRef::from(stream);
-        let local = socket.local_addr().ok().and_then(|local| local.as_socket());
+        let local = socket.local_addr().ok();
         // Without these it works, only slower or longer.
         let _ = socket.set_tcp_nodelay(true);
         if settings.tcp_keepalive_seconds > 0 {
@@ -165,8 +178,11 @@ impl Dealer {
         }
         let id = shared.clients.next_id();
         // A socket that is gone already has no address.
-        let local = local.unwrap_or(address);
-        let client = Arc::new(Client::new(id, address, local, stream.as_raw_fd()));
+        let here = local.as_ref().and_then(SockAddr::as_socket).unwrap_or(address);
+        let mut client = Client::new(id, address, here, stream.as_raw_fd());
+        client.unixsocket =
+            local.and_then(|local| Some(local.as_pathname()?.display().to_string()));
+        let client = Arc::new(client);
         shared.clients.insert(Arc::clone(&client));
         Ok(client)
     }

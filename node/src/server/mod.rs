@@ -26,6 +26,7 @@ pub mod io_thread;
 pub mod io_threads;
 pub mod latency;
 pub mod listener;
+pub mod mapped;
 pub mod messenger;
 pub mod monitor;
 pub mod notifications;
@@ -45,6 +46,7 @@ mod stream;
 mod top_keys;
 mod topology;
 pub mod tracking;
+pub mod unix_socket;
 pub mod wake_list;
 
 use std::net::SocketAddr;
@@ -75,6 +77,7 @@ use feeds::Feeds;
 use hot_keys::HotKeys;
 use io_threads::IoThreads;
 use latency::LatencyMonitor;
+use mapped::Mapped;
 use monitor::Monitors;
 use pause::Pause;
 use pubsub::PubSub;
@@ -169,6 +172,8 @@ pub struct Shared {
     pub hot_keys: HotKeys,
     /// The rows of aggregations that clients take page by page.
     pub cursors: Cursors,
+    /// The values that clients read in place.
+    pub mapped: Mapped,
     /// What took long, by kind.
     pub latency: LatencyMonitor,
     /// The most bytes that the data have taken since the start, as far as somebody looked.

@@ -45,6 +45,8 @@ pub struct Client {
     pub address: SocketAddr,
     /// This end.
     pub local: SocketAddr,
+    /// The path, if it came by the Unix socket.
+    pub unixsocket: Option<String>,
     /// The socket's number in this process.
     pub fd: i32,
     /// Which io thread serves it.
@@ -135,6 +137,7 @@ impl Client {
             id,
             address,
             local,
+            unixsocket: None,
             fd,
             io_thread: AtomicUsize::new(0),
             since: clock::now(),
@@ -392,8 +395,8 @@ impl Client {
              rbp=0 obl=0 oll={} omem={output} tot-mem={} events=r cmd={} user={} redir={} resp={} \
              lib-name={} lib-ver={} io-thread={}",
             self.id,
-            self.address,
-            self.local,
+            self.shown(self.address),
+            self.shown(self.local),
             self.fd,
             names.name,
             self.age_ms(now) / 1000,
@@ -420,9 +423,9 @@ impl Client {
         match what {
             Trait::Ids(ids) => ids.contains(&self.id),
             Trait::Class(class) => *class == self.class(),
-            Trait::Address(address) => *address == self.address.to_string(),
+            Trait::Address(address) => *address == self.shown(self.address),
             Trait::Ip(ip) => *ip == self.address.ip().to_string(),
-            Trait::Local(local) => *local == self.local.to_string(),
+            Trait::Local(local) => *local == self.shown(self.local),
             Trait::User(user) => *user == self.names().user,
             Trait::Flags(letters) => {
                 let flags = self.flags();
@@ -442,6 +445,11 @@ impl Client {
     }
 
     /// Letters, in Redis's order.
+    /// One of its ends, as Redis shows it.
+    fn shown(&self, end: SocketAddr) -> String {
+        self.unixsocket.as_ref().map_or_else(|| end.to_string(), |path| format!("{path}:0"))
+    }
+
     fn flags(&self) -> String {
         let is = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         let flags = [
@@ -452,6 +460,7 @@ impl Client {
             (self.redirect.load(Ordering::Relaxed) >= 0, 't'),
             (is(&self.is_redirect_broken), 'R'),
             (is(&self.is_broadcast_to), 'B'),
+            (self.unixsocket.is_some(), 'U'),
             (is(&self.no_evict), 'e'),
             (is(&self.no_touch), 'T'),
         ];

@@ -8,12 +8,15 @@
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::io::{self, BufRead, IoSlice, Read, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::BorrowedFd;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
 use bytes::{BufMut, BytesMut};
 use cairn_store::media::uninterrupted;
 use futures_util::FutureExt;
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use rustls::ServerConnection;
 use tokio::io::{AsyncRead, AsyncReadExt, Interest, ReadBuf};
 use tokio::net::TcpStream;
@@ -26,6 +29,7 @@ const TURN_BYTES: usize = 1 << 20;
 
 /// A client's connection.
 pub(super) enum Stream {
+    /// Also a Unix socket: the system calls that read and write are the same.
     Plain(TcpStream),
     Tls(Box<Tls>),
 }
@@ -138,6 +142,18 @@ impl Stream {
             Stream::Plain(socket) => uninterrupted(|| socket.try_write_vectored(pieces)),
             Stream::Tls(tls) => tls.try_write_by(|session| session.writer().write_vectored(pieces)),
         }
+    }
+
+    /// Sends some of `bytes` and a descriptor, over a Unix socket.
+    pub fn try_write_with(&self, bytes: &[u8], file: BorrowedFd<'_>) -> io::Result<usize> {
+        let Stream::Plain(socket) = self else { return Err(io::ErrorKind::Unsupported.into()) };
+        let (files, mut space) =
+            ([file], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+        let mut beside = SendAncillaryBuffer::new(&mut space);
+        beside.push(SendAncillaryMessage::ScmRights(&files));
+        let mut send =
+            || Ok(sendmsg(socket, &[IoSlice::new(bytes)], &mut beside, SendFlags::NOSIGNAL)?);
+        uninterrupted(|| socket.try_io(Interest::WRITABLE, &mut send))
     }
 
     /// As many bytes as one write takes at most; gathering more is in vain.

@@ -5,7 +5,8 @@ mod overflow;
 use crate::btree::{Btree, chunk_len};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
-use crate::layout::pool::{BLOCK_MAX, CHUNK_BYTES, HEADER, blob, kind};
+use crate::keyspace::View;
+use crate::layout::pool::{BIRTH_MASK, BLOCK_MAX, CHUNK_BYTES, HEADER, OFFSET_MASK, blob, kind};
 use crate::persist::Mem;
 use overflow::{Name, overflow_bytes};
 use std::ops::Range;
@@ -147,6 +148,29 @@ impl LongValue {
     /// The value, in the pool that it was found in.
     pub(crate) fn of(self, mem: &Mem) -> Value<'_> {
         Value::Chunked(Chunked { mem, tree: self.tree, len: self.len })
+    }
+}
+
+/// Tells the values of one pool apart. Once a pin has seen a value, a value with the same id has the same bytes:
+/// a change writes a new block, and a block that is used again has a later birth.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct ValueId {
+    block: Offset,
+    birth: u64,
+    len: u64,
+}
+
+impl View<'_> {
+    /// The id of a string of this view. A long string keeps its id under another name or deadline.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] when it lies outside the pool.
+    pub fn value_id(&self, record: &Record<'_>) -> Result<ValueId> {
+        let block = match record.value {
+            Value::Chunked(Chunked { tree, .. }) if tree != 0 => tree & OFFSET_MASK,
+            _ => record.at,
+        };
+        Ok(ValueId { block, birth: self.mem.word(block)? & BIRTH_MASK, len: record.value.len() })
     }
 }
 

@@ -44,7 +44,7 @@ pub mod vectors;
 
 pub use alloc::room::{Demand, RoomLeft, Spare};
 pub use alloc::{Leaked, Usage};
-pub use blob::{Encoding, LongValue, Meta, Record, Type, Value};
+pub use blob::{Encoding, LongValue, Meta, Record, Type, Value, ValueId};
 pub use collection::{Edit, PACKED_MAX, STREAM_WORDS, Tree};
 pub use error::{Corrupt, Result, StoreError};
 pub use evacuate::{Evacuated, Evacuation, Progress};

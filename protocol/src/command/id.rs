@@ -892,6 +892,8 @@ command_ids! {
     BackupEnd = 723,
     /// `CAIRN.BACKUP HELP`
     BackupHelp = 724,
+    /// `CAIRN.MAP`
+    Map = 740,
 
     /// `JSON.SET`
     JsonSet = 900,

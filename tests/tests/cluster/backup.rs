@@ -92,9 +92,11 @@ fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("made");
     for entry in fs::read_dir(from).expect("a directory").flatten() {
         let to = to.join(entry.file_name());
-        match entry.file_type().expect("known").is_dir() {
-            true => copy_dir(&entry.path(), &to),
-            false => drop(fs::copy(entry.path(), to).expect("copied")),
+        match entry.file_type().expect("known") {
+            kind if kind.is_dir() => copy_dir(&entry.path(), &to),
+            kind if kind.is_file() => drop(fs::copy(entry.path(), to).expect("copied")),
+            // The node's socket.
+            _ => {}
         }
     }
 }

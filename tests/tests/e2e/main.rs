@@ -21,6 +21,7 @@ mod kill9;
 mod long_commands;
 mod long_names;
 mod long_values;
+mod mapping;
 mod medium;
 mod moving;
 mod notifications;

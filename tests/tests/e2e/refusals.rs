@@ -67,7 +67,7 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         match entry.path() {
             path if path.is_dir() => files(&path, found),
-            path => found.push(path),
+            path => found.extend(path.is_file().then_some(path)),
         }
     }
 }

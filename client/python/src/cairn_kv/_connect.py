@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from typing import cast
 from urllib.parse import urlsplit
 
 import redis
@@ -9,6 +10,8 @@ import redis.asyncio
 from redis.asyncio.retry import Retry as AsyncRetry
 from redis.backoff import ExponentialWithJitterBackoff
 from redis.retry import Retry
+
+from ._client import Client
 
 _FORM = "redis://[user:password@]host[:port][/database]"
 
@@ -18,11 +21,11 @@ _RETRIES = 10
 _BACKOFF = ExponentialWithJitterBackoff(base=0.01, cap=1)
 
 
-def connect(url: str) -> redis.Redis:
-    """A blocking client."""
+def connect(url: str) -> Client:
+    """A blocking client, which also reads arrays in place."""
     _check(url)
     try:
-        return redis.Redis.from_url(url, retry=Retry(_BACKOFF, _RETRIES))
+        return cast(Client, Client.from_url(url, retry=Retry(_BACKOFF, _RETRIES)))
     except ValueError:
         raise _refusal() from None
 

@@ -87,8 +87,6 @@ pub(super) const FACTS: &[Fact] = &[
     instead("tls-client-key-file-pass", "", PEERS_KNOW_IT_BY),
     fact("tls-dh-params-file", ""),
     // Clients.
-    fact("unixsocket", ""),
-    fact("unixsocketperm", "0"),
     fact("maxmemory-clients", "0"),
     fact("io-threads-do-reads", "yes"),
     fact("bind-source-addr", ""),

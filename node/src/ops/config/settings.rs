@@ -215,6 +215,9 @@ pub struct Settings {
     pub http_bind: Vec<IpAddr>,
     pub http_bind_if_there: Vec<IpAddr>,
     pub tls: TlsSettings,
+    /// None: beside the data. An empty path: no socket.
+    pub unixsocket: Option<PathBuf>,
+    pub unixsocketperm: u32,
     pub tcp_backlog: u32,
     pub tcp_keepalive_seconds: u64,
     pub timeout_seconds: u64,
@@ -323,6 +326,8 @@ impl Settings {
             http_bind: Vec::new(),
             http_bind_if_there: Vec::new(),
             tls: TlsSettings::default(),
+            unixsocket: None,
+            unixsocketperm: 0,
             tcp_backlog: 0,
             tcp_keepalive_seconds: 0,
             timeout_seconds: 0,

@@ -101,6 +101,8 @@ pub(super) enum After {
     Backup(BackupStep),
     /// Sends keys to another server.
     Migrate(Box<Migration>),
+    /// Passes a descriptor of the string at the command's key.
+    Map,
     /// Changes what all replicas share. The reply stands if that succeeds.
     Change(SharedSettings),
 }
@@ -257,6 +259,7 @@ fn run(
             ));
         }
         Id::Migrate => return Ok(After::Migrate(Box::new(Migration::parse(argv)?))),
+        Id::Map => return Ok(After::Map),
         Id::Debug => return debug::run(cx, argv, w),
         Id::LatencyDoctor => diagnostics::latency_doctor(cx, w),
         Id::LatencyGraph => diagnostics::graph(cx, argv, w)?,

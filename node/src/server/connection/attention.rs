@@ -45,7 +45,7 @@ impl Connection {
                 !self.replica().is_some_and(|replica| replica.is_alone())
                     || staging::is_too_long(argv)
             }
-            _ => false,
+            _ => spec.id == CommandId::Map,
         };
         if reads {
             let (shared, settings) = (&self.thread.shared, self.thread.settings());

@@ -145,6 +145,12 @@ impl Connection {
                 from = 0;
                 self.migrate(scratch, &migration).await
             }
+            After::Map => {
+                // The descriptor comes with the first byte of its reply.
+                self.socket.flush(&mut scratch.out).await?;
+                from = 0;
+                self.map(scratch, &argv[1]).await
+            }
             After::Change(changes) => {
                 self.change(scratch, from, &changes).await;
                 Ok(())

@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io::{self, IoSlice};
+use std::os::fd::BorrowedFd;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -26,6 +27,8 @@ use crate::server::stream::Stream;
 /// A request that came in part is moved into the socket's own buffer by swapping rather than copying when
 /// it is longer than this.
 const SWAP_BYTES: usize = READ_BYTES / 2;
+/// The room for a long request is at most so many times what has arrived of it.
+const GROWTH: usize = 8;
 
 /// How often messages are sent before the socket is read whatever else there is to tell.
 const MESSAGE_TURNS: u32 = 16;
@@ -158,7 +161,7 @@ impl Socket {
     }
 
     /// Puts an incomplete request in front of what is about to be read, with room for the rest as
-    /// far as it is known: at most doubling, since the peer has only claimed those bytes.
+    /// far as it is known. The peer has only claimed those bytes, so the room grows in steps; each copies what is there.
     fn restore_partial(&mut self, input: &mut Vec<u8>, decoder: &RequestDecoder) {
         if self.partial.is_empty() {
             return;
@@ -168,7 +171,8 @@ impl Socket {
         } else {
             input.extend_from_slice(&self.partial);
         }
-        let wanted = decoder.need_hint(input.len()).clamp(READ_BYTES, input.len().max(READ_BYTES));
+        let most = ((GROWTH - 1) * input.len()).max(READ_BYTES);
+        let wanted = decoder.need_hint(input.len()).clamp(READ_BYTES, most);
         if input.capacity() - input.len() < wanted.min(READ_BYTES) {
             input.reserve_exact(wanted);
         }
@@ -234,6 +238,29 @@ impl Socket {
         self.thread.stats.count(Counter::total_writes_processed, 1);
         out.clear();
         sent
+    }
+
+    /// The same with a descriptor, which comes with the first byte.
+    pub(super) async fn flush_with(
+        &self,
+        out: &mut Vec<u8>,
+        file: BorrowedFd<'_>,
+    ) -> Result<(), Gone> {
+        self.check_output(out.len() as u64)?;
+        let sent = loop {
+            match self.stream.try_write_with(out, file) {
+                Ok(sent) => break sent,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.client.note_output(clock::now(), out.len());
+                    self.writable().await?;
+                    self.client.note_output(clock::now(), 0);
+                }
+                Err(_) => return Err(Gone),
+            }
+        };
+        self.thread.stats.count(Counter::total_net_output_bytes, sent as u64);
+        out.drain(..sent);
+        self.flush(out).await
     }
 
     /// Closes a client whose replies are longer than the configuration allows, or must not be sent.

@@ -233,6 +233,9 @@ static FAMILIES: &[Family] = &[
     gauge("cairn_memory_live_bytes", "Memory of the data and their indexes.", |s| {
         one(s.used_memory)
     }),
+    gauge("cairn_memory_mapped_bytes", "Memory of the copies that clients map.", |s| {
+        one(s.mapped_bytes)
+    }),
     gauge("cairn_memory_snapshots_bytes", "Memory of what only snapshots still hold.", |s| {
         one(s.snapshots_kept_bytes)
     }),
@@ -243,7 +246,7 @@ static FAMILIES: &[Family] = &[
     ),
     gauge(
         "cairn_memory_used_bytes",
-        "Memory of slabs that hold anything: all of the above.",
+        "Memory of slabs that hold anything: all of the above but the mapped copies.",
         |s| one(s.pool_used_bytes),
     ),
     gauge("cairn_pool_file_bytes", "Size of the pool on its medium.", |s| one(s.pool_bytes)),

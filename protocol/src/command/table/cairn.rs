@@ -3,7 +3,8 @@
 use crate::command::help;
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
-    Arg, ArgType, ChangedKeys, Effort, Flags, Group, Merge, Reply, Shards, Space, Spec, Timing,
+    Arg, ArgType, Categories, ChangedKeys, Effort, Flags, Group, KeyFlags, KeySpec, Merge, Reply,
+    Shards, Space, Spec, Timing,
 };
 
 /// The version of Cairn that brought them.
@@ -212,4 +213,12 @@ pub(super) const ROWS: &[Spec] = &[
         .docs(Group::Cairn, SINCE)
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
+    Spec::server(Id::Map, "cairn.map", 2, Timing::InTurn, Shards::One)
+        .flags(Flags::READONLY.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
+        .acl(Categories::STRING)
+        .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
+        .docs(Group::Cairn, SINCE)
+        .summary("Returns the length of a string, and passes a read-only descriptor of its bytes.")
+        .complexity("O(N) for the first reader, where N is the length; O(1) for each further one")
+        .args(&[Arg::key("key", 0)]),
 ];

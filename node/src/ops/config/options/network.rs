@@ -56,6 +56,39 @@ pub(super) const ROWS: &[OptionRow] = &[
         get: |s| s.direct_port.to_string(),
     },
     OptionRow {
+        name: "unixsocket",
+        config_name: "unixsocket",
+        group: Group::Network,
+        value_name: "PATH",
+        default: "auto",
+        help: "Unix socket of the Redis protocol, where clients on this machine can also map values \
+               (CAIRN.MAP). `auto` is cairn.sock in --dir; `no` is none",
+        change: Change::AtStart,
+        several: false,
+        set: |s, text| {
+            s.unixsocket = (text != "auto").then(|| if text == "no" { "" } else { text }.into());
+            Ok(())
+        },
+        get: |s| s.unixsocket.as_ref().map_or("auto".to_owned(), |path| path.display().to_string()),
+    },
+    OptionRow {
+        name: "unixsocketperm",
+        config_name: "unixsocketperm",
+        group: Group::Network,
+        value_name: "MODE",
+        default: "700",
+        help: "Permissions of the Unix socket, in octal: 770 lets the node's group connect, too. 0 leaves \
+               them to the umask",
+        change: Change::AtStart,
+        several: false,
+        set: |s, text| {
+            let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
+            s.unixsocketperm = mode.ok_or("give three octal digits, such as 770")?;
+            Ok(())
+        },
+        get: |s| format!("{:o}", s.unixsocketperm),
+    },
+    OptionRow {
         name: "http-port",
         config_name: "http-port",
         group: Group::Network,

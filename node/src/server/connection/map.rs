@@ -1,0 +1,205 @@
+//! CAIRN.MAP: a string as a descriptor of a file in memory, passed over the Unix socket.
+
+use std::fs::File;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_engine::At;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::resp::{Argv, Value as Reply, Writer};
+use cairn_store::{Db, Record, Type, Value, View};
+
+use super::run::Right;
+use super::whole::Refusal;
+use super::{Connection, Gone};
+use crate::ops::{clock, entropy};
+use crate::routing::Way;
+use crate::routing::router::Router;
+use crate::server::io_thread::Scratch;
+use crate::server::mapped::{MappedValue, Room, Short, Source};
+use crate::shard::replica::Replica;
+
+/// A follower waits this long for the writes that were acknowledged. Then it fetches the value from the leader.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
+
+const NOT_LOCAL: &str = "ERR CAIRN.MAP passes a descriptor, which only the Unix socket can: connect to the path \
+                         that INFO server has as unixsocket";
+
+/// The result of a look at this node's replica.
+enum Look {
+    Found(Arc<MappedValue>),
+    Missing,
+    /// The leader has to say what the key holds.
+    Unknown,
+}
+
+impl Connection {
+    /// Answers the length of a string, and passes a descriptor with the reply.
+    pub(super) async fn map(&self, scratch: &mut Scratch, key: &[u8]) -> Result<(), Gone> {
+        let opened = self.open_mapped(scratch, key).await;
+        let mut w = Writer::new(&mut scratch.out, self.session.proto);
+        match opened {
+            Ok(Some((file, len_bytes))) if !self.session.is_silent() => {
+                w.int(len_bytes as i64);
+                self.socket.flush_with(&mut scratch.out, file.as_fd()).await?;
+            }
+            Ok(_) => w.null(),
+            Err(Refusal::Told(text)) => w.error_text(&text),
+            Err(Refusal::Gone) => return Err(Gone),
+        }
+        Ok(())
+    }
+
+    async fn open_mapped(
+        &self,
+        scratch: &mut Scratch,
+        key: &[u8],
+    ) -> Result<Option<(File, u64)>, Refusal> {
+        if self.client.unixsocket.is_none() {
+            return Err(NOT_LOCAL.to_owned().into());
+        }
+        let look = match &self.home() {
+            Way::Here(router) => self.look_here(router, key).await?,
+            Way::There(_) => Look::Unknown,
+        };
+        let value = match look {
+            Look::Found(value) => value,
+            Look::Missing => return Ok(None),
+            Look::Unknown => match self.read_whole(scratch, CommandId::Get.spec(), key).await? {
+                Reply::Bulk(bytes) => {
+                    let source = Source::Fetched(entropy::random_u64());
+                    let value = self.reserve(source, bytes.len() as u64)?;
+                    fill_aside(value, move |value| value.fill(Value::Inline(&bytes))).await?
+                }
+                Reply::Error(text) => return Err(text.into()),
+                _ => return Ok(None),
+            },
+        };
+        let file = value.open().map_err(|why| format!("ERR the value cannot be mapped: {why}"))?;
+        Ok(Some((file, value.len_bytes)))
+    }
+
+    /// Finds the value in this node's replica, once that has all that was acknowledged.
+    async fn look_here(&self, router: &Router, key: &[u8]) -> Result<Look, Refusal> {
+        let replica = router.replica();
+        let right = Right::of(replica, &self.session);
+        if right.is_none() && !has_caught_up(router).await {
+            return Ok(Look::Unknown);
+        }
+        let (mapped, db) = (&self.thread.shared.mapped, Db(self.session.db));
+        let still_holds = || right.is_none_or(|right| right.holds(replica));
+        let (pool, now_ms) = {
+            let engine = replica.read();
+            let now_ms = replica.wall_ms().max(engine.store().clock_ms());
+            // STRLEN counts the key as used, and knows whether this shard still has it.
+            let (words, at) = ([&b"STRLEN"[..], key], At { now_ms, seed: 0 });
+            let (spec, touch) = (CommandId::StrLen.spec(), self.session.touch);
+            let w = &mut Writer::suppressed();
+            match engine.read_or_defer(spec, db, Argv::from(&words), None, touch, &at, w) {
+                Ok(effects) if effects.elsewhere == 0 => self.thread.stats.count_effects(&effects),
+                _ => return Ok(Look::Unknown),
+            }
+            let (view, pool) = (engine.store().view(), engine.store().uuid());
+            let found = match find(&view, db, key, now_ms) {
+                Ok(None) => Some(Look::Missing),
+                Ok(Some((_, id))) => {
+                    mapped.find(Source::Pool(pool, id), clock::now()).map(Look::Found)
+                }
+                Err(()) => Some(Look::Unknown),
+            };
+            if let Some(look) = found {
+                return Ok(if still_holds() { look } else { Look::Unknown });
+            }
+            (pool, now_ms)
+        };
+        self.copy_here(replica, (pool, now_ms), key, still_holds).await
+    }
+
+    /// Copies the value out of a pinned root. The pin also makes its id last: any later change writes new blocks.
+    async fn copy_here(
+        &self,
+        replica: &Replica,
+        (pool, now_ms): ([u8; 16], u64),
+        key: &[u8],
+        still_holds: impl Fn() -> bool,
+    ) -> Result<Look, Refusal> {
+        let (pinned, db) = (replica.pin(&self.thread.stats), Db(self.session.db));
+        let is_here = {
+            let engine = replica.read();
+            engine.store().uuid() == pool && engine.has(db, key)
+        };
+        let (id, len_bytes) = match find(&pinned.view(), db, key, now_ms) {
+            Ok(Some((record, id))) if is_here && still_holds() => (id, record.value().len()),
+            _ => return Ok(Look::Unknown),
+        };
+        let (value, key) = (self.reserve(Source::Pool(pool, id), len_bytes)?, key.to_vec());
+        let copy = move |value: &MappedValue| {
+            if let Ok(Some((record, _))) = find(&pinned.view(), db, &key, now_ms) {
+                value.fill(record.value());
+            }
+        };
+        fill_aside(value, copy).await.map(Look::Found)
+    }
+
+    /// Mapped values share the memory limit with the data, and the open files with the clients.
+    fn reserve(&self, source: Source, len_bytes: u64) -> Result<Arc<MappedValue>, String> {
+        let (shared, settings) = (&self.thread.shared, self.thread.settings());
+        let used = |router: &Arc<Router>| router.replica().read().store().usage().live_bytes;
+        let limit_bytes = match shared.shards.is_spread() {
+            true => settings.memory.unwrap_or_default(),
+            false => shared.replica().read().store().limit_bytes(),
+        };
+        let bytes = limit_bytes.saturating_sub(shared.shards.here().iter().map(used).sum());
+        let files = settings.maxclients.saturating_sub(shared.clients.len() as u64);
+        let reserved =
+            shared.mapped.reserve((source, len_bytes), Room { bytes, files }, clock::now());
+        reserved.map_err(|short| match short {
+            Short::Bytes => format!(
+                "OOM a mapped value is a copy that counts towards 'maxmemory', and there is no room for \
+                 {len_bytes} more bytes: unmap others, or raise the limit"
+            ),
+            Short::Files => "ERR mapped values and clients together have reached 'maxclients'".to_owned(),
+        })
+    }
+}
+
+/// The string at a key, with its id. An error stands for anything that GET would refuse.
+fn find<'v>(
+    view: &View<'v>,
+    db: Db,
+    key: &[u8],
+    now_ms: u64,
+) -> Result<Option<(Record<'v>, cairn_store::ValueId)>, ()> {
+    let record = view.get(db, &view.key(key)).map_err(drop)?;
+    match record.filter(|record| record.deadline_ms().is_none_or(|at| at > now_ms)) {
+        None => Ok(None),
+        Some(record) if record.ty() != Type::String => Err(()),
+        Some(record) => Ok(Some((record, view.value_id(&record).map_err(drop)?))),
+    }
+}
+
+/// Waits until a replica has applied all that was acknowledged before; false if it has not in time.
+async fn has_caught_up(router: &Router) -> bool {
+    let (start, replica) = (clock::now(), router.replica());
+    let Ok(upto) = router.find_acknowledged().await else { return false };
+    while replica.applied() < upto && start.elapsed() < CAUGHT_UP_WITHIN {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    replica.is_filled() && replica.applied() >= upto
+}
+
+/// Has a thread of its own copy the value.
+async fn fill_aside(
+    value: Arc<MappedValue>,
+    fill: impl FnOnce(&MappedValue) + Send + 'static,
+) -> Result<Arc<MappedValue>, Refusal> {
+    if value.is_filled() {
+        return Ok(value);
+    }
+    let filled = tokio::task::spawn_blocking(move || {
+        fill(&value);
+        value
+    });
+    filled.await.map_err(|_| Refusal::Gone)
+}

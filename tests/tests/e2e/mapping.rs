@@ -1,0 +1,120 @@
+//! The Unix socket, and values that clients map there.
+
+use std::fs::File;
+use std::io::{IoSliceMut, Read, Write};
+use std::mem::MaybeUninit;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::process::eventually;
+use cairn_tests::resp::push_request;
+use cairn_tests::scratch::{Medium, Scratch};
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+
+const PATIENCE: Duration = Duration::from_secs(20);
+
+struct Local(UnixStream);
+
+impl Local {
+    fn of(node: &Node) -> Local {
+        let socket = UnixStream::connect(node.info("unixsocket")).expect("it listens");
+        socket.set_read_timeout(Some(PATIENCE)).expect("a time");
+        Local(socket)
+    }
+
+    /// A short reply, and the descriptor that came with it.
+    fn call(&mut self, words: &[&str]) -> (String, Option<File>) {
+        let mut request = Vec::new();
+        push_request(&mut request, words);
+        self.0.write_all(&request).expect("it is taken");
+        let (mut bytes, mut space) = ([0; 1024], [MaybeUninit::uninit(); 64]);
+        let mut beside = RecvAncillaryBuffer::new(&mut space);
+        let into = &mut [IoSliceMut::new(&mut bytes)];
+        let len =
+            recvmsg(&self.0, into, &mut beside, RecvFlags::CMSG_CLOEXEC).expect("a reply").bytes;
+        let file = beside.drain().find_map(|message| match message {
+            RecvAncillaryMessage::ScmRights(mut files) => files.next().map(File::from),
+            _ => None,
+        });
+        (String::from_utf8_lossy(&bytes[..len]).trim_end().to_owned(), file)
+    }
+
+    /// The value at a key, and the number of its file.
+    fn map(&mut self, key: &str) -> (String, u64) {
+        let ((reply, file), mut text) = (self.call(&["CAIRN.MAP", key]), String::new());
+        let mut file = file.unwrap_or_else(|| panic!("no descriptor came with {reply}"));
+        file.read_to_string(&mut text).expect("readable");
+        assert_eq!(reply, format!(":{}", text.len()));
+        (text, file.metadata().expect("a file").ino())
+    }
+}
+
+#[test]
+fn the_socket_is_private_speaks_as_the_port_and_goes_with_the_node() {
+    let scratch = Scratch::new(Medium::Memory);
+    let options = NodeOptions::new(scratch.path());
+    let node = options.start().kill9().start();
+    let path = scratch.path().join("cairn.sock");
+    assert_eq!(path.metadata().expect("it is there").permissions().mode() & 0o777, 0o700);
+    let info = Local::of(&node).call(&["CLIENT", "INFO"]).0;
+    assert!(info.contains("cairn.sock:0 ") && info.contains(" flags=U "), "{info}");
+    assert!(insist(node.address(), &["CLIENT", "INFO"]).text().contains(" flags=N "));
+    let (other, taken) = (Scratch::new(Medium::Memory), path.to_str().expect("text"));
+    assert!(NodeOptions::new(other.path()).set("unixsocket", taken).try_start().is_err());
+    let refused = node.connect().call(&["CAIRN.MAP", "k"]).expect("answered").text();
+    assert!(refused.contains("only the Unix socket can"), "{refused}");
+    assert_eq!(Local::of(&node).call(&["CONFIG", "SET", "requirepass", "secret"]).0, "+OK");
+    let mut stranger = Local(UnixStream::connect(&path).expect("it listens"));
+    assert!(stranger.call(&["CAIRN.MAP", "k"]).0.starts_with("-NOAUTH"));
+    let (options, _) = node.stop();
+    assert!(!path.exists());
+    assert_eq!(options.set("unixsocket", "no").start().info("unixsocket"), "");
+}
+
+// Promise: arrays.md#cairnmap
+#[test]
+fn readers_share_a_file_while_the_value_stands_and_never_get_an_old_one() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).start();
+    let mut local = Local::of(&node);
+    for len in [10, 100_000] {
+        let first = "a".repeat(len);
+        local.call(&["SET", "k", &first]);
+        let (text, file) = local.map("k");
+        assert_eq!((&text, file), (&first, Local::of(&node).map("k").1));
+        local.call(&["CAIRN.SNAPSHOT", "CREATE", "s"]);
+        // Changes in place, and blocks that are used again, must not pass for the old value.
+        for turn in 0..200 {
+            let word = format!("{turn:04}");
+            local.call(&["SETRANGE", "k", "0", &word]);
+            assert_eq!(local.map("k").0, format!("{word}{}", &first[4..]));
+        }
+        local.call(&["CAIRN.SNAPSHOT", "ROLLBACK", "s"]);
+        assert_eq!(local.map("k").0, first);
+        local.call(&["CAIRN.SNAPSHOT", "DROP", "s"]);
+    }
+    local.call(&["PEXPIREAT", "k", "1"]);
+    assert_eq!(local.call(&["CAIRN.MAP", "k"]).0, "$-1");
+    local.call(&["SADD", "k", "member"]);
+    assert!(local.call(&["CAIRN.MAP", "k"]).0.starts_with("-WRONGTYPE"));
+    assert!(eventually(PATIENCE, || node.info("used_memory_mapped") == "0"));
+}
+
+/// Each node leads some shards, follows others, and lacks the rest.
+// Promise: arrays.md#cairnmap
+#[test]
+fn any_node_maps_what_was_just_written() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::spread(scratch.path(), 4, 3, "2");
+    let mut locals: Vec<Local> = (0..3).map(|at| Local::of(cluster.node(at))).collect();
+    for turn in 0..60 {
+        let (key, value) = (format!("k{}", turn % 12), turn.to_string().repeat(10_000));
+        insist(cluster.node(turn % 3).address(), &["SET", &key, &value]);
+        for local in &mut locals {
+            assert!(local.map(&key).0 == value, "{key} in turn {turn}");
+        }
+    }
+}
