@@ -389,7 +389,7 @@ mod tests {
         let found = ask(&["command", "list", "filterby", "aclcat", "transaction"]);
         assert_eq!(found, ["multi", "exec", "discard", "watch", "unwatch"]);
         let found = ask(&["command", "list", "filterby", "aclcat", "string"]);
-        assert_eq!(found.len(), 27);
+        assert_eq!(found.len(), 28);
         assert!(ask(&["command", "list"]).contains(&"config|get".to_owned()));
         assert!(!ask(&["command", "list"]).contains(&"_stage".to_owned()));
     }

@@ -100,7 +100,7 @@ impl Sample {
     }
 }
 
-/// What operations cost Cairn, and how that compares.
+/// The cost of operations in Cairn, beside that in other servers.
 #[derive(Debug, Default)]
 pub struct Comparison(Option<Table>);
 
