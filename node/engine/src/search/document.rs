@@ -168,7 +168,7 @@ fn push_matches(
     kind: Kind,
 ) -> Outcome<u32> {
     let (matches, mut count) = (path.find(document.root()?)?, 0);
-    if bytes_of(&matches) > document.len_bytes() as u64 + REPEATED_BYTES_MAX {
+    if json::bytes_of(&matches) > document.len_bytes() as u64 + REPEATED_BYTES_MAX {
         return Err(Failure::reply("ERR the path leads to the same values too often"));
     }
     for node in matches {
@@ -187,10 +187,6 @@ fn push_matches(
         }
     }
     Ok(count)
-}
-
-fn bytes_of(matches: &[Node<'_>]) -> u64 {
-    matches.iter().map(|node| node.range().len() as u64).sum()
 }
 
 /// Writes a value of a document; false if it is null.
@@ -241,7 +237,7 @@ pub(crate) fn shown(
     let Some(first) = matches.first() else { return Ok(None) };
     match (first.string()?, first.as_f64(), first.as_bool()) {
         _ if style.lists_matches && !(style.keeps_numbers && is_one_scalar(&matches)) => {
-            budget.may_hold(bytes_of(&matches))?;
+            budget.may_hold(json::bytes_of(&matches))?;
             for node in &matches {
                 text.push(if text.is_empty() { b'[' } else { b',' });
                 node.print(&mut text)?;

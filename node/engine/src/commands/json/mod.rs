@@ -23,7 +23,7 @@ pub(super) use set::{merge, mset, set};
 
 use cairn_protocol::resp::{Argv, Writer};
 
-use crate::data::json::{BYTES_MAX, Document, Edits, Node, Path};
+use crate::data::json::{self, BYTES_MAX, Document, Edits, Node, Path};
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
 
@@ -54,7 +54,7 @@ fn find<'d>(
 
 /// Bytes of these values; an error if they are more than a command may go through.
 fn bytes_of<'n>(nodes: impl IntoIterator<Item = &'n Node<'n>>) -> Outcome<u64> {
-    match nodes.into_iter().map(|node| node.range().len() as u64).sum() {
+    match json::bytes_of(nodes) {
         bytes if bytes <= MATCHED_BYTES_MAX as u64 => Ok(bytes),
         _ => Err(Failure::reply("ERR the matches of the path have more than 256 MiB together")),
     }

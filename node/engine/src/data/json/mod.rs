@@ -56,7 +56,7 @@ pub(crate) use document::Document;
 pub(crate) use edit::Edits;
 pub(crate) use form::{Kind, Number};
 pub(crate) use merge::merge;
-pub(crate) use node::Node;
+pub(crate) use node::{Node, bytes_of};
 pub(crate) use packed::{Precision, UNPACKED_BYTES_MAX};
 pub(crate) use parse::{Parsed, SizeBound, parse, parse_restored};
 pub(crate) use path::{Last, Path, Work};

@@ -200,6 +200,11 @@ impl<'d> Node<'d> {
     }
 }
 
+/// Bytes of these values together. A value that is named twice counts twice.
+pub(crate) fn bytes_of<'n>(nodes: impl IntoIterator<Item = &'n Node<'n>>) -> u64 {
+    nodes.into_iter().map(|node| node.range().len() as u64).sum()
+}
+
 /// The values directly within a container.
 #[derive(Clone)]
 pub(crate) struct Children<'d> {
