@@ -35,9 +35,18 @@ fn record_name(kind: u8, name: &[u8]) -> Vec<u8> {
     [&[kind], name].concat()
 }
 
-/// The record with the elements of an index.
+/// The name of the record with the elements of an index.
 pub(crate) fn elements_name(index: &[u8]) -> Vec<u8> {
     record_name(ELEMENTS, index)
+}
+
+/// The record with the elements of an index.
+pub(crate) fn elements<'a>(
+    view: &View<'a>,
+    db: Db,
+    index: &[u8],
+) -> cairn_store::Result<Option<Record<'a>>> {
+    view.get(db.derived(), &view.key(&elements_name(index)))
 }
 
 fn text(view: &View<'_>, db: Db, kind: u8, name: &[u8]) -> Outcome<Option<Vec<u8>>> {
@@ -85,11 +94,7 @@ pub(crate) fn find<'a>(view: &View<'a>, db: Db, name: &[u8]) -> Outcome<(Index, 
     let name = resolve(view, db, name)?;
     let kept = definition(view, db, &name)?;
     let definition = Definition::decode(&kept)?;
-    let record = elements_name(&name);
-    let tree = match view.get(db.derived(), &view.key(&record))? {
-        Some(record) => view.tree(&record),
-        None => None,
-    };
+    let tree = elements(view, db, &name)?.and_then(|record| view.tree(&record));
     let tree = tree.ok_or_else(|| unknown(&name))?;
     Ok((Index { db, name, definition, kept }, tree))
 }

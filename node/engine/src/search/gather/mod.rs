@@ -54,8 +54,7 @@ fn covers(pattern: &[u8], prefix: &[u8]) -> bool {
 }
 
 fn facts(cx: &ReadContext<'_>, index: &Index, tree: &Tree<'_>) -> Outcome<Facts> {
-    let elements = catalogue::elements_name(&index.name);
-    let record = cx.view.get(cx.db.derived(), &cx.view.key(&elements))?;
+    let record = catalogue::elements(&cx.view, cx.db, &index.name)?;
     let left_out = tree.named(&[ERROR, 0])?.zip(tree.named(&[ERROR, 1])?);
     Ok(Facts {
         name: index.name.clone(),

@@ -61,8 +61,7 @@ fn keeps_other_fields(index: &Index, view: &View<'_>, key: &[u8], argv: Argv<'_>
         })
     };
     let known = || {
-        let name = catalogue::elements_name(&index.name);
-        let tree = view.tree(&view.get(index.db.derived(), &view.key(&name)).ok()??)?;
+        let tree = view.tree(&catalogue::elements(view, index.db, &index.name).ok()??)?;
         Some(document(&tree, number_of(&tree, key).ok()??).ok()??.1)
     };
     definition.fields.iter().enumerate().all(is_taken)
