@@ -81,7 +81,7 @@ impl Time {
 /// Whether a deadline has passed. At its very millisecond a key is gone, so that reclaiming up to
 /// `now_ms` and hiding at `now_ms` mean the same keys.
 #[inline]
-pub(crate) fn has_passed(deadline_ms: Option<u64>, now_ms: u64) -> bool {
+pub fn has_passed(deadline_ms: Option<u64>, now_ms: u64) -> bool {
     deadline_ms.is_some_and(|deadline| deadline <= now_ms)
 }
 

@@ -71,6 +71,7 @@ pub use effects::Effects;
 pub use entry::{Executes, Sequence, Unapplied, apply_entry};
 pub use events::{EventClasses, Events, Happened, Happening, Noted};
 pub use eviction::{Eviction, EvictionPolicy, Victims};
+pub use expiry::has_passed;
 pub use export::{Exported, export};
 pub use failure::Fatal;
 pub use fetch::{Member, Prefetch, WINDOW, fetch_members, member_of};

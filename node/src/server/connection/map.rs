@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_engine::At;
+use cairn_engine::{At, has_passed};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Value as Reply, Writer};
 use cairn_store::{Db, Record, Type, Value, View};
@@ -172,7 +172,7 @@ fn find<'v>(
     now_ms: u64,
 ) -> Result<Option<(Record<'v>, cairn_store::ValueId)>, ()> {
     let record = view.get(db, &view.key(key)).map_err(drop)?;
-    match record.filter(|record| record.deadline_ms().is_none_or(|at| at > now_ms)) {
+    match record.filter(|record| !has_passed(record.deadline_ms(), now_ms)) {
         None => Ok(None),
         Some(record) if record.ty() != Type::String => Err(()),
         Some(record) => Ok(Some((record, view.value_id(&record).map_err(drop)?))),
