@@ -138,22 +138,19 @@ impl Node {
         let mut accepting = tokio::task::JoinSet::new();
         for listener in &self.listeners {
             let dealer = Dealer::new(Arc::clone(&self.shared), Arc::clone(&self.stats));
-            accepting.spawn(self.accept(listener, Next::Serve(dealer))?);
+            let serve = accept_all(accepting_on(listener)?, Next::Serve(dealer));
+            accepting.spawn(self.after_users(serve));
         }
         if let Some(socket) = &self.unix_socket {
             let listener = socket.listener.try_clone().and_then(UnixListener::from_std);
             let listener = listener.map_err(|error| format!("cannot listen: {error}"))?;
-            let shared = Arc::clone(&self.shared);
-            let dealer = Dealer::new(Arc::clone(&shared), Arc::clone(&self.stats));
-            accepting.spawn(async move {
-                shared.acl.known().await;
-                accept_local(listener, dealer).await;
-            });
+            let dealer = Dealer::new(Arc::clone(&self.shared), Arc::clone(&self.stats));
+            accepting.spawn(self.after_users(accept_local(listener, dealer)));
         }
         if let Some(handshakes) = &self.handshakes {
             for listener in &self.tls_listeners {
                 let next = Next::Shake(handshakes.shaking());
-                accepting.spawn(self.accept(listener, next)?);
+                accepting.spawn(self.after_users(accept_all(accepting_on(listener)?, next)));
             }
         }
         let mut signals = signals.map_or_else(Signals::hear, Ok)?;
@@ -177,17 +174,13 @@ impl Node {
         Ok(why)
     }
 
-    /// Accepts on one listener, once it is known who may do what.
-    fn accept(
-        &self,
-        listener: &std::net::TcpListener,
-        next: Next,
-    ) -> Result<impl Future<Output = ()> + use<>, String> {
-        let (listener, shared) = (accepting_on(listener)?, Arc::clone(&self.shared));
-        Ok(async move {
+    /// Holds a listener's loop back until the users and their rights are known.
+    fn after_users<F: Future<Output = ()>>(&self, accept: F) -> impl Future<Output = ()> + use<F> {
+        let shared = Arc::clone(&self.shared);
+        async move {
             shared.acl.known().await;
-            accept_all(listener, next).await;
-        })
+            accept.await;
+        }
     }
 
     fn take_down(self, why: Why) -> Result<(), String> {
