@@ -303,7 +303,7 @@ impl Replica {
         let mut held = Held { replica: self, engine: &mut *engine, until, evicts, stopped: None };
         while bytes < ENTRY_BYTES
             && work < ENTRY_OPS
-            && (submissions.is_empty() || held.until < until + HOLD)
+            && held.until < until + HOLD
             && let Some(submission) = driver.taken.pop_front()
         {
             let mut batch = submission.batch();
