@@ -27,8 +27,6 @@ use crate::server::stream::Stream;
 /// A request that came in part is moved into the socket's own buffer by swapping rather than copying when
 /// it is longer than this.
 const SWAP_BYTES: usize = READ_BYTES / 2;
-/// The room for a long request is at most so many times what has arrived of it.
-const GROWTH: usize = 8;
 
 /// How often messages are sent before the socket is read whatever else there is to tell.
 const MESSAGE_TURNS: u32 = 16;
@@ -161,7 +159,7 @@ impl Socket {
     }
 
     /// Puts an incomplete request in front of what is about to be read, with room for the rest as
-    /// far as it is known. The peer has only claimed those bytes, so the room grows in steps; each copies what is there.
+    /// far as it is known: at most doubling, since the peer has only claimed those bytes.
     fn restore_partial(&mut self, input: &mut Vec<u8>, decoder: &RequestDecoder) {
         if self.partial.is_empty() {
             return;
@@ -171,8 +169,7 @@ impl Socket {
         } else {
             input.extend_from_slice(&self.partial);
         }
-        let most = ((GROWTH - 1) * input.len()).max(READ_BYTES);
-        let wanted = decoder.need_hint(input.len()).clamp(READ_BYTES, most);
+        let wanted = decoder.need_hint(input.len()).clamp(READ_BYTES, input.len().max(READ_BYTES));
         if input.capacity() - input.len() < wanted.min(READ_BYTES) {
             input.reserve_exact(wanted);
         }
