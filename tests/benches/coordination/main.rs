@@ -1,5 +1,5 @@
-//! What do queues, locks, rate limiters and long values cost, beside the common commands? Beside redis-server and
-//! Valkey in the same run:
+//! The cost of queues, locks, rate limiters, long values and the common commands, beside redis-server and Valkey in
+//! the same run:
 //!
 //! - each row of `rows.rs`, by 50 clients that send 1 and 16 requests at a time;
 //! - `hand-over`: BRPOP of clients that wait, until each has what another one pushes;
