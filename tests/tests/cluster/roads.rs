@@ -220,8 +220,8 @@ fn a_follower_says_how_old_its_reads_may_be() {
     let leader = cluster.leader();
     let left = (leader + 1) % 3;
     let number = |field: &str| cluster.node(left).info(field).parse::<i64>().expect("a number");
-    // The last to start may have heard nothing yet.
-    let hears = || cluster.node(left).info("master_link_status") == "up";
+    // The last node to start may have heard nothing yet, or not have applied it: then its age is -1.
+    let hears = || cluster.node(left).info("master_link_status") == "up" && number("stale_ms") >= 0;
     assert!(process::eventually(PATIENCE, hears), "{}", cluster.node(left).log());
     assert!(number("stale_ms") < 2000, "{}", number("stale_ms"));
     assert!(number("master_last_io_seconds_ago") < 2);
