@@ -145,7 +145,8 @@ const UNIX: &[&str] = &[
     "9223372036854775807",
     "abc",
 ];
-const DBS: &[&str] = &["0", "1", "2", "15", "16", "-1", "abc", "2147483648"];
+/// The databases from 16 on exist only here.
+const DBS: &[&str] = &["0", "1", "2", "15", "-1", "abc", "2147483648"];
 const PATTERNS: &[&str] =
     &["*", "a", "?", "[a-b]", "[^a]", "{t}*", "*t*", "\\a", "[", "[]", "n[u", "t?x[a-z]", ""];
 
@@ -281,12 +282,16 @@ fn redis_server_gives_the_same_replies() {
         for _ in 0..500 {
             if rng.one_in(40) {
                 let db = rng.below(3);
-                replica.db = Db(db as u16);
+                replica.db = Db(db as u64);
                 redis.ask(&[b"SELECT".to_vec(), db.to_string().into()]);
             }
             let argv = request(&mut rng);
             if is_extravagant(&argv) {
                 continue;
+            }
+            if argv[0].eq_ignore_ascii_case(b"DBSIZE") {
+                // Redis counts an expired key until something meets it.
+                redis.ask(&["SCAN", "0", "COUNT", "1000"].map(Vec::from));
             }
             replica.now_ms = redis.now_ms();
             compare(&argv, &replica.run(&argv), &redis.ask(&argv));
@@ -461,7 +466,8 @@ fn half_way(rng: &mut Rng) -> String {
 }
 
 fn compare(argv: &[Vec<u8>], ours: &[u8], theirs: &[u8]) {
-    if ours == theirs || sorted(argv, ours) == sorted(argv, theirs) || is_near(argv, ours, theirs) {
+    let has_same_names = sorted(argv, ours).is_some_and(|ours| Some(ours) == sorted(argv, theirs));
+    if ours == theirs || has_same_names || is_near(argv, ours, theirs) {
         return;
     }
     let argv: Vec<String> = argv.iter().map(|arg| arg.escape_ascii().to_string()).collect();
