@@ -22,8 +22,9 @@ pub(crate) async fn introduce(socket: &mut Socket, options: &Options) -> Result<
     if refused {
         required.extend(old_hello(options));
     }
-    if options.database != 0 {
-        required.push(Cmd::new("SELECT").uint(options.database.into()));
+    let database = options.database_number.unwrap_or(options.database.into());
+    if database != 0 {
+        required.push(Cmd::new("SELECT").uint(database));
     }
     let required_count = required.len();
     // Servers before 7.2 refuse these; nothing depends on them.

@@ -18,6 +18,8 @@ pub struct Options {
     pub password: Option<String>,
     /// The database.
     pub database: u16,
+    /// A database with a higher number, such as a branch. It takes the place of `database`.
+    pub database_number: Option<u64>,
     /// The connection's name, as CLIENT LIST shows it.
     pub name: Option<String>,
     /// How long connecting and introducing oneself may take together, at each address.
@@ -40,6 +42,7 @@ impl Options {
             username: None,
             password: None,
             database: 0,
+            database_number: None,
             name: None,
             connect_timeout: Duration::from_secs(5),
             reply_timeout: None,
@@ -67,6 +70,13 @@ impl Options {
     #[must_use]
     pub fn username(mut self, username: impl Into<String>) -> Self {
         self.username = Some(username.into());
+        self
+    }
+
+    /// Selects a database by any number, such as that of a branch or a snapshot.
+    #[must_use]
+    pub fn database_number(mut self, number: u64) -> Self {
+        self.database_number = Some(number);
         self
     }
 

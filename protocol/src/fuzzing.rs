@@ -246,6 +246,7 @@ pub fn sample_double(rng: &mut Rng) -> f64 {
 /// An entry of a few operations, some with staged arguments.
 pub fn sample_entry(rng: &mut Rng) -> Vec<u8> {
     use crate::command::CommandId;
+    use crate::database;
     use crate::resp::Argv;
     let count = rng.below(4) as u32;
     let header = op::EntryHeader {
@@ -267,7 +268,8 @@ pub fn sample_entry(rng: &mut Rng) -> Vec<u8> {
         op::encode_op_staged(
             &mut out,
             command,
-            rng.below(17) as u16,
+            [rng.below(16) as u64, database::STAGE, rng.next_u64() % database::FAMILIES]
+                [rng.below(3)],
             Argv::from(&args[..]),
             &staged,
         );

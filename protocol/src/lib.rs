@@ -7,6 +7,7 @@
 
 pub mod cluster;
 pub mod command;
+pub mod database;
 pub mod error;
 #[doc(hidden)]
 pub mod fuzzing;

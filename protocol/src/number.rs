@@ -115,6 +115,29 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     Some(value)
 }
 
+/// Reads an amount such as `100`, `64kb`, `1g`, `512MiB` into bytes.
+///
+/// Units as in redis.conf, in any case: `k`, `m`, `g`, `t` are powers of 1000; `kb`, `mb`, `gb`,
+/// `tb` (and `kib` ..., and `Ki` ... as Kubernetes has them) powers of 1024. Returns None for anything else, or past 2^64.
+#[must_use]
+pub fn parse_bytes(text: &str) -> Option<u64> {
+    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, unit) = text.split_at(digits);
+    let scale: u64 = match unit.trim().to_ascii_lowercase().as_str() {
+        "" | "b" => 1,
+        "k" => 1000,
+        "kb" | "kib" | "ki" => 1 << 10,
+        "m" => 1000 * 1000,
+        "mb" | "mib" | "mi" => 1 << 20,
+        "g" => 1000 * 1000 * 1000,
+        "gb" | "gib" | "gi" => 1 << 30,
+        "t" => 1000 * 1000 * 1000 * 1000,
+        "tb" | "tib" | "ti" => 1 << 40,
+        _ => return None,
+    };
+    number.parse::<u64>().ok()?.checked_mul(scale)
+}
+
 /// Reads a double as Redis's `string2d` does: `strtod`'s grammar (decimal, hexadecimal, `inf`,
 /// `infinity`, any case), no spaces around it, no NaN, no overflow, and no underflow to zero.
 #[must_use]
@@ -531,6 +554,33 @@ mod tests {
             let mut out = Vec::new();
             push_f64(&mut out, value);
             assert_eq!(String::from_utf8_lossy(&out), wanted);
+        }
+    }
+
+    #[test]
+    fn reads_the_units_of_redis_conf() {
+        for (text, bytes) in [
+            ("0", Some(0)),
+            ("100", Some(100)),
+            ("1k", Some(1000)),
+            ("1kb", Some(1024)),
+            ("1KB", Some(1024)),
+            ("5GB", Some(5 << 30)),
+            ("1g", Some(1_000_000_000)),
+            ("512 MiB", Some(512 << 20)),
+            ("2Gi", Some(2 << 30)),
+            ("512Mi", Some(512 << 20)),
+            ("2tb", Some(2 << 40)),
+            ("", None),
+            ("gb", None),
+            ("-1", None),
+            ("1.5gb", None),
+            ("1x", None),
+            ("18446744073709551615", Some(u64::MAX)),
+            ("18446744073709551616", None),
+            ("17179869184gb", None),
+        ] {
+            assert_eq!(parse_bytes(text), bytes, "{text:?}");
         }
     }
 }

@@ -19,10 +19,11 @@
 //! operation
 //!  0            4      len: bytes of the operation, these four included
 //!  4            2      command: a CommandId
-//!  6            1      db
-//!  7            1      flags: bit 0, some argument is staged
+//!  6            1      db: 0 to 15, or 16 for the hidden one; 0 with flag 1
+//!  7            1      flags: bit 0, some argument is staged; bit 1, the database is another
 //!  8            4      argc
-//! 12            4*argc end of each argument within the bytes that follow; bit 31: the argument is
+//! 12            8      with flag 1 only: the database
+//! ..            4*argc end of each argument within the bytes that follow; bit 31: the argument is
 //!                      the 8-byte id of one staged before
 //! ..            ..     bytes of the arguments, the command's name first
 //! ```
@@ -30,6 +31,7 @@
 use std::fmt;
 
 use crate::command::CommandId;
+use crate::database;
 use crate::resp::Argv;
 
 /// The version of the layout above.
@@ -42,6 +44,9 @@ pub const OP_HEADER_BYTES: usize = 12;
 pub const OP_BYTES_MAX: usize = (1 << 31) - 1;
 
 const FLAG_STAGED: u8 = 1;
+const FLAG_DATABASE: u8 = 2;
+/// The byte that stands for the hidden database.
+const STAGE_BYTE: u8 = 16;
 const STAGED_BIT: u32 = crate::resp::STAGED_BIT;
 const STAGE_ID_BYTES: usize = 8;
 
@@ -73,7 +78,7 @@ pub fn encode_entry_header(out: &mut Vec<u8>, header: &EntryHeader) {
 ///
 /// # Panics
 /// When it is longer than [`OP_BYTES_MAX`]: the proposer stages large arguments.
-pub fn encode_op(out: &mut Vec<u8>, command: CommandId, db: u16, argv: Argv<'_>) {
+pub fn encode_op(out: &mut Vec<u8>, command: CommandId, db: u64, argv: Argv<'_>) {
     encode(out, command, db, argv, &[]);
 }
 
@@ -85,20 +90,27 @@ pub fn encode_op(out: &mut Vec<u8>, command: CommandId, db: u16, argv: Argv<'_>)
 pub fn encode_op_staged(
     out: &mut Vec<u8>,
     command: CommandId,
-    db: u16,
+    db: u64,
     argv: Argv<'_>,
     staged: &[(usize, u64)],
 ) {
     encode(out, command, db, argv, staged);
 }
 
-fn encode(out: &mut Vec<u8>, command: CommandId, db: u16, argv: Argv<'_>, staged: &[(usize, u64)]) {
+fn encode(out: &mut Vec<u8>, command: CommandId, db: u64, argv: Argv<'_>, staged: &[(usize, u64)]) {
     let start = out.len();
-    let db = u8::try_from(db).expect("database numbers fit a byte");
+    let (byte, named) = match db {
+        ..database::CLASSIC => (db as u8, 0),
+        database::STAGE => (STAGE_BYTE, 0),
+        _ => (0, FLAG_DATABASE),
+    };
     let [low, high] = command.number().to_le_bytes();
-    let flags = if staged.is_empty() { 0 } else { FLAG_STAGED };
-    out.extend_from_slice(&[0, 0, 0, 0, low, high, db, flags]);
+    let flags = named | if staged.is_empty() { 0 } else { FLAG_STAGED };
+    out.extend_from_slice(&[0, 0, 0, 0, low, high, byte, flags]);
     out.extend_from_slice(&(argv.len() as u32).to_le_bytes());
+    if named != 0 {
+        out.extend_from_slice(&db.to_le_bytes());
+    }
     if staged.is_empty() {
         push_args(out, argv);
     } else {
@@ -303,8 +315,8 @@ impl<'a> Iterator for Ops<'a> {
 pub struct OpRef<'a> {
     /// What to do.
     pub command: CommandId,
-    /// The database, as SELECT chose it; 16 holds staged arguments.
-    pub db: u16,
+    /// The database, as SELECT chose it, or [`database::STAGE`].
+    pub db: u64,
     flags: u8,
     ends: &'a [[u8; 4]],
     bytes: &'a [u8],
@@ -328,17 +340,24 @@ impl<'a> OpRef<'a> {
         let (head, rest) = op.split_first_chunk::<OP_HEADER_BYTES>().ok_or(damaged(0))?;
         let number = u16::from_le_bytes([head[4], head[5]]);
         let flags = head[7];
-        if flags & !FLAG_STAGED != 0 {
+        if flags & !(FLAG_STAGED | FLAG_DATABASE) != 0 {
             return Err(OpError::Reserved { offset: offset + 7 });
         }
         let command = CommandId::from_u16(number)
             .ok_or(OpError::UnknownCommand { number, offset: offset + 4 })?;
+        let (db, rest) = match (flags & FLAG_DATABASE, head[6]) {
+            (0, STAGE_BYTE) => (database::STAGE, rest),
+            (0, byte @ ..STAGE_BYTE) => (byte.into(), rest),
+            (FLAG_DATABASE, 0) => named_database(rest).ok_or(damaged(OP_HEADER_BYTES))?,
+            _ => return Err(damaged(6)),
+        };
+        let table_at = len - rest.len();
         let argc = u32_at(head, 8).unwrap_or_default() as usize;
         let table = argc.checked_mul(4).and_then(|n| rest.split_at_checked(n));
         let (ends, bytes) = table.ok_or(damaged(8))?;
         let ends = ends.as_chunks::<4>().0;
-        let op = Self { command, db: head[6].into(), flags, ends, bytes };
-        op.check_ends().map_err(|i| damaged(OP_HEADER_BYTES + i * 4))?;
+        let op = Self { command, db, flags, ends, bytes };
+        op.check_ends().map_err(|i| damaged(table_at + i * 4))?;
         Ok((op, len))
     }
 
@@ -372,7 +391,7 @@ impl<'a> OpRef<'a> {
     /// The engine that it needs. What is staged is a value, and tells no form from another.
     #[must_use]
     pub fn engine_version(&self) -> u16 {
-        self.command.spec().engine_version_of(self.argv())
+        self.command.spec().engine_version_in(self.db, self.argv())
     }
 
     /// Whether some argument is staged.
@@ -391,6 +410,13 @@ impl<'a> OpRef<'a> {
         }
         u64_at(self.argv().get(i)?, 0)
     }
+}
+
+/// The database at the front of `bytes`, and the rest. None unless a client can name it, and no byte can.
+fn named_database(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (db, rest) = bytes.split_first_chunk()?;
+    let db = u64::from_le_bytes(*db);
+    (db >= database::CLASSIC && database::exists(db)).then_some((db, rest))
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
@@ -507,7 +533,7 @@ mod tests {
         assert_eq!(broken(1, 1), OpError::Reserved { offset: 1 });
         assert_eq!(broken(31, 1), OpError::Reserved { offset: 31 });
         assert_eq!(broken(37, 0x7f), OpError::UnknownCommand { number: 0x7f02, offset: 36 });
-        assert_eq!(broken(39, 2), OpError::Reserved { offset: 39 });
+        assert_eq!(broken(39, 4), OpError::Reserved { offset: 39 });
         assert_eq!(
             broken(39, 1),
             OpError::Damaged { offset: 56 },

@@ -1,15 +1,16 @@
 //! Which shard has which keys, and where its replicas are.
 //!
-//! A *unit* moves from shard to shard as one: a hash slot of database 0, or another database whole. A
-//! cluster that was never spread has no map: its first shard has all units.
+//! A *unit* moves from shard to shard as one: a hash slot of database 0 together with the families of
+//! databases that belong to this slot, or one of the databases 1 to 15 with its family. A cluster that was never spread has no map: its first shard has all units.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
+use crate::database;
 use crate::ids::{NodeId, ShardId};
 use crate::slot::{SLOTS, SlotId, slot_of};
 
-/// Databases from 1 on, each a unit.
+/// The databases 1 to 15, each a unit.
 const WHOLE_DATABASES: u16 = 15;
 /// What a map begins with. A later form has another number.
 const HEAD: &str = "cairn-shards 1";
@@ -34,16 +35,25 @@ impl Unit {
 
     /// The one that a key belongs to.
     #[must_use]
-    pub fn of(db: u16, key: &[u8]) -> Unit {
+    pub fn of(db: u64, key: &[u8]) -> Unit {
         Unit::of_slot(db, slot_of(key))
     }
 
     /// The one that a slot of a database belongs to.
     #[must_use]
-    pub fn of_slot(db: u16, slot: SlotId) -> Unit {
+    pub fn of_slot(db: u64, slot: SlotId) -> Unit {
         match db {
             0 => Unit(slot.get()),
-            db => Unit(SLOTS + db.clamp(1, WHOLE_DATABASES) - 1),
+            db => Unit::of_family(db),
+        }
+    }
+
+    /// The one that has the family of a database. Database 0 itself lies in all slots.
+    #[must_use]
+    pub fn of_family(db: u64) -> Unit {
+        match database::family(db) {
+            whole @ 1..database::CLASSIC => Unit(SLOTS + whole as u16 - 1),
+            _ => Unit(database::slot(db).get()),
         }
     }
 
@@ -53,10 +63,10 @@ impl Unit {
         self.0
     }
 
-    /// Its database.
+    /// Its database among the classic ones.
     #[must_use]
-    pub const fn db(self) -> u16 {
-        if self.0 < SLOTS { 0 } else { self.0 - SLOTS + 1 }
+    pub const fn db(self) -> u64 {
+        if self.0 < SLOTS { 0 } else { (self.0 - SLOTS + 1) as u64 }
     }
 
     /// Its slots: one of database 0, all of another.
@@ -235,8 +245,11 @@ impl ShardMap {
 
     /// The shards that have units of a database, or are to get some, or had them.
     #[must_use]
-    pub fn shards_of(&self, db: u16) -> BTreeSet<ShardId> {
-        let of_db = |owned: &&Owned| (owned.run.first.db()..=owned.run.last.db()).contains(&db);
+    pub fn shards_of(&self, db: u64) -> BTreeSet<ShardId> {
+        let of_db = |owned: &&Owned| match db {
+            0 => owned.run.first.db() == 0,
+            _ => owned.run.contains(Unit::of_family(db)),
+        };
         self.owned.iter().filter(of_db).flat_map(|owned| [owned.shard, owned.before]).collect()
     }
 

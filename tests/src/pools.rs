@@ -9,7 +9,7 @@ use cairn_protocol::slot_map::{Run, ShardMap, Unit};
 use cairn_store::{Db, PoolOptions, Store};
 
 /// A database and a name: a hash of the value, and the deadline.
-pub type Keys = BTreeMap<(u16, Vec<u8>), (u64, Option<u64>)>;
+pub type Keys = BTreeMap<(u64, Vec<u8>), (u64, Option<u64>)>;
 
 /// Where a node in `dir` keeps its replica of a shard.
 pub fn path_of(dir: &Path, shard: u32) -> PathBuf {
@@ -33,7 +33,7 @@ pub fn keys_of(pool: &Path) -> Keys {
     let store = opened(pool);
     let view = store.view();
     let mut keys = BTreeMap::new();
-    for db in 0..=Db::STAGE.0 {
+    for Db(db) in Db::classic().chain([Db::STAGE]) {
         let read = view.scan(Db(db), 0, &mut |record| {
             let hash = value_hash(&view, record)?;
             keys.insert((db, record.key()?.into_owned()), (hash, record.deadline_ms()));
@@ -87,7 +87,7 @@ pub fn assert_alike(pools: &[PathBuf]) {
     }
     let held: Vec<Keys> = pools.iter().map(|pool| keys_of(pool)).collect();
     let differs =
-        |key: &&(u16, Vec<u8>)| held.iter().any(|other| other.get(*key) != held[0].get(*key));
+        |key: &&(u64, Vec<u8>)| held.iter().any(|other| other.get(*key) != held[0].get(*key));
     let keys: BTreeSet<_> = held.iter().flat_map(BTreeMap::keys).collect();
     let some = keys.into_iter().filter(differs).take(10);
     let some: Vec<String> = some.map(|(db, key)| format!("{db}: {}", key.escape_ascii())).collect();

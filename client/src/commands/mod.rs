@@ -6,6 +6,7 @@
 pub mod bitmaps;
 pub mod blocking;
 pub mod connection;
+pub mod databases;
 pub mod fields;
 pub mod geo;
 pub mod hashes;

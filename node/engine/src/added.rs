@@ -208,7 +208,7 @@ impl Engine {
             | OtherDatabase | Less | ListEnds | ListPlaces | Groups | Copy | Restored | Nearby
             | Sorted | SetOfAll | SetOfLeast | SetOfFirst | ZSetOfAll | ZSetOfLeast
             | ZSetOfFirst | Deleted | DeletedString | DeletedIf | Database | All | Snapshot
-            | Tables | Root | Stage | Stages | Expired | Evicted | Units | Operations
+            | Tables | Family | Root | Stage | Stages | Expired | Evicted | Units | Operations
             | Definition | Index | Indexed | Document => {
                 return None;
             }
@@ -285,7 +285,7 @@ impl Engine {
             | Members | MovedMember | Fields | Field | ExpiringFields | FieldDeadlines
             | ScoredMembers | PlacedMembers | Less | ListEnds | ListPlaces | Entry
             | LessEntries | Groups | Deleted | DeletedString | DeletedIf | Database | All
-            | Snapshot | Tables | Root | Stage | Stages | Expired | Evicted | Units
+            | Snapshot | Tables | Family | Root | Stage | Stages | Expired | Evicted | Units
             | Operations | Definition | Index | Indexed => {
                 return Made::default();
             }

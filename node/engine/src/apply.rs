@@ -75,7 +75,9 @@ pub struct Engine {
     /// Units that the transaction which is being executed fills.
     pub(crate) puts: Option<Run>,
     /// Data that follow from keys and are kept beside them.
-    pub(crate) derived: Vec<Box<dyn Derived>>,
+    pub(crate) derived: Vec<Arc<dyn Derived>>,
+    /// Families that a write has brought above their limit. Only the leader acts on that.
+    pub(crate) crowded: BTreeSet<Db>,
     /// Indexes were changed on a branch that is given up.
     pub(crate) has_tried_indexes: bool,
 }
@@ -102,6 +104,7 @@ impl Engine {
             begins_with: Holding::Own,
             puts: None,
             derived: Vec::new(),
+            crowded: BTreeSet::new(),
             has_tried_indexes: false,
         };
         engine.follow_units();
@@ -134,7 +137,7 @@ impl Engine {
         self.recency = Arc::new(recency);
         self.limits = Limits::of(&store.view());
         self.room.forget();
-        self.watches.events.begin_operation(&store);
+        self.watches.events.begin_operation(&store, Db(0));
         self.watches.touch_every_one();
         let old = std::mem::replace(&mut self.store, store);
         self.follow_units();
@@ -208,7 +211,7 @@ impl Engine {
             return Ok(Effects::default());
         }
         if self.watches.is_attended() {
-            self.watches.events.begin_operation(&self.store);
+            self.watches.events.begin_operation(&self.store, Db(op.db));
         }
         let write = match handler(op.command) {
             Handler::Write(write) => write,
@@ -231,7 +234,7 @@ impl Engine {
                 if matches!(op.command, CommandId::Publish | CommandId::SPublish) =>
             {
                 // A script has published it. Who subscribes here is told by this replica.
-                self.watches.events.begin_operation(&self.store);
+                self.watches.events.begin_operation(&self.store, Db(op.db));
                 self.watches.events.note_published(op);
                 return Ok(Effects::default());
             }
@@ -241,10 +244,19 @@ impl Engine {
             }
         };
         let is_elsewhere = self.lacks(spec, Db(op.db), argv);
-        let refusal = self.refuses(spec, Db(op.db), argv);
+        let fatal = |source| Fatal { command: spec.name, source };
+        let (db, now_ms) = (Db(op.db), at.now_ms.max(self.store.clock_ms()));
+        let may_have_block = self.store.view().may_have_block(db);
+        let mut refusal = self.refuses(spec, db, argv);
+        if may_have_block && refusal.is_none() {
+            refusal = self.before_write(spec, db).map_err(fatal)?;
+        }
+        let is_executed = !is_elsewhere && refusal.is_none() && !is_denied;
         let (start, evicts) = (w.position(), self.evicts.load(Ordering::Relaxed));
         let mut cx = WriteContext {
-            now_ms: at.now_ms.max(self.store.clock_ms()),
+            now_ms,
+            has_unit: !may_have_block || self.has(db, b""),
+            is_arriving: self.puts.is_some(),
             store: Door::new(&mut self.store, &self.derived),
             recency: &self.recency,
             watches: &self.watches,
@@ -254,7 +266,7 @@ impl Engine {
             room: &mut self.room,
             denied: &mut self.denied,
             version: self.version,
-            db: Db(op.db),
+            db,
             seed: at.seed,
             staged: (op.has_staged() && spec.space.adopts_values()).then_some(*op),
             hashed: key,
@@ -271,12 +283,18 @@ impl Engine {
         } else {
             write(&mut cx, argv, w)
         };
-        cx.settle().map_err(|source| Fatal { command: spec.name, source })?;
+        cx.settle().map_err(fatal)?;
         let mut effects = cx.effects;
+        if may_have_block && is_executed {
+            self.after_write(spec, db, now_ms).map_err(fatal)?;
+        }
         if op.command == CommandId::SnapshotRollback {
             self.follow_units();
         }
-        if begins_anew(op.command) || matches!(spec.space, Space::Definition | Space::Index) {
+        let defines =
+            begins_anew(op.command) || matches!(spec.space, Space::Definition | Space::Index);
+        // Commands in a database from 16 on leave the classic ones alone, unless they name them or mean all.
+        if defines && (!db.is_in_table() || matches!(spec.space, Space::All | Space::Tables)) {
             self.follow_indexes();
             self.has_tried_indexes |= self.store.is_on_trial();
         }
@@ -284,8 +302,7 @@ impl Engine {
             Ok(()) => Ok(effects),
             Err(failure) => {
                 w.truncate_to(start);
-                let error =
-                    write_error(failure).map_err(|source| Fatal { command: spec.name, source })?;
+                let error = write_error(failure).map_err(fatal)?;
                 effects.elsewhere = u32::from(error.is_elsewhere());
                 w.error(&error);
                 Ok(effects)

@@ -7,15 +7,17 @@
 
 use cairn_protocol::command::keys::{keys_and_flags, keys_of};
 use cairn_protocol::command::spec::{Effort, KeyFlags, Space};
-use cairn_protocol::command::{CommandId, Flags, Spec};
+use cairn_protocol::command::{CommandId, Flags, Spec, databases};
 use cairn_protocol::number::{parse_i64, parse_u64};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::Argv;
+use cairn_store::databases::WAY_BYTES;
 use cairn_store::layout::pool::blob::KEY_INLINE_MAX;
 use cairn_store::{Db, Demand, PACKED_MAX, Record, Spare, Store, Type, Ways};
 
 use crate::added::Added;
 use crate::apply::Engine;
+use crate::commands::databases::internal::DatabaseChange;
 use crate::commands::snapshots;
 use crate::deliveries::is_newer_trim;
 use crate::json_room;
@@ -78,8 +80,8 @@ pub fn is_wide_with(spec: &Spec, argv: Argv<'_>) -> bool {
 /// Whether what follows an operation copies the way to its keys again: it puts other tables in the place
 /// of those that were copied, or has them kept.
 pub fn begins_anew(command: CommandId) -> bool {
-    use Space::{All, Database, Snapshot, Tables, Units};
-    matches!(command.spec().space, All | Database | Snapshot | Tables | Units)
+    use Space::{All, Database, Family, Snapshot, Tables, Units};
+    matches!(command.spec().space, All | Database | Family | Snapshot | Tables | Units)
 }
 
 /// What must be left when an operation has been applied. What frees may have all there is.
@@ -91,7 +93,8 @@ pub fn spare_behind(command: CommandId) -> Spare {
         Deleted | DeletedString | DeletedIf | Evicted | Expired | Stages | Index => {
             Spare::Snapshots
         }
-        Stage => Spare::Deletes,
+        Family if !spec.flags.contains(Flags::DENYOOM) => Spare::Snapshots,
+        Stage | Family => Spare::Deletes,
         Nothing | Value | Values | ExpiringValues | Number | ExpiringNumber | Arguments
         | Stretched | StretchedToBit | LongestString | Sketch | Deadline | OptionalDeadline
         | OtherDatabase | Elements | Element | MovedElement | Members | MovedMember | Fields
@@ -118,7 +121,14 @@ impl Engine {
         }
         let demand = match op.command.spec().space {
             Nothing | Root | Snapshot => return Demand::default(),
+            All | Database if self.store.view().may_have_block(Db(op.db)) => {
+                Store::demand_of_drop().and(self.demand_of_family(op))
+            }
             All | Database => return Store::demand_of_drop(),
+            Family => self.demand_of_family(op),
+            Tables if op.command == CommandId::SwapDb => {
+                self.demand_of_change(op, false, ways).and(self.demand_of_swap(op))
+            }
             Units if op.command == CommandId::InternalShardMap => Engine::demand_of_shard_map(op),
             Units => self.demand_of_units(op, PATH_BYTES + DEADLINE_BYTES),
             Tables if op.command == CommandId::SnapshotRollback => {
@@ -147,9 +157,48 @@ impl Engine {
                 self.demand_of_change(op, true, ways)
             }
         };
-        let follows = !self.derived.is_empty();
+        let follows = self.has_derived();
         let derived = if follows { self.demand_of_derived(op, ways) } else { Demand::default() };
-        self.store.demand_with_kept(demand.and(derived))
+        self.store.demand_with_kept(self.with_forks(op, demand.and(derived)))
+    }
+
+    /// `demand` with what comes on top where a database descends from a fork: the notes of the blocks that it gives
+    /// up, and a copy of a value that changes its database.
+    fn with_forks(&self, op: &OpRef<'_>, demand: Demand) -> Demand {
+        let (view, spec, argv) = (self.store.view(), op.command.spec(), op.argv());
+        let mut dbs = databases::named(spec.id, argv).map(|(_, db)| db).chain([op.db]);
+        if !dbs.any(|db| view.shared_upto(Db(db)).is_ok_and(|upto| upto > 0)) {
+            return demand;
+        }
+        let copied_bytes = match spec.space {
+            Space::OtherDatabase => self.content_bytes(Db(op.db), &argv[1]),
+            Space::LongestString => self.made(op).content_bytes,
+            space if space.adopts_values() => self.staged_bytes(op),
+            _ => 0,
+        };
+        let notes = Demand::of_nodes(NOTES_BYTES + demand.bytes / 8);
+        demand.and(notes).and(Demand::of_any_size(2 * copied_bytes))
+    }
+
+    /// What exchanging two databases takes for their root blocks.
+    fn demand_of_swap(&self, op: &OpRef<'_>) -> Demand {
+        let mut named = databases::named(op.command, op.argv());
+        match named.any(|(_, db)| self.store.view().may_have_block(Db(db))) {
+            true => Demand::of_any_size(4 * WAY_BYTES),
+            false => Demand::default(),
+        }
+    }
+
+    /// What a change of a family's root blocks takes.
+    fn demand_of_family(&self, op: &OpRef<'_>) -> Demand {
+        let is_use = op.command == CommandId::InternalDatabase
+            && DatabaseChange::read(op.argv()) == Some(DatabaseChange::Use);
+        if is_use {
+            return Demand::of_nodes(WAY_BYTES);
+        }
+        // All relatives may go. They are neighbours in the table.
+        let (relatives, _) = self.store.view().relatives(Db(op.db)).unwrap_or_default();
+        Demand::of_any_size(3 * WAY_BYTES + relatives * NOTES_BYTES)
     }
 
     /// What a command takes that changes its keys; `is_collection` says whether those hold hashes, lists,

@@ -8,6 +8,7 @@
 mod names;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
@@ -177,8 +178,8 @@ struct Pending {
     /// How often all were taken.
     taken: u64,
     origin: u64,
-    /// Keys of each database when somebody last looked: one more means that one was made.
-    keys: [u64; Db::COUNT as usize],
+    /// Keys of the databases that the operation changes, when somebody last looked: one more means that one was made.
+    keys: BTreeMap<Db, u64>,
 }
 
 /// A place in the order of events.
@@ -302,7 +303,7 @@ impl Events {
         let mut pending = self.pending.lock();
         let pending = &mut *pending;
         for db in [from.0, to.0] {
-            pending.keys[usize::from(db.0)] = store.len(db);
+            pending.keys.insert(db, store.len(db));
         }
         let (leaves, comes) = match from.0 == to.0 {
             true => (&Named::RENAME_FROM, &Named::RENAME_TO),
@@ -347,13 +348,16 @@ impl Events {
 
     /// An operation is about to be executed. Takes note of its place in the log, and of how many keys there
     /// are, so that it shows when one is made.
-    pub(crate) fn begin_operation(&self, store: &Store) {
+    pub(crate) fn begin_operation(&self, store: &Store, db: Db) {
         self.index.store(store.applied().1.0 + 1, Ordering::Relaxed);
+        self.pending.lock().keys.clear();
+        self.count_keys(store, db);
+    }
+
+    /// Takes note of how many keys a database has that the operation is about to change.
+    pub(crate) fn count_keys(&self, store: &Store, db: Db) {
         if self.wanted().contains(EventClasses::NEW) {
-            let mut pending = self.pending.lock();
-            for (db, keys) in pending.keys.iter_mut().enumerate() {
-                *keys = store.len(Db(db as u16));
-            }
+            self.pending.lock().keys.insert(db, store.len(db));
         }
     }
 
@@ -374,8 +378,7 @@ impl Events {
         let pending = &mut *pending;
         if wanted.contains(EventClasses::NEW) {
             let keys = store.len(db);
-            let before = std::mem::replace(&mut pending.keys[usize::from(db.0)], keys);
-            if keys > before {
+            if pending.keys.insert(db, keys).is_some_and(|before| keys > before) {
                 self.tell(pending, &Named::NEW, db, key.bytes);
             }
         }
@@ -397,7 +400,7 @@ impl Events {
             return;
         }
         let mut pending = self.pending.lock();
-        pending.keys[usize::from(db.0)] = store.len(db);
+        pending.keys.insert(db, store.len(db));
         self.tell(&mut pending, &Named::EXPIRED, db, key);
         self.note_changed(&mut pending, key);
     }

@@ -10,29 +10,29 @@ use cairn_store::{CURSOR_HASH_BITS, Db, Record, Store, StoreError};
 use crate::apply::Engine;
 use crate::commands::internal::{encode_evict, runs_of_names};
 use crate::expiry::has_passed;
-use crate::recency::RecencyPolicy;
+use crate::recency::{RecencyPolicy, in_db};
 use crate::seed::Draws;
 
-/// Which keys make room when memory is full (`maxmemory-policy`).
+/// Which keys make room when memory is full (`maxmemory-policy`). Pools store the numbers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum EvictionPolicy {
     /// None: writes that need room are refused.
     #[default]
-    NoEviction,
+    NoEviction = 0,
     /// Those unused for longest.
-    AllKeysLru,
+    AllKeysLru = 1,
     /// Those used least often.
-    AllKeysLfu,
+    AllKeysLfu = 2,
     /// Any.
-    AllKeysRandom,
+    AllKeysRandom = 3,
     /// Of those with a deadline, the ones unused for longest.
-    VolatileLru,
+    VolatileLru = 4,
     /// Of those with a deadline, the ones used least often.
-    VolatileLfu,
+    VolatileLfu = 5,
     /// Any with a deadline.
-    VolatileRandom,
+    VolatileRandom = 6,
     /// Those whose deadlines come first.
-    VolatileTtl,
+    VolatileTtl = 7,
 }
 
 impl EvictionPolicy {
@@ -48,6 +48,12 @@ impl EvictionPolicy {
         ("noeviction", EvictionPolicy::NoEviction),
     ];
 
+    /// The one that a pool stores as this number.
+    pub(crate) fn of_number(number: u8) -> EvictionPolicy {
+        let mut all = EvictionPolicy::NAMES.into_iter().map(|(_, policy)| policy);
+        all.find(|policy| *policy as u8 == number).unwrap_or_default()
+    }
+
     /// Its name.
     pub fn name(self) -> &'static str {
         let named = EvictionPolicy::NAMES.iter().find(|(_, policy)| *policy == self);
@@ -62,7 +68,7 @@ impl EvictionPolicy {
         }
     }
 
-    fn only_expiring(self) -> bool {
+    pub(crate) fn only_expiring(self) -> bool {
         use EvictionPolicy::{VolatileLfu, VolatileLru, VolatileRandom, VolatileTtl};
         matches!(self, VolatileLru | VolatileLfu | VolatileRandom | VolatileTtl)
     }
@@ -87,7 +93,8 @@ impl Eviction {
 /// Keys that are to go.
 #[derive(Debug, Default)]
 pub struct Victims {
-    only_expiring: bool,
+    /// The databases in which keys without a deadline may go too.
+    of_all_keys: BTreeSet<Db>,
     names: Vec<(Db, Vec<u8>)>,
     /// In the same order, their hashes and the content that goes with each.
     counted: Vec<(Db, u64, u64)>,
@@ -103,6 +110,8 @@ const KEYS_AT_ONCE: usize = 64;
 const KEYS_MAX: usize = 8192;
 /// Keys that one round of sampling is to find.
 const ROUND_KEYS: u64 = 128;
+/// Databases with a root block that one round looks at.
+const DATABASES_DRAWN: u64 = 128;
 /// Slots of a database.
 const SLOTS: u64 = 1 << 14;
 /// Rounds in a row that may find nothing new.
@@ -134,12 +143,16 @@ impl Victims {
         self.hashes
     }
 
-    /// Those of `others` too, which are none of these.
+    /// Those of `others` too.
     pub fn join(&mut self, others: Victims) {
-        self.names.extend(others.names);
-        self.counted.extend(others.counted);
-        self.hashes.extend(others.hashes);
-        self.bytes += others.bytes;
+        self.of_all_keys.extend(others.of_all_keys);
+        for (name, (db, hash, bytes)) in others.names.into_iter().zip(others.counted) {
+            if self.hashes.insert((db, hash)) {
+                self.names.push(name);
+                self.counted.push((db, hash, bytes));
+                self.bytes += bytes;
+            }
+        }
         // Both keep the order within a database.
         self.names.sort_by_key(|(db, _)| *db);
         self.counted.sort_by_key(|(db, ..)| *db);
@@ -158,7 +171,7 @@ impl Victims {
     /// Calls `push` with each operation that deletes some of them.
     pub fn encode(&self, mut push: impl FnMut(&dyn Fn(&mut Vec<u8>))) {
         for (db, names) in runs_of_names(&self.names, KEYS_AT_ONCE) {
-            push(&|out| encode_evict(out, db, self.only_expiring, names.clone()));
+            push(&|out| encode_evict(out, db, !self.of_all_keys.contains(&db), names.clone()));
         }
     }
 
@@ -201,7 +214,7 @@ impl Engine {
         (now_ms, seed): (u64, u64),
         but: &BTreeSet<(Db, u64)>,
     ) -> Result<Victims, StoreError> {
-        self.choose(rules, bytes, (now_ms, seed), but, false)
+        self.choose(rules, bytes, (now_ms, seed), but, Among::All)
     }
 
     /// The same for room in the pool itself: none is chosen that a snapshot sees, or somebody who holds a
@@ -216,7 +229,18 @@ impl Engine {
         draw: (u64, u64),
         but: &BTreeSet<(Db, u64)>,
     ) -> Result<Victims, StoreError> {
-        self.choose(rules, bytes, draw, but, true)
+        self.choose(rules, bytes, draw, but, Among::Freeing)
+    }
+
+    /// The same among the keys of a database's family.
+    pub(crate) fn choose_in_family(
+        &self,
+        db: Db,
+        rules: Eviction,
+        bytes: u64,
+        draw: (u64, u64),
+    ) -> Result<Victims, StoreError> {
+        self.choose(rules, bytes, draw, &BTreeSet::new(), Among::Family(db))
     }
 
     fn choose(
@@ -225,7 +249,7 @@ impl Engine {
         bytes: u64,
         (now_ms, seed): (u64, u64),
         but: &BTreeSet<(Db, u64)>,
-        for_space: bool,
+        among: Among,
     ) -> Result<Victims, StoreError> {
         let mut choice = Choice {
             engine: self,
@@ -234,21 +258,39 @@ impl Engine {
             draws: Draws::new(seed),
             but,
             bytes,
-            for_space,
-            victims: Victims { only_expiring: rules.policy.only_expiring(), ..Victims::default() },
+            among,
+            databases: Vec::new(),
+            is_sampled: false,
+            victims: Victims::default(),
         };
+        choice.find_databases()?;
         match rules.policy {
             EvictionPolicy::NoEviction => {}
             // Those whose places would be free may have the last deadlines of all.
-            EvictionPolicy::VolatileTtl if !for_space => choice.by_deadline()?,
+            EvictionPolicy::VolatileTtl if among != Among::Freeing && !choice.is_sampled => {
+                choice.by_deadline()?;
+            }
             _ => choice.by_samples()?,
         }
         let mut victims = choice.victims;
+        if !rules.policy.only_expiring() {
+            victims.of_all_keys = victims.names.iter().map(|(db, _)| *db).collect();
+        }
         // Both keep the order within a database.
         victims.names.sort_by_key(|(db, _)| *db);
         victims.counted.sort_by_key(|(db, ..)| *db);
         Ok(victims)
     }
+}
+
+/// Among which keys a choice is made.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Among {
+    All,
+    /// Those whose places will be free when they are gone.
+    Freeing,
+    /// Those of this database's family.
+    Family(Db),
 }
 
 /// A choice on its way.
@@ -259,8 +301,11 @@ struct Choice<'e, 'b> {
     draws: Draws,
     but: &'b BTreeSet<(Db, u64)>,
     bytes: u64,
-    /// The places of what goes must be free then.
-    for_space: bool,
+    among: Among,
+    /// The databases to choose from, each with the number of databases that it stands for.
+    databases: Vec<(Db, u64)>,
+    /// There are too many to look at, so some were drawn.
+    is_sampled: bool,
     victims: Victims,
 }
 
@@ -269,8 +314,35 @@ impl<'e> Choice<'e, '_> {
         self.victims.bytes >= self.bytes || self.victims.names.len() >= KEYS_MAX
     }
 
-    fn databases() -> impl Iterator<Item = Db> {
-        (0..Db::COUNT).map(Db)
+    /// Finds the databases to choose from, or draws some of them anew.
+    fn find_databases(&mut self) -> Result<(), StoreError> {
+        let view = self.engine.store.view();
+        let (totals, mut found) = (view.totals(), Vec::new());
+        let count = totals.databases + totals.snapshots;
+        self.is_sampled = count > DATABASES_DRAWN && !matches!(self.among, Among::Family(_));
+        if let Among::Family(db) = self.among {
+            found.extend(view.family(db)?.into_iter().map(|(db, _)| db));
+        } else if self.is_sampled {
+            for _ in 0..DATABASES_DRAWN {
+                found.extend(view.random_database(self.draws.bits())?);
+            }
+            found.sort_unstable();
+            found.dedup();
+        } else {
+            view.databases(0, &mut |db, _| {
+                found.push(db);
+                Ok(true)
+            })?;
+        }
+        let weight = if self.is_sampled { count / found.len().max(1) as u64 } else { 1 };
+        // Keys of a snapshot cannot go, and those that a branch has inherited do not count.
+        found.retain(|db| view.tally(*db).is_ok_and(|tally| tally.bytes > 0));
+        // A snapshot on its way here is made from the keys of its relatives.
+        found.retain(|db| self.engine.units.shows_family(*db));
+        let is_meant = |db: &Db| !matches!(self.among, Among::Family(of) if of.family() != *db);
+        let classic = Db::classic().filter(is_meant).map(|db| (db, 1));
+        self.databases = classic.chain(found.into_iter().map(|db| (db, weight))).collect();
+        Ok(())
     }
 
     /// Keys of a database that may go.
@@ -284,7 +356,7 @@ impl<'e> Choice<'e, '_> {
     /// The nearest deadlines of all databases, in order.
     fn by_deadline(&mut self) -> Result<(), StoreError> {
         let mut next = Vec::new();
-        for db in Self::databases() {
+        for (db, _) in self.databases.clone() {
             next.extend(self.next_expiring(db, 0)?);
         }
         while !self.is_enough() {
@@ -321,6 +393,9 @@ impl<'e> Choice<'e, '_> {
         while !self.is_enough() && fruitless < FRUITLESS_ROUNDS {
             let before = self.victims.names.len();
             let wanted = self.keys_wanted();
+            if self.is_sampled {
+                self.find_databases()?;
+            }
             let (candidates, all) = self.candidates(wanted * self.rules.samples as u64)?;
             for candidate in best(candidates, wanted as usize) {
                 if self.is_enough() {
@@ -340,24 +415,26 @@ impl<'e> Choice<'e, '_> {
     /// How many keys are still needed, were they of middling size.
     fn keys_wanted(&self) -> u64 {
         let store = &self.engine.store;
-        let keys: u64 = Self::databases().map(|db| store.len(db)).sum();
-        let mean = (store.content_bytes() / keys.max(1)).max(1);
+        let sum =
+            |of: &dyn Fn(Db) -> u64| self.databases.iter().map(|(db, _)| of(*db)).sum::<u64>();
+        let mean = (sum(&|db| store.content_bytes_of(db)) / sum(&|db| store.len(db)).max(1)).max(1);
         (self.bytes - self.victims.bytes).div_ceil(mean).clamp(1, ROUND_KEYS)
     }
 
     /// About `count` keys that may go, and whether those are all there are.
     fn candidates(&mut self, count: u64) -> Result<(Vec<Candidate<'e>>, bool), StoreError> {
-        let populations: Vec<(Db, u64)> =
-            Self::databases().map(|db| (db, self.population(db))).filter(|(_, n)| *n > 0).collect();
-        let total: u64 = populations.iter().map(|(_, n)| n).sum();
+        let weighed = |&(db, weight): &(Db, u64)| (db, self.population(db), weight);
+        let populations: Vec<_> =
+            self.databases.iter().map(weighed).filter(|it| it.1 > 0).collect();
+        let total: u64 = populations.iter().map(|(_, n, weight)| n * weight).sum();
         let taken = (self.victims.names.len() + self.but.len()) as u64;
         let mut found = Vec::new();
         if total <= count.saturating_add(taken) {
-            for (db, n) in populations {
+            for (db, n, _) in populations {
                 self.walk(db, n, &mut found)?;
             }
             found.retain(|candidate| self.is_new(candidate));
-            return Ok((found, true));
+            return Ok((found, !self.is_sampled));
         }
         // A draw finds nothing where what it falls on cannot be read.
         for _ in 0..count.saturating_mul(2) {
@@ -365,12 +442,12 @@ impl<'e> Choice<'e, '_> {
                 break;
             }
             let mut at = self.draws.below(total);
-            for (db, n) in &populations {
-                if at < *n {
-                    self.sample(*db, at, &mut found)?;
+            for (db, n, weight) in &populations {
+                if at < n * weight {
+                    self.sample(*db, at % n, &mut found)?;
                     break;
                 }
-                at -= n;
+                at -= n * weight;
             }
         }
         found.retain(|candidate| self.is_new(candidate));
@@ -381,7 +458,8 @@ impl<'e> Choice<'e, '_> {
         let place = (candidate.db, candidate.hash);
         !self.but.contains(&place)
             && !self.victims.hashes.contains(&place)
-            && (!self.for_space || self.engine.store.frees_room(&candidate.record))
+            && (self.among != Among::Freeing
+                || self.engine.store.frees_room(candidate.db, &candidate.record))
     }
 
     /// All keys of a database that may go.
@@ -476,7 +554,7 @@ impl<'e> Choice<'e, '_> {
         } else if self.rules.policy == EvictionPolicy::VolatileTtl {
             !record.deadline_ms().unwrap_or(u64::MAX)
         } else {
-            self.score(hash)
+            self.score(in_db(db, hash))
         };
         Candidate { db, hash, record, score: (score, self.draws.bits()) }
     }

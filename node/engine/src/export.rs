@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_store::{Db, Type, View};
+use cairn_store::{Db, Role, Type, View};
 
 use crate::census::Census;
 use crate::commands::keys::{Dumped, Piece};
@@ -26,6 +26,8 @@ pub struct Exported {
     pub libraries: u64,
     /// Hashes whose fields' deadlines are not in it.
     pub lasting_hashes: u64,
+    /// Snapshots and branches of databases, which the file does not have.
+    pub left_out: u64,
 }
 
 /// Takes a file's bytes in order, and the number of keys in them so far; an error ends the writing.
@@ -52,9 +54,21 @@ pub fn export(
         done.libraries += 1;
     }
     let mut last = None;
-    for (db, (view, units)) in
-        (0..Db::COUNT).map(Db).flat_map(|db| shards.iter().map(move |s| (db, s)))
-    {
+    let mut all: Vec<_> =
+        Db::classic().flat_map(|db| shards.iter().map(move |s| (db, s))).collect();
+    for shard in shards {
+        let listed = shard.0.databases(0, &mut |db, view| {
+            match view.role(db)? {
+                _ if !db.is_in_table() || !shard.1.shows_family(db) => {}
+                Some(Role::Plain) => all.push((db, shard)),
+                _ => done.left_out += 1,
+            }
+            Ok(true)
+        });
+        listed.map_err(|damage| damage.to_string())?;
+    }
+    all.sort_by_key(|(db, _)| *db);
+    for (db, (view, units)) in all {
         let view = &view.at(now_ms);
         if view.is_empty(db) {
             continue;

@@ -5,7 +5,7 @@ use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Key, View};
 
 use crate::apply::Engine;
-use crate::recency::Recency;
+use crate::recency::{Recency, in_db};
 
 /// So many commands, or keys of one, are looked at together.
 pub const WINDOW: usize = 16;
@@ -49,7 +49,7 @@ impl<'k> Prefetch<'k> {
 
 /// Starts fetching what commands on these keys will touch.
 pub(crate) fn fetch(keys: &[(Db, Key<'_>)], view: View<'_>, recency: &Recency) {
-    keys.iter().for_each(|(_, key)| recency.prefetch(key.hash));
+    keys.iter().for_each(|(db, key)| recency.prefetch(in_db(*db, key.hash)));
     view.prefetch(keys);
 }
 

@@ -1,9 +1,9 @@
 //! Upper bounds on the room that operations take in the pool for data derived from their keys. The bounds are computed
 //! before the operations are proposed.
 
-use cairn_protocol::command::CommandId;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::spec::{Categories, Space};
+use cairn_protocol::command::{CommandId, databases};
 use cairn_protocol::op::OpRef;
 use cairn_store::{Db, Demand, Record, Store, Ways};
 
@@ -11,7 +11,7 @@ use crate::apply::Engine;
 use crate::commands::search::keys_of_index;
 use crate::data::json::Document;
 use crate::json_room::given_documents;
-use crate::keyspace::derived::{Places, Request};
+use crate::keyspace::derived::{Places, Request, derived_of};
 use crate::search::catalogue;
 
 /// Parts of derived data that an operation may change however few its bytes are, for each of its keys...
@@ -32,9 +32,14 @@ const MAKE_NO_DOCUMENTS: [Categories; 8] = [
 ];
 
 impl Engine {
+    /// Whether any database has derived data.
+    pub(crate) fn has_derived(&self) -> bool {
+        !self.derived.is_empty() || self.store.view().totals().derived_bytes > 0
+    }
+
     /// A quick bound on the room that derived data may take for operations of so many bytes.
     pub fn demand_of_derived_at_most(&self, bytes: u64, ops: u64) -> Demand {
-        if self.derived.is_empty() {
+        if !self.has_derived() {
             return Demand::default();
         }
         let count = bytes / BYTES_A_PLACE + ops * FEW_PLACES;
@@ -42,8 +47,9 @@ impl Engine {
     }
 
     fn demand_of_places(&self, places: Places) -> Demand {
-        let databases = (0..Db::COUNT).map(|db| Db(db).derived());
+        let databases = Db::classic().map(Db::derived);
         let held: u64 = databases.map(|db| self.store.content_bytes_of(db)).sum();
+        let held = held.saturating_add(self.store.view().totals().derived_bytes);
         Store::demand_of_names(held, places.count, places.bytes)
     }
 
@@ -83,7 +89,7 @@ impl Engine {
     /// How much derived data may grow by an operation.
     pub(crate) fn growth_of_derived(&self, op: &OpRef<'_>) -> u64 {
         let is_of = |family: &Categories| op.command.spec().categories.contains(*family);
-        if self.derived.is_empty() || MAKE_NO_DOCUMENTS.iter().any(is_of) {
+        if !self.has_derived() || MAKE_NO_DOCUMENTS.iter().any(is_of) {
             return 0;
         }
         self.places(op).bytes
@@ -112,16 +118,17 @@ impl Engine {
         let mut names: Vec<&[u8]> = keys_of(spec, argv).filter_map(|at| argv.get(at)).collect();
         names.extend((from..argv.len()).filter_map(|at| argv.get(at)));
         names.extend(dropped.iter().map(Vec::as_slice));
-        let dbs = match spec.space {
-            // The copy, or the key itself, may come into any database.
-            Space::Copy | Space::OtherDatabase => (0..Db::COUNT).map(Db).collect(),
-            _ => vec![db],
+        // The copy, or the key itself, may come into another database.
+        let dbs = std::iter::once(db).chain(databases::named(spec.id, argv).map(|(_, db)| Db(db)));
+        let view = self.store.view();
+        let of_dbs: Vec<_> = dbs.map(|db| (db, derived_of(&self.derived, &view, db))).collect();
+        let following = |name: &[u8]| {
+            let all = of_dbs.iter().flat_map(|(db, all)| all.iter().map(move |one| (*db, one)));
+            all.filter(|(db, one)| one.depends_on(*db, name))
+                .map(|(_, one)| one)
+                .collect::<Vec<_>>()
         };
-        let is_followed = |name: &&[u8]| {
-            let depends =
-                |db: &Db| self.derived.iter().any(|derived| derived.depends_on(*db, name));
-            dbs.iter().any(depends)
-        };
+        let is_followed = |name: &&[u8]| !following(name).is_empty();
         if !names.iter().any(is_followed) {
             return Places::default();
         }
@@ -136,7 +143,6 @@ impl Engine {
             Space::Fields | Space::ExpiringFields if op.has_staged() => self.staged_bytes(op),
             _ => 0,
         };
-        let view = self.store.view();
         let records: Vec<Option<Record<'_>>> =
             names.iter().map(|name| self.record(db, name)).collect();
         let (mut sum, documents) = (Places::default(), given_documents(op));
@@ -147,12 +153,10 @@ impl Engine {
             let given = parsed.map(|parsed| Document::of(&parsed.bytes));
             let made_bytes = if given.is_some() { 0 } else { made };
             let request = Request { key: name, fields, edits_document, made_bytes, given };
-            for derived in &self.derived {
-                if dbs.iter().any(|db| derived.depends_on(*db, name)) {
-                    let places = derived.places(&view, sources, &request);
-                    sum.count = sum.count.saturating_add(places.count);
-                    sum.bytes = sum.bytes.saturating_add(places.bytes);
-                }
+            for derived in following(name) {
+                let places = derived.places(&view, sources, &request);
+                sum.count = sum.count.saturating_add(places.count);
+                sum.bytes = sum.bytes.saturating_add(places.bytes);
             }
         }
         let only_removes = matches!(spec.space, Space::Deleted | Space::Evicted | Space::Index);

@@ -120,7 +120,7 @@ struct Balance<'a> {
     most: i64,
     given_back: i64,
     /// Keys that were met: what they hold now is not known.
-    met: BTreeSet<(u16, &'a [u8])>,
+    met: BTreeSet<(u64, &'a [u8])>,
     /// Databases hold something else than they did.
     is_lost: bool,
 }
@@ -139,7 +139,7 @@ impl<'a> Balance<'a> {
             Space::Value | Space::Values | Space::ExpiringValues => {
                 self.held(engine, op).min(stays)
             }
-            Space::All => self.left(engine, (0..Db::COUNT).map(Db)),
+            Space::All => self.left(engine, Db::classic()),
             Space::Database => self.left(engine, std::iter::once(Db(op.db))),
             _ => 0,
         };

@@ -7,6 +7,7 @@
 //! Handlers look at the store and never change it: [`door`] has the verbs that do, and types with parts have theirs
 //! in the files beside it, which end there too.
 
+mod databases;
 pub(crate) mod derived;
 mod door;
 mod indexes;
@@ -44,7 +45,7 @@ use crate::effects::Effects;
 use crate::events::{Named, Place};
 use crate::expiry::{exists_at, has_passed};
 use crate::failure::{Failure, Outcome};
-use crate::recency::Recency;
+use crate::recency::{Recency, in_db};
 use crate::running::Running;
 use crate::units::{self, Units};
 use crate::watch::Watches;
@@ -207,7 +208,7 @@ impl<'a> ReadContext<'a> {
             Some(record) if self.exists(&record)? => {
                 self.effects.hits += 1;
                 if touch == Touch::Use && self.touch == Touch::Use {
-                    self.recency.touch(key.hash, self.now_ms);
+                    self.recency.touch(in_db(self.db, key.hash), self.now_ms);
                 }
                 Ok(Some(record))
             }
@@ -264,6 +265,10 @@ pub(crate) struct WriteContext<'a> {
     /// The engine that the entry asks for.
     pub(crate) version: u16,
     pub(crate) db: Db,
+    /// The shard has the database. Only a leader's own operations are executed where it does not.
+    pub(crate) has_unit: bool,
+    /// The keys come from another shard, where their family has admitted them.
+    pub(crate) is_arriving: bool,
     pub(crate) now_ms: u64,
     /// Where the operation's choices come from.
     pub(crate) seed: u64,
@@ -401,6 +406,15 @@ impl WriteContext<'_> {
     /// Makes sure that `bytes` more of content are admitted, or answers that memory is full.
     #[inline]
     pub(crate) fn reserve(&mut self, bytes: u64) -> Outcome {
+        self.reserve_in(self.db, bytes)
+    }
+
+    /// The same for another database.
+    #[inline]
+    pub(crate) fn reserve_in(&mut self, db: Db, bytes: u64) -> Outcome {
+        if self.store.view().may_have_block(db) {
+            self.admit_to_family(db, bytes)?;
+        }
         if self.room.take(bytes, &self.store) { Ok(()) } else { Err(WireError::OutOfMemory.into()) }
     }
 

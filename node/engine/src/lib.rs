@@ -18,6 +18,7 @@ mod awaited;
 mod census;
 mod commands;
 mod data;
+mod databases;
 mod deliveries;
 mod demand;
 mod effects;
@@ -57,12 +58,13 @@ mod watch;
 pub use apply::{At, ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine};
 pub use awaited::Place;
 pub use census::Census;
+pub use commands::databases::internal::DatabaseChange;
 pub use commands::internal::{
     LOST_STAGE, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict,
     encode_expire, encode_expire_fields, encode_fill_limit, encode_limits, encode_memory,
     encode_reclaim, encode_stage,
 };
-pub use commands::keys::{database_index, type_name};
+pub use commands::keys::type_name;
 pub use commands::object::encoding_name;
 pub use commands::snapshots::KEEPS_USERS;
 pub use data::limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};
@@ -77,7 +79,7 @@ pub use failure::Fatal;
 pub use fetch::{Member, Prefetch, WINDOW, fetch_members, member_of};
 pub use keyspace::{Lent, Touch};
 pub use long::{LONG_OPERATIONS, Staged, encode_long, staged_by, staged_for};
-pub use moving::encode_key;
+pub use moving::{Bodies, encode_families, encode_key};
 pub use read::{read_lent, read_view};
 pub use recency::{CELLS as RECENCY_CELLS, Recency, RecencyPolicy};
 pub use reclaim::{Expired, PassedOver};
@@ -89,5 +91,7 @@ pub use search::inquiry::{Inquiry, Progress};
 pub use shard_map::{encode_shard_map, read_shard_map};
 pub use state::{state_hash, value_hash};
 pub use transaction::{Transaction, encode_exec};
-pub use units::{Holding, Units, UnitsChange, encode_put, encode_units, reaches_beyond};
+pub use units::{
+    Holding, Units, UnitsChange, databases_in, encode_put, encode_units, reaches_beyond,
+};
 pub use watch::{Watch, Watches};

@@ -1,4 +1,8 @@
-//! A key as the operations that make it again in another shard.
+//! Keys and families of databases as the operations that make them again in another shard.
+
+mod families;
+
+pub use families::{Bodies, encode_families};
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::IntText;

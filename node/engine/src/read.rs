@@ -8,6 +8,7 @@ use cairn_store::{Db, Key, StoreError, View};
 
 use crate::apply::{At, Engine};
 use crate::commands::{Handler, handler};
+use crate::databases;
 use crate::effects::Effects;
 use crate::events::{EventClasses, Named};
 use crate::expiry::exists_at;
@@ -184,7 +185,11 @@ fn execute(
         return Ok((Effects::default(), None));
     };
     let start = w.position();
-    if let Err(failure) = read(&mut cx, argv, w) {
+    let admitted = match cx.view.may_have_block(cx.db) {
+        true => enter(&mut cx, spec),
+        false => Ok(()),
+    };
+    if let Err(failure) = admitted.and_then(|()| read(&mut cx, argv, w)) {
         w.truncate_to(start);
         if matches!(failure, Failure::Deferred) {
             // The one who reads it in the end counts what it found.
@@ -195,6 +200,13 @@ fn execute(
         w.error(&error);
     }
     Ok((cx.effects, cx.lent))
+}
+
+/// Begins a read in a database that may have a root block.
+#[inline(never)]
+fn enter(cx: &mut ReadContext<'_>, spec: &Spec) -> Result<(), Failure> {
+    cx.view = cx.view.knowing(cx.db);
+    databases::before_read(cx, spec)?.map_or(Ok(()), |refusal| Err(refusal.into()))
 }
 
 /// What of a reader's failures is a reply.

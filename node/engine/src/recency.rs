@@ -5,9 +5,21 @@
 //! and starts empty with the process. Keys that share a cell share its age: a key may look more
 //! recently used than it is, never less.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 
+use cairn_store::Db;
 use cairn_store::persist::prefetch;
+use parking_lot::Mutex;
+
+/// Databases without a deadline whose reads wait to be noted in the log, at most.
+const READ_DATABASES_MAX: usize = 1024;
+
+/// What the sketch knows a key by, so that equal names in two databases have cells of their own.
+#[inline]
+pub(crate) fn in_db(db: Db, hash: u64) -> u64 {
+    hash ^ db.0.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
+}
 
 /// Cells of a sketch, four bytes each.
 pub const CELLS: usize = 1 << 18;
@@ -40,6 +52,8 @@ pub struct Recency {
     counts_uses: AtomicBool,
     /// First time seen, milliseconds: how long an untouched key has been idle for all we know.
     started_ms: AtomicU64,
+    /// Databases that were read, long after the last use that the log knows of.
+    read_databases: Mutex<BTreeSet<Db>>,
 }
 
 /// What a cell of a sketch said at some time.
@@ -54,7 +68,21 @@ impl Recency {
             cells: (0..cells).map(|_| AtomicU32::new(0)).collect(),
             counts_uses: AtomicBool::new(false),
             started_ms: AtomicU64::new(0),
+            read_databases: Mutex::default(),
         }
+    }
+
+    /// Notes that a database was read. That of one with a deadline is never dropped.
+    pub(crate) fn note_database(&self, db: Db, has_deadline: bool) {
+        let mut read = self.read_databases.lock();
+        if has_deadline || read.len() < READ_DATABASES_MAX {
+            read.insert(db);
+        }
+    }
+
+    /// Takes the databases that were noted.
+    pub fn take_databases(&self) -> BTreeSet<Db> {
+        std::mem::take(&mut self.read_databases.lock())
     }
 
     /// Chooses what is counted from now on.

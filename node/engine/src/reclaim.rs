@@ -22,7 +22,7 @@ pub struct PassedOver {
 /// A name counts as another key for each so many bytes: all of them are held in memory.
 const LONG_BYTES: usize = 4 << 10;
 /// That of staged arguments among them.
-const DATABASES: usize = Db::COUNT as usize + 1;
+const DATABASES: usize = Db::CLASSIC as usize + 1;
 
 /// Keys and fields whose time has passed.
 #[derive(Debug, Default)]
@@ -70,15 +70,26 @@ impl Engine {
     pub fn expired(&self, now_ms: u64, passed_over: &mut PassedOver, most: usize) -> Expired {
         let mut expired = Expired::default();
         let mut left = most;
-        for step in 0..DATABASES {
-            let db = (passed_over.turn + step) % DATABASES;
+        let fixed = Db::classic().chain([Db::STAGE]).enumerate().cycle();
+        for (db, named) in fixed.skip(passed_over.turn).take(DATABASES) {
             let from = &mut passed_over.of[db];
-            self.expired_of(Db(db as u16), now_ms, from, &mut left, &mut expired);
+            self.expired_of(named, now_ms, from, &mut left, &mut expired);
             let from = &mut passed_over.of_fields[db];
-            self.expired_fields_of(Db(db as u16), now_ms, from, &mut left, &mut expired);
+            self.expired_fields_of(named, now_ms, from, &mut left, &mut expired);
         }
         passed_over.turn = (passed_over.turn + 1) % DATABASES;
         expired.has_more = left == 0;
+        expired
+    }
+
+    /// The same in databases that are [due](Engine::due_databases). Each gets its share of `most`.
+    pub fn expired_in(&self, databases: &[Db], now_ms: u64, most: usize) -> Expired {
+        let mut expired = Expired::default();
+        for &db in databases.iter().filter(|db| db.is_in_table()) {
+            let mut left = most.div_ceil(databases.len());
+            self.expired_of(db, now_ms, &mut 0, &mut left, &mut expired);
+            self.expired_fields_of(db, now_ms, &mut 0, &mut left, &mut expired);
+        }
         expired
     }
 

@@ -3,6 +3,7 @@
 use cairn_store::hash::{mix, siphash13};
 use cairn_store::{Db, Record, StoreError, Tree, Type, Value, View};
 
+use crate::commands::databases::internal::DatabaseChange;
 use crate::data::json::Document;
 use crate::data::limits::{FIRST_LATE_LIMIT, LIMITS};
 
@@ -24,13 +25,20 @@ pub fn state_hash(view: View<'_>) -> Result<u64, StoreError> {
             state.word(value.unwrap_or(u64::MAX));
         }
     }
-    for db in Db::all() {
-        view.scan(db, 0, &mut |record| {
-            state.word(db.0.into());
-            state.record(&view, record)?;
-            Ok(true)
-        })?;
+    // Builds without a table of databases number these in the same way.
+    for (number, db) in (0..).zip(Db::fixed()) {
+        state.database(&view, db, number)?;
     }
+    view.databases(0, &mut |db, view| {
+        let mut facts = Vec::new();
+        DatabaseChange::Put(view.facts(db)?.unwrap_or_default()).encode(&mut facts, db);
+        state.bytes(&facts);
+        if db.is_in_table() {
+            state.database(view, db, db.0)?;
+            state.database(view, db.derived(), db.derived().0)?;
+        }
+        Ok(true)
+    })?;
     Ok(state.0)
 }
 
@@ -54,6 +62,15 @@ impl State {
 
     fn bytes(&mut self, bytes: &[u8]) {
         self.word(siphash13(&KEY, bytes));
+    }
+
+    fn database(&mut self, view: &View<'_>, db: Db, number: u64) -> Result<(), StoreError> {
+        let scanned = view.scan(db, 0, &mut |record| {
+            self.word(number);
+            self.record(view, record)?;
+            Ok(true)
+        });
+        scanned.map(drop)
     }
 
     fn record<'a>(&mut self, view: &View<'a>, record: &Record<'a>) -> Result<(), StoreError> {

@@ -11,6 +11,9 @@
 //!
 //! Snapshots and several shards do not go together, so the last two never meet a rollback.
 
+use cairn_protocol::slot::slot_of;
+use cairn_store::{CURSOR_HASH_BITS, Db, Record, View};
+
 /// How names begin that say who may do what.
 pub const USERS: &[u8] = b"{acl}";
 /// The same of scripts and functions.
@@ -65,6 +68,39 @@ impl SystemRecord {
     pub fn is_shared(self) -> bool {
         self == SystemRecord::Script
     }
+}
+
+/// With more users than this, a walk through the other records passes over their slot.
+const USERS_WALKED_MAX: u64 = 10_000;
+
+/// How many users there are, and a few more.
+pub fn count_users(view: &View<'_>) -> u64 {
+    view.slot_len(Db::STAGE, slot_of(USERS)).unwrap_or(0)
+}
+
+/// Shows `visit` the system records until it returns false. It may not be shown users, nor the one staged argument in
+/// 16,384 that lies in their slot.
+///
+/// # Errors
+/// As [`View::scan`].
+pub fn scan_but_users<'a>(
+    view: &View<'a>,
+    visit: &mut dyn FnMut(&Record<'a>) -> cairn_store::Result<bool>,
+) -> cairn_store::Result<()> {
+    let (skips, mut goes_on) = (count_users(view) > USERS_WALKED_MAX, true);
+    let mut from = |cursor| {
+        view.scan(Db::STAGE, cursor, &mut |record| {
+            if skips && record.key()?.starts_with(USERS) || !goes_on {
+                return Ok(false);
+            }
+            goes_on = visit(record)?;
+            Ok(goes_on)
+        })
+    };
+    if from(0)? != 0 && skips {
+        from((u64::from(slot_of(USERS).get()) + 1) << CURSOR_HASH_BITS)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
     use crate::commands::test::Bench;
 
-    fn body(commands: &[(CommandId, u16, &str)]) -> Vec<u8> {
+    fn body(commands: &[(CommandId, u64, &str)]) -> Vec<u8> {
         let mut body = Vec::new();
         for (command, db, words) in commands {
             let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();

@@ -14,14 +14,13 @@ use std::sync::Arc;
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::spec::{Group, Merge, Shards};
-use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::command::{CommandId, Spec, databases};
 use cairn_protocol::ids::ShardId;
-use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::{OpRef, encode_op, operations};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot::{hash_tag, slot_of};
 use cairn_protocol::slot_map::{Run, Unit};
-use cairn_store::{Db, Demand, Record, Store, StoreError, View};
+use cairn_store::{CURSOR_HASH_BITS, Db, Demand, Record, Store, StoreError, View};
 
 use crate::apply::Engine;
 use crate::effects::Effects;
@@ -176,6 +175,11 @@ impl Units {
         Ok(matches!(self.of(Unit::of(db.0, &record.key()?)), Holding::Own | Holding::Still))
     }
 
+    /// The same of a database that lies on one shard.
+    pub fn shows_family(&self, db: Db) -> bool {
+        matches!(self.of(Unit::of_family(db.0)), Holding::Own | Holding::Still)
+    }
+
     /// Whether keys may lie here that clients must not see.
     pub(crate) fn hides_keys(&self) -> bool {
         self.runs.iter().any(|(_, holding)| holding.is_hidden())
@@ -289,26 +293,44 @@ pub fn encode_put(out: &mut Vec<u8>, attempt: u64, run: Run) {
 
 /// Why a shard that has some of the keys alone cannot execute a command: it would change another database,
 /// or look at keys that its arguments only describe. None: it can.
-pub fn reaches_beyond(spec: &Spec, db: u16, argv: Argv<'_>) -> Option<WireError> {
-    let other = match spec.id {
-        CommandId::SwapDb => None,
-        CommandId::Move => argv.get(2),
-        CommandId::Copy => {
-            let at = (3..argv.len()).find(|&at| argv[at].eq_ignore_ascii_case(b"db"))?;
-            argv.get(at + 1)
-        }
+pub fn reaches_beyond(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<WireError> {
+    let unit = |db| (db != 0).then(|| Unit::of_family(db));
+    let is_apart = |(_, other)| other != db && (unit(db).is_none() || unit(other) != unit(db));
+    let why = match spec.id {
         CommandId::Sort | CommandId::SortRo if db == 0 => return describes_others(argv),
+        CommandId::Select | CommandId::In => return None,
+        // Snapshots from before the data were spread can still be read and dropped.
+        CommandId::DbSnapshots | CommandId::DbNumber | CommandId::DbDrop | CommandId::DbList => {
+            return None;
+        }
+        _ if db == 0 && spec.parent == Some(CommandId::Db) => {
+            "database 0 lies on all of them; use another, or a home"
+        }
+        CommandId::SwapDb if db == 0 => APART,
+        _ if databases::named(spec.id, argv).any(is_apart) => APART,
         _ => return None,
     };
-    if spec.id != CommandId::SwapDb && parse_u64(other?).is_none_or(|other| other == u64::from(db))
-    {
-        return None;
-    }
     Some(WireError::Custom(format!(
-        "ERR {} is not possible where the data are spread over several shards: each database from 1 on is whole \
-         on one of them, and may be on another than the next",
-        spec.name.to_ascii_uppercase()
+        "ERR {} is not possible where the data are spread over several shards: {why}",
+        spec.name.to_ascii_uppercase().replace('|', " ")
     )))
+}
+
+const APART: &str =
+    "each database from 1 on is whole on one of them, and may be on another than the next";
+
+/// The databases with a root block that move with these units, family by family.
+///
+/// # Errors
+/// [`StoreError::Corrupt`] when the table of databases is damaged.
+pub fn databases_in(view: &View<'_>, run: Run) -> Result<Vec<Db>, StoreError> {
+    let mut all = Vec::new();
+    view.databases(u64::from(run.first.get()) << CURSOR_HASH_BITS, &mut |db, _| {
+        let is_in = run.contains(Unit::of_family(db.0));
+        all.extend(is_in.then_some(db));
+        Ok(is_in)
+    })?;
+    Ok(all)
 }
 
 /// The refusal of a SORT that looks at keys which need not be in its key's slot.
@@ -381,6 +403,11 @@ impl Engine {
                 if self.units.stand_still() =>
             {
                 true
+            }
+            // The listing knows from its cursor whether it is here.
+            CommandId::DbList => false,
+            _ if spec.parent == Some(CommandId::Db) || spec.id == CommandId::SwapDb => {
+                !self.has(db, b"")
             }
             // A search needs all keys of its database. Where they are spread, a node asks each shard for its part.
             _ if spec.shards == Shards::All(Merge::Documents) => !has_whole(&self.units, db),
@@ -520,6 +547,10 @@ impl Engine {
     }
 
     fn drop_units(&mut self, run: Run) -> Result<(), StoreError> {
+        // Relatives go before the first of their family.
+        for db in databases_in(&self.store.view(), run)?.into_iter().rev() {
+            self.door().forget_db(db)?;
+        }
         for unit in run.units() {
             let db = Db(unit.db());
             if db != Db(0) {
@@ -547,6 +578,8 @@ impl Engine {
         let kept =
             Store::cost(UNITS.len(), self.units.encode().len() as u64 + 2 * RUN_BYTES as u64);
         let paths = Demand::of_nodes((deadlines + full + 2) * path_bytes);
+        let databases = databases_in(&view, run).map_or(0, |all| all.len() as u64);
+        let paths = paths.and(Demand::of_nodes(databases * path_bytes / 4));
         Store::demand_of_drop().and(paths).and(Demand::of_any_size(2 * kept))
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use cairn_engine::encode_drop_stages;
-use cairn_engine::system::SystemRecord;
+use cairn_engine::system::{SystemRecord, scan_but_users};
 use cairn_protocol::command::CommandId;
 use cairn_store::Db;
 
@@ -79,7 +79,7 @@ fn staged(replica: &Replica) -> BTreeMap<u64, u64> {
         return found;
     }
     // Damage is met, and told, by whoever reads what is staged.
-    let _ = engine.store().scan(Db::STAGE, 0, &mut |record| {
+    let _ = scan_but_users(&engine.store().view(), &mut |record| {
         if let SystemRecord::Staged(id) = SystemRecord::named(&record.key()?) {
             found.insert(id, record.value().len());
         }

@@ -2,14 +2,16 @@
 //! has indexes take in keys that were there before them, drops what was staged for nothing, or held for a backup
 //! that did not begin, and has what consumers left unacknowledged given to those who wait for it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cairn_store::Db;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::abandoned_moments::drop_moments;
 use super::abandoned_stages::{self, AbandonedStages, drop_abandoned};
-use super::{eviction, expiry, indexing};
+use super::{databases, eviction, expiry, indexing};
 use crate::ops::metrics::Shard as Stats;
 use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
@@ -26,12 +28,19 @@ struct Chores {
     submission: Arc<Submission>,
     reclaimer: expiry::Reclaimer,
     abandoned: AbandonedStages,
+    /// Databases whose reads are not in the log yet.
+    read: BTreeSet<Db>,
 }
 
 impl Default for Chores {
     fn default() -> Chores {
         let submission = Submission::new();
-        Chores { submission, reclaimer: Default::default(), abandoned: Default::default() }
+        Chores {
+            submission,
+            reclaimer: Default::default(),
+            abandoned: Default::default(),
+            read: BTreeSet::new(),
+        }
     }
 }
 
@@ -40,7 +49,13 @@ impl Chores {
     async fn tick(&mut self, router: &Arc<Router>, stats: &Stats, expires: bool, tick: u64) {
         let replica = router.replica();
         let mut way = ShardClient::new(router, 0, stats, &mut self.submission);
+        self.read.append(&mut replica.read().recency().take_databases());
         if replica.leads() {
+            databases::note_uses(&mut way, &mut self.read).await;
+            // A database must not go for a read that could not be noted.
+            if self.read.is_empty() {
+                databases::tend(&mut way, stats, expires).await;
+            }
             if expires {
                 self.reclaimer.reclaim(&mut way, stats).await;
             }
@@ -52,6 +67,8 @@ impl Chores {
             if replica.has_due_claims() {
                 expiry::propose_nothing(&mut way).await;
             }
+        } else {
+            self.read.clear();
         }
         if tick.is_multiple_of(LEFTOVERS_TICKS) {
             drop_abandoned(&mut way, &mut self.abandoned).await;

@@ -79,10 +79,20 @@ pub async fn propose_nothing(way: &mut ShardClient<'_>) {
 /// Has them deleted. False when none was: the replica has stopped, or another leader's clock is behind,
 /// and it is of no use to ask again.
 async fn run(way: &mut ShardClient<'_>, expired: &Expired, stats: &Stats) -> bool {
+    push_expired(way, expired);
+    run_pushed(way, stats).await
+}
+
+/// Adds the operations that delete them.
+pub(super) fn push_expired(way: &mut ShardClient<'_>, expired: &Expired) {
     let spec = CommandId::InternalExpire.spec();
     expired.encode(|encode| way.batch().push_encoded(spec, encode));
     let spec = CommandId::InternalExpireFields.spec();
     expired.encode_fields(|encode| way.batch().push_encoded(spec, encode));
+}
+
+/// Has the batch executed, and counts what has expired; false when nothing has.
+pub(super) async fn run_pushed(way: &mut ShardClient<'_>, stats: &Stats) -> bool {
     way.run().await;
     let effects = way.batch().take_replies(&mut Vec::new());
     stats.count(Counter::expired_keys, effects.expired.into());

@@ -3,6 +3,7 @@
 pub mod abandoned_moments;
 pub mod abandoned_stages;
 pub mod chores;
+mod databases;
 pub mod eviction;
 pub mod expiry;
 pub mod indexing;

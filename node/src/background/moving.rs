@@ -9,8 +9,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_engine::system::SystemRecord;
-use cairn_engine::{Holding, Inquiry, Units, UnitsChange, encode_key, encode_put, encode_units};
+use cairn_engine::system::{SystemRecord, scan_but_users};
+use cairn_engine::{
+    Bodies, Holding, Inquiry, Units, UnitsChange, databases_in, encode_families, encode_key,
+    encode_put, encode_units,
+};
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{ShardId, Term};
@@ -41,6 +44,8 @@ const CHUNK_BYTES: u64 = 8 << 20;
 /// arrived.
 const CHUNK_BYTES_LEAST: u64 = 64 << 10;
 const CHUNK_UNITS: u16 = 1024;
+/// What a database counts as beside its keys, so that a few thousand go at once at most.
+const DATABASE_BYTES: u64 = 2 << 10;
 /// Bytes of the operations that travel together.
 const BODY_BYTES: usize = 256 << 10;
 /// Changes that may be left when clients begin to wait.
@@ -56,6 +61,14 @@ const PASSES: usize = 12;
 struct Body {
     ops: Vec<u8>,
     count: usize,
+}
+
+impl Body {
+    fn begin(attempt: u64, run: Run) -> Body {
+        let mut ops = Vec::new();
+        encode_put(&mut ops, attempt, run);
+        Body { ops, count: 0 }
+    }
 }
 
 /// Moves what a shard has to those that are to have it.
@@ -155,6 +168,8 @@ impl Mover {
         for (unit, shard) in behind {
             let load = unit.slots().map(|slot| view.slot_load(Db(unit.db()), slot));
             bytes += load.map(|load| load.map_or(0, |(_, bytes)| bytes)).sum::<u64>();
+            let families = databases_in(&view, Run { first: unit, last: unit }).unwrap_or_default();
+            bytes += families.iter().map(|db| view.whole_bytes(*db) + DATABASE_BYTES).sum::<u64>();
             let follows = unit.get() == last.get() + 1 && unit.db() == 0 && first.db() == 0;
             if !follows || shard != to || !is_own(unit) || bytes > self.chunk_bytes {
                 break;
@@ -370,7 +385,7 @@ impl Mover {
 
     /// The operations that define the indexes of a run's databases.
     fn indexes_of(&self, run: Run) -> Vec<u8> {
-        let mut databases: Vec<u16> = run.units().map(Unit::db).collect();
+        let mut databases: Vec<u64> = run.units().map(Unit::db).collect();
         databases.dedup();
         let mut ops = Vec::new();
         for db in databases {
@@ -401,7 +416,7 @@ impl Mover {
         {
             let engine = self.replica().read();
             let view = engine.store().view();
-            let read = view.scan(Db::STAGE, 0, &mut |record| {
+            let read = scan_but_users(&view, &mut |record| {
                 let name = record.key()?;
                 if SystemRecord::named(&name).is_shared() {
                     let value = record.value().to_vec()?;
@@ -455,30 +470,20 @@ fn read_changes(
     attempt: u64,
     put: &mut dyn FnMut(Body) -> Result<(), String>,
 ) -> Result<(), String> {
-    let begin = || {
-        let mut ops = Vec::new();
-        encode_put(&mut ops, attempt, run);
-        Body { ops, count: 0 }
-    };
-    let (mut body, mut failed) = (begin(), None);
+    let mut bodies = Cutter { body: Body::begin(attempt, run), attempt, run, put };
+    let mut failed = None;
     for unit in run.units() {
         let db = Db(unit.db());
         for slot in unit.slots() {
             let read = view.changes_in_slot(before, db, slot, &mut |change| {
-                let encoded = match change {
-                    Change::Put(record) => encode_key(&mut body.ops, view, db, record),
+                let pushed = bodies.push(&mut |out| match &change {
+                    Change::Put(record) => encode_key(out, view, db, record),
                     Change::Gone(name) => {
-                        let words = [&b"DEL"[..], name];
-                        encode_op(&mut body.ops, CommandId::Del, db.0, Argv::from(&words));
+                        encode_op(out, CommandId::Del, db.0, Argv::from(&[&b"DEL"[..], name]));
                         Ok(())
                     }
-                };
-                body.count += 1;
-                let sent = match body.ops.len() >= BODY_BYTES {
-                    true => put(std::mem::replace(&mut body, begin())),
-                    false => Ok(()),
-                };
-                encoded.and(sent).map_err(|why| {
+                });
+                pushed.map_err(|why| {
                     failed = Some(why);
                     StoreError::Stopped("moving".into())
                 })
@@ -489,7 +494,30 @@ fn read_changes(
             read.map_err(|error| error.to_string())?;
         }
     }
-    if body.count > 0 { put(body) } else { Ok(()) }
+    encode_families(view, before, run, &mut bodies)?;
+    if bodies.body.count > 0 { (bodies.put)(bodies.body) } else { Ok(()) }
+}
+
+/// Cuts operations into bodies.
+struct Cutter<'p> {
+    body: Body,
+    attempt: u64,
+    run: Run,
+    put: &'p mut dyn FnMut(Body) -> Result<(), String>,
+}
+
+impl Bodies for Cutter<'_> {
+    fn push(
+        &mut self,
+        encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,
+    ) -> Result<(), String> {
+        encode(&mut self.body.ops)?;
+        self.body.count += 1;
+        if self.body.ops.len() < BODY_BYTES {
+            return Ok(());
+        }
+        (self.put)(std::mem::replace(&mut self.body, Body::begin(self.attempt, self.run)))
+    }
 }
 
 /// The first error among replies, or among the elements of those that are arrays.

@@ -225,7 +225,7 @@ impl RemoteShard {
 
     /// Has the leader remember that the client `session` watches these keys, and with `is_first` no
     /// others. False when that did not work, and its transaction must not be executed.
-    pub async fn watch(&self, session: u64, db: u16, argv: Argv<'_>, is_first: bool) -> bool {
+    pub async fn watch(&self, session: u64, db: u64, argv: Argv<'_>, is_first: bool) -> bool {
         let mut keys = Vec::new();
         encode_op(&mut keys, CommandId::Watch, db, argv);
         let line = self.line();

@@ -352,7 +352,7 @@ impl Router {
     /// Has the leader remember that the client `session` watches these keys, and with `is_first` no
     /// others; looks for one where none is known. False when that did not work, and its transaction
     /// must not be executed.
-    pub async fn watch_there(&self, session: u64, db: u16, argv: Argv<'_>, is_first: bool) -> bool {
+    pub async fn watch_there(&self, session: u64, db: u64, argv: Argv<'_>, is_first: bool) -> bool {
         let mut payload = Vec::new();
         encode_op(&mut payload, CommandId::Watch, db, argv);
         let keys = Bytes::from(payload);

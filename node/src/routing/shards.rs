@@ -174,7 +174,7 @@ impl Table {
     }
 
     /// The ways to those that have keys of a database.
-    pub fn ways_of(&self, db: u16) -> impl Iterator<Item = &Way> {
+    pub fn ways_of(&self, db: u64) -> impl Iterator<Item = &Way> {
         self.map.shards_of(db).into_iter().filter_map(|shard| self.ways.get(&shard))
     }
 

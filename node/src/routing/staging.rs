@@ -40,7 +40,7 @@ pub struct Write<'a> {
     /// Its row.
     pub spec: &'static Spec,
     /// The database.
-    pub db: u16,
+    pub db: u64,
     /// The request.
     pub argv: Argv<'a>,
     /// Who sent it, where it is a script and that user may not do everything.

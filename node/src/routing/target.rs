@@ -30,7 +30,7 @@ pub enum Target {
 ///
 /// # Errors
 /// What its client is told, if no shard could do it alone and it cannot be divided.
-pub fn of(spec: &'static Spec, db: u16, argv: Argv<'_>) -> Result<Target, WireError> {
+pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireError> {
     let units = || keys_of(spec, argv).map(|at| Unit::of(db, &argv[at]));
     // Without keys: in database 0 any shard will do.
     let first = units().next().unwrap_or(Unit::of(db, b""));
@@ -54,6 +54,7 @@ pub fn of(spec: &'static Spec, db: u16, argv: Argv<'_>) -> Result<Target, WireEr
         // The server sees to those itself.
         Shards::All(_) if spec.answered_by == AnsweredBy::Server => Ok(Target::Node),
         Shards::All(merge) if spec.space == Space::All => Ok(Target::All(merge)),
+        Shards::All(merge) if spec.id == CommandId::DbList => Ok(Target::Database(merge)),
         Shards::All(_) if db > 0 => Ok(Target::Unit(first)),
         Shards::All(merge) => Ok(Target::Database(merge)),
         Shards::Together => Ok(Target::Together),
@@ -62,15 +63,9 @@ pub fn of(spec: &'static Spec, db: u16, argv: Argv<'_>) -> Result<Target, WireEr
 }
 
 fn across(spec: &Spec) -> WireError {
-    let why = match spec.id {
-        CommandId::SwapDb | CommandId::Move | CommandId::Copy => {
-            ": each database from 1 on is whole on one of them, and may be on another than the next"
-        }
-        _ => ", each of which has its own moment",
-    };
     let name = spec.name.to_ascii_uppercase().replace('|', " ");
     WireError::Custom(format!(
-        "ERR {name} is not possible where the data are spread over several shards{why}"
+        "ERR {name} is not possible where the data are spread over several shards, each of which has its own moment"
     ))
 }
 
@@ -118,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    fn target(db: u16, command: &str) -> Result<Target, String> {
+    fn target(db: u64, command: &str) -> Result<Target, String> {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let argv = Argv::from(&words[..]);
         let found = of(resolve(argv).expect("a command"), db, argv);

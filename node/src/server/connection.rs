@@ -22,6 +22,7 @@ mod map;
 mod migrate;
 mod moved;
 mod newer;
+mod other_database;
 mod populate;
 mod run;
 mod search;
@@ -44,7 +45,9 @@ use std::task::Poll;
 use std::time::Instant;
 
 use cairn_protocol::command::CommandId;
+use cairn_protocol::command::databases::prefix_len;
 use cairn_protocol::ids::ShardId;
+use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Argv, Frames, ProtocolError, RequestDecoder, Writer};
 use cairn_protocol::slot_map::Unit;
 use tokio::task::{JoinHandle, yield_now};
@@ -94,6 +97,16 @@ impl<'a> Requests<'a> {
     fn argv(self, at: usize) -> Argv<'a> {
         self.frames.argv(at, self.input)
     }
+
+    /// Whether CAIRN.IN stands before a command.
+    fn has_prefix(self, at: usize) -> bool {
+        self.frames.hidden(at) > 0
+    }
+
+    /// The request with those words.
+    fn whole(self, at: usize) -> Argv<'a> {
+        self.frames.whole(at, self.input)
+    }
 }
 
 /// A client's connection: its socket, and what it has agreed on with the server.
@@ -106,8 +119,9 @@ pub(super) struct Connection {
     last_command: CommandId,
     /// What it is to wait for before anything else that it has sent is answered.
     blocked: Option<Blocked>,
-    /// That command as its client sent it.
+    /// That command as its client sent it, and its database.
     waits_for: Vec<Vec<u8>>,
+    waits_in: u64,
     /// Another node may remember what this client watches.
     told_to_watch: Cell<bool>,
     /// Where that node is being told that it watches nothing any more.
@@ -116,7 +130,7 @@ pub(super) struct Connection {
     /// None while one has all.
     table: Option<(u64, Arc<Table>)>,
     /// The shard that its commands go to; None while there is one.
-    home: Option<Way>,
+    current: Option<Way>,
     /// Where the pending requests about some keys go, while keys move.
     taken_ways: BTreeMap<Unit, ShardId>,
     /// The shard whose keys it watches.
@@ -134,6 +148,7 @@ impl Connection {
         let settings = thread.settings();
         let mut session = Session::new(&thread.shared.acl, &settings);
         session.is_direct = client.local.port() == thread.shared.identity.direct_port;
+        client.set_user(&session.user);
         let socket = Socket::new(&thread, stream, Arc::clone(&client));
         let placed_version = thread.shared.io_threads.version();
         client.io_thread.store(thread.number, Ordering::Relaxed);
@@ -146,10 +161,11 @@ impl Connection {
             last_command: CommandId::Command,
             blocked: None,
             waits_for: Vec::new(),
+            waits_in: 0,
             told_to_watch: Cell::new(false),
             forgetting: None,
             table: None,
-            home: None,
+            current: None,
             taken_ways: BTreeMap::new(),
             watched: None,
             watched_version: 0,
@@ -280,6 +296,7 @@ impl Connection {
             let rest = &input[consumed..];
             let decoded = self.decoder.decode(rest, frames, most);
             if !frames.is_empty() {
+                frames.hide_prefixes(rest, prefix_len);
                 let requests = Requests { frames, input: rest };
                 self.run_requests(scratch, requests).await?;
                 // All of them together are mostly shorter than what is kept.
@@ -346,6 +363,23 @@ impl Connection {
                 Next::Newer => {
                     self.settle(scratch).await?;
                     return self.run_in_known_form(scratch, requests, at).await;
+                }
+                Next::Snapshot => {
+                    self.settle(scratch).await?;
+                    if !Box::pin(
+                        self.enter_snapshot(scratch, requests.whole(at).get(3).unwrap_or_default()),
+                    )
+                    .await?
+                    {
+                        self.session.end_command();
+                        at += 1;
+                    }
+                }
+                Next::Instead(words) => {
+                    let mut request = Vec::new();
+                    push_request(&mut request, words.iter().map(Vec::as_slice));
+                    self.run_rewritten(scratch, &request).await?;
+                    at += 1;
                 }
                 Next::Http => {
                     // What came before it was accepted; nobody is told how that went.
@@ -422,23 +456,25 @@ impl Connection {
     }
 
     fn way<'a>(&'a self, submission: &'a mut Arc<Submission>) -> ShardClient<'a> {
-        match &self.home {
+        match &self.current {
             None => self.way_to_first(submission),
-            Some(home) => ShardClient::to(home, self.number(), &self.thread.stats, submission),
+            Some(current) => {
+                ShardClient::to(current, self.number(), &self.thread.stats, submission)
+            }
         }
     }
 
     /// The way to its shard, whose commands it has sent last.
-    fn home(&self) -> Way {
+    fn current(&self) -> Way {
         let first = || Way::Here(Arc::clone(self.thread.shared.shards.first()));
-        self.home.clone().unwrap_or_else(first)
+        self.current.clone().unwrap_or_else(first)
     }
 
     /// This node's replica of that shard, if it has one.
     fn replica(&self) -> Option<&Arc<Replica>> {
-        match &self.home {
+        match &self.current {
             None => Some(self.thread.shared.replica()),
-            Some(home) => home.replica(),
+            Some(current) => current.replica(),
         }
     }
 
@@ -449,7 +485,7 @@ impl Connection {
 
     fn context<'a>(&'a mut self, thread: &'a Thread) -> Context<'a> {
         let Thread { shared, stats, .. } = thread;
-        let home = self.home.as_ref();
-        Context { thread, shared, stats, session: &mut self.session, client: &self.client, home }
+        let current = self.current.as_ref();
+        Context { thread, shared, stats, session: &mut self.session, client: &self.client, current }
     }
 }

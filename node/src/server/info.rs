@@ -4,6 +4,7 @@
 //! Cairn; what only Cairn has stands in the section `Cairn`.
 
 use std::fmt::Write;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub use cairn_engine::script::REDIS_VERSION;
@@ -12,7 +13,7 @@ use cairn_protocol::cluster::envelope;
 use cairn_protocol::command::TABLE;
 use cairn_store::log::LogUsage;
 use cairn_store::media::Dax;
-use cairn_store::{Db, Evacuated};
+use cairn_store::{Db, Evacuated, TableSums, View};
 
 use super::certificate::Certificate;
 use super::registry::Names;
@@ -22,6 +23,7 @@ use super::{Shared, readiness};
 use crate::ops::metrics::{CommandTotals, Counter, Instantaneous, Totals};
 use crate::ops::units::human_bytes;
 use crate::ops::{clock, host};
+use crate::routing::router::Router;
 use crate::shard::replica::{GroupMember, GroupStatus, Role};
 use crate::transport::{Class, LinkState, PeerStatus, RefusedCounts};
 
@@ -125,6 +127,8 @@ pub struct Snapshot {
     pub leaked_pieces: u64,
     pub snapshots: u64,
     pub snapshots_kept_bytes: u64,
+    /// The databases from 16 on and the branches, in the replicas of this node.
+    pub databases: TableSums,
     /// In some shard, snapshots take the room that data could have.
     pub filled_by_snapshots: bool,
     pub pool_used_bytes: u64,
@@ -261,7 +265,7 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
     snapshot
 }
 
-fn from_store(shared: &Shared, databases: u16, snapshot: &mut Snapshot) {
+fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     let engine = shared.replica().read();
     let store = engine.store();
     let usage = store.usage();
@@ -270,6 +274,7 @@ fn from_store(shared: &Shared, databases: u16, snapshot: &mut Snapshot) {
     snapshot.dead_bytes = usage.dead_bytes;
     snapshot.leaked_pieces = store.leaked().pieces;
     snapshot.snapshots_kept_bytes = usage.kept_bytes;
+    snapshot.databases = store.view().totals();
     snapshot.filled_by_snapshots = store.is_filled_by_snapshots();
     // A damaged catalogue is told by CAIRN.SNAPSHOT LIST; INFO has no place for an error.
     snapshot.snapshots = store.snapshots().map_or(0, |snapshots| snapshots.len() as u64);
@@ -283,12 +288,7 @@ fn from_store(shared: &Shared, databases: u16, snapshot: &mut Snapshot) {
     snapshot.cached_scripts = cached_scripts(store.view());
     snapshot.watched_keys = engine.watches().len() as u64;
     let (view, now_ms) = (store.view(), shared.replica().wall_ms().max(store.clock_ms()));
-    let keys = |db| {
-        let census = Census::of(&view, db, now_ms);
-        let Census { keys, expires, .. } = census;
-        Keys { keys, expires, mean_ttl_ms: census.mean_ttl_ms(&view, db, now_ms) }
-    };
-    snapshot.keyspace = (0..databases).map(|db| keys(Db(db))).collect();
+    snapshot.keyspace = (0..databases).map(|db| keys_of(&view, Db(db), now_ms)).collect();
     let (term, index) = store.applied();
     (snapshot.applied_term, snapshot.applied_index) = (term.0, index.0);
     snapshot.clock_ms = store.clock_ms();
@@ -298,8 +298,25 @@ fn from_store(shared: &Shared, databases: u16, snapshot: &mut Snapshot) {
     }
 }
 
+fn keys_of(view: &View<'_>, db: Db, now_ms: u64) -> Keys {
+    let census = Census::of(view, db, now_ms);
+    let Census { keys, expires, .. } = census;
+    Keys { keys, expires, mean_ttl_ms: census.mean_ttl_ms(view, db, now_ms) }
+}
+
+/// The databases that a user with that home sees. A node that has no replica of them knows of no keys.
+pub fn keyspace_at(shared: &Shared, home: Db) -> Vec<Keys> {
+    let of_replica = |router: &Arc<Router>| {
+        let engine = router.replica().read();
+        let now_ms = router.replica().wall_ms().max(engine.store().clock_ms());
+        let keys = |member| keys_of(&engine.store().view(), home.relative(member), now_ms);
+        engine.has(home, b"").then(|| (0..Db::CLASSIC).map(keys).collect())
+    };
+    shared.shards.here().iter().find_map(of_replica).unwrap_or_default()
+}
+
 /// What this node's replicas of other shards take, and the keys of all shards, wherever they lie.
-fn from_other_shards(shared: &Shared, databases: u16, snapshot: &mut Snapshot) {
+fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     for router in shared.shards.here().iter().skip(1) {
         let engine = router.replica().read();
         let (store, usage) = (engine.store(), engine.store().usage());
@@ -307,6 +324,7 @@ fn from_other_shards(shared: &Shared, databases: u16, snapshot: &mut Snapshot) {
         snapshot.dead_bytes += usage.dead_bytes;
         snapshot.leaked_pieces += store.leaked().pieces;
         snapshot.snapshots_kept_bytes += usage.kept_bytes;
+        snapshot.databases = snapshot.databases.and(store.view().totals());
         snapshot.filled_by_snapshots |= store.is_filled_by_snapshots();
         snapshot.pool_bytes += usage.extents_bytes;
         snapshot.pool_used_bytes += usage.used_bytes;
@@ -316,7 +334,7 @@ fn from_other_shards(shared: &Shared, databases: u16, snapshot: &mut Snapshot) {
         snapshot.shards.push(ShardHere {
             shard: router.replica().shard().0,
             leads: router.replica().leads(),
-            keys: (0..Db::COUNT).map(|db| store.len(Db(db))).sum(),
+            keys: store.view().all_keys(),
             bytes: store.content_bytes(),
             limit_bytes: store.limit_bytes(),
         });
@@ -324,7 +342,7 @@ fn from_other_shards(shared: &Shared, databases: u16, snapshot: &mut Snapshot) {
     snapshot.is_moving = shared.shards.table().is_moving;
     snapshot.used_memory_peak = shared.note_memory(snapshot.used_memory + snapshot.mapped_bytes);
     snapshot.maxmemory = shared.config.get().memory.unwrap_or_default();
-    snapshot.keyspace = vec![Keys::default(); usize::from(databases)];
+    snapshot.keyspace = vec![Keys::default(); databases as usize];
     for (all, (keys, expires)) in snapshot.keyspace.iter_mut().zip(shared.keeper.keys()) {
         (all.keys, all.expires) = (keys, expires);
     }
@@ -678,6 +696,10 @@ fn cairn(s: &Snapshot, lines: &mut Lines) {
     lines.field("log_held_bytes", s.log.held_bytes);
     lines.field("snapshots", s.snapshots);
     lines.field("snapshots_kept_bytes", s.snapshots_kept_bytes);
+    lines.field("databases", s.databases.databases);
+    lines.field("databases_keys", s.databases.keys);
+    lines.field("databases_bytes", s.databases.bytes);
+    lines.field("databases_snapshots", s.databases.snapshots);
     lines.field("evacuation_running", u8::from(s.evacuating));
     lines.field("evacuation_passes", s.evacuated.passes);
     lines.field("evacuated_blocks", s.evacuated.blocks);

@@ -96,11 +96,11 @@ impl Scratch {
         self.pending || !self.lanes.is_empty()
     }
 
-    /// Puts the pending batch aside, which is for `home`.
-    pub fn park(&mut self, home: &Way) {
-        let at = self.lanes.iter().position(|lane| lane.way.shard() == home.shard());
+    /// Puts the pending batch aside, which is for `current`.
+    pub fn park(&mut self, current: &Way) {
+        let at = self.lanes.iter().position(|lane| lane.way.shard() == current.shard());
         let at = at.unwrap_or_else(|| {
-            let (way, submission) = (home.clone(), Submission::new());
+            let (way, submission) = (current.clone(), Submission::new());
             self.lanes.push(Lane { way, submission, muted: Vec::new() });
             self.lanes.len() - 1
         });

@@ -58,7 +58,7 @@ impl Monitors {
     pub fn show(
         &self,
         limits: &OutputLimits,
-        (now_us, db, from): (u64, u16, SocketAddr),
+        (now_us, db, from): (u64, u64, SocketAddr),
         (spec, argv): (&'static Spec, Argv<'_>),
     ) {
         // What scripts call is not shown here, and so they are themselves, whatever their flags say.

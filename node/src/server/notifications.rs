@@ -13,6 +13,7 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use cairn_engine::{EventClasses, Events, Happened, Happening, Noted};
+use cairn_protocol::database;
 use cairn_store::Db;
 use tokio::sync::Notify as Bell;
 use tokio::task::{JoinSet, yield_now};
@@ -191,15 +192,23 @@ fn publish(
     is_for_all: bool,
 ) {
     let direct_port = shared.identity.direct_port;
-    let is_told = |client: &Client| is_for_all || client.local.port() != direct_port;
-    let send = |channel: &[u8], payload: &[u8]| {
-        let limits = &settings.output_limits;
-        shared.pubsub.deliver_to(&is_told, (false, channel, payload), limits, wake_list);
-    };
-    if settings.notify.by_key {
-        send(&[format!("__keyspace@{}__:", db.0).as_bytes(), key].concat(), name.as_bytes());
-    }
-    if settings.notify.by_event {
-        send(format!("__keyevent@{}__:{name}", db.0).as_bytes(), key);
+    // A user with a home knows the database by another number.
+    let home = db.is_flat().then(|| db.family().0);
+    for home in std::iter::once(None).chain(home.map(Some)) {
+        let is_told = |client: &Client| {
+            (is_for_all || client.local.port() != direct_port)
+                && client.user().is_some_and(|user| user.home() == home && user.may_use(db.0))
+        };
+        let send = |channel: &[u8], payload: &[u8]| {
+            let limits = &settings.output_limits;
+            shared.pubsub.deliver_to(&is_told, (false, channel, payload), limits, wake_list);
+        };
+        let number = database::shown_at(home, db.0);
+        if settings.notify.by_key {
+            send(&[format!("__keyspace@{number}__:").as_bytes(), key].concat(), name.as_bytes());
+        }
+        if settings.notify.by_event {
+            send(format!("__keyevent@{number}__:{name}").as_bytes(), key);
+        }
     }
 }

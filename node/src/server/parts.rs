@@ -33,7 +33,7 @@ const KEY_BYTES: u64 = 16 << 10;
 pub(super) fn is_needed(
     replica: Option<&Arc<Replica>>,
     spec: &'static Spec,
-    db: u16,
+    db: u64,
     argv: Argv<'_>,
 ) -> bool {
     if spec.space != Space::Deleted || argv.len() <= KEYS + 1 {
@@ -52,7 +52,7 @@ pub(super) fn is_needed(
 }
 
 /// How many of the first `names` find room to be deleted together, as far as this node's pool tells.
-fn fitting(replica: &Replica, db: u16, names: &[&[u8]]) -> usize {
+fn fitting(replica: &Replica, db: u64, names: &[&[u8]]) -> usize {
     let (mut ways, mut bytes, mut count) = (Ways::default(), 0, 0);
     for names in names.chunks(KEYS_AT_ONCE) {
         // No longer under one hold of the lock: it need not be of one moment.
@@ -78,7 +78,7 @@ fn fitting(replica: &Replica, db: u16, names: &[&[u8]]) -> usize {
 pub(super) async fn delete(
     way: &mut ShardClient<'_>,
     spec: &'static Spec,
-    db: u16,
+    db: u64,
     argv: Argv<'_>,
     done: &mut (i64, Effects),
 ) -> Result<(), WireError> {

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_engine::{Watch, Watches, database_index};
+use cairn_engine::{Watch, Watches};
 use cairn_protocol::WireError;
 use cairn_protocol::command::blocking::{self, Shape};
-use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec};
+use cairn_protocol::command::{AnsweredBy, Flags, Spec};
 use cairn_protocol::ids::Term;
 use cairn_protocol::op::{OP_BYTES_MAX, OpRef, encode_op, operations};
 use cairn_protocol::resp::Argv;
@@ -26,7 +26,7 @@ pub struct Queue {
     /// Those that the server answers, in the same form.
     server: Vec<u8>,
     /// The database of the next command: a SELECT that is queued will have been executed by then.
-    db: u16,
+    db: u64,
     failed: bool,
     /// Commands that would wait elsewhere, by their place: what becomes of the reply to what is tried for
     /// them, or what was wrong with them.
@@ -35,12 +35,11 @@ pub struct Queue {
 
 impl Queue {
     /// An empty one, of a client that uses database `db`.
-    pub fn new(db: u16) -> Queue {
+    pub fn new(db: u64) -> Queue {
         Queue { db, ..Queue::default() }
     }
 
-    /// Queues a command; there are `databases` databases. `user` sent it, if that is one who may not do
-    /// everything.
+    /// Queues a command for the database `db`. `user` sent it, if that is one who may not do everything.
     ///
     /// # Errors
     /// When it may not stand in a transaction; EXEC will then execute nothing.
@@ -48,7 +47,7 @@ impl Queue {
         &mut self,
         spec: &'static Spec,
         argv: Argv<'_>,
-        databases: u16,
+        db: u64,
         user: Option<&[u8]>,
     ) -> Result<(), WireError> {
         let checked = check(spec, argv);
@@ -56,25 +55,24 @@ impl Queue {
         checked?;
         if spec.answered_by == AnsweredBy::Server {
             encode_op(&mut self.server, spec.id, 0, argv);
-            let chosen = (spec.id == CommandId::Select).then(|| database_index(&argv[1]));
-            if let Some(Ok(db)) = chosen
-                && db.0 < databases
-            {
-                self.db = db.0;
-            }
-        } else if let Some(attempt) = blocking::read(spec, self.db, argv) {
+        } else if let Some(attempt) = blocking::read(spec, db, argv) {
             let shape = attempt.map(|attempt| {
                 self.ops.extend_from_slice(&attempt.op);
                 attempt.shape
             });
             self.attempts.insert(self.commands.len(), shape);
         } else if let Some(user) = user.filter(|_| spec.answered_by == AnsweredBy::Script) {
-            encode_as(&mut self.ops, spec, self.db, argv, user);
+            encode_as(&mut self.ops, spec, db, argv, user);
         } else {
-            encode_op(&mut self.ops, spec.id, self.db, argv);
+            encode_op(&mut self.ops, spec.id, db, argv);
         }
         self.commands.push(spec);
         Ok(())
+    }
+
+    /// Takes note of the database that a queued SELECT will choose.
+    pub fn select(&mut self, db: u64) {
+        self.db = db;
     }
 
     /// Takes note of a command that was refused: EXEC will execute nothing.
@@ -88,7 +86,7 @@ impl Queue {
     }
 
     /// The database of the next command.
-    pub fn db(&self) -> u16 {
+    pub fn db(&self) -> u64 {
         self.db
     }
 
@@ -212,7 +210,7 @@ impl Drop for Watching {
 
 #[cfg(test)]
 mod tests {
-    use cairn_protocol::command::resolve;
+    use cairn_protocol::command::{CommandId, resolve};
 
     use super::*;
 
@@ -222,19 +220,22 @@ mod tests {
             let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
             let argv = Argv::from(&words[..]);
             // What was refused is in the queue's own state.
-            let _ = queue.push(resolve(argv).expect("a command"), argv, 16, None);
+            let _ = queue.push(resolve(argv).expect("a command"), argv, queue.db(), None);
+            if *command == "SELECT 5" {
+                queue.select(5);
+            }
         }
         queue
     }
 
     #[test]
     fn commands_use_the_database_that_a_select_before_them_chooses() {
-        let queue = queue(&["SET a 1", "SELECT 5", "GET a", "SELECT 16", "SELECT x", "DEL a"]);
-        let ops: Vec<(CommandId, u16)> =
+        let queue = queue(&["SET a 1", "SELECT 5", "GET a", "SELECT -1", "SELECT x", "DEL a"]);
+        let ops: Vec<(CommandId, u64)> =
             operations(queue.ops()).flatten().map(|op| (op.command, op.db)).collect();
         assert_eq!(ops, [(CommandId::Set, 2), (CommandId::Get, 5), (CommandId::Del, 5)]);
         let server: Vec<Vec<u8>> = queue.server_commands().map(|argv| argv[1].to_vec()).collect();
-        assert_eq!(server, [b"5".to_vec(), b"16".to_vec(), b"x".to_vec()]);
+        assert_eq!(server, [b"5".to_vec(), b"-1".to_vec(), b"x".to_vec()]);
         assert_eq!((queue.len(), queue.engine_commands().count()), (6, 3));
         assert!(!queue.is_all_engine() && !queue.has_failed());
     }

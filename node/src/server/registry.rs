@@ -19,7 +19,7 @@ use cairn_protocol::resp::Proto;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-use super::acl::user::DEFAULT;
+use super::acl::user::{DEFAULT, User};
 use super::outbox::Outbox;
 use crate::ops::clock;
 
@@ -68,6 +68,8 @@ pub struct Client {
     is_broadcast_to: AtomicBool,
     monitors: AtomicBool,
     names: Mutex<Names>,
+    /// Its user, with the rules by which it was last judged.
+    user: Mutex<Option<Arc<User>>>,
     waker: Mutex<Option<Waker>>,
     task: Mutex<Option<AbortHandle>>,
     killed: AtomicBool,
@@ -82,7 +84,7 @@ pub struct Client {
     /// It says that it follows redirections.
     follows: AtomicBool,
     resp3: AtomicBool,
-    db: AtomicU16,
+    db: AtomicU64,
     last_command: AtomicU16,
     /// Commands queued since MULTI, -1 without one; their bytes; keys watched.
     queued: AtomicI64,
@@ -119,7 +121,7 @@ const TO_FAIL: u8 = 3;
 #[derive(Clone, Copy, Debug)]
 pub struct Activity {
     /// The database in use.
-    pub db: u16,
+    pub db: u64,
     /// The protocol spoken.
     pub proto: Proto,
     /// The last command.
@@ -149,6 +151,7 @@ impl Client {
             is_broadcast_to: AtomicBool::new(false),
             monitors: AtomicBool::new(false),
             names: Mutex::new(Names { user: DEFAULT.to_vec(), ..Names::default() }),
+            user: Mutex::default(),
             waker: Mutex::default(),
             task: Mutex::default(),
             killed: AtomicBool::new(false),
@@ -159,7 +162,7 @@ impl Client {
             no_touch: AtomicBool::new(false),
             follows: AtomicBool::new(false),
             resp3: AtomicBool::new(false),
-            db: AtomicU16::new(0),
+            db: AtomicU64::new(0),
             last_command: AtomicU16::new(u16::MAX),
             queued: AtomicI64::new(-1),
             queued_bytes: AtomicU64::new(0),
@@ -171,6 +174,16 @@ impl Client {
             output_bytes: AtomicU64::new(0),
             output_since_ms: AtomicU64::new(0),
         }
+    }
+
+    /// Its user; None until its connection has begun.
+    pub fn user(&self) -> Option<Arc<User>> {
+        self.user.lock().clone()
+    }
+
+    /// Takes note of who it is, or of what has become of that user.
+    pub fn set_user(&self, user: &Arc<User>) {
+        *self.user.lock() = Some(Arc::clone(user));
     }
 
     /// What it calls itself.
@@ -506,7 +519,7 @@ pub enum Trait {
     /// CLIENT SETINFO LIB-VER.
     LibVersion(String),
     /// The database in use.
-    Db(u16),
+    Db(u64),
     /// It says that it follows redirections.
     Redirected,
 }

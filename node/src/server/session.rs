@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cairn_engine::Touch;
 use cairn_protocol::resp::{Limits, Proto};
+use cairn_protocol::{WireError, database};
 
 use super::acl::Acl;
 use super::acl::user::User;
@@ -46,8 +47,10 @@ pub struct Session {
     pub is_direct: bool,
     /// RESP2 until HELLO 3.
     pub proto: Proto,
-    /// The database that SELECT chose.
-    pub db: u16,
+    /// The database of the running command: the one that SELECT chose, unless CAIRN.IN has named another.
+    pub db: u64,
+    /// The one that SELECT chose, while CAIRN.IN has named another.
+    pub selected: Option<u64>,
     /// May it run commands?
     pub authenticated: bool,
     /// Who it is, ...
@@ -88,7 +91,8 @@ impl Session {
         Session {
             is_direct: false,
             proto: Proto::Resp2,
-            db: 0,
+            db: user.home().unwrap_or(0),
+            selected: None,
             authenticated: user.is_open(),
             is_restricted: !user.is_all_powerful(),
             user,
@@ -110,8 +114,32 @@ impl Session {
     /// Its client has logged in as `user`.
     pub fn log_in(&mut self, user: Arc<User>) {
         self.authenticated = true;
+        self.become_user(user);
+    }
+
+    fn become_user(&mut self, user: Arc<User>) {
         self.is_restricted = !user.is_all_powerful();
+        if user.home() != self.user.home() {
+            *self.selected.as_mut().unwrap_or(&mut self.db) = user.home().unwrap_or(0);
+        }
         self.user = user;
+    }
+
+    /// The database that its client means by a number.
+    ///
+    /// # Errors
+    /// As [`database::parse`].
+    pub fn database(&self, number: &[u8], settings: &Settings) -> Result<u64, WireError> {
+        Ok(database::seen_from(self.user.home(), database::parse(number, settings.databases)?))
+    }
+
+    /// The database in which the running command is executed, now or when its transaction is.
+    #[inline]
+    pub fn db_of_command(&self) -> u64 {
+        match &self.queue {
+            Some(queue) if self.selected.is_none() => queue.db(),
+            _ => self.db,
+        }
     }
 
     /// Takes over what has become of its user.
@@ -122,12 +150,11 @@ impl Session {
             // The connection of one who is gone is closed; what it has sent already is not executed.
             let gone = || Arc::new(User::new(self.user.name()));
             let user = acl.user(self.user.name(), settings).unwrap_or_else(gone);
-            self.is_restricted = !user.is_all_powerful();
-            if self.is_restricted && user != self.user {
+            if !user.is_all_powerful() && user != self.user || user.home() != self.user.home() {
                 // What it has queued was judged by other rules.
                 self.queue.iter_mut().for_each(|queue| queue.fail());
             }
-            self.user = user;
+            self.become_user(user);
         }
     }
 
@@ -140,6 +167,9 @@ impl Session {
 
     /// To be called after each command: moves a skip on to the command it is meant for.
     pub fn end_command(&mut self) {
+        if let Some(db) = self.selected.take() {
+            self.db = db;
+        }
         self.replies = match self.replies {
             ReplyMode::SkipNext => ReplyMode::Skipping,
             ReplyMode::Skipping => ReplyMode::On,

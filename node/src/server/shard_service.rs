@@ -20,10 +20,10 @@ pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
         counting.upgrade().map_or(0, |shared| shared.pubsub.receivers(is_sharded, channel))
     }));
     let asked = Arc::downgrade(shared);
-    replica.permit_by(Box::new(move |view, user, spec, argv, is_tried| {
+    replica.permit_by(Box::new(move |view, user, command, is_tried| {
         asked
             .upgrade()
-            .map_or(Ok(()), |shared| acl::permit(&shared, view, user, (spec, argv), is_tried))
+            .map_or(Ok(None), |shared| acl::permit(&shared, view, user, command, is_tried))
     }));
     let asked = Arc::downgrade(shared);
     replica.ask_server_by(Box::new(move |replica, spec, argv, proto| {

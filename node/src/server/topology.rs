@@ -100,9 +100,11 @@ impl Topology {
                 }
             }
             Some(table) => {
+                // For a user with a home, the node that leads it has all slots.
+                let home = client.user().and_then(|user| user.home()).map(Unit::of_family);
                 let mut last = None;
                 for unit in (0..SLOTS).filter_map(Unit::new) {
-                    let (slot, shard) = (unit.get(), table.holder(unit));
+                    let (slot, shard) = (unit.get(), table.holder(home.unwrap_or(unit)));
                     if last == Some(shard) {
                         if let Some(slots) = slots.last_mut().filter(|slots| slots.last + 1 == slot)
                         {

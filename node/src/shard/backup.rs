@@ -15,7 +15,7 @@ use cairn_engine::read_shard_map;
 use cairn_protocol::cluster::forward::BackupStep;
 use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_store::layout::backup::moment;
-use cairn_store::{BackupAbout, BackupWriter, Db, Export, Store, StoreError, TransferError};
+use cairn_store::{BackupAbout, BackupWriter, Export, Store, StoreError, TransferError};
 use parking_lot::Mutex;
 
 use super::replica::Replica;
@@ -116,7 +116,7 @@ impl Backup {
         let mut about = BackupAbout::of(&export, id, WRITTEN_BY, replica.wall_ms());
         if let Ok(Some(pin)) = replica.read().store().pin_snapshot(&moment(&id)) {
             // What has come since is not restored.
-            about.keys = (0..Db::COUNT).map(|db| pin.view().len(Db(db))).sum();
+            about.keys = pin.view().all_keys();
         }
         let (export, used) = (Arc::new(export), replica.executor().now());
         let pieces = Pieces { export, writer: None, next: 0, used, took: Duration::ZERO };

@@ -315,7 +315,7 @@ impl Batch {
     }
 
     /// Adds a write, all of whose arguments travel with it.
-    pub fn push_write(&mut self, spec: &'static Spec, db: u16, argv: Argv<'_>, silent: bool) {
+    pub fn push_write(&mut self, spec: &'static Spec, db: u64, argv: Argv<'_>, silent: bool) {
         self.push_write_staged(spec, db, argv, &[], silent);
     }
 
@@ -323,7 +323,7 @@ impl Batch {
     pub fn push_write_staged(
         &mut self,
         spec: &'static Spec,
-        db: u16,
+        db: u64,
         argv: Argv<'_>,
         staged: &[(usize, u64)],
         silent: bool,
@@ -336,7 +336,7 @@ impl Batch {
         self.wide |= !staged.is_empty() || is_wide_with(spec, argv);
         self.scripts |= spec.answered_by == AnsweredBy::Script;
         self.better_with = self.better_with.max(spec.better_with);
-        self.engine_version = self.engine_version.max(spec.engine_version_of(argv));
+        self.engine_version = self.engine_version.max(spec.engine_version_in(db, argv));
         self.write_count += 1;
         self.push_step(Source::Write, silent, self.writes.len() - start);
         self.commands.push(spec);
@@ -346,7 +346,7 @@ impl Batch {
     pub fn push_script_as(
         &mut self,
         spec: &'static Spec,
-        db: u16,
+        db: u64,
         argv: Argv<'_>,
         user: &[u8],
         silent: bool,
@@ -360,7 +360,7 @@ impl Batch {
     }
 
     /// Adds a read to be answered after the writes before it.
-    pub fn push_read(&mut self, spec: &'static Spec, db: u16, argv: Argv<'_>, silent: bool) {
+    pub fn push_read(&mut self, spec: &'static Spec, db: u64, argv: Argv<'_>, silent: bool) {
         let start = self.reads.len();
         encode_op(&mut self.reads, spec.id, db, argv);
         self.push_step(Source::Read, silent, self.reads.len() - start);
@@ -567,7 +567,7 @@ impl Batch {
 }
 
 /// Appends the operation that has a script executed for `user`.
-pub fn encode_as(out: &mut Vec<u8>, spec: &Spec, db: u16, argv: Argv<'_>, user: &[u8]) {
+pub fn encode_as(out: &mut Vec<u8>, spec: &Spec, db: u64, argv: Argv<'_>, user: &[u8]) {
     let mut script = Vec::new();
     encode_op(&mut script, spec.id, db, argv);
     let command = CommandId::InternalAs;

@@ -111,7 +111,7 @@ impl PinnedRead {
     /// Of a command as it came.
     pub fn new(
         pinned: PinnedRoot,
-        (spec, db, argv): (&'static Spec, u16, Argv<'_>),
+        (spec, db, argv): (&'static Spec, u64, Argv<'_>),
         at: At,
         proto: Proto,
         silent: bool,

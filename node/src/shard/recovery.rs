@@ -281,7 +281,7 @@ pub fn resume(options: &Options<'_>, pair: Pair) -> Result<Recovery, String> {
         // What the log holds beyond the pool is read too, and committed never.
         found.halted = Some(format!("{}: {reason}", location.place()));
     }
-    found.keys = (0..=Db::COUNT).map(|db| engine.store().len(Db(db))).sum();
+    found.keys = engine.store().view().all_keys() + engine.store().len(Db::STAGE);
     if found.halted.is_none() {
         watch.lap(&format!("{} operations replayed", found.replayed_ops));
         // A lone node's limit is about to be made this one; a member's is the group's affair.

@@ -549,7 +549,7 @@ impl Waiters {
         &self,
         engine: &Engine,
         spec: &'static Spec,
-        db: u16,
+        db: u64,
         argv: Argv<'_>,
     ) -> bool {
         let names_databases =

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use cairn_engine::{Exported, Units, export as write_keys, read_shard_map};
 use cairn_protocol::ids::ShardId;
 use cairn_store::layout::backup::moment;
-use cairn_store::{BackupReader, Db, Pin, PoolOptions, Store, View};
+use cairn_store::{BackupReader, Pin, PoolOptions, Store, View};
 
 use super::backup::{Node, Sink, Stream, Unfinished};
 use super::place::Place;
@@ -127,8 +127,7 @@ fn write(
     mut out: Unfinished,
 ) -> Result<(), String> {
     let start = clock::now();
-    let total =
-        shards.iter().map(|(view, _)| (0..Db::COUNT).map(|db| view.len(Db(db))).sum::<u64>());
+    let total = shards.iter().map(|(view, _)| view.all_keys());
     let total = total.sum();
     let (bar, mut progress) = progress_bar(args.quiet, "keys");
     let (seconds, mut bytes) = ((now_ms / 1000).to_string(), 0);
@@ -140,7 +139,13 @@ fn write(
         out.write(piece)
     });
     bar.finish_and_clear();
-    let Exported { keys, libraries, lasting_hashes } = written?;
+    let Exported { keys, libraries, lasting_hashes, left_out } = written?;
+    if left_out > 0 {
+        remark(&format!(
+            "{left_out} snapshots and branches of databases are not in the file, since Redis has no such thing: \
+             `cairn backup` keeps them"
+        ));
+    }
     if lasting_hashes > 0 {
         remark(&format!(
             "{lasting_hashes} hashes have fields that expire. Redis 7.2 knows no such fields: in the file they \

@@ -241,8 +241,11 @@ fn walk_json(report: &Report) -> Value {
         })
     });
     let databases = shape.databases.iter().map(|db| {
+        // Programs know the hidden database as 16.
+        let is_hidden = db.db == cairn_store::Db::STAGE;
+        let number = if is_hidden { cairn_store::Db::CLASSIC } else { db.db.of_keys().0 };
         json!({
-            "db": db.db, "slots": db.slots, "keys": db.keys, "deadlines": db.deadlines,
+            "db": number, "hidden": is_hidden, "derived": db.db.is_derived(), "slots": db.slots, "keys": db.keys, "deadlines": db.deadlines,
             "bytes": db.bytes,
         })
     });
@@ -266,6 +269,10 @@ fn walk_json(report: &Report) -> Value {
         "slab_bytes": shape.slab_bytes(),
         "free_slabs": shape.free_slabs,
         "databases": databases.collect::<Vec<_>>(),
+        "other_databases": {
+            "count": shape.totals.databases, "snapshots": shape.totals.snapshots,
+            "keys": shape.totals.keys, "bytes": shape.totals.bytes,
+        },
         "types": types.collect::<Vec<_>>(),
         "kinds": kinds.collect::<Vec<_>>(),
         "dropped": { "blocks": shape.dropped.blocks, "bytes": shape.dropped.bytes },

@@ -495,6 +495,16 @@ impl Store {
         meta: Meta,
         fill: impl FnOnce(&mut Edit<'_>) -> Outcome<T, E>,
     ) -> Outcome<T, E> {
+        self.within(db, |store| store.build_within(db, key, meta, fill))
+    }
+
+    fn build_within<T, E: From<StoreError>>(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        meta: Meta,
+        fill: impl FnOnce(&mut Edit<'_>) -> Outcome<T, E>,
+    ) -> Outcome<T, E> {
         self.check_lengths(key, 0)?;
         self.note_type(meta.ty);
         let body = Body::Tree(Roots::default(), StreamFields::default());
@@ -520,6 +530,15 @@ impl Store {
     /// # Errors
     /// What `change` returns; [`StoreError::Full`] when there is no room for the path.
     pub fn edit<T, E: From<StoreError>>(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        change: impl FnOnce(&mut Edit<'_>) -> Outcome<T, E>,
+    ) -> Outcome<Option<T>, E> {
+        self.within(db, |store| store.edit_within(db, key, change))
+    }
+
+    fn edit_within<T, E: From<StoreError>>(
         &mut self,
         db: Db,
         key: &Key<'_>,

@@ -5,7 +5,7 @@
 
 use crate::alloc::{Alloc, event};
 use crate::error::{Result, StoreError};
-use crate::layout::pool::{BIRTH_MASK, HEADER, OFFSET_MASK};
+use crate::layout::pool::{BIRTH_MASK, HEADER, OFFSET_BITS, OFFSET_MASK};
 use crate::persist::Mem;
 use crate::resume::Resume;
 use std::sync::Arc;
@@ -81,6 +81,11 @@ pub struct Heap {
     pub(crate) keep_upto: u64,
     /// What has died and is kept, and is not entered under its snapshot yet.
     pub(crate) kept: Vec<Offset>,
+    /// Epoch of the fork that the database descends from which is being changed; 0 without one. Blocks that were
+    /// born up to it belong to a fork.
+    pub(crate) shared_upto: u64,
+    /// Such blocks that the database has given up, each with its length as the tag. They are not noted in the pool yet.
+    pub(crate) left: Vec<u64>,
     /// Where the next process may go on, should this one end.
     pub(crate) resume: Option<Resume>,
 }
@@ -88,7 +93,8 @@ pub struct Heap {
 impl Heap {
     /// Blocks of a pool in epoch `epoch`.
     pub(crate) fn new(mem: Arc<Mem>, alloc: Alloc, epoch: u64) -> Heap {
-        Heap { mem, alloc, epoch, keep_upto: 0, kept: Vec::new(), resume: None }
+        let (kept, left) = (Vec::new(), Vec::new());
+        Heap { mem, alloc, epoch, keep_upto: 0, kept, shared_upto: 0, left, resume: None }
     }
 
     /// Makes a block of `len` bytes whose body is still to be written.
@@ -237,9 +243,25 @@ impl Heap {
         Ok(self.owns(block)? && !self.alloc.is_leaving(block))
     }
 
+    /// Whether evacuation has to move the block. A copy of one that belongs to a fork would free nothing.
+    #[inline]
+    pub(crate) fn must_move(&self, block: Offset) -> bool {
+        self.alloc.is_leaving(block) && !self.is_shared(block, self.shared_upto)
+    }
+
+    /// Whether the block belongs to the fork of that epoch, or to an older one.
+    #[inline]
+    pub(crate) fn is_shared(&self, block: Offset, upto: u64) -> bool {
+        upto > 0 && self.mem.word(block).is_ok_and(|word| word & BIRTH_MASK <= upto)
+    }
+
     /// Notes that a block of an earlier epoch died; one that a snapshot sees is kept for it.
     #[inline]
     fn bury(&mut self, block: Offset, birth: u64, len: usize) -> Result<()> {
+        if birth <= self.shared_upto {
+            self.left.push(block | (len as u64) << OFFSET_BITS);
+            return Ok(());
+        }
         if birth > self.keep_upto {
             return self.alloc.dead(block, len);
         }

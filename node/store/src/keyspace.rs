@@ -3,12 +3,16 @@
 //! Everything here hangs under one root block. A writer owns the path from the root before it
 //! changes a leaf; a reader needs only the root's offset.
 
-pub(crate) use dropped::{Piece, Pile};
+pub use db::Db;
+pub use differences::EachDifference;
+pub(crate) use dropped::{Piece, Pile, kind_of, since_of};
 pub use expiry::Deadline;
 pub(crate) use expiry::Deadlines;
 pub(crate) use fields::{OF_FIELDS, deadlines_of_fields, due_fields, first_of_fields};
 pub(crate) use walk::slot_id;
 
+mod db;
+mod differences;
 mod dropped;
 mod expiry;
 mod fields;
@@ -25,7 +29,7 @@ use crate::error::{Result, StoreError};
 use crate::hash::siphash13;
 use crate::heap::{Cell, Heap, Offset, expect};
 use crate::layout::pool::blob::{KEY_INLINE_MAX, KEY_MAX, PACKED_MAX};
-use crate::layout::pool::{self, HEADER, derived, kind, root, slots};
+use crate::layout::pool::{self, HEADER, derived, kind, root, slots, state};
 use crate::persist::Mem;
 use crate::pool::Store;
 use crate::trie;
@@ -44,42 +48,6 @@ pub struct Key<'a> {
     pub slot: SlotId,
     /// Its keyed hash.
     pub hash: u64,
-}
-
-/// A database: 0 to 15, the hidden one of staged arguments, or what follows from the keys of one of the 16.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Db(pub u16);
-
-impl std::fmt::Display for Db {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.origin() {
-            Some(Db(origin)) => write!(f, "what follows from database {origin}"),
-            None => write!(f, "database {}", self.0),
-        }
-    }
-}
-
-impl Db {
-    /// Databases that clients see.
-    pub const COUNT: u16 = 16;
-    /// The hidden database that holds staged arguments.
-    pub const STAGE: Db = Db(16);
-
-    /// Where what follows from the keys of this one is kept, such as indexes. It is emptied and exchanged with them.
-    #[must_use]
-    pub const fn derived(self) -> Db {
-        Db(Self::COUNT + 1 + self.0)
-    }
-
-    /// All that a pool can have.
-    pub fn all() -> impl DoubleEndedIterator<Item = Db> {
-        (0..2 * Self::COUNT + 1).map(Db)
-    }
-
-    /// Which database's keys it follows from, if any.
-    fn origin(self) -> Option<Db> {
-        self.0.checked_sub(Self::COUNT + 1).map(Db)
-    }
 }
 
 /// Ways to keys whose cache misses overlap.
@@ -153,7 +121,9 @@ impl Delta {
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     pub(crate) mem: &'a Mem,
-    root: Offset,
+    pub(crate) root: Offset,
+    /// A database whose root block was looked up before, and that block; or 0.
+    pub(crate) known: (Db, Offset),
     /// The catalogue of snapshots; 0 when there is none to be seen from here.
     pub(crate) catalogue: Offset,
     pub(crate) hash_key: [u64; 2],
@@ -164,7 +134,13 @@ pub struct View<'a> {
 impl<'a> View<'a> {
     /// Reads from `root`.
     pub(crate) fn new(mem: &'a Mem, root: Offset, hash_key: [u64; 2]) -> View<'a> {
-        View { mem, root, catalogue: 0, hash_key, now_ms: 0 }
+        View { mem, root, known: (Db::STAGE, 0), catalogue: 0, hash_key, now_ms: 0 }
+    }
+
+    /// A view of the same pool in which all databases are empty.
+    #[must_use]
+    pub fn emptied(self) -> View<'a> {
+        View::new(self.mem, 0, self.hash_key)
     }
 
     /// The same with the snapshots that there were.
@@ -197,21 +173,22 @@ impl<'a> View<'a> {
     /// Where that begins which is known of a database.
     #[inline]
     pub(crate) fn row(&self, db: Db) -> Result<Option<Cell>> {
-        match db.0 <= Db::COUNT {
+        match db.0 < Db::CLASSIC {
             true => Ok(Some(Cell::new(self.root, root::row(db.0 as usize)))),
-            false => self.derived_row(db),
+            false => self.other_row(db),
         }
     }
 
-    #[cold]
-    fn derived_row(&self, db: Db) -> Result<Option<Cell>> {
-        let Some(Db(origin @ ..Db::COUNT)) = db.origin() else {
-            return Err(StoreError::TooLong {
-                what: "a database index",
-                len_bytes: u64::from(db.0),
-                max_bytes: u64::from(Db::COUNT),
-            });
-        };
+    #[inline(never)]
+    fn other_row(&self, db: Db) -> Result<Option<Cell>> {
+        if db == Db::STAGE {
+            return Ok(Some(Cell::new(self.root, root::row(Db::CLASSIC as usize))));
+        }
+        if db.is_in_table() {
+            let row = if db.is_derived() { state::DERIVED_ROW } else { state::KEYS_ROW };
+            return Ok(self.block_of(db.of_keys())?.map(|at| Cell::new(at, row)));
+        }
+        let Db(origin @ ..Db::CLASSIC) = db.of_keys() else { return Ok(None) };
         let derived = self.mem.word(Cell::new(self.root, root::DERIVED).at)?;
         if derived == 0 {
             return Ok(None);
@@ -221,9 +198,12 @@ impl<'a> View<'a> {
         Ok(Some(Cell::new(derived, derived::row(origin as usize))))
     }
 
-    /// The trie of a slot; 0 when there is none.
+    /// The trie that has the keys of a slot; 0 when there is none.
     #[inline]
     fn trie_of(&self, db: Db, slot: SlotId) -> Result<u64> {
+        if db.is_flat() {
+            return self.row_word(db, root::SLOTS);
+        }
         match self.slot_entry(db, slot)? {
             Some(entry) => self.mem.word(entry.at),
             None => Ok(0),
@@ -328,11 +308,23 @@ impl<'a> View<'a> {
         self.row_word(db, root::EXPIRES).unwrap_or(0)
     }
 
-    /// Keys in a slot of a database.
+    /// What the content of a database counts as, in bytes.
+    pub fn content_bytes(&self, db: Db) -> u64 {
+        let row = self.row_word(db, root::SLOTS).and_then(|slots| match slots {
+            0 => Ok(None),
+            _ => self.row(db),
+        });
+        row.ok().flatten().and_then(|row| row_bytes(self.mem, row).ok()).unwrap_or(0)
+    }
+
+    /// Keys in a slot of a database. In a family from 16 on, all count as being in slot 0.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when a slot block is not where it should be.
     pub fn slot_len(&self, db: Db, slot: SlotId) -> Result<u64> {
+        if db.is_flat() {
+            return Ok(if slot.get() == 0 { self.len(db) } else { 0 });
+        }
         match self.slot_entry(db, slot)? {
             Some(entry) => Ok(self.mem.word(entry.at + 8)? & 0xffff_ffff),
             None => Ok(0),
@@ -344,7 +336,9 @@ impl Store {
     /// The live tree, to read from.
     #[inline]
     pub fn view(&self) -> View<'_> {
-        View::new(&self.heap.mem, self.root, self.hash_key).with_catalogue(self.catalogue)
+        let view = View::new(&self.heap.mem, self.root, self.hash_key);
+        let known = self.entered.as_ref().map_or(view.known, |entered| (entered.db, entered.at));
+        View { known, catalogue: self.catalogue, ..view }
     }
 
     /// A key's slot and hash.
@@ -441,6 +435,9 @@ impl Store {
     /// Owns the path from the root to a slot's entry, making it where there is none.
     pub(crate) fn own_slot(&mut self, db: Db, slot: SlotId) -> Result<SlotEntry> {
         let high_cell = word_of(self.own_row(db)?, root::SLOTS);
+        if db.is_flat() {
+            return Ok(SlotEntry { trie: high_cell });
+        }
         let slot = slot.get() as usize;
         let high = self.own_or_make(high_cell, kind::SLOTS_HIGH, slots::HIGH_LEN)?;
         let low_pointer = Cell::new(high, HEADER / 8 + slot / slots::FANOUT);
@@ -459,11 +456,28 @@ impl Store {
     /// Owns what is known of a database.
     #[inline]
     pub(crate) fn own_row(&mut self, db: Db) -> Result<Cell> {
-        self.own_root()?;
-        if db.origin().is_some() {
-            self.features |= pool::DERIVED;
-            self.own_or_make(Cell::new(self.root, root::DERIVED), kind::DERIVED, derived::LEN)?;
+        if db.0 >= Db::CLASSIC {
+            return self.own_other_row(db);
         }
+        let shared_upto = std::mem::take(&mut self.heap.shared_upto);
+        let root = self.own_root();
+        self.heap.shared_upto = shared_upto;
+        Ok(Cell::new(root?, root::row(db.0 as usize)))
+    }
+
+    #[inline(never)]
+    fn own_other_row(&mut self, db: Db) -> Result<Cell> {
+        self.apart(|store| {
+            if db.is_in_table() {
+                return store.own_block(db.of_keys());
+            }
+            let root = store.own_root()?;
+            if !db.is_derived() {
+                return Ok(root);
+            }
+            store.features |= pool::DERIVED;
+            store.own_or_make(Cell::new(root, root::DERIVED), kind::DERIVED, derived::LEN)
+        })?;
         self.row(db)
     }
 
@@ -485,7 +499,9 @@ impl Store {
 
     /// Adds to the counts of a slot and its database. The path must be owned.
     fn count(&mut self, db: Db, entry: SlotEntry, delta: Delta) -> Result<()> {
-        entry.count(&mut self.heap, delta.keys, delta.deadlines, delta.bytes)?;
+        if !db.is_flat() {
+            entry.count(&mut self.heap, delta.keys, delta.deadlines, delta.bytes)?;
+        }
         let row = self.row(db)?;
         for (word, change) in
             [(root::KEYS, delta.keys), (root::EXPIRES, delta.deadlines), (root::BYTES, delta.bytes)]
@@ -511,6 +527,10 @@ impl Store {
     /// # Errors
     /// [`StoreError::Full`] or [`StoreError::TooLong`], and then nothing has changed.
     pub fn put(&mut self, db: Db, key: &Key<'_>, meta: Meta, value: &[u8]) -> Result<()> {
+        self.within(db, |store| store.put_within(db, key, meta, value))
+    }
+
+    fn put_within(&mut self, db: Db, key: &Key<'_>, meta: Meta, value: &[u8]) -> Result<()> {
         self.check_lengths(key, value.len() as u64)?;
         self.note_type(meta.ty);
         if meta.ty == blob::Type::Json {
@@ -609,6 +629,10 @@ impl Store {
 
     /// Puts a blob in the place of its key; returns the one that was there.
     fn place(&mut self, db: Db, key: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
+        self.within(db, |store| store.place_within(db, key, at))
+    }
+
+    fn place_within(&mut self, db: Db, key: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
         let entry = self.own_slot(db, key.slot)?;
         let entries = self.by_key(key);
         let new_deadlines = self.deadlines_of(&Record::read(&self.heap.mem, at)?)?;
@@ -665,6 +689,7 @@ impl Store {
         at: Offset,
     ) -> Result<(SlotEntry, Offset)> {
         if self.heap.stays(at)?
+            && !db.is_flat()
             && let Some(trie) = self.view().slot_entry(db, key.slot)?
         {
             return Ok((SlotEntry { trie }, at));
@@ -705,10 +730,13 @@ impl Store {
     /// # Errors
     /// [`StoreError::Corrupt`]; [`StoreError::Full`] when not even the reserve has room.
     pub fn remove(&mut self, db: Db, key: &Key<'_>) -> Result<bool> {
-        match self.take(db, key)? {
-            Some(old) => self.free_blob(old).map(|()| true),
-            None => Ok(false),
+        if db.is_in_table() && self.get(db, key)?.is_none() {
+            return Ok(false);
         }
+        self.within(db, |store| match store.take(db, key)? {
+            Some(old) => store.free_blob(old).map(|()| true),
+            None => Ok(false),
+        })
     }
 
     /// Sets or clears a key's deadline; says whether the key was there.
@@ -716,6 +744,15 @@ impl Store {
     /// # Errors
     /// [`StoreError::Corrupt`]; [`StoreError::Full`] when not even the reserve has room.
     pub fn set_deadline(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        deadline_ms: Option<u64>,
+    ) -> Result<bool> {
+        self.within(db, |store| store.set_deadline_within(db, key, deadline_ms))
+    }
+
+    fn set_deadline_within(
         &mut self,
         db: Db,
         key: &Key<'_>,
@@ -797,11 +834,23 @@ impl Store {
     }
 
     /// Moves a key to another name, database or both, with type, encoding and deadline, replacing
-    /// what is there; says whether there was something to move. Does not copy a long value.
+    /// what is there; says whether there was something to move. Copies a long value only if it
+    /// changes its database, and either of the two descends from a fork.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`]; [`StoreError::Full`] when not even the reserve has room.
     pub fn rename(&mut self, db: Db, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Result<bool> {
+        if db == to_db {
+            return self.within(db, |store| store.move_key(db, from, db, to));
+        }
+        if self.view().shared_upto(db)? | self.view().shared_upto(to_db)? == 0 {
+            return self.move_key(db, from, to_db, to);
+        }
+        // A block's birth says which forks see it only while it stays in its database.
+        Ok(self.copy(db, from, to_db, to)? && self.remove(db, from)?)
+    }
+
+    fn move_key(&mut self, db: Db, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Result<bool> {
         self.check_lengths(to, 0)?;
         let Some(record) = self.get(db, from)? else { return Ok(false) };
         if db == to_db && from.bytes == to.bytes {
@@ -819,7 +868,7 @@ impl Store {
         if let Some(old) = self.place(to_db, to, new)? {
             self.free_blob(old)?;
         }
-        let Some(left) = self.take(db, from)? else { return Ok(true) };
+        let Some(left) = self.within(db, |store| store.take(db, from))? else { return Ok(true) };
         if shared {
             self.free_block(left)?;
         } else {
@@ -846,7 +895,7 @@ impl Store {
         }
         let Some(record) = self.get(to_db, to)? else { return Ok(false) };
         let at = record.at;
-        self.rewrite(to_db, to, at, meta)?;
+        self.within(to_db, |store| store.rewrite(to_db, to, at, meta))?;
         Ok(true)
     }
 
@@ -856,6 +905,10 @@ impl Store {
     /// # Errors
     /// [`StoreError::Full`], and then nothing has changed; [`StoreError::Corrupt`].
     pub fn copy(&mut self, db: Db, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Result<bool> {
+        self.within(to_db, |store| store.copy_within(db, from, to_db, to))
+    }
+
+    fn copy_within(&mut self, db: Db, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Result<bool> {
         let mem = self.heap.mem.clone();
         let Some(record) = self.get(db, from)? else { return Ok(false) };
         let source = Record::read(&mem, record.at)?;
@@ -904,6 +957,17 @@ impl Store {
     /// # Errors
     /// [`StoreError::Full`] or [`StoreError::TooLong`], and then nothing has changed.
     pub fn write_at(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        encoding: Encoding,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<u64> {
+        self.within(db, |store| store.write_at_within(db, key, encoding, offset, bytes))
+    }
+
+    fn write_at_within(
         &mut self,
         db: Db,
         key: &Key<'_>,
@@ -981,22 +1045,20 @@ impl Store {
     /// # Errors
     /// [`StoreError::Full`] when not even the reserve has room.
     pub fn drop_db(&mut self, db: Db) -> Result<()> {
-        if db < Db::STAGE {
-            self.drop_row(db.derived())?;
-        }
-        self.drop_row(db)
+        self.within(db, |store| {
+            store.drop_row(db.derived(), 0)?;
+            store.drop_row(db, 0)
+        })
     }
 
-    fn drop_row(&mut self, db: Db) -> Result<()> {
-        if self.view().row_word(db, root::SLOTS)? == 0 {
+    /// Empties a row. Its blocks that were born up to `since` are left alone.
+    pub(crate) fn drop_row(&mut self, db: Db, since: u64) -> Result<()> {
+        if self.view().row_word(db, root::SLOTS)? | self.view().row_word(db, root::EXPIRY)? == 0 {
             return Ok(());
         }
         let row = self.own_row(db)?;
-        let slots = self.heap.get(word_of(row, root::SLOTS))?;
-        let expiry = self.heap.get(word_of(row, root::EXPIRY))?;
-        self.drop_tree(Pile::LIVE, slots, pool::dropped::SLOTS_HIGH)?;
-        if expiry != 0 {
-            self.drop_tree(Pile::LIVE, expiry, pool::dropped::EXPIRY)?;
+        for (tree, what) in trees_of_row(self.mem(), row)?.into_iter().filter(|tree| tree.0 != 0) {
+            self.drop_tree(Pile::LIVE, tree, what | since << pool::dropped::KIND_BITS)?;
         }
         for word in 0..root::ROW_WORDS {
             self.heap.set(word_of(row, word), 0)?;
@@ -1004,11 +1066,14 @@ impl Store {
         Ok(())
     }
 
-    /// Exchanges two databases, with what follows from their keys.
+    /// Exchanges two databases of the same [form](Db::is_flat), with what follows from their keys.
     ///
     /// # Errors
     /// [`StoreError::Full`] when not even the reserve has room.
     pub fn swap_db(&mut self, a: Db, b: Db) -> Result<()> {
+        if self.view().may_have_block(a) || self.view().may_have_block(b) {
+            return self.swap_states(a, b);
+        }
         let (one, other) = (a.derived(), b.derived());
         if [one, other].iter().any(|&db| !self.is_empty(db)) {
             self.swap_rows(one, other)?;
@@ -1030,14 +1095,13 @@ impl Store {
     /// What the content of all databases counts as, in bytes: decided by content alone, so that
     /// every replica admits the same writes.
     pub fn content_bytes(&self) -> u64 {
-        Db::all().map(|db| self.content_bytes_of(db)).sum()
+        let fixed: u64 = Db::fixed().map(|db| self.content_bytes_of(db)).sum();
+        fixed + self.view().totals().bytes
     }
 
     /// The same of one database.
     pub fn content_bytes_of(&self, db: Db) -> u64 {
-        let row = |word| self.view().row_word(db, word).unwrap_or(0);
-        let entries = row(root::KEYS) * KEY_BYTES + row(root::EXPIRES) * DEADLINE_BYTES;
-        row(root::BYTES) + entries
+        self.view().content_bytes(db)
     }
 
     /// What a key counts as, its entries beside it included.
@@ -1095,6 +1159,22 @@ impl Store {
 /// A word of what is known of a database, which begins at `row`.
 pub(crate) fn word_of(row: Cell, word: usize) -> Cell {
     Cell { at: row.at + word as u64 * 8 }
+}
+
+/// What the content of a row counts as.
+pub(crate) fn row_bytes(mem: &Mem, row: Cell) -> Result<u64> {
+    let word = |word| mem.word(word_of(row, word).at);
+    let entries = word(root::KEYS)?.wrapping_mul(KEY_BYTES);
+    let deadlines = word(root::EXPIRES)?.wrapping_mul(DEADLINE_BYTES);
+    Ok(word(root::BYTES)?.wrapping_add(entries).wrapping_add(deadlines))
+}
+
+/// The trees of a row, as a list of dropped trees names them. Only a pointer to a trie has a tag.
+pub(crate) fn trees_of_row(mem: &Mem, row: Cell) -> Result<[(u64, u64); 2]> {
+    let keys = mem.word(word_of(row, root::SLOTS).at)?;
+    let is_trie = keys >> pool::OFFSET_BITS != 0;
+    let what = if is_trie { pool::dropped::KEYS } else { pool::dropped::SLOTS_HIGH };
+    Ok([(keys, what), (mem.word(word_of(row, root::EXPIRY).at)?, pool::dropped::EXPIRY)])
 }
 
 fn low_cell(low: Offset, index: usize) -> Cell {

@@ -3,7 +3,7 @@
 //!
 //! Knows no clock, no randomness, no sockets: times and seeds come in with each operation.
 //! Rooms, bottom up: `layout` (bytes on media) < `media` < `persist` < `alloc` < `heap` <
-//! `btree`, `trie` < `blob` < `order`, `list` < `keyspace`, `pool`, `trial` < `limit`, `snapshot`, `evacuate`,
+//! `btree`, `trie` < `blob` < `order`, `list` < `keyspace`, `databases`, `pool`, `trial` < `limit`, `snapshot`, `evacuate`,
 //! `check` < `transfer`; `log` stands beside them, on `layout` and `media`; `vectors` stands alone; `fuzzing` above all.
 
 #[cfg(test)]
@@ -16,6 +16,7 @@ pub mod check;
 pub mod collection;
 #[cfg(test)]
 mod counts;
+pub mod databases;
 pub mod error;
 pub mod evacuate;
 pub mod fuzzing;
@@ -46,9 +47,12 @@ pub use alloc::room::{Demand, RoomLeft, Spare};
 pub use alloc::{Leaked, Usage};
 pub use blob::{Encoding, LongValue, Meta, Record, Type, Value, ValueId};
 pub use collection::{Edit, PACKED_MAX, STREAM_WORDS, Tree};
+pub use databases::{Facts, Role, Rules, TableSums};
 pub use error::{Corrupt, Result, StoreError};
 pub use evacuate::{Evacuated, Evacuation, Progress};
-pub use keyspace::{CURSOR_HASH_BITS, Change, Db, Deadline, EachChange, Key, View, Ways};
+pub use keyspace::{
+    CURSOR_HASH_BITS, Change, Db, Deadline, EachChange, EachDifference, Key, View, Ways,
+};
 pub use limit::{limit_within, pool_bytes};
 pub use list::Sought;
 pub use malloc::reuse_long_buffers;

@@ -607,7 +607,7 @@ impl Store {
         let trees = Cell::new(at, GARBAGE_TREES);
         if self.heap.get(trees)? != 0 {
             self.ensure_notes(false)?;
-            return self.free_next(Pile::abandoned(trees, epoch));
+            return self.free_next(Pile::abandoned(trees, epoch)).map(drop);
         }
         let pages = Cell::new(at, GARBAGE_PAGES);
         if self.heap.get(pages)? != 0 {

@@ -123,7 +123,7 @@ fn assert_content(path: &Path) {
     let report = check_file(path, true, &mut |_, _| {}).unwrap();
     assert!(report.is_clean(), "{report:?}");
     let (store, _, _) = Store::open_file(path, &THERE).unwrap();
-    let get = |db: u16, name: &[u8]| store.get(Db(db), &store.key(name)).unwrap().expect("there");
+    let get = |db: u64, name: &[u8]| store.get(Db(db), &store.key(name)).unwrap().expect("there");
     assert_eq!(get(0, b"before").value().to_vec().unwrap(), b"and behind it");
     assert_eq!(get(0, b"long").value().to_vec().unwrap(), [b'x'; 20_000]);
     assert_eq!(get(0, b"goes").deadline_ms(), Some(1_000_000));

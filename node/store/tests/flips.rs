@@ -439,7 +439,7 @@ fn blocks_of(bytes: &[u8], kind: u8) -> Vec<(u64, usize)> {
 /// # Errors
 /// What a writer is told by whom damage is met before it is logged.
 fn clear_and_live_on(store: &mut Store, committer: &mut Committer) -> Result<(), StoreError> {
-    for db in Db::all() {
+    for db in Db::fixed() {
         store.drop_db(db)?;
     }
     for snapshot in store.snapshots()? {

@@ -17,6 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+#[path = "model/databases.rs"]
+mod databases;
 #[path = "model/streams.rs"]
 mod streams;
 #[path = "model/transfer.rs"]
@@ -57,7 +59,7 @@ impl Default for Kept {
     }
 }
 
-type Content = BTreeMap<(u16, Vec<u8>), (Kept, Option<u64>)>;
+type Content = BTreeMap<(u64, Vec<u8>), (Kept, Option<u64>)>;
 
 /// What a key of the store holds.
 fn kept<'a>(view: &View<'a>, record: &Record<'a>) -> Kept {
@@ -121,7 +123,7 @@ fn elements(tree: &Tree<'_>) -> Vec<Vec<u8>> {
 
 fn content(view: View<'_>) -> Content {
     let mut out = Content::new();
-    for Db(db) in Db::all().filter(|&db| db != Db::STAGE) {
+    for Db(db) in databases::DATABASES.into_iter().flat_map(|db| [db, db.derived()]) {
         let mut sampled = Vec::new();
         view.sample(Db(db), 0, |_, record| sampled.push(record.key().unwrap().into_owned()))
             .unwrap();
@@ -186,7 +188,7 @@ const ZSET: Meta = Meta { ty: Type::ZSet, encoding: Encoding::Skiplist, deadline
 const LIST: Meta = Meta { ty: Type::List, encoding: Encoding::Quicklist, deadline_ms: None };
 const HASH: Meta = Meta { ty: Type::Hash, encoding: Encoding::Hashtable, deadline_ms: None };
 
-fn is_text(model: &Content, at: &(u16, Vec<u8>)) -> bool {
+fn is_text(model: &Content, at: &(u64, Vec<u8>)) -> bool {
     model.get(at).is_none_or(|(kept, _)| kept.is_text())
 }
 
@@ -199,7 +201,7 @@ fn member(rng: &mut Rng) -> Vec<u8> {
 }
 
 /// Makes a key a collection; sometimes an empty one, sometimes one that is given up.
-fn build(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, Vec<u8>)) {
+fn build(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let deadline_ms = deadline(rng);
     let mut members = BTreeMap::new();
     for _ in 0..[0, 3, 20, 200][rng.below(4) as usize] {
@@ -225,7 +227,7 @@ fn build(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, Vec<u8
 }
 
 /// Changes a collection member by member.
-fn edit(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, Vec<u8>)) {
+fn edit(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let key = store.key(&at.1);
     let members = match model.get_mut(&at) {
         Some((Kept::Members(members), _)) => Some(members),
@@ -258,7 +260,7 @@ fn edit(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, Vec<u8>
 }
 
 /// Makes a key a sorted set.
-fn build_ranked(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, Vec<u8>)) {
+fn build_ranked(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let deadline_ms = deadline(rng);
     let mut members = BTreeMap::new();
     for _ in 0..[3, 20, 200][rng.below(3) as usize] {
@@ -276,7 +278,7 @@ fn build_ranked(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16,
 }
 
 /// Changes a sorted set member by member.
-fn edit_ranked(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, Vec<u8>)) {
+fn edit_ranked(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let key = store.key(&at.1);
     let Some((Kept::Ranked(members), _)) = model.get_mut(&at) else { return };
     let adding = 1 + rng.below(3);
@@ -302,7 +304,7 @@ fn edit_ranked(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, 
 }
 
 /// Makes a key a list.
-fn build_list(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, Vec<u8>)) {
+fn build_list(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let deadline_ms = deadline(rng);
     let mut elements = Vec::new();
     for _ in 0..[3, 20, 200][rng.below(3) as usize] {
@@ -317,7 +319,7 @@ fn build_list(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, V
 }
 
 /// Changes a list element by element, and sometimes by much.
-fn edit_list(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, Vec<u8>)) {
+fn edit_list(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let key = store.key(&at.1);
     let Some((Kept::List(elements), _)) = model.get_mut(&at) else { return };
     let done = store.edit(Db(at.0), &key, |edit| -> Result<(), StoreError> {
@@ -367,10 +369,10 @@ fn edit_list(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, Ve
     }
 }
 
-/// One of three databases, or what follows from two of them.
-fn any_db(rng: &mut Rng) -> u16 {
-    let db = Db(rng.below(3) as u16);
-    if rng.below(5) == 0 { Db(db.0 % 2).derived().0 } else { db.0 }
+/// One of the databases, or what follows from it.
+fn any_db(rng: &mut Rng) -> u64 {
+    let db = databases::any(rng);
+    if rng.below(5) == 0 { db.derived().0 } else { db.0 }
 }
 
 /// One random operation on both.
@@ -446,8 +448,10 @@ fn step(store: &mut Store, model: &mut Content, rng: &mut Rng, universe: u64) {
             store.drop_db(Db(db)).unwrap();
             model.retain(|(d, _), _| *d != db && *d != Db(db).derived().0);
         }
-        93 if db < Db::COUNT => {
-            let b = Db(rng.below(3) as u16);
+        93 if !Db(db).is_derived() => {
+            let b =
+                Some(databases::any(rng)).filter(|b| b.is_flat() == Db(db).is_flat() && b.0 != db);
+            let Some(b) = b else { return };
             store.swap_db(Db(db), b).unwrap();
             let pairs = [(Db(db), b), (Db(db).derived(), b.derived())];
             let place = |db| match pairs.iter().find(|(one, other)| *one == db || *other == db) {
@@ -458,6 +462,7 @@ fn step(store: &mut Store, model: &mut Content, rng: &mut Rng, universe: u64) {
             let all = std::mem::take(model).into_iter();
             *model = all.map(|((db, key), value)| ((place(Db(db)).0, key), value)).collect();
         }
+        97..=98 if !store.is_on_trial() => databases::step(store, model, rng),
         94..=96 => {
             store.reclaim(20).unwrap();
         }
@@ -515,7 +520,8 @@ fn release(store: &mut Store, published: Published) {
 }
 
 fn assert_next_expired(store: &Store, model: &Content) {
-    let earliest = model.values().filter_map(|v| v.1).min();
+    let earliest =
+        model.iter().filter(|((db, _), _)| !Db(*db).is_in_table()).filter_map(|(_, v)| v.1).min();
     let found = store.next_expired(u64::MAX).unwrap();
     assert_eq!(earliest.is_some(), found.is_some());
     if let Some((db, key)) = found {
@@ -596,7 +602,7 @@ fn see(held: Option<(Pin, Content)>) {
 }
 
 fn hidden(model: &Content) -> u64 {
-    model.keys().filter(|(db, _)| *db >= Db::COUNT).count() as u64
+    model.keys().filter(|(db, _)| Db(*db).is_derived()).count() as u64
 }
 
 /// Opens what a crash left and says what is in it, having checked all of it.
@@ -820,6 +826,7 @@ fn snapshots_come_and_go_with_rollbacks_and_crashes() {
                 }
                 5..=12 => step_snapshots(&mut store, &mut model, &mut rng),
                 21..=28 => evacuate(&mut store, &mut pass, &mut rng),
+                33..=40 => databases::step(&mut store, &mut model.live, &mut rng),
                 29..=32 => drop(trial::try_out(&mut store, &model.live, &mut rng, universe)),
                 13..=20 => {
                     store.reclaim(rng.below(200) as usize).unwrap();
@@ -830,16 +837,19 @@ fn snapshots_come_and_go_with_rollbacks_and_crashes() {
         assert!(history(&store) == model);
         commit(&mut store, &mut committer);
         assert_sound(&mem);
-        // All of it gone, nothing is left but the empty root, and the rows of what follows from databases.
+        // All of it gone, nothing is left but the root, the catalogue, the rows of derived data and the table, all empty.
         for (name, _) in model.snapshots {
             assert_eq!(store.drop_snapshot(&name).unwrap(), SnapshotOutcome::Done);
         }
-        Db::all().for_each(|db| store.drop_db(db).unwrap());
+        match seed % 2 {
+            0 => store.forget_all().unwrap(),
+            _ => databases::DATABASES.into_iter().rev().for_each(|db| store.forget_db(db).unwrap()),
+        }
         while store.reclaim(1000).unwrap() {}
         commit(&mut store, &mut committer);
         let report = check(mem.clone(), true, &mut |_, _| {}).unwrap();
         assert!(report.is_clean(), "{report:?}");
-        assert!(report.blocks <= 3, "{report:?}");
+        assert!(report.blocks <= 4, "{report:?}");
         assert_eq!(store.usage().kept_bytes, 0);
     }
 }

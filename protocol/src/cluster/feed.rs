@@ -26,7 +26,7 @@ const HEADER_BYTES: usize = 29;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What {
     /// An event of a key of this database.
-    Event(u16),
+    Event(u64),
     /// A key has changed, by a client's session; 0: by nobody in particular.
     Changed(u64),
     /// Any key may have changed.
@@ -54,7 +54,7 @@ impl Item<'_> {
     /// Appends its bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let (what, number) = match self.what {
-            What::Event(db) => (1, db.into()),
+            What::Event(db) => (1, db),
             What::Changed(session) => (2, session),
             What::AllChanged => (3, 0),
             What::Published(is_sharded) => (4 + u8::from(is_sharded), 0),
@@ -113,7 +113,7 @@ fn item<'a>(rest: &mut &'a [u8]) -> Option<Item<'a>> {
     let index = index(&mut header)?;
     let number = u64::from_le_bytes(*array(&mut header)?);
     let what = match what {
-        1 => What::Event(u16::try_from(number).ok()?),
+        1 => What::Event(number),
         2 => What::Changed(number),
         3 => What::AllChanged,
         4 | 5 => What::Published(what == 5),

@@ -47,7 +47,7 @@ pub enum Shape {
 ///
 /// # Errors
 /// Those that Redis finds before it looks at any key; what else is wrong, the operation answers.
-pub fn read(spec: &Spec, db: u16, argv: Argv<'_>) -> Option<Result<Attempt, WireError>> {
+pub fn read(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<Result<Attempt, WireError>> {
     use CommandId::*;
     let bytes = argv.total_bytes();
     if spec.answered_by == AnsweredBy::Attempt && bytes > REQUEST_BYTES_MAX {
@@ -119,7 +119,7 @@ fn patience(argv: Argv<'_>) -> Option<Option<Duration>> {
 
 /// key [key ...] timeout
 fn pop(
-    db: u16,
+    db: u64,
     argv: Argv<'_>,
     (command, end): (CommandId, &[u8]),
     shape: Shape,
@@ -134,7 +134,7 @@ fn pop(
 }
 
 /// timeout numkeys key [key ...] end [COUNT count]
-fn pop_several(db: u16, argv: Argv<'_>, command: CommandId) -> Result<Attempt, WireError> {
+fn pop_several(db: u64, argv: Argv<'_>, command: CommandId) -> Result<Attempt, WireError> {
     // As in Redis, what is wrong with the rest is told first.
     let longest = timeout(&argv[1])
         .or_else(|refusal| check_rest(argv.slice_from(2), command).and(Err(refusal)))?;
@@ -166,7 +166,7 @@ fn check_rest(argv: Argv<'_>, command: CommandId) -> Result<(), WireError> {
 }
 
 /// source destination [end end] timeout
-fn moved(db: u16, argv: Argv<'_>, command: CommandId) -> Result<Attempt, WireError> {
+fn moved(db: u64, argv: Argv<'_>, command: CommandId) -> Result<Attempt, WireError> {
     let last = argv.len() - 1;
     let is_end =
         |word: &[u8]| word.eq_ignore_ascii_case(b"LEFT") || word.eq_ignore_ascii_case(b"RIGHT");
@@ -179,7 +179,7 @@ fn moved(db: u16, argv: Argv<'_>, command: CommandId) -> Result<Attempt, WireErr
     Ok(Attempt { op: encoded(command, db, &words), longest, shape: Shape::Same })
 }
 
-fn encoded(command: CommandId, db: u16, words: &[&[u8]]) -> Vec<u8> {
+fn encoded(command: CommandId, db: u64, words: &[&[u8]]) -> Vec<u8> {
     let mut op = Vec::new();
     encode_op(&mut op, command, db, Argv::from(words));
     op

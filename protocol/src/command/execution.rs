@@ -138,6 +138,9 @@ pub enum Space {
     /// copy the way to their keys again.
     Tables,
 
+    /// The root blocks of a family of databases, and no key.
+    Family,
+
     /// The pool's root alone, which is written anyway: possible in the fullest pool.
     Root,
     /// A piece of a staged argument.

@@ -894,6 +894,36 @@ command_ids! {
     BackupHelp = 724,
     /// `CAIRN.MAP`
     Map = 740,
+    /// `CAIRN.IN`
+    In = 970,
+    /// `CAIRN.DB`
+    Db = 971,
+    /// `CAIRN.DB SNAPSHOT`
+    DbSnapshot = 972,
+    /// `CAIRN.DB SNAPSHOTS`
+    DbSnapshots = 973,
+    /// `CAIRN.DB NUMBER`
+    DbNumber = 974,
+    /// `CAIRN.DB DROP`
+    DbDrop = 975,
+    /// `CAIRN.DB ROLLBACK`
+    DbRollback = 976,
+    /// `CAIRN.DB BRANCH`
+    DbBranch = 977,
+    /// `CAIRN.DB ADOPT`
+    DbAdopt = 978,
+    /// `CAIRN.DB DIFF`
+    DbDiff = 979,
+    /// `CAIRN.DB SET`
+    DbSet = 980,
+    /// `CAIRN.DB INFO`
+    DbInfo = 981,
+    /// `CAIRN.DB FORGET`
+    DbForget = 982,
+    /// `CAIRN.DB LIST`
+    DbList = 983,
+    /// `CAIRN.DB HELP`
+    DbHelp = 984,
 
     /// `JSON.SET`
     JsonSet = 900,
@@ -1022,6 +1052,8 @@ command_ids! {
     InternalIndex = 65296,
     /// Answers one shard's part of a search: the command's number, the question, its words. In no log
     InternalSearch = 65297,
+    /// Changes a database as a whole: what is to be done, and its arguments
+    InternalDatabase = 65298,
 }
 
 impl CommandId {

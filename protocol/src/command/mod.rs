@@ -8,6 +8,7 @@
 
 pub mod args;
 pub mod blocking;
+pub mod databases;
 pub mod describe;
 mod execution;
 pub mod help;

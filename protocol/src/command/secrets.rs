@@ -122,7 +122,7 @@ mod tests {
                 spec.name
             })
             .collect();
-        assert_eq!(named, ["acl|dryrun"]);
+        assert_eq!(named, ["acl|dryrun", "cairn.in"]);
     }
 
     /// A command that comes later must say where its secrets are.

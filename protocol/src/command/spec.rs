@@ -3,6 +3,7 @@
 pub use super::execution::{AnsweredBy, ChangedKeys, Effort, Merge, Shards, Space, Timing};
 use super::id::CommandId;
 use super::secrets::Secret;
+use crate::database;
 use crate::resp::Argv;
 
 macro_rules! bits {
@@ -853,6 +854,14 @@ impl Spec {
             Some(form) if (form.is_newer)(argv) => form.version.max(self.engine_version),
             _ => self.engine_version,
         }
+    }
+
+    /// The same for a command in that database.
+    #[must_use]
+    #[inline]
+    pub fn engine_version_in(&self, db: u64, argv: Argv<'_>) -> u16 {
+        let of_database = if database::is_newer(db) { database::ENGINE_VERSION } else { 0 };
+        self.engine_version_of(argv).max(of_database)
     }
 
     /// Where passwords are among the arguments.

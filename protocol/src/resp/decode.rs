@@ -79,6 +79,8 @@ struct Request {
     /// The end of its arguments in `Frames::spans`; they start where those of the one before end.
     end: u32,
     inline: bool,
+    /// How many of its first arguments are hidden.
+    hidden: u8,
 }
 
 impl Frames {
@@ -118,15 +120,45 @@ impl Frames {
     /// # Panics
     /// When there is no request `i`.
     #[must_use]
+    #[inline]
     pub fn argv<'a>(&'a self, i: usize, buf: &'a [u8]) -> Argv<'a> {
+        self.whole(i, buf).slice_from(self.requests[i].hidden.into())
+    }
+
+    /// Has [`Frames::argv`] leave out the first arguments of each request, as many as `prefix_len` says of it. One must
+    /// be left.
+    #[inline]
+    pub fn hide_prefixes(&mut self, buf: &[u8], prefix_len: impl Fn(Argv<'_>) -> usize) {
+        for i in 0..self.requests.len() {
+            self.requests[i].hidden = u8::try_from(prefix_len(self.whole(i, buf))).unwrap_or(0);
+        }
+    }
+
+    /// How many arguments of request `i` are hidden.
+    ///
+    /// # Panics
+    /// When there is no request `i`.
+    #[must_use]
+    #[inline]
+    pub fn hidden(&self, i: usize) -> usize {
+        self.requests[i].hidden.into()
+    }
+
+    /// As [`Frames::argv`], with the hidden arguments.
+    ///
+    /// # Panics
+    /// When there is no request `i`.
+    #[must_use]
+    #[inline]
+    pub fn whole<'a>(&'a self, i: usize, buf: &'a [u8]) -> Argv<'a> {
         let start = i.checked_sub(1).map_or(0, |before| self.requests[before].end as usize);
-        let Request { end, inline } = self.requests[i];
+        let Request { end, inline, .. } = self.requests[i];
         let bytes = if inline { &self.unescaped } else { buf };
         Argv::spans(bytes, &self.spans[start..end as usize])
     }
 
     fn finish(&mut self, inline: bool) {
-        self.requests.push(Request { end: self.spans.len() as u32, inline });
+        self.requests.push(Request { end: self.spans.len() as u32, inline, hidden: 0 });
     }
 }
 

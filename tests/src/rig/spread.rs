@@ -212,7 +212,7 @@ pub fn judge_pools(nodes: &[Stopped], keys: i64) -> Result<(), String> {
         if !moving.is_empty() {
             return Err(format!("{moving:?} are on their way to or from shard {shard}"));
         }
-        for (db, key) in pools::keys_of(&pools[0]).into_keys().filter(|(db, _)| *db < Db::COUNT) {
+        for (db, key) in pools::keys_of(&pools[0]).into_keys().filter(|(db, _)| *db < Db::CLASSIC) {
             let name = key.escape_ascii().to_string();
             if !pools::has(&own, Unit::of(db, &key)) {
                 return Err(format!("shard {shard} holds {name}, which is not its own"));

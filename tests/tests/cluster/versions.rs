@@ -442,7 +442,7 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
     let mut cluster = of_released(&scratch);
     cluster.leader();
     let long = "n".repeat(20_000);
-    let news: [&[&str]; 8] = [
+    let news: [&[&str]; 14] = [
         &["SET", &long, "x"],
         &["SADD", "set", &long],
         &["HSET", "hash", &long, "x"],
@@ -451,6 +451,13 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
         &["HSETEX", "fields", "EX", "1000", "FIELDS", "1", "field", "x"],
         &["XADD", "stream", "*", "field", "x"],
         &["CONFIG", "SET", "stream-node-max-entries", "10"],
+        // The released build keeps its own records in database 16.
+        &["CAIRN.IN", "16", "SET", "key", "x"],
+        &["CAIRN.IN", "16", "DBSIZE"],
+        &["CAIRN.IN", "256", "GET", "count"],
+        &["COPY", "count", "copy", "DB", "100"],
+        &["CAIRN.DB", "SNAPSHOT", "before"],
+        &["ACL", "SETUSER", "agent", "on", "home=100"],
     ];
     let ask = |cluster: &Cluster, through: usize, request: &[&str]| {
         let address = cluster.node(through).address();

@@ -16,7 +16,7 @@ use cairn_tests::tools;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Runs redis-py's client for Redis Cluster.
-fn redis_cluster(port: u16, phase: &str) -> Option<Child> {
+pub(crate) fn redis_cluster(port: u16, phase: &str) -> Option<Child> {
     let python = tools::python_with(Path::new(env!("CARGO_TARGET_TMPDIR")), "redis")?;
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/clients");
     let mut command = Command::new(python);
@@ -26,14 +26,14 @@ fn redis_cluster(port: u16, phase: &str) -> Option<Child> {
 }
 
 #[track_caller]
-fn ends_well(client: Child) {
+pub(crate) fn ends_well(client: Child) {
     let output = client.wait_with_output().expect("it ends");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && text.ends_with("ok\n"), "{text}");
 }
 
 /// A cluster of three whose direct ports are known.
-fn with_direct_ports(scratch: &Scratch) -> (Cluster, u16) {
+pub(crate) fn with_direct_ports(scratch: &Scratch) -> (Cluster, u16) {
     let mut cluster = Cluster::plan(scratch.path());
     let first = ports::claim(3);
     for at in 0..3 {
@@ -43,7 +43,7 @@ fn with_direct_ports(scratch: &Scratch) -> (Cluster, u16) {
 }
 
 /// Waits until data lie over so many shards, and no other node has begun to lead one for a while.
-fn await_calm(cluster: &Cluster, count: usize) {
+pub(crate) fn await_calm(cluster: &Cluster, count: usize) {
     let address = cluster.node(0).address();
     let (mut before, mut since) = (Vec::new(), Instant::now());
     let is_calm = || {

@@ -9,6 +9,7 @@ mod churn;
 mod clients;
 mod clocks;
 mod damage;
+mod databases;
 mod diagnostics;
 mod differential;
 mod direct;

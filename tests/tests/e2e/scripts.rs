@@ -343,7 +343,7 @@ fn commands_about_scripts_answer_as_redis_does() {
         vec!["EVAL", "return redis.call('get')", "0"],
         vec!["EVAL", "return redis.call('multi')", "0"],
         vec!["EVAL", "return redis.call('eval', 'return 1', '0')", "0"],
-        vec!["EVAL", "return redis.call('select', '99')", "0"],
+        vec!["EVAL", "return redis.call('select', '-1')", "0"],
         vec!["EVAL", "redis.call('select', '3') return redis.call('set', 'x', '1')", "0"],
         vec!["EXISTS", "x"],
         vec!["EVAL", "redis.call('set', 'x', '1') error('no')", "0"],

@@ -21,13 +21,13 @@ const KEYS: usize = 3000;
 /// Keys that each writer counts up.
 const COUNTERS: usize = 100;
 
-fn said(conn: &mut Conn, command: &str) -> String {
+pub(crate) fn said(conn: &mut Conn, command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
     conn.call(&words).expect("answered").text()
 }
 
 #[track_caller]
-fn check(conn: &mut Conn, rows: &[(&str, &str)]) {
+pub(crate) fn check(conn: &mut Conn, rows: &[(&str, &str)]) {
     for (command, wanted) in rows {
         let answer = said(conn, command);
         let fits = wanted.strip_suffix('*').map_or(answer == *wanted, |w| answer.starts_with(w));

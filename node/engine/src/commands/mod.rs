@@ -5,6 +5,7 @@
 //! takes back what was written of the reply. Arity has been checked before it runs.
 
 pub(crate) mod bits;
+pub(crate) mod databases;
 mod expiry;
 pub(crate) mod geo;
 mod hashes;
@@ -335,6 +336,20 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         | Id::InternalAs => Rehearsed,
         Id::ScriptKill | Id::FunctionKill => Read(running::kill),
         Id::FunctionStats => Read(running::stats),
+
+        Id::DbSnapshot => Write(databases::snapshot),
+        Id::DbSnapshots => Read(databases::snapshots),
+        Id::DbNumber => Read(databases::number),
+        Id::DbDrop => Write(databases::drop_one),
+        Id::DbRollback => Write(databases::roll_back),
+        Id::DbBranch => Write(databases::branch),
+        Id::DbAdopt => Write(databases::adopt),
+        Id::DbDiff => Read(databases::diff),
+        Id::DbSet => Write(databases::set),
+        Id::DbInfo => Read(databases::info),
+        Id::DbForget => Write(databases::forget),
+        Id::DbList => Read(databases::list),
+        Id::InternalDatabase => Write(databases::internal::change),
 
         Id::SnapshotCreate => Write(snapshots::create),
         Id::SnapshotDrop => Write(snapshots::drop_one),

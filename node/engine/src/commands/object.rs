@@ -8,7 +8,7 @@ use cairn_store::Encoding;
 use crate::data::string;
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch};
-use crate::recency::RecencyPolicy;
+use crate::recency::{RecencyPolicy, in_db};
 
 /// Redis keeps one object for each integer below this, and shows so in its reference count.
 const SHARED_INTEGERS: i64 = 10_000;
@@ -64,7 +64,7 @@ pub(super) fn idletime(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
              adjust.",
         ));
     }
-    let hash = cx.view.key(&argv[2]).hash;
+    let hash = in_db(cx.db, cx.view.key(&argv[2]).hash);
     w.int(cx.recency.idle_seconds(hash, cx.now_ms) as i64);
     Ok(())
 }
@@ -82,7 +82,7 @@ pub(super) fn freq(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
              time to adjust.",
         ));
     }
-    let hash = cx.view.key(&argv[2]).hash;
+    let hash = in_db(cx.db, cx.view.key(&argv[2]).hash);
     w.int(cx.recency.frequency(hash, cx.now_ms).into());
     Ok(())
 }

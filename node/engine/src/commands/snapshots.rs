@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 
 use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, Demand, Meta, Snapshot, SnapshotOutcome, Store, StoreError, View};
+use cairn_store::{Db, Demand, Meta, Snapshot, SnapshotOutcome, Store, StoreError};
 
 use crate::data::limits::Limits;
 use crate::failure::Outcome;
 use crate::keyspace::{ReadContext, WriteContext};
 use crate::shard_map::read_shard_map;
-use crate::system::SystemRecord;
+use crate::system::{SystemRecord, scan_but_users};
 
 /// Snapshots at once: so many are gone through under the shard's lock.
 const COUNT_MAX: usize = 256;
@@ -34,6 +34,7 @@ pub(super) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         // Other shards have the keys, or get them.
         return Err(WireError::Elsewhere.into());
     }
+    cx.may_fork()?;
     let there = cx.store.snapshots()?;
     if there.iter().any(|snapshot| snapshot.name == name) {
         return Err(exists(name));
@@ -66,7 +67,8 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
         (4, Some(word)) if word.eq_ignore_ascii_case(b"droplater") => true,
         _ => return Err(WireError::Syntax.into()),
     };
-    let users = if cx.version >= KEEPS_USERS { Some(users(&cx.store.view())?) } else { None };
+    let users =
+        if cx.version >= KEEPS_USERS { changed_users(&cx.store, name)? } else { Users::new() };
     match cx.store.roll_back(name, drop_later)? {
         SnapshotOutcome::NoSuch => return Err(no_such(name)),
         SnapshotOutcome::Later(_) => return Err(later(name, &cx.store.snapshots()?)),
@@ -74,9 +76,7 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
     }
     // Arguments that were on their way when it was taken: nobody will name them any more.
     drop_staged(cx)?;
-    if let Some(kept) = users {
-        keep_users(cx, &kept)?;
-    }
+    keep_users(cx, &users)?;
     *cx.limits = Limits::of(&cx.store.view());
     cx.room.forget();
     cx.watches.touch_every_one();
@@ -87,7 +87,7 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
 /// Empties the hidden database but for scripts, which are those of the snapshot now.
 fn drop_staged(cx: &mut WriteContext<'_>) -> Outcome {
     let mut staged = Vec::new();
-    cx.store.scan(Db::STAGE, 0, &mut |record| {
+    scan_but_users(&cx.store.view(), &mut |record| {
         let name = record.key()?;
         if SystemRecord::named(&name).ends_with_rollback() {
             staged.push(name.into_owned());
@@ -101,31 +101,39 @@ fn drop_staged(cx: &mut WriteContext<'_>) -> Outcome {
     Ok(())
 }
 
-/// The users in the hidden database.
-type Users = BTreeMap<Vec<u8>, (Meta, Vec<u8>)>;
+/// Records of users by name; None for one that is gone.
+type Users = BTreeMap<Vec<u8>, Option<(Meta, Vec<u8>)>>;
 
-fn users(view: &View<'_>) -> Result<Users, StoreError> {
+/// The users that have changed since the snapshot `name`.
+fn changed_users(store: &Store, name: &[u8]) -> Result<Users, StoreError> {
     let mut users = Users::new();
-    view.scan(Db::STAGE, 0, &mut |record| {
-        let name = record.key()?;
-        if SystemRecord::named(&name).outlives_rollback() {
-            users.insert(name.into_owned(), (record.meta, record.value().to_vec()?));
-        }
-        Ok(true)
-    })?;
+    let Some(pin) = store.pin_snapshot(name)? else { return Ok(users) };
+    store.view().differences(
+        Db::STAGE,
+        (pin.view(), Db::STAGE),
+        0,
+        u64::MAX,
+        &mut |now, then| {
+            let Some(record) = now.or(then) else { return Ok(true) };
+            let name = record.key()?;
+            if SystemRecord::named(&name).outlives_rollback() {
+                let user = now.map(|now| now.value().to_vec().map(|rules| (now.meta, rules)));
+                users.insert(name.into_owned(), user.transpose()?);
+            }
+            Ok(true)
+        },
+    )?;
     Ok(users)
 }
 
-/// Puts `kept` in the place of what a snapshot says of users.
-fn keep_users(cx: &mut WriteContext<'_>, kept: &Users) -> Outcome {
-    let there = users(&cx.store.view())?;
-    for name in there.keys().filter(|name| !kept.contains_key(*name)) {
+/// Puts those in the place of what a snapshot says of them.
+fn keep_users(cx: &mut WriteContext<'_>, users: &Users) -> Outcome {
+    for (name, user) in users {
         let key = cx.store.key(name);
-        cx.store.remove_record(&key)?;
-    }
-    for (name, user) in kept.iter().filter(|(name, user)| there.get(*name) != Some(user)) {
-        let key = cx.store.key(name);
-        cx.store.put_record(&key, user.0, &user.1)?;
+        match user {
+            Some((meta, rules)) => cx.store.put_record(&key, *meta, rules)?,
+            None => cx.store.remove_record(&key)?,
+        }
     }
     Ok(())
 }
@@ -134,14 +142,10 @@ fn keep_users(cx: &mut WriteContext<'_>, kept: &Users) -> Outcome {
 /// way to one of them takes.
 pub(crate) fn demand_of_users(store: &Store, name: &[u8], way_bytes: u64) -> Demand {
     // Damage is told by the command itself.
-    let kept = users(&store.view()).unwrap_or_default();
-    let pinned = store.pin_snapshot(name).ok().flatten();
-    let there = pinned.and_then(|pin| users(&pin.view()).ok()).unwrap_or_default();
-    let changed = kept.iter().filter(|(name, user)| there.get(*name) != Some(user));
-    let blocks = changed.map(|(name, (_, value))| Store::cost(name.len(), value.len() as u64));
-    let gone = there.keys().filter(|name| !kept.contains_key(*name)).count() as u64;
-    let (count, bytes) = blocks.fold((gone, 0), |(count, sum), bytes| (count + 1, sum + bytes));
-    Demand::of_any_size(2 * bytes).and(Demand::of_nodes(count * way_bytes))
+    let users = changed_users(store, name).unwrap_or_default();
+    let kept = users.iter().filter_map(|(name, user)| Some((name, &user.as_ref()?.1)));
+    let bytes: u64 = kept.map(|(name, rules)| Store::cost(name.len(), rules.len() as u64)).sum();
+    Demand::of_any_size(2 * bytes).and(Demand::of_nodes(users.len() as u64 * way_bytes))
 }
 
 /// CAIRN.SNAPSHOT LIST

@@ -8,7 +8,9 @@
 //! there, and once the operation is done. Keys that stay as they are cost nothing. Without derived data a change costs
 //! one look at a length.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::SlotId;
@@ -17,6 +19,7 @@ use cairn_store::{Change, Db, Key, Record, Store, View};
 use super::WriteContext;
 use super::door::Door;
 use crate::data::json::Document;
+use crate::search::catalogue;
 
 /// Something that follows from users' keys.
 pub(crate) trait Derived: Send + Sync {
@@ -73,13 +76,26 @@ pub(crate) struct Places {
 }
 
 /// Keys that the operation has changed, by what follows from them: what that was before.
-pub(super) type Followed = BTreeMap<(usize, Db, Vec<u8>), Vec<u8>>;
+pub(super) type Followed = BTreeMap<(usize, Db, Vec<u8>), (Arc<dyn Derived>, Vec<u8>)>;
+
+/// What may follow from the keys of a database. `classic` has the indexes of the databases 0 to 15. Those of the others
+/// are read when they are needed, since there may be millions.
+pub(crate) fn derived_of<'d>(
+    classic: &'d [Arc<dyn Derived>],
+    view: &View<'_>,
+    db: Db,
+) -> Cow<'d, [Arc<dyn Derived>]> {
+    match db.is_in_table() {
+        true => Cow::Owned(catalogue::followers(view, db)),
+        false => Cow::Borrowed(classic),
+    }
+}
 
 impl WriteContext<'_> {
     /// To be called before a key is changed.
     #[inline]
     pub(super) fn follow(&mut self, db: Db, key: &Key<'_>) -> cairn_store::Result<()> {
-        match self.store.derived.is_empty() {
+        match self.store.derived.is_empty() && !db.is_in_table() {
             true => Ok(()),
             false => self.look_before(db, key),
         }
@@ -87,12 +103,13 @@ impl WriteContext<'_> {
 
     #[cold]
     fn look_before(&mut self, db: Db, key: &Key<'_>) -> cairn_store::Result<()> {
-        for (number, derived) in self.store.derived.iter().enumerate() {
+        let all = derived_of(self.store.derived, &self.store.inner.view(), db);
+        for (number, derived) in all.iter().enumerate() {
             let place = (number, db, key.bytes.to_vec());
             if derived.depends_on(db, key.bytes) && !self.store.followed.contains_key(&place) {
                 let view = self.store.inner.view();
                 let before = derived.of(&view, view.get(db, key)?.as_ref())?;
-                self.store.followed.insert(place, before);
+                self.store.followed.insert(place, (Arc::clone(derived), before));
             }
         }
         Ok(())
@@ -112,8 +129,8 @@ impl WriteContext<'_> {
     fn look_behind(&mut self) -> cairn_store::Result<()> {
         // Derived data grow without asking for room.
         self.room.forget();
-        for ((number, db, name), before) in std::mem::take(&mut self.store.followed) {
-            let (derived, view) = (&self.store.derived[number], self.store.inner.view());
+        for ((_, db, name), (derived, before)) in std::mem::take(&mut self.store.followed) {
+            let view = self.store.inner.view();
             let now = derived.of(&view, view.get(db, &view.key(&name))?.as_ref())?;
             if now != before {
                 derived.change(self.store.inner, (db, &name), &before, &now)?;
@@ -225,7 +242,7 @@ mod tests {
     /// The stored data must agree with a scan of all keys.
     fn check(bench: &Bench, what: &str) {
         let view = bench.engine.store().view();
-        for db in (0..Db::COUNT).map(Db) {
+        for db in Db::classic() {
             let mut sizes = BTreeMap::new();
             view.scan(db, 0, &mut |record| {
                 if record.key()?.starts_with(b"k") {
@@ -274,7 +291,7 @@ mod tests {
         for seed in 0..20 {
             println!("seed {seed}");
             let (mut draws, mut bench) = (Draws::new(seed), Bench::new());
-            bench.engine.derived.push(Box::new(Sizes));
+            bench.engine.derived.push(Arc::new(Sizes));
             for step in 0..600 {
                 bench.advance_ms(draws.below(4));
                 let words = any(&mut draws);
@@ -316,7 +333,7 @@ mod tests {
     #[test]
     fn keys_that_leave_with_their_slot_leave_nothing_behind() {
         let mut bench = Bench::new();
-        bench.engine.derived.push(Box::new(Sizes));
+        bench.engine.derived.push(Arc::new(Sizes));
         bench.check(&[("SET k1 value", "+OK"), ("SET k2 value", "+OK"), ("SET other v", "+OK")]);
         let slot = bench.engine.store().key(b"k1").slot;
         bench.engine.door().drop_slot(Db(0), slot).expect("sound");

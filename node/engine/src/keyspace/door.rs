@@ -4,6 +4,7 @@
 //! that wait or cache) are told behind it.
 
 use std::ops::Deref;
+use std::sync::Arc;
 
 use cairn_protocol::slot::SlotId;
 use cairn_store::{Db, Edit, Encoding, Key, Meta, Record, Store, StoreError};
@@ -13,11 +14,12 @@ use super::derived::{Derived, Followed};
 use crate::events::Named;
 use crate::expiry::has_passed;
 use crate::failure::Outcome;
+use crate::recency::in_db;
 
 /// The store, as handlers have it: to look at.
 pub(crate) struct Door<'a> {
     pub(super) inner: &'a mut Store,
-    pub(super) derived: &'a [Box<dyn Derived>],
+    pub(super) derived: &'a [Arc<dyn Derived>],
     pub(super) followed: Followed,
 }
 
@@ -33,7 +35,7 @@ fn ordered<'e, 's>(edit: &'e mut Edit<'s>, engine_version: u16) -> &'e mut Edit<
 }
 
 impl<'a> Door<'a> {
-    pub(crate) fn new(store: &'a mut Store, derived: &'a [Box<dyn Derived>]) -> Door<'a> {
+    pub(crate) fn new(store: &'a mut Store, derived: &'a [Arc<dyn Derived>]) -> Door<'a> {
         Door { inner: store, derived, followed: Followed::default() }
     }
 }
@@ -57,6 +59,14 @@ impl Door<'_> {
     /// The same of a database.
     pub(crate) fn drop_db(&mut self, db: Db) -> cairn_store::Result<()> {
         self.inner.drop_db(db)
+    }
+
+    /// The same of a database with a root block. Database 0 keeps its keys, which go slot by slot.
+    pub(crate) fn forget_db(&mut self, db: Db) -> cairn_store::Result<()> {
+        match db {
+            Db(0) => self.inner.put_facts(db, &cairn_store::Facts::default()),
+            _ => self.inner.forget_db(db),
+        }
     }
 }
 
@@ -150,6 +160,9 @@ impl WriteContext<'_> {
     /// Copies a key that is there to another place, whatever is there.
     pub(crate) fn copy(&mut self, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Outcome {
         self.follow(to_db, to)?;
+        if self.watches.is_attended() {
+            self.watches.events.count_keys(&self.store, to_db);
+        }
         self.store.inner.copy(self.db, from, to_db, to)?;
         self.note_change(to_db, to);
         Ok(())
@@ -162,7 +175,7 @@ impl WriteContext<'_> {
         self.follow(to_db, to)?;
         self.store.inner.rename(self.db, from, to_db, to)?;
         self.effects.changed += 1;
-        self.recency.touch(to.hash, self.now_ms);
+        self.recency.touch(in_db(to_db, to.hash), self.now_ms);
         if self.watches.is_attended() {
             self.watches.touch(self.db, from.hash);
             self.watches.touch(to_db, to.hash);
@@ -235,6 +248,9 @@ impl WriteContext<'_> {
 
     /// Deletes all keys of a database.
     pub(crate) fn clear(&mut self, db: Db) -> Outcome {
+        if db.is_in_table() && self.store.view().role(db)?.is_none() {
+            return Ok(());
+        }
         let keys = u32::try_from(self.store.len(db)).unwrap_or(u32::MAX);
         self.watches.touch_all(self.store.view(), self.now_ms, db, None)?;
         self.settle()?;
@@ -249,14 +265,17 @@ impl WriteContext<'_> {
             self.watches.touch_all(self.store.view(), self.now_ms, one, Some(other))?;
         }
         self.settle()?;
-        Ok(self.store.inner.swap_db(first, second)?)
+        self.room.forget();
+        self.store.inner.swap_db(first, second)?;
+        self.renew(first)?;
+        self.renew(second)
     }
 
     /// Counts a changed key and its use, and tells who wants to know.
     #[inline]
     fn note_change(&mut self, db: Db, key: &Key<'_>) {
         self.effects.changed += 1;
-        self.recency.touch(key.hash, self.now_ms);
+        self.recency.touch(in_db(db, key.hash), self.now_ms);
         if self.watches.is_attended() {
             self.tell_change(db, key, false);
         }

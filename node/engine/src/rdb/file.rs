@@ -422,10 +422,10 @@ impl FileWriter {
     }
 
     /// Says that the keys from here on are in that database, and how many of them come.
-    pub fn database(&mut self, db: u16, keys: u64, expires: u64, out: &mut Vec<u8>) {
+    pub fn database(&mut self, db: u64, keys: u64, expires: u64, out: &mut Vec<u8>) {
         self.put(out, |out| {
             out.push(DATABASE);
-            out.extend_from_slice(write::length(db.into()).as_bytes());
+            out.extend_from_slice(write::length(db).as_bytes());
             out.push(SIZES);
             out.extend_from_slice(write::length(keys).as_bytes());
             out.extend_from_slice(write::length(expires).as_bytes());

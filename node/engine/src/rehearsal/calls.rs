@@ -3,17 +3,17 @@
 //! Errors are those of Redis 7, without what Redis adds about the place in the script. Commands that wait
 //! elsewhere find something at once here, or answer as if their time were over.
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::blocking::{self, Attempt, Shape, may_wait};
+use cairn_protocol::command::databases;
 use cairn_protocol::command::spec::{Shards, Space};
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec, resolve};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_protocol::{WireError, database};
 use cairn_store::Db;
 
 use super::scripts::NoteRead;
 use super::{Rehearsal, Stage};
-use crate::commands::keys::database_index;
 use crate::commands::sort;
 use crate::failure::Fatal;
 
@@ -23,7 +23,7 @@ pub struct Rights {
     /// It may write.
     pub writes: bool,
     /// Databases that there are.
-    pub databases: u16,
+    pub databases: u64,
     /// The newest engine that every member has: what a newer one brought it may not write.
     pub engine_version: u16,
 }
@@ -34,6 +34,8 @@ pub(super) struct Calls<'s> {
     db: Db,
     /// Who may not do everything.
     user: Option<Vec<u8>>,
+    /// That user's home, as of the last command.
+    home: Option<u64>,
     /// Is called before anything is read.
     pub(super) note_read: Option<NoteRead<'s>>,
 }
@@ -41,13 +43,13 @@ pub(super) struct Calls<'s> {
 impl Calls<'_> {
     /// Those of a script that a client sent who uses `db`.
     pub(super) fn new(db: Db, rights: Rights, user: Option<&[u8]>) -> Self {
-        Calls { rights, db, user: user.map(<[u8]>::to_vec), note_read: None }
+        Calls { rights, db, user: user.map(<[u8]>::to_vec), home: None, note_read: None }
     }
 
     /// Whether the script's user may execute a command; None when there is none such.
     pub(super) fn permits(&self, stage: &mut dyn Stage, argv: Argv<'_>) -> Option<bool> {
         let spec = resolve(argv).ok()?;
-        let denied = |user: &Vec<u8>| stage.permit(user, (spec, argv), false).is_err();
+        let denied = |user: &Vec<u8>| stage.permit(user, (spec, self.db, argv), false).is_err();
         Some(!self.user.as_ref().is_some_and(denied))
     }
 
@@ -62,10 +64,18 @@ impl Calls<'_> {
         argv: Argv<'_>,
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
-        let admitted = self.admit(argv).and_then(|spec| match &self.user {
-            Some(user) => stage.permit(user, (spec, argv), true).map(|()| spec),
-            None => Ok(spec),
+        let admitted = self.admit(argv).and_then(|spec| {
+            if let Some(user) = &self.user {
+                self.home = stage.permit(user, (spec, self.db, argv), true)?;
+            }
+            Ok(spec)
         });
+        if let (Some(home), Ok(spec)) = (self.home, &admitted)
+            && let Some(words) = databases::from_home(home, spec.id, argv)
+        {
+            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+            return self.call(rehearsal, stage, Argv::from(&words[..]), w);
+        }
         match admitted {
             Err(refusal) => w.error(&refusal),
             Ok(spec) if matches!(spec.id, CommandId::Publish | CommandId::SPublish) => {
@@ -173,7 +183,9 @@ impl Calls<'_> {
                 "ERR Write commands are not allowed from read-only scripts.",
             ));
         }
-        if spec.may_replicate() && spec.engine_version_of(argv) > self.rights.engine_version {
+        if spec.may_replicate()
+            && spec.engine_version_in(self.db.0, argv) > self.rights.engine_version
+        {
             return Err(WireError::NotUpgraded(spec.name));
         }
         Ok(spec)
@@ -194,12 +206,11 @@ impl Calls<'_> {
                 w.bulk((now_us / 1_000_000).to_string().as_bytes());
                 w.bulk((now_us % 1_000_000).to_string().as_bytes());
             }
-            CommandId::Select => match database_index(&argv[1]) {
-                Ok(db) if db.0 < self.rights.databases => {
-                    self.db = db;
+            CommandId::Select => match database::parse(&argv[1], self.rights.databases) {
+                Ok(db) => {
+                    self.db = Db(database::seen_from(self.home, db));
                     w.ok();
                 }
-                Ok(_) => w.error(&WireError::DbOutOfRange),
                 Err(error) => w.error(&error),
             },
             _ => return false,

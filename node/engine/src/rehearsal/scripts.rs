@@ -36,7 +36,7 @@ pub struct Asks<'a> {
     /// What its reply is written in.
     pub proto: Proto,
     /// Databases that there are.
-    pub databases: u16,
+    pub databases: u64,
     /// The newest engine that every member has.
     pub engine_version: u16,
     /// Who asks, if that is somebody who may not do everything.

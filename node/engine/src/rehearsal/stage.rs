@@ -69,15 +69,16 @@ pub trait Stage {
     fn receivers(&mut self, is_sharded: bool, channel: &[u8]) -> usize;
 
     /// Whether a user may execute a command in a script. `is_tried`: it is about to be, and a denial is noted.
+    /// Returns the user's home.
     ///
     /// # Errors
     /// The reply that tells why not.
     fn permit(
         &mut self,
         user: &[u8],
-        command: (&'static Spec, Argv<'_>),
+        command: (&'static Spec, Db, Argv<'_>),
         is_tried: bool,
-    ) -> Result<(), WireError>;
+    ) -> Result<Option<u64>, WireError>;
 
     /// Takes what a script says to the node's log, at one of Redis's levels.
     fn log(&mut self, level: i64, text: &[u8]);
@@ -137,10 +138,10 @@ impl Stage for &mut Engine {
     fn permit(
         &mut self,
         _user: &[u8],
-        _command: (&'static Spec, Argv<'_>),
+        _command: (&'static Spec, Db, Argv<'_>),
         _is_tried: bool,
-    ) -> Result<(), WireError> {
-        Ok(())
+    ) -> Result<Option<u64>, WireError> {
+        Ok(None)
     }
 
     fn log(&mut self, _level: i64, _text: &[u8]) {}

@@ -4,7 +4,7 @@
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::Db;
+use cairn_store::{Db, View};
 
 use super::catalogue;
 use super::document::is_of;
@@ -43,17 +43,29 @@ impl Slice {
     }
 }
 
+/// Whether an index of the database waits for keys.
+pub(crate) fn waits(view: &View<'_>, db: Db) -> bool {
+    let waits = |name: &Vec<u8>| {
+        let state =
+            catalogue::find(view, db, name).ok().and_then(|(_, tree)| State::of(&tree).ok());
+        state.is_some_and(|state| state.looked_at != 0)
+    };
+    catalogue::indexes(view, db).unwrap_or_default().iter().any(waits)
+}
+
 impl Engine {
     /// The next keys to index, if any index waits for keys. Damage is reported by the commands that meet it.
     pub fn next_to_index(&self) -> Option<Slice> {
         if self.derived.is_empty() {
             return None;
         }
-        let view = self.store.view();
-        (0..Db::COUNT).map(Db).find_map(|db| {
-            let names = catalogue::indexes(&view, db).unwrap_or_default();
-            names.into_iter().find_map(|name| self.slice_of(db, name).ok().flatten())
-        })
+        Db::classic().find_map(|db| self.next_to_index_in(db))
+    }
+
+    /// The same in one database. Those from 16 on are due while their indexes wait.
+    pub fn next_to_index_in(&self, db: Db) -> Option<Slice> {
+        let names = catalogue::indexes(&self.store.view(), db).unwrap_or_default();
+        names.into_iter().find_map(|name| self.slice_of(db, name).ok().flatten())
     }
 
     fn slice_of(&self, db: Db, name: Vec<u8>) -> Outcome<Option<Slice>> {

@@ -7,6 +7,8 @@
 //! | `e` and a name | its [elements](super::postings) |
 //! | `a` and an alias | the name that it stands for |
 
+use std::sync::Arc;
+
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
@@ -200,35 +202,41 @@ pub(crate) fn put_alias(
     }
 }
 
-impl Engine {
-    /// Appends the operations that define a database's indexes in another shard, which may have them: then they are
-    /// refused and change nothing.
-    pub fn encode_indexes(&self, out: &mut Vec<u8>, db: Db) {
-        let view = self.store.view();
-        // Damage is told by the commands that meet it.
-        for name in indexes(&view, db).unwrap_or_default() {
-            let Ok(kept) = definition(&view, db, &name) else { continue };
-            encode_op(out, CommandId::FtCreate, db.0, Argv::from(&creation(&name, &kept)[..]));
-            for alias in aliases(&view, db, &name).unwrap_or_default() {
-                let argv = [&b"FT.ALIASADD"[..], &alias, &name];
-                encode_op(out, CommandId::FtAliasAdd, db.0, Argv::from(&argv));
-            }
+/// Appends the operations that define a database's indexes in another shard, which may have them: then they are
+/// refused and change nothing. They are for the database `to`.
+pub(crate) fn encode_indexes(out: &mut Vec<u8>, view: &View<'_>, db: Db, to: Db) {
+    // Damage is told by the commands that meet it.
+    for name in indexes(view, db).unwrap_or_default() {
+        let Ok(kept) = definition(view, db, &name) else { continue };
+        encode_op(out, CommandId::FtCreate, to.0, Argv::from(&creation(&name, &kept)[..]));
+        for alias in aliases(view, db, &name).unwrap_or_default() {
+            let argv = [&b"FT.ALIASADD"[..], &alias, &name];
+            encode_op(out, CommandId::FtAliasAdd, to.0, Argv::from(&argv));
         }
     }
+}
 
-    /// Reads again which indexes there are: to be called when that may have changed.
+/// The indexes of a database, to be told of changes. One that cannot be read is reported by the commands that name it.
+pub(crate) fn followers(view: &View<'_>, db: Db) -> Vec<Arc<dyn Derived>> {
+    if db.is_in_table() && view.totals().derived_bytes == 0 {
+        return Vec::new();
+    }
+    let view = &view.knowing(db);
+    let names = indexes(view, db).unwrap_or_default().into_iter();
+    let found = names.filter_map(|name| find(view, db, &name).ok());
+    found.map(|(index, _)| Arc::new(index) as Arc<dyn Derived>).collect()
+}
+
+impl Engine {
+    /// [`encode_indexes`] of the live data.
+    pub fn encode_indexes(&self, out: &mut Vec<u8>, db: Db) {
+        encode_indexes(out, &self.store.view(), db, db);
+    }
+
+    /// Reads again which indexes the databases 0 to 15 have: to be called when that may have changed.
     pub(crate) fn follow_indexes(&mut self) {
         let view = self.store.view();
-        let mut derived: Vec<Box<dyn Derived>> = Vec::new();
-        for db in (0..Db::COUNT).map(Db) {
-            // An index that cannot be read is reported by the commands that name it.
-            for name in indexes(&view, db).unwrap_or_default() {
-                if let Ok((index, _)) = find(&view, db, &name) {
-                    derived.push(Box::new(index));
-                }
-            }
-        }
         self.derived.retain(|derived| !derived.is_index());
-        self.derived.extend(derived);
+        self.derived.extend(Db::classic().flat_map(|db| followers(&view, db)));
     }
 }

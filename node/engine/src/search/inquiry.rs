@@ -26,7 +26,7 @@ use crate::units::{Holding, Units};
 #[derive(Debug)]
 pub struct Inquiry {
     command: CommandId,
-    db: u16,
+    db: u64,
     words: Vec<Vec<u8>>,
     question: Question,
 }
@@ -61,7 +61,7 @@ impl Inquiry {
     }
 
     /// For a client that may read the keys of these patterns; `None` stands for all keys.
-    pub fn new(spec: &Spec, db: u16, argv: Argv<'_>, readable: Option<Vec<Vec<u8>>>) -> Inquiry {
+    pub fn new(spec: &Spec, db: u64, argv: Argv<'_>, readable: Option<Vec<Vec<u8>>>) -> Inquiry {
         let words = argv.iter().map(<[u8]>::to_vec).collect();
         Inquiry {
             command: spec.id,
@@ -188,13 +188,13 @@ fn part_in(reply: &[u8]) -> Option<Part> {
 }
 
 /// The first and the last unit of a database.
-fn units_of(db: u16) -> (u16, u16) {
+fn units_of(db: u64) -> (u16, u16) {
     let whole = Unit::of(db, b"").get();
     if db == 0 { (0, SLOTS - 1) } else { (whole, whole) }
 }
 
 /// Whether runs of units have each unit of a database once.
-fn are_all(db: u16, mut runs: Vec<(u16, u16)>) -> bool {
+fn are_all(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
     runs.sort_unstable();
     let (first, last) = units_of(db);
     let follows =

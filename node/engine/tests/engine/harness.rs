@@ -166,7 +166,7 @@ impl Executes for Told<'_, '_> {
 /// A key as the store holds it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Kept {
-    pub db: u16,
+    pub db: u64,
     pub key: Vec<u8>,
     pub value: Vec<u8>,
     pub encoding: Encoding,
@@ -206,7 +206,7 @@ fn value<'a>(store: &'a Store, record: &Record<'a>) -> cairn_store::Result<Vec<u
 /// Everything a store holds, in hash order.
 pub fn content(store: &Store) -> Vec<Kept> {
     let mut out = Vec::new();
-    for db in 0..=Db::COUNT {
+    for Db(db) in Db::classic().chain([Db::STAGE]) {
         let end = store
             .scan(Db(db), 0, &mut |record| {
                 out.push(Kept {

@@ -347,7 +347,7 @@ fn history(seed: u64) {
                 assert_same(&argv, &got, &wanted);
             }
         }
-        (replica.now_ms, replica.db) = (model.now_ms, Db(model.db as u16));
+        (replica.now_ms, replica.db) = (model.now_ms, Db(model.db as u64));
     }
     compare(&mut replica, &mut model);
     let before = content(replica.engine.store());
@@ -360,7 +360,7 @@ fn reclaim(replica: &mut Replica, model: &mut Model, rng: &mut Rng) {
     let limit = rng.below(20);
     model.expire();
     let keys = |replica: &Replica| -> u64 {
-        (0..Db::COUNT).map(|db| replica.engine.store().len(Db(db))).sum()
+        (0..Db::CLASSIC).map(|db| replica.engine.store().len(Db(db))).sum()
     };
     let expired = keys(replica) - model.dbs.iter().map(|db| db.len() as u64).sum::<u64>();
     if rng.one_in(2) {
@@ -420,7 +420,7 @@ fn compare(replica: &mut Replica, model: &mut Model) {
         let mut left = db.clone();
         for kept in content(replica.engine.store()) {
             let expired = kept.deadline_ms.is_some_and(|at| at <= now_ms);
-            if usize::from(kept.db) != number || expired {
+            if kept.db as usize != number || expired {
                 continue;
             }
             let name = kept.key.escape_ascii();

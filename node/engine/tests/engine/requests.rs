@@ -5,6 +5,7 @@ use cairn_engine::rdb::stream::{Nodes, raw_bytes};
 use cairn_engine::rdb::{payload, write};
 use cairn_protocol::command::spec::{Arg, ArgType, ChangedKeys, Group};
 use cairn_protocol::command::{Spec, TABLE};
+use cairn_store::Db;
 
 use super::harness::Rng;
 
@@ -259,6 +260,10 @@ impl Request<'_> {
             (_, "vector") => "x".to_owned(),
             (_, "query") => "*".to_owned(),
             (_, "field_name") => "member:0".to_owned(),
+            // One of the first snapshots and branches of database 0.
+            (_, "db") if self.group == Group::Cairn && rng.one_in(2) => {
+                Db(0).relative(Db::CLASSIC + rng.below(8)).0.to_string()
+            }
             (_, "db" | "destination-db" | "index1" | "index2") => rng.below(3).to_string(),
             (_, "seconds" | "milliseconds") => rng.below(200_000).to_string(),
             (_, "offset") => rng.below(200_000.min(1000 * typical)).to_string(),

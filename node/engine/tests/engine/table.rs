@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_engine::{At, Touch, Watch};
 use cairn_protocol::command::spec::{AnsweredBy, ChangedKeys, Effort};
-use cairn_protocol::command::{Spec, TABLE, resolve};
+use cairn_protocol::command::{CommandId, Spec, TABLE, resolve};
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::Db;
@@ -15,7 +15,7 @@ use super::requests::{Style, TYPES, any_request, any_write, writes};
 
 const START_MS: u64 = 1_700_000_000_000;
 
-fn by_key(replica: &Replica) -> BTreeMap<(u16, Vec<u8>), Kept> {
+fn by_key(replica: &Replica) -> BTreeMap<(u64, Vec<u8>), Kept> {
     let kept = content(replica.engine.store()).into_iter();
     kept.map(|kept| ((kept.db, kept.key.clone()), kept)).collect()
 }
@@ -93,7 +93,8 @@ fn who_watches_a_key_is_told_of_each_write_that_changes_it() {
             }
         }
     }
-    for spec in writes() {
+    // The first changes only a snapshot, where nobody watches here. The second hardly finds a relative by chance.
+    for spec in writes().filter(|spec| !matches!(spec.id, CommandId::DbDrop | CommandId::DbAdopt)) {
         let changes = spec.changes != ChangedKeys::Nothing;
         assert_eq!(changing.contains(spec.name), changes, "{} changes keys, or not", spec.name);
     }

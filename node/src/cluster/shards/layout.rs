@@ -89,7 +89,7 @@ struct Units {
     /// Slots of database 0, the first and the last of each run.
     slots: Vec<[u16; 2]>,
     /// Whole databases.
-    databases: Vec<u16>,
+    databases: Vec<u64>,
     /// How many of both have yet to come.
     coming: u64,
 }

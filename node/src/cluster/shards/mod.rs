@@ -158,7 +158,7 @@ impl Keeper {
 
     /// Keys of each database in all shards, and those of them with a deadline, as they were a moment ago.
     pub fn keys(&self) -> Vec<(u64, u64)> {
-        let mut all = vec![(0, 0); usize::from(cairn_store::Db::COUNT)];
+        let mut all = vec![(0, 0); cairn_store::Db::CLASSIC as usize];
         let shards = self.shards.table();
         for shard in shards.ways().map(crate::routing::Way::shard) {
             let Some((_, led)) = self.standings.led(shard) else { continue };

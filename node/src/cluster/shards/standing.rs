@@ -185,7 +185,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> Led {
         is_changing,
         bytes: store.content_bytes(),
         limit_bytes: store.limit_bytes(),
-        keys: (0..Db::COUNT).map(census).collect(),
+        keys: (0..Db::CLASSIC).map(census).collect(),
         leaving: map.map_or(0, leaving),
         revision: map.map_or(0, |map| map.revision),
         snapshots: store.snapshots().map_or(0, |snapshots| snapshots.len() as u64),

@@ -121,7 +121,8 @@ impl Keeper {
         let first = self.shards.first().replica();
         let is_empty = || {
             let engine = first.read();
-            (0..cairn_store::Db::COUNT).all(|db| engine.store().len(cairn_store::Db(db)) == 0)
+            let view = engine.store().view();
+            view.all_keys() == 0 && view.database_from(0).is_ok_and(|first| first.is_none())
         };
         if self.settings.shards > 1
             && first.takes_version(2)

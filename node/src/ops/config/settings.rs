@@ -205,7 +205,7 @@ pub struct Settings {
     pub epoch_ops: Option<u64>,
     /// Scrubbing, in MiB a second.
     pub scrub_mib: u64,
-    pub databases: u16,
+    pub databases: u64,
     pub bind: Vec<IpAddr>,
     /// Those of them that are left out where this machine does not have them.
     pub bind_if_there: Vec<IpAddr>,

@@ -4,8 +4,9 @@
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
+use cairn_protocol::number::parse_bytes;
+
 use super::settings::{OutputLimit, OutputLimits};
-use crate::ops::units::parse_bytes;
 
 /// A value without the blanks and quotes around it, which redis.conf allows and files of variables
 /// (`docker run --env-file`) hand on. Not for secrets, which may begin and end as they like.

@@ -15,10 +15,14 @@ use super::super::{Table, Way};
 use super::{Asker, Outcome, PATIENCE, PAUSE, Part, ShardReply};
 use crate::ops::{clock, entropy};
 
-/// The slot at which a cursor of database 0 stands.
+/// The unit at which a cursor stands.
+fn unit_at(cursor: u64) -> Option<Unit> {
+    u16::try_from(cursor >> CURSOR_HASH_BITS).ok().and_then(Unit::new)
+}
+
+/// The same for a cursor of database 0.
 fn slot_at(cursor: u64) -> Option<Unit> {
-    let slot = u16::try_from(cursor >> CURSOR_HASH_BITS).ok();
-    slot.and_then(Unit::new).filter(|unit| unit.db() == 0)
+    unit_at(cursor).filter(|unit| unit.db() == 0)
 }
 
 impl Asker<'_> {
@@ -74,14 +78,18 @@ impl Asker<'_> {
     }
 
     /// SCAN of database 0: one shard after the other, in the order of their slots. The cursor says at which
-    /// slot it stands, and so at which shard.
+    /// slot it stands, and so at which shard. The list of databases is gone through in the same way.
     async fn scan(&self, spec: &'static Spec, argv: Argv<'_>) -> Result<Outcome, Lost> {
         let mut words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
-        let cursor = parse_u64(&argv[1]);
-        let Some((mut unit, cursor)) = cursor.and_then(slot_at).zip(cursor) else {
+        let is_list = spec.id == CommandId::DbList;
+        let cursor = parse_u64(&argv[1 + usize::from(is_list)]);
+        let means_led_here = self.means_led_here && !is_list;
+        let Some((mut unit, cursor)) =
+            cursor.and_then(if is_list { unit_at } else { slot_at }).zip(cursor)
+        else {
             return Ok(Outcome::Refused(WireError::InvalidCursor));
         };
-        if self.means_led_here {
+        if means_led_here {
             let from = self.meant_cursor(&self.shards.table(), cursor);
             let Some((next, from)) = from.and_then(|from| slot_at(from).zip(Some(from))) else {
                 return Ok(Outcome::Page(0, b"*0\r\n".to_vec()));
@@ -96,7 +104,7 @@ impl Asker<'_> {
             let ShardReply { reply, is_elsewhere } = answered.unwrap_or_default();
             // A shard stops where its slots do, and answers the first that is not its own.
             if !is_elsewhere {
-                return Ok(match self.means_led_here {
+                return Ok(match means_led_here {
                     true => self.with_meant_cursor(&table, reply),
                     false => Outcome::One(reply),
                 });

@@ -46,7 +46,7 @@ pub struct Asker<'a> {
     /// By which number other nodes know the client.
     pub session: u64,
     /// The database that it has chosen.
-    pub db: u16,
+    pub db: u64,
     /// The protocol in which it is answered.
     pub proto: Proto,
     /// Whether its reads count as uses of their keys.

@@ -58,8 +58,9 @@ fn user_of(line: &[u8], hear_all: bool) -> Result<User, String> {
 ///
 /// # Errors
 /// What failed.
-pub fn write<'a>(path: &Path, users: impl Iterator<Item = &'a User>) -> io::Result<()> {
-    let lines = users.map(|user| [b"user ", user.name(), b" ", &user.describe(), b"\n"].concat());
+pub fn write(path: &Path, users: &super::kept::Rules) -> io::Result<()> {
+    let lines =
+        users.iter().map(|(name, rules)| [b"user ", &name[..], b" ", rules, b"\n"].concat());
     let content = lines.collect::<Vec<_>>().concat();
     let path = &behind_links(path);
     let old = fs::metadata(path).ok();
@@ -115,14 +116,14 @@ mod tests {
             let found = fs::metadata(&file).expect("it is there");
             (found.permissions().mode() & 0o777, found.uid())
         };
-        write(&link, [&user].into_iter()).expect("written");
+        write(&link, &[(user.name().to_vec(), user.describe())].into()).expect("written");
         let own = state().1;
         assert_eq!(state(), (0o600, own), "a new one");
         fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).expect("it is ours");
         // Only root can give it to somebody else.
         let other = if own == 0 { 4711 } else { own };
         std::os::unix::fs::chown(&file, Some(other), None).expect("it may be given away");
-        write(&link, [&user].into_iter()).expect("written");
+        write(&link, &[(user.name().to_vec(), user.describe())].into()).expect("written");
         assert_eq!(state(), (0o640, other));
         assert!(link.symlink_metadata().expect("it is there").is_symlink());
         assert_eq!(read(&file, true).expect("users").len(), 1);

@@ -5,7 +5,6 @@
 //! turns out to be outdated.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_protocol::command::CommandId;
@@ -14,7 +13,7 @@ use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
 use cairn_store::Db;
 use tokio::time::{sleep, timeout};
 
-use super::kept::{CHANGES, USER, Users, made};
+use super::kept::{CHANGES, USER, Users};
 use super::{follow, take_over, warn_if_open};
 use crate::ops::clock;
 use crate::ops::metrics::Shard as Stats;
@@ -127,7 +126,7 @@ async fn read_users(way: &mut ShardClient<'_>, before: u64) -> Option<Users> {
         let rules = read(way, CommandId::Get, &asked).await?;
         for (key, rules) in keys.iter().zip(&rules) {
             let name = key.strip_prefix(USER)?;
-            users.insert(name.to_vec(), Arc::new(made(name, rules.as_bytes()?)));
+            users.insert(name.to_vec(), rules.as_bytes()?.to_vec());
         }
         cursor.clone_from(next);
         if cursor == b"0" {
@@ -135,7 +134,7 @@ async fn read_users(way: &mut ShardClient<'_>, before: u64) -> Option<Users> {
         }
     }
     let changes = changes(way).await?;
-    (changes == before).then_some(Users { users, changes })
+    (changes == before).then_some(Users { rules: Some(users), changes })
 }
 
 /// Has the leader read something of the hidden database, by one command for each of these arguments.

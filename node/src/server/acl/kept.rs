@@ -3,7 +3,6 @@
 //! ([`USERS`]).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use cairn_engine::system::USERS;
 use cairn_protocol::command::CommandId;
@@ -31,11 +30,21 @@ const fn begins(name: &[u8]) -> bool {
     true
 }
 
+/// The rules of users, by name.
+pub type Rules = BTreeMap<Vec<u8>, Vec<u8>>;
+
 /// The users that a cluster keeps.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Users {
-    pub(super) users: BTreeMap<Vec<u8>, Arc<User>>,
+    /// None where they are so many that each is read from the pool when it is needed.
+    pub(super) rules: Option<Rules>,
     pub(super) changes: u64,
+}
+
+impl Default for Users {
+    fn default() -> Users {
+        Users { rules: Some(Rules::new()), changes: 0 }
+    }
 }
 
 /// What is to become of users.
@@ -54,10 +63,9 @@ pub fn changes(view: View<'_>) -> u64 {
     record.and_then(|record| record.value().as_inline().and_then(parse_u64)).unwrap_or(0)
 }
 
-/// The user of that name.
-pub fn user(view: View<'_>, name: &[u8]) -> Option<User> {
-    let record = view.get(Db::STAGE, &view.key(&[USER, name].concat())).ok()??;
-    Some(made(name, &record.value().to_vec().ok()?))
+/// The rules of the user of that name.
+pub fn rules(view: View<'_>, name: &[u8]) -> Option<Vec<u8>> {
+    view.get(Db::STAGE, &view.key(&[USER, name].concat())).ok()??.value().to_vec().ok()
 }
 
 /// A user of these rules. One that a newer build has made may name commands that this one does not have: it can
@@ -66,16 +74,23 @@ pub(super) fn made(name: &[u8], rules: &[u8]) -> User {
     User::read(name, rules).unwrap_or_else(|_| User::new(name))
 }
 
-/// The users that lie there.
+/// The users that lie there, all of them in memory.
 pub fn read(view: View<'_>) -> Users {
-    let mut users = BTreeMap::new();
-    let _ = view.scan(Db::STAGE, 0, &mut |record| {
+    let mut rules = Rules::new();
+    read_some(view, 0, usize::MAX, &mut rules);
+    Users { rules: Some(rules), changes: changes(view) }
+}
+
+/// Adds some `most` of them to `rules`, from a cursor on; returns the cursor to go on from, 0 at the end.
+pub fn read_some(view: View<'_>, cursor: u64, most: usize, rules: &mut Rules) -> u64 {
+    let enough = rules.len().saturating_add(most);
+    let next = view.scan(Db::STAGE, cursor, &mut |record| {
         if let Some(name) = record.key()?.strip_prefix(USER) {
-            users.insert(name.to_vec(), Arc::new(made(name, &record.value().to_vec()?)));
+            rules.insert(name.to_vec(), record.value().to_vec()?);
         }
-        Ok(true)
+        Ok(rules.len() < enough)
     });
-    Users { users, changes: changes(view) }
+    next.unwrap_or(0)
 }
 
 /// Adds the operations that make a change, and count it.
@@ -90,10 +105,10 @@ pub fn push(batch: &mut Batch, change: &UserChange) {
 }
 
 /// Adds the operations that put all of `users` there again, after older ones came back with a snapshot.
-pub fn push_again(batch: &mut Batch, users: &Users, there: &Users) {
-    let gone = there.users.keys().filter(|name| !users.users.contains_key(*name)).cloned();
-    let put = users.users.values().map(|user| User::clone(user)).collect();
-    write(batch, CommandId::Set, &[CHANGES, users.changes.to_string().as_bytes()]);
+pub fn push_again(batch: &mut Batch, (rules, changes): (&Rules, u64), there: &Rules) {
+    let gone = there.keys().filter(|name| !rules.contains_key(*name)).cloned();
+    let put = rules.iter().map(|(name, rules)| made(name, rules)).collect();
+    write(batch, CommandId::Set, &[CHANGES, changes.to_string().as_bytes()]);
     push(batch, &UserChange { put, remove: gone.collect() });
 }
 

@@ -21,6 +21,8 @@ pub enum Reason {
     Key,
     /// One of its channels.
     Channel,
+    /// A database.
+    Database,
     /// The login.
     Auth,
 }
@@ -32,17 +34,20 @@ impl Reason {
             Reason::Command => "command",
             Reason::Key => "key",
             Reason::Channel => "channel",
+            Reason::Database => "database",
             Reason::Auth => "auth",
         }
     }
 }
 
 /// Why a command was denied, and what of it.
-pub fn reason<'a>(denied: Denied, spec: &'static Spec, argv: Argv<'a>) -> (Reason, &'a [u8]) {
+pub fn reason(denied: Denied, spec: &'static Spec, argv: Argv<'_>) -> (Reason, Vec<u8>) {
     match denied {
-        Denied::Command => (Reason::Command, spec.name.as_bytes()),
-        Denied::Key(at) => (Reason::Key, argv.get(at).unwrap_or_default()),
-        Denied::Channel(at) => (Reason::Channel, argv.get(at).unwrap_or_default()),
+        Denied::Command => (Reason::Command, spec.name.into()),
+        Denied::Database(Some(db)) => (Reason::Database, db.to_string().into()),
+        Denied::Database(None) => (Reason::Database, spec.name.into()),
+        Denied::Key(at) => (Reason::Key, argv.get(at).unwrap_or_default().into()),
+        Denied::Channel(at) => (Reason::Channel, argv.get(at).unwrap_or_default().into()),
     }
 }
 

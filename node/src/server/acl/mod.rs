@@ -5,6 +5,7 @@
 //! denied on this node; [`file`] reads and writes users as Redis's `aclfile` has them. [`initial`] is what a node knows
 //! of them at its start: until it does, nobody is let in.
 
+pub mod databases;
 pub mod file;
 pub mod initial;
 pub mod kept;
@@ -14,20 +15,22 @@ pub mod selector;
 mod tests;
 pub mod user;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
+use cairn_engine::KEEPS_USERS;
+use cairn_engine::system::count_users;
 use cairn_protocol::WireError;
 use cairn_protocol::cluster::pubsub::Subject;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::Argv;
-use cairn_store::View;
+use cairn_store::{Db, View};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use self::initial::Knows;
-use self::kept::{UserChange, Users};
+use self::kept::{Rules, UserChange, Users};
 use self::log::Log;
 use self::selector::denied_text;
 use self::user::{DEFAULT, User};
@@ -36,11 +39,31 @@ use super::registry::Filter;
 use crate::ops::clock;
 use crate::ops::config::{AuthClients, Settings};
 use crate::shard::batch::Batch;
+use crate::shard::replica::Replica;
+
+/// So many users are read anew after each change. More are read one at a time, when they are needed.
+const IN_MEMORY_MAX: u64 = 1000;
+/// The same while a member of an older build may roll them back, so that this node has to bring them back.
+const IN_MEMORY_MAX_BESIDE_OLDER: u64 = 100_000;
+/// Users whose rules are kept as they were understood. Beyond that the node begins anew.
+const PARSED_MAX: usize = 20_000;
+
+/// A user as it was last looked up.
+#[derive(Debug)]
+struct Parsed {
+    /// Under which [`Acl::version`] that was.
+    version: u64,
+    /// Its rules, and what they mean. None for a default user that the cluster does not keep.
+    user: Option<(Vec<u8>, Arc<User>)>,
+}
 
 /// The users, as this node knows them.
 #[derive(Debug, Default)]
 pub struct Acl {
     kept: RwLock<Users>,
+    /// The replica in whose pool they lie.
+    first: OnceLock<Weak<Replica>>,
+    parsed: Mutex<HashMap<Vec<u8>, Parsed>>,
     /// How well.
     knows: watch::Sender<Knows>,
     /// The highest count of changes that this node's own data have shown.
@@ -60,16 +83,60 @@ impl Acl {
         self.version.load(Ordering::Acquire)
     }
 
-    /// The user of that name.
+    /// The user of that name. The caller must not hold the first shard's lock.
     pub fn user(&self, name: &[u8], settings: &Settings) -> Option<Arc<User>> {
-        let kept = self.kept.read().users.get(name).cloned();
-        kept.or_else(|| (name == DEFAULT).then(|| self.usual(settings)))
+        self.kept_user(name, None).or_else(|| (name == DEFAULT).then(|| self.usual(settings)))
     }
 
     /// The user of who has not logged in.
     pub fn default_user(&self, settings: &Settings) -> Arc<User> {
-        let kept = self.kept.read().users.get(DEFAULT).cloned();
-        kept.unwrap_or_else(|| self.usual(settings))
+        self.kept_user(DEFAULT, None).unwrap_or_else(|| self.usual(settings))
+    }
+
+    /// A user that the cluster keeps. A caller that holds the first shard's lock gives its `view`.
+    fn kept_user(&self, name: &[u8], view: Option<View<'_>>) -> Option<Arc<User>> {
+        let version = self.version();
+        let known = match self.parsed.lock().get(name) {
+            Some(known) if known.version == version => {
+                return known.user.as_ref().map(|(_, user)| Arc::clone(user));
+            }
+            known => known.and_then(|known| known.user.clone()),
+        };
+        let in_memory = self.kept.read().rules.as_ref().map(|all| all.get(name).cloned());
+        let rules = in_memory.unwrap_or_else(|| match view {
+            Some(view) => kept::rules(view, name),
+            None => kept::rules(self.first.get()?.upgrade()?.read().store().view(), name),
+        });
+        let user = rules.map(|rules| {
+            let same = known.filter(|(known, _)| *known == rules);
+            same.unwrap_or_else(|| (rules.clone(), Arc::new(kept::made(name, &rules))))
+        });
+        let found = user.as_ref().map(|(_, user)| Arc::clone(user));
+        let mut parsed = self.parsed.lock();
+        if parsed.len() >= PARSED_MAX {
+            parsed.clear();
+        }
+        // Names that anybody may send take no memory.
+        if found.is_some() || name == DEFAULT {
+            parsed.insert(name.to_vec(), Parsed { version, user });
+        }
+        found
+    }
+
+    /// The rules of all users that the cluster keeps.
+    fn kept_rules(&self) -> Rules {
+        if let Some(rules) = &self.kept.read().rules {
+            return rules.clone();
+        }
+        let (mut rules, mut cursor) = (Rules::new(), 0);
+        while let Some(first) = self.first.get().and_then(Weak::upgrade) {
+            let most = IN_MEMORY_MAX as usize;
+            cursor = kept::read_some(first.read().store().view(), cursor, most, &mut rules);
+            if cursor == 0 {
+                break;
+            }
+        }
+        rules
     }
 
     fn usual(&self, settings: &Settings) -> Arc<User> {
@@ -84,30 +151,29 @@ impl Acl {
         }
     }
 
-    /// All users, by name.
-    pub fn users(&self, settings: &Settings) -> BTreeMap<Vec<u8>, Arc<User>> {
-        let mut users = self.kept.read().users.clone();
-        users.entry(DEFAULT.to_vec()).or_insert_with(|| self.usual(settings));
-        users
+    /// The rules of all users.
+    pub fn users(&self, settings: &Settings) -> Rules {
+        let mut rules = self.kept_rules();
+        rules.entry(DEFAULT.to_vec()).or_insert_with(|| self.usual(settings).describe());
+        rules
     }
 
     /// What gives the default user another password, or none, where the cluster keeps that user: otherwise
     /// `requirepass` says it.
     pub fn with_password(&self, password: &str) -> UserChange {
-        let kept = self.kept.read().users.get(DEFAULT).cloned();
-        let put = kept.into_iter().map(|user| User::clone(&user).with_password(password));
+        let put = self
+            .kept_user(DEFAULT, None)
+            .into_iter()
+            .map(|user| User::clone(&user).with_password(password));
         UserChange { put: put.collect(), remove: Vec::new() }
     }
 
     /// What puts `users` in the place of all there are. Where the default user is not among them it is the usual
     /// one.
     pub fn in_their_place(&self, users: Vec<User>) -> UserChange {
-        let kept = self.kept.read();
-        let stays = |name: &Vec<u8>| users.iter().any(|user| user.name() == name);
-        let remove = kept.users.keys().filter(|name| !stays(name)).cloned().collect();
-        let is_new = |user: &User| kept.users.get(user.name()).is_none_or(|known| **known != *user);
-        let put = users.iter().filter(|user| is_new(user)).cloned().collect();
-        UserChange { put, remove }
+        let (mut kept, mut put) = (self.kept_rules(), users);
+        put.retain(|user| kept.remove(user.name()).is_none_or(|rules| rules != user.describe()));
+        UserChange { put, remove: kept.into_keys().collect() }
     }
 
     /// What brings the users back that this node knows, if older ones came with a snapshot that the data
@@ -116,10 +182,13 @@ impl Acl {
         let known = self.kept.read();
         // What the node has only been told of may be on its way here, with more behind it.
         let is_older = kept::changes(view) < self.own_changes.load(Ordering::Relaxed);
-        if is_older {
-            kept::push_again(batch, &known, &kept::read(view));
-        }
-        is_older
+        let Some(rules) = known.rules.as_ref().filter(|_| is_older) else { return false };
+        kept::push_again(
+            batch,
+            (rules, known.changes),
+            &kept::read(view).rules.unwrap_or_default(),
+        );
+        true
     }
 
     /// How often the cluster has changed its users, as far as this node knows.
@@ -143,26 +212,34 @@ impl Acl {
         let _ = self.knows.subscribe().wait_for(|knows| *knows != Knows::Nothing).await;
     }
 
-    /// Takes over the users that lie with the data, if they have changed; returns those there were before.
-    fn take(&self, found: Users) -> Users {
-        let before = std::mem::replace(&mut *self.kept.write(), found);
+    /// Takes over the users that lie with the data, which have changed.
+    fn take(&self, found: Users) {
+        *self.kept.write() = found;
         self.version.fetch_add(1, Ordering::AcqRel);
-        before
     }
 }
 
 /// Looks whether the cluster has changed its users, and closes the connections that are not allowed any more.
 pub fn follow(shared: &Shared) {
-    let known = shared.acl.changes();
+    let (known, first) = (shared.acl.changes(), shared.replica());
+    shared.acl.first.get_or_init(|| Arc::downgrade(first));
+    let most = match first.takes_version(KEEPS_USERS) {
+        true => IN_MEMORY_MAX,
+        false => IN_MEMORY_MAX_BESIDE_OLDER,
+    };
     let found = {
-        let engine = shared.replica().read();
+        let engine = first.read();
         let view = engine.store().view();
         let found = kept::changes(view);
         shared.acl.own_changes.fetch_max(found, Ordering::Relaxed);
         if found <= known {
             return;
         }
-        kept::read(view)
+        if count_users(&view) > most {
+            Users { rules: None, changes: found }
+        } else {
+            kept::read(view)
+        }
     };
     take_over(shared, found);
 }
@@ -170,21 +247,23 @@ pub fn follow(shared: &Shared) {
 /// Goes by these users from here on, and closes the connections that are not allowed any more.
 fn take_over(shared: &Shared, found: Users) {
     let settings = shared.config.get();
-    let usual = shared.acl.usual(&settings);
-    let before = shared.acl.take(found);
+    shared.acl.take(found);
     let was_former = shared.acl.knows() == Knows::Former;
     for client in shared.clients.matching(&Filter::default()) {
-        let name = client.names().user;
-        let Some(user) = shared.acl.user(&name, &settings) else {
+        // A client that has no user yet gets it after this change.
+        let Some(before) = client.user() else { continue };
+        let Some(user) = shared.acl.user(before.name(), &settings) else {
             client.kill();
             continue;
         };
-        let before = before.users.get(&name).unwrap_or(&usual);
-        if *before == user {
+        if Arc::ptr_eq(&before, &user) || before == user {
             continue;
         }
-        let is_shown_all = client.monitors()
-            && user.check(CommandId::Monitor.spec(), Argv::from(&[&b"monitor"[..]][..])).is_err();
+        client.set_user(&user);
+        let words = [&b"monitor"[..]];
+        let monitor = Argv::from(&words);
+        let is_shown_all =
+            client.monitors() && user.check(CommandId::Monitor.spec(), 0, monitor).is_err();
         if was_former || is_shown_all {
             // The cluster had changed the user before this client came, or it sees what it may not any more.
             client.kill();
@@ -230,7 +309,7 @@ pub fn is_unsettled(shared: &Shared) -> bool {
 }
 
 /// Whether a user may execute a command in a script that this node runs on what `view` shows; `is_tried` has a
-/// denial noted.
+/// denial noted. Returns the user's home.
 ///
 /// # Errors
 /// The reply that tells why not.
@@ -238,19 +317,22 @@ pub fn permit(
     shared: &Shared,
     view: View<'_>,
     name: &[u8],
-    (spec, argv): (&'static Spec, Argv<'_>),
+    (spec, db, argv): (&'static Spec, Db, Argv<'_>),
     is_tried: bool,
-) -> Result<(), WireError> {
+) -> Result<Option<u64>, WireError> {
     let settings = shared.config.get();
     // Who has just been made at another node may be here before the next look at the users.
-    let newer =
-        (kept::changes(view) > shared.acl.changes()).then(|| kept::user(view, name)).flatten();
-    let user = newer.map(Arc::new).or_else(|| shared.acl.user(name, &settings));
+    let changes = kept::changes(view);
+    let newer = (changes > shared.acl.changes()).then(|| kept::rules(view, name)).flatten();
+    let newer = newer.map(|rules| Arc::new(kept::made(name, &rules)));
+    // Only the first shard has users.
+    let user = newer.or_else(|| shared.acl.kept_user(name, (changes > 0).then_some(view)));
+    let user = user.or_else(|| (name == DEFAULT).then(|| shared.acl.usual(&settings)));
     let user = user.unwrap_or_else(|| Arc::new(User::new(name)));
-    let Err(denied) = user.check(spec, argv) else { return Ok(()) };
+    let Err(denied) = user.check(spec, db.0, argv) else { return Ok(user.home()) };
     if is_tried {
         let (reason, object) = log::reason(denied, spec, argv);
-        let entry = log::Entry::new(reason, "lua", object, name, String::new());
+        let entry = log::Entry::new(reason, "lua", &object, name, String::new());
         shared.acl.log.push(entry, clock::wall_ms(), settings.acllog_max_len);
     }
     let why = denied_text(denied, name, spec, argv, false);

@@ -10,6 +10,8 @@ use cairn_protocol::command::{Categories, CommandId, Flags, Spec, TABLE, lookup_
 use cairn_protocol::glob;
 use cairn_protocol::resp::Argv;
 
+use super::databases::Databases;
+
 /// What may be done with the keys that a pattern covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct KeyPattern {
@@ -35,6 +37,10 @@ pub enum BadRule {
     NoSuchPassword,
     /// It is no hash of a password.
     Hash,
+    /// It names a database that cannot be.
+    Database,
+    /// It names a database that cannot be a home.
+    Home,
 }
 
 impl BadRule {
@@ -42,6 +48,8 @@ impl BadRule {
     pub fn text(self) -> &'static str {
         match self {
             BadRule::Syntax => "Syntax error",
+            BadRule::Database => "The provided database ID is out of range",
+            BadRule::Home => "A home is one of the databases from 16 on",
             BadRule::Unknown => "Unknown command or category name in ACL",
             BadRule::KeysAfterAll => {
                 "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have \
@@ -68,6 +76,8 @@ impl BadRule {
 pub enum Denied {
     /// The command itself.
     Command,
+    /// This database, or all of them together.
+    Database(Option<u64>),
     /// The key at this position.
     Key(usize),
     /// The channel at this position.
@@ -77,6 +87,7 @@ pub enum Denied {
 /// A set of permissions that hold together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selector {
+    databases: Databases,
     all_keys: bool,
     keys: Vec<KeyPattern>,
     all_channels: bool,
@@ -116,7 +127,12 @@ impl Selector {
 
     /// Whether it allows everything.
     pub fn is_all(&self) -> bool {
-        self.all_keys && self.all_channels && self.all_commands
+        self.all_keys && self.all_channels && self.all_commands && self.databases == Databases::All
+    }
+
+    /// The databases that it allows.
+    pub fn databases(&self) -> &Databases {
+        &self.databases
     }
 
     /// Whether it allows all channels.
@@ -137,7 +153,10 @@ impl Selector {
             b"resetchannels" => (self.all_channels, self.channels) = (false, Vec::new()),
             b"allcommands" | b"+@all" => self.allow_all(true),
             b"nocommands" | b"-@all" => self.allow_all(false),
-            _ => return self.apply_named(rule),
+            _ => match Databases::of_rule(&word) {
+                Some(databases) => self.databases = databases?,
+                None => return self.apply_named(rule),
+            },
         }
         Ok(())
     }
@@ -250,8 +269,9 @@ impl Selector {
     /// Allows a command with all its subcommands, or forbids them.
     fn set_rows(&mut self, spec: &Spec, allows: bool) {
         self.all_commands &= allows;
-        let rows = TABLE.iter().enumerate();
-        for (row, _) in rows.filter(|(_, row)| row.id == spec.id || row.parent == Some(spec.id)) {
+        let is_meant = |row: &&Spec| row.id == spec.id || row.parent == Some(spec.id);
+        // A container is followed by its subcommands.
+        for row in TABLE[spec.id.row()..].iter().take_while(is_meant).map(|row| row.id.row()) {
             self.commands[row] = allows;
             self.first_arguments.remove(&row);
         }
@@ -266,14 +286,21 @@ impl Selector {
         self.rules.push((allows, rule));
     }
 
-    /// Whether it allows a command with these arguments.
+    /// Whether it allows a command with these arguments in the database `db`, to a user with that home.
     ///
     /// # Errors
     /// What it denies.
-    pub fn check(&self, spec: &'static Spec, argv: Argv<'_>) -> Result<(), Denied> {
+    pub fn check(
+        &self,
+        home: Option<u64>,
+        spec: &'static Spec,
+        db: u64,
+        argv: Argv<'_>,
+    ) -> Result<(), Denied> {
         if !self.allows_command(spec, argv) {
             return Err(Denied::Command);
         }
+        self.databases.check(home, spec, db, argv)?;
         if !self.all_keys {
             // Channels of shards are found like keys, and are none.
             let mut keys =
@@ -388,6 +415,11 @@ impl Selector {
         if !channels.is_empty() {
             text.push(b' ');
         }
+        // Older builds, and Redis, do not know the word for all of them.
+        if self.databases != Databases::All {
+            text.extend_from_slice(self.databases.describe().as_bytes());
+            text.push(b' ');
+        }
         text.extend_from_slice(self.commands_text().as_bytes());
         text
     }
@@ -454,6 +486,10 @@ pub fn denied_text(
         Denied::Command => {
             write!(text, "User {user} has no permissions to run the '{}' command", spec.name)
         }
+        Denied::Database(Some(db)) if in_full => {
+            write!(text, "User {user} has no permissions to access database {db}")
+        }
+        Denied::Database(_) => write!(text, "No permissions to access database"),
         Denied::Key(at) if in_full => {
             write!(text, "User {user} has no permissions to access the '{}' key", shown(at))
         }

@@ -19,7 +19,7 @@ fn user(rules: &str) -> User {
 fn asks(user: &User, request: &str) -> Result<(), Denied> {
     let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
     let argv = Argv::from(&words[..]);
-    user.check(resolve(argv).expect("a command"), argv)
+    user.check(resolve(argv).expect("a command"), 0, argv)
 }
 
 #[test]

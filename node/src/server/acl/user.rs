@@ -4,6 +4,7 @@ use cairn_protocol::command::Spec;
 use cairn_protocol::resp::Argv;
 use ring::digest::{SHA256, digest};
 
+use super::databases::home_of_rule;
 use super::selector::{BadRule, Denied, Selector};
 
 /// The user of a client that has not said who it is.
@@ -26,6 +27,8 @@ pub struct User {
     /// Any password does.
     is_open: bool,
     sanitize: Sanitize,
+    /// The database that it sees as database 0.
+    home: Option<u64>,
     /// SHA-256 of each, in hexadecimal digits.
     passwords: Vec<String>,
     /// The first is the user's own; what one of them allows is allowed.
@@ -45,6 +48,7 @@ impl User {
             is_on: false,
             is_open: false,
             sanitize: Sanitize::default(),
+            home: None,
             passwords: Vec::new(),
             selectors: vec![Selector::new_where(hear_all)],
         }
@@ -93,7 +97,17 @@ impl User {
 
     /// Whether nothing needs to be checked.
     pub fn is_all_powerful(&self) -> bool {
-        self.selectors.iter().any(Selector::is_all)
+        self.home.is_none() && self.selectors.iter().any(Selector::is_all)
+    }
+
+    /// The database that it sees as database 0, and whose family it cannot leave.
+    pub fn home(&self) -> Option<u64> {
+        self.home
+    }
+
+    /// Whether it may use a database in some way.
+    pub fn may_use(&self, db: u64) -> bool {
+        self.selectors.iter().any(|selector| selector.databases().allow(self.home, db))
     }
 
     /// Whether a client that gives this password is this user.
@@ -133,7 +147,10 @@ impl User {
                 let name = std::mem::take(&mut self.name);
                 *self = User { sanitize: Sanitize::Always, ..User::new_where(hear_all, &name) };
             }
-            _ => return self.apply_other(hear_all, rule),
+            word => match home_of_rule(word) {
+                Some(home) => self.home = home?,
+                None => return self.apply_other(hear_all, rule),
+            },
         }
         Ok(())
     }
@@ -171,14 +188,14 @@ impl User {
         Ok(())
     }
 
-    /// Whether the user may execute a command.
+    /// Whether the user may execute a command in a database.
     ///
     /// # Errors
     /// What is denied, by the selector that went furthest.
-    pub fn check(&self, spec: &'static Spec, argv: Argv<'_>) -> Result<(), Denied> {
+    pub fn check(&self, spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<(), Denied> {
         let mut worst = Denied::Command;
         for selector in &self.selectors {
-            match selector.check(spec, argv) {
+            match selector.check(self.home, spec, db, argv) {
                 Ok(()) => return Ok(()),
                 Err(denied) => worst = worst.max(denied),
             }
@@ -187,8 +204,9 @@ impl User {
     }
 
     /// The patterns of the keys that the user may read by a command.
-    pub fn readable(&self, spec: &Spec, argv: Argv<'_>) -> Vec<Vec<u8>> {
-        let patterns = self.selectors.iter().flat_map(|selector| selector.readable(spec, argv));
+    pub fn readable(&self, spec: &Spec, db: u64, argv: Argv<'_>) -> Vec<Vec<u8>> {
+        let there = self.selectors.iter().filter(|it| it.databases().allow(self.home, db));
+        let patterns = there.flat_map(|selector| selector.readable(spec, argv));
         patterns.map(<[u8]>::to_vec).collect()
     }
 
@@ -228,6 +246,9 @@ impl User {
     /// The rules that make this user of a new one, as ACL LIST shows them.
     pub fn describe(&self) -> Vec<u8> {
         let mut text = self.flags().join(" ").into_bytes();
+        if let Some(home) = self.home {
+            text.extend_from_slice(format!(" home={home}").as_bytes());
+        }
         for password in &self.passwords {
             text.extend_from_slice(b" #");
             text.extend_from_slice(password.as_bytes());

@@ -9,6 +9,7 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::{After, Context, SharedSettings, lossy};
 use crate::ops::{clock, entropy};
+use crate::server::acl::databases::Databases;
 use crate::server::acl::file;
 use crate::server::acl::kept::UserChange;
 use crate::server::acl::selector::{Selector, denied_text};
@@ -66,8 +67,8 @@ pub(super) fn users(cx: &Context<'_>, w: &mut Writer<'_>) {
 pub(super) fn list(cx: &Context<'_>, w: &mut Writer<'_>) {
     let users = cx.shared.acl.users(&cx.shared.config.get());
     w.array(users.len());
-    for (name, user) in &users {
-        w.bulk(&[b"user ", name.as_slice(), b" ", &user.describe()].concat());
+    for (name, rules) in &users {
+        w.bulk(&[b"user ", name.as_slice(), b" ", rules].concat());
     }
 }
 
@@ -76,7 +77,8 @@ pub(super) fn get_user(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
     let Some(user) = cx.shared.acl.user(&argv[2], &cx.shared.config.get()) else {
         return w.null();
     };
-    w.map(6);
+    let (own, others) = (&user.selectors()[0], &user.selectors()[1..]);
+    w.map(3 + fields(own) + usize::from(user.home().is_some()));
     w.bulk(b"flags");
     let flags = user.flags();
     w.set(flags.len());
@@ -84,14 +86,22 @@ pub(super) fn get_user(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
     w.bulk(b"passwords");
     w.array(user.passwords().len());
     user.passwords().iter().for_each(|password| w.bulk(password.as_bytes()));
-    let (own, others) = (&user.selectors()[0], &user.selectors()[1..]);
     describe(own, w);
+    if let Some(home) = user.home() {
+        w.bulk(b"home");
+        w.bulk(home.to_string().as_bytes());
+    }
     w.bulk(b"selectors");
     w.array(others.len());
     for selector in others {
-        w.map(3);
+        w.map(fields(selector));
         describe(selector, w);
     }
+}
+
+/// How many fields describe a selector. Only one that is bound to databases has more than in Redis.
+fn fields(selector: &Selector) -> usize {
+    3 + usize::from(*selector.databases() != Databases::All)
 }
 
 fn describe(selector: &Selector, w: &mut Writer<'_>) {
@@ -101,6 +111,10 @@ fn describe(selector: &Selector, w: &mut Writer<'_>) {
     w.bulk(&selector.keys_text());
     w.bulk(b"channels");
     w.bulk(&selector.channels_text());
+    if *selector.databases() != Databases::All {
+        w.bulk(b"databases");
+        w.bulk(selector.databases().describe().as_bytes());
+    }
 }
 
 /// ACL GENPASS [bits]
@@ -140,7 +154,7 @@ pub(super) fn dry_run(
         WireError::WrongArity(_) => error,
         _ => no_such("Command", &argv[3]),
     })?;
-    match user.check(spec, asked) {
+    match user.check(spec, user.home().unwrap_or(cx.session.db), asked) {
         Ok(()) => w.ok(),
         Err(denied) => w.bulk(denied_text(denied, user.name(), spec, asked, true).as_bytes()),
     }
@@ -226,14 +240,14 @@ pub(super) fn del_user(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Result<After, WireError> {
-    let users = cx.shared.acl.users(&cx.shared.config.get());
+    let settings = cx.shared.config.get();
     let mut remove: Vec<Vec<u8>> = argv.iter().skip(2).map(<[u8]>::to_vec).collect();
     if remove.iter().any(|name| name == DEFAULT) {
         return Err(WireError::Static("ERR The 'default' user cannot be removed"));
     }
     remove.sort();
     remove.dedup();
-    remove.retain(|name| users.contains_key(name));
+    remove.retain(|name| cx.shared.acl.user(name, &settings).is_some());
     w.int(remove.len() as i64);
     Ok(match remove.is_empty() {
         true => After::Continue,
@@ -260,7 +274,7 @@ pub(super) fn save(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<(), WireError
     let settings = cx.shared.config.get();
     let path = settings.aclfile.as_ref().ok_or(NO_FILE)?;
     let users = cx.shared.acl.users(&settings);
-    file::write(path, users.values().map(|user| &**user)).map_err(|error| {
+    file::write(path, &users).map_err(|error| {
         WireError::Custom(format!(
             "ERR the users could not be saved to {}: {error}",
             path.display()

@@ -20,12 +20,17 @@ pub(super) struct Caller<'a> {
     pub names: Names,
     /// It expects a node of Redis Cluster.
     pub is_direct: bool,
+    /// The database that it sees as database 0.
+    pub home: Option<u64>,
 }
 
 impl Caller<'_> {
     /// What INFO tells.
     pub fn snapshot(&self) -> Snapshot {
-        let snapshot = info::gather(self.shared, &self.names);
+        let mut snapshot = info::gather(self.shared, &self.names);
+        if let Some(home) = self.home {
+            snapshot.keyspace = info::keyspace_at(self.shared, cairn_store::Db(home));
+        }
         Snapshot { is_direct: self.is_direct, ..snapshot }
     }
 }
@@ -106,7 +111,7 @@ pub(in crate::server) fn answer_script(
         Some(Ok(_)) => Ok(false),
         Some(Err(refusal)) => Err(refusal),
         None => {
-            let caller = Caller { shared, names: Names::default(), is_direct: false };
+            let caller = Caller { shared, names: Names::default(), is_direct: false, home: None };
             answer(&caller, spec, argv, &mut w)
         }
     };

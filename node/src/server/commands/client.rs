@@ -33,7 +33,7 @@ pub(super) fn list(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Resu
     Ok(())
 }
 
-fn databases(cx: &Context<'_>) -> u16 {
+fn databases(cx: &Context<'_>) -> u64 {
     cx.shared.config.get().databases
 }
 
@@ -61,7 +61,7 @@ struct Asked {
 const FLAGS: &str = "bcdeirtuxABEIMNOPRSTU";
 
 impl Asked {
-    fn parse(argv: Argv<'_>, is_list: bool, databases: u16) -> Result<Asked, WireError> {
+    fn parse(argv: Argv<'_>, is_list: bool, databases: u64) -> Result<Asked, WireError> {
         let (mut asked, mut at) = (Asked::default(), 2);
         while let Some(word) = argv.get(at) {
             let option = word.to_ascii_lowercase();
@@ -107,7 +107,7 @@ fn named(
     option: &[u8],
     value: &[u8],
     is_unwanted: bool,
-    databases: u16,
+    databases: u64,
 ) -> Result<Trait, WireError> {
     let unknown = |what: &str, name: &str| {
         let filter = if is_unwanted { format!("NOT-{name}") } else { "provided".to_owned() };
@@ -137,7 +137,9 @@ fn named(
             let db = parse_i64(value).ok_or_else(|| {
                 WireError::Custom(format!("ERR {name} is not an integer or out of range"))
             })?;
-            let db = u16::try_from(db).ok().filter(|db| *db < databases);
+            let db = u64::try_from(db)
+                .ok()
+                .filter(|db| *db < databases || databases >= cairn_protocol::database::CLASSIC);
             Trait::Db(db.ok_or_else(|| {
                 let last = databases.saturating_sub(1);
                 WireError::Custom(format!("ERR {name} number should be between 0 and {last}"))
@@ -404,7 +406,7 @@ mod tests {
             (&["not-flags", "z"], "ERR Unknown flags found in the NOT-FLAGS filter: z"),
             (&["capa", "x"], "ERR Unknown capa found in the provided filter: x"),
             (&["db", "x"], "ERR DB is not an integer or out of range"),
-            (&["not-db", "16"], "ERR NOT-DB number should be between 0 and 15"),
+            (&["not-db", "-1"], "ERR NOT-DB number should be between 0 and 15"),
             (&["not-idle", "1"], "ERR syntax error"),
             (&["skipme", "maybe"], "ERR syntax error"),
             (&["foo", "bar"], "ERR syntax error"),

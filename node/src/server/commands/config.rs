@@ -6,14 +6,13 @@ use cairn_engine::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind};
 use cairn_protocol::WireError;
 use cairn_protocol::glob;
 use cairn_protocol::ids::ShardId;
-use cairn_protocol::number::parse_i64;
+use cairn_protocol::number::{parse_bytes, parse_i64};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::media::is_device;
 
 use super::{After, Context, SharedSettings};
 use crate::ops::config::{MEMORY_MIN, SetError, TlsSettings};
 use crate::ops::host;
-use crate::ops::units::parse_bytes;
 use crate::server::notifications;
 use crate::shard::recovery::pool_path;
 

@@ -1,7 +1,7 @@
 //! HELLO, AUTH, RESET, SELECT, PING.
 
-use cairn_engine::database_index;
 use cairn_protocol::WireError;
+use cairn_protocol::database;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
@@ -35,14 +35,11 @@ pub(super) fn select(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Result<(), WireError> {
-    let index = database_index(&argv[1])?;
-    if cx.session.is_direct && index.0 > 0 {
+    let index = database::parse(&argv[1], database::CLASSIC)?;
+    if cx.session.is_direct && index > 0 {
         return Err(WireError::Static("ERR SELECT is not allowed in cluster mode"));
     }
-    if index.0 >= cx.shared.config.get().databases {
-        return Err(WireError::DbOutOfRange);
-    }
-    cx.session.db = index.0;
+    cx.session.db = cx.session.database(&argv[1], &cx.shared.config.get())?;
     w.ok();
     Ok(())
 }
@@ -84,6 +81,7 @@ fn log_in(
         return Err(WireError::WrongPass);
     };
     cx.client.set_names(|names| names.user = name.to_vec());
+    cx.client.set_user(&user);
     cx.session.log_in(user);
     Ok(())
 }
@@ -178,6 +176,7 @@ pub(super) fn reset(cx: &mut Context<'_>, out: &mut Vec<u8>) -> Result<(), WireE
     let is_direct = cx.session.is_direct;
     let session = Session::new(&cx.shared.acl, &cx.shared.config.get());
     *cx.session = Session { replies, is_direct, ..session };
+    cx.client.set_user(&cx.session.user);
     cx.client.outbox.move_to(&mut cx.session.before_reply);
     cx.client.outbox.set_proto(cx.session.proto, &mut cx.session.before_reply);
     cx.client.set_names(|names| {

@@ -51,7 +51,7 @@ pub(super) struct Context<'a> {
     pub session: &'a mut Session,
     pub client: &'a Arc<Client>,
     /// The shard that its commands go to; None while there is one.
-    pub home: Option<&'a Way>,
+    pub current: Option<&'a Way>,
 }
 
 /// Settings that lie in the shard's own state.
@@ -172,6 +172,8 @@ fn run(
     match spec.id {
         Id::Ping => connection::ping(cx, argv, w)?,
         Id::Echo => w.bulk(&argv[1]),
+        // A request that has a command in it never comes here.
+        Id::In => return Err(WireError::Syntax),
         Id::Select => connection::select(cx, argv, w)?,
         Id::Time => admin::time(w),
         Id::Auth => connection::auth(cx, argv, w)?,
@@ -287,7 +289,8 @@ fn run(
         Id::ScriptDebug => debug::of_scripts(argv, w)?,
         _ => {
             let (names, is_direct) = (cx.client.names(), cx.session.is_direct);
-            let caller = any_caller::Caller { shared: cx.shared, names, is_direct };
+            let home = cx.session.user.home();
+            let caller = any_caller::Caller { shared: cx.shared, names, is_direct, home };
             if !any_caller::answer(&caller, spec, argv, w)? {
                 w.error_text("ERR this command is not answered by the server");
             }

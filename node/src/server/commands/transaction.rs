@@ -43,7 +43,7 @@ pub(super) fn watch(
     if cx.session.queue.is_some() {
         return Err(WireError::Static("ERR WATCH inside MULTI is not allowed"));
     }
-    let replica = cx.home.map_or(Some(cx.shared.replica()), Way::replica);
+    let replica = cx.current.map_or(Some(cx.shared.replica()), Way::replica);
     let Some(replica) = replica else {
         // Who leads the shard is told, and knows what has changed.
         let nobody = || Watching::new(&Arc::default(), Term::default());

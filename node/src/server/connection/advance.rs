@@ -9,7 +9,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::blocking::may_wait;
 use cairn_protocol::command::spec::{Merge, Shards};
 use cairn_protocol::command::{
-    AnsweredBy, CommandId, Flags, Spec, is_http, keys, lookup_full, resolve,
+    AnsweredBy, CommandId, Flags, Spec, databases, is_http, keys, lookup_full, resolve,
 };
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Db;
@@ -67,6 +67,10 @@ pub(super) enum Next {
     Pause(&'static Spec),
     /// RESTORE with a value of a newer server: it is to be had in an older form first.
     Newer,
+    /// The request at hand is to read a snapshot, which has to be found by its name.
+    Snapshot,
+    /// These words are to be run in the place of the request at hand.
+    Instead(Vec<Vec<u8>>),
     /// A line of HTTP: nothing behind it is to be executed.
     Http,
 }
@@ -81,10 +85,10 @@ impl Connection {
     ) -> Next {
         let thread = Rc::clone(&self.thread);
         self.follow_table();
-        let home = self.home.clone();
-        let replica = match &home {
+        let current = self.current.clone();
+        let replica = match &current {
             None => Some(thread.shared.replica()),
-            Some(home) => home.replica(),
+            Some(current) => current.replica(),
         };
         let mut run = Run { thread: &thread, replica, reading: None };
         let mut ahead = Ahead::default();
@@ -93,7 +97,16 @@ impl Connection {
         let is_attended = self.is_attended();
         self.session.follow(&thread.shared.acl, &thread.settings());
         while *at < requests.len() {
-            let spec = match ahead.spec(*at).map_or_else(|| self.admit(requests.argv(*at)), Ok) {
+            let mut entered = Ok(());
+            if requests.has_prefix(*at) && self.session.selected.is_none() {
+                entered = self.enter_database(requests.whole(*at), requests.argv(*at));
+                if entered.is_ok() && requests.frames.hidden(*at) > 2 {
+                    self.close(&mut run, scratch, requests);
+                    return Next::Snapshot;
+                }
+            }
+            let admit = || entered.and_then(|()| self.admit(requests.argv(*at)));
+            let spec = match ahead.spec(*at).map_or_else(admit, Ok) {
                 Ok(spec) => spec,
                 Err(_) if is_http(requests.argv(*at)) => {
                     self.close(&mut run, scratch, requests);
@@ -112,11 +125,20 @@ impl Connection {
                 self.close(&mut run, scratch, requests);
                 return Next::Pause(spec);
             }
+            if self.session.is_restricted
+                && let Some(home) = self.session.user.home()
+                && let Some(words) = databases::from_home(home, spec.id, requests.argv(*at))
+            {
+                self.close(&mut run, scratch, requests);
+                return Next::Instead(words);
+            }
             if has_newer_value(spec, requests.argv(*at)) {
                 self.close(&mut run, scratch, requests);
                 return Next::Newer;
             }
+            // A client of Redis Cluster cannot know where the database of CAIRN.IN lies.
             if self.session.is_direct
+                && self.session.selected.is_none()
                 && let Some(elsewhere) = self.redirect(spec, requests.argv(*at))
             {
                 self.close(&mut run, scratch, requests);
@@ -188,8 +210,10 @@ impl Connection {
                 {
                     // The next key of database 0 is mostly another shard's.
                     let is_alike = self.table.is_none() || self.session.db > 0;
-                    let looks_ahead =
-                        !self.session.is_restricted && is_alike && *at + 1 < requests.len();
+                    let looks_ahead = !self.session.is_restricted
+                        && is_alike
+                        && self.session.selected.is_none()
+                        && *at + 1 < requests.len();
                     if ahead.spec(*at).is_none() && looks_ahead {
                         ahead = run.look_ahead(&self.session, requests, *at);
                     }
@@ -317,7 +341,7 @@ impl Connection {
     pub(super) fn damage_below(
         &self,
         spec: &'static Spec,
-        db: u16,
+        db: u64,
         argv: Argv<'_>,
     ) -> Option<WireError> {
         if self.thread.shared.scrubbing.trusted.load(Ordering::Relaxed) {
@@ -337,10 +361,8 @@ impl Connection {
         if !self.session.authenticated && !spec.flags.contains(Flags::NO_AUTH) {
             return Err(WireError::NoAuth);
         }
-        let needed = spec.engine_version_of(argv);
-        if needed > 1 && !self.thread.shared.replica().takes_version(needed) {
-            return Err(WireError::NotUpgraded(spec.name));
-        }
+        let db = self.session.db_of_command();
+        self.check_version(spec, db, argv)?;
         if self.session.monitoring.is_some() && spec.answered_by != AnsweredBy::Server {
             return Err(WireError::Static("ERR Replica can't interact with the keyspace"));
         }
@@ -352,9 +374,27 @@ impl Connection {
             )));
         }
         if self.session.is_restricted && !self.leaves_keys_to_shards(spec, argv) {
-            self.check_permission(&self.session.user, spec, argv)?;
+            self.check_permission(&self.session.user, spec, db, argv)?;
         }
         Ok(spec)
+    }
+
+    /// Whether all members of the cluster know a command, and its database.
+    #[inline]
+    pub(super) fn check_version(
+        &self,
+        spec: &'static Spec,
+        db: u64,
+        argv: Argv<'_>,
+    ) -> Result<(), WireError> {
+        let needed = match spec.answered_by {
+            AnsweredBy::Server if spec.keys.is_empty() => spec.engine_version_of(argv),
+            _ => spec.engine_version_in(db, argv),
+        };
+        match needed <= 1 || self.thread.shared.replica().takes_version(needed) {
+            true => Ok(()),
+            false => Err(WireError::NotUpgraded(spec.name)),
+        }
     }
 
     /// Whether a user may execute a command of this session's client; a denial is noted.
@@ -362,9 +402,10 @@ impl Connection {
         &self,
         user: &User,
         spec: &'static Spec,
+        db: u64,
         argv: Argv<'_>,
     ) -> Result<(), WireError> {
-        user.check(spec, argv).map_err(|denied| self.deny(user, denied, spec, argv))
+        user.check(spec, db, argv).map_err(|denied| self.deny(user, denied, spec, argv))
     }
 
     /// Notes a denial, and returns the error that tells of it.
@@ -378,7 +419,7 @@ impl Connection {
         self.thread.stats.count(
             match denied {
                 Denied::Command => Counter::acl_access_denied_cmd,
-                Denied::Key(_) => Counter::acl_access_denied_key,
+                Denied::Key(_) | Denied::Database(_) => Counter::acl_access_denied_key,
                 Denied::Channel(_) => Counter::acl_access_denied_channel,
             },
             1,
@@ -387,7 +428,7 @@ impl Connection {
         let context = if self.session.queue.is_some() { "multi" } else { "toplevel" };
         let now = clock::now();
         self.note_activity_of(spec.id, now);
-        let entry = Entry::new(reason, context, object, user.name(), self.client.line(now));
+        let entry = Entry::new(reason, context, &object, user.name(), self.client.line(now));
         let max_len = self.thread.settings().acllog_max_len;
         self.thread.shared.acl.log.push(entry, clock::wall_ms(), max_len);
         WireError::NoPerm(denied_text(denied, user.name(), spec, argv, false))
@@ -400,7 +441,12 @@ impl Connection {
         let gone = || Arc::new(User::new(name));
         let user = self.thread.shared.acl.user(name, &settings).unwrap_or_else(gone);
         let words: Vec<&[u8]> = self.waits_for.iter().map(Vec::as_slice).collect();
-        self.check_permission(&user, self.last_command.spec(), Argv::from(&words[..]))?;
+        self.check_permission(
+            &user,
+            self.last_command.spec(),
+            self.waits_in,
+            Argv::from(&words[..]),
+        )?;
         self.client.end_judging();
         Ok(())
     }
@@ -444,7 +490,7 @@ impl Connection {
     /// for it may say that another shard has to execute the command.
     pub(super) fn drops_reply(&self, scratch: &mut Scratch) -> bool {
         let is_silent = self.session.is_silent();
-        if is_silent && self.home.is_some() {
+        if is_silent && self.current.is_some() {
             let at = if scratch.pending { scratch.submission.batch().len() } else { 0 };
             scratch.muted.push(at);
             return false;

@@ -29,8 +29,8 @@ impl Connection {
         }
         let argv = requests.argv(at);
         // Where one of them finds nothing, none behind it does: whatever they ask for is the same.
-        let behind =
-            (at + 1..requests.len()).take_while(|next| requests.argv(*next).iter().eq(argv.iter()));
+        let is_same = |next: &usize| requests.whole(*next).iter().eq(requests.whole(at).iter());
+        let behind = (at + 1..requests.len()).take_while(is_same);
         let count = 1 + behind.count();
         let op = OpRef::decode(&attempt.op).map_err(|_| Gone)?;
         let start = clock::now();
@@ -55,7 +55,7 @@ impl Connection {
             (replies, is_elsewhere, rest, nanos)
         };
         // Another leader may have executed them, and keeps what is long.
-        self.home().fetch_all(rest, &mut replies).await.map_err(|_| Gone)?;
+        self.current().fetch_all(rest, &mut replies).await.map_err(|_| Gone)?;
         if is_elsewhere {
             return Ok(0);
         }

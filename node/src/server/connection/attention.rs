@@ -77,7 +77,7 @@ impl Connection {
         self.show_in(self.session.db, spec, argv);
     }
 
-    fn show_in(&self, db: u16, spec: &'static Spec, argv: Argv<'_>) {
+    fn show_in(&self, db: u64, spec: &'static Spec, argv: Argv<'_>) {
         let monitors = &self.thread.shared.monitors;
         if monitors.has_some() {
             let limits = self.thread.settings().output_limits;

@@ -81,6 +81,7 @@ impl Connection {
             }
         };
         self.waits_for = argv.iter().map(<[u8]>::to_vec).collect();
+        self.waits_in = self.session.db;
         let is_silent = self.session.is_silent();
         self.blocked = Some(Blocked { spec, attempt, is_silent, since: clock::now() });
         if at + 1 == requests.len() && requests.len() < BATCH_REQUESTS {
@@ -168,7 +169,7 @@ impl Connection {
         longest: Option<Duration>,
         waits_from: &Cell<Option<Instant>>,
     ) -> (Result<Waited, Lost>, Option<Interrupt>) {
-        let shard = self.home().shard();
+        let shard = self.current().shard();
         let Some(shard) = self.thread.shared.shards.remote(shard) else {
             return (Ok(Waited::Elsewhere(op)), None);
         };
@@ -231,7 +232,7 @@ impl Connection {
 /// What a blocking command asks for.
 pub(super) fn attempt_of(
     spec: &'static Spec,
-    db: u16,
+    db: u64,
     argv: Argv<'_>,
 ) -> Result<Attempt, WireError> {
     let no_wait = || Err(WireError::Static("ERR this command never waits"));

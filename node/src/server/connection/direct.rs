@@ -29,7 +29,8 @@ const LED_WITHIN: Duration = Duration::from_secs(2);
 impl Connection {
     /// What a client of Redis Cluster is told instead of having a command executed.
     pub(super) fn redirect(&self, spec: &'static Spec, argv: Argv<'_>) -> Option<WireError> {
-        if let Some(refusal) = refusal(spec, argv) {
+        let db = self.session.db;
+        if let Some(refusal) = refusal(spec, argv).filter(|_| db == 0) {
             return Some(refusal);
         }
         if let (Some(queue), CommandId::Exec) = (&self.session.queue, spec.id) {
@@ -37,18 +38,19 @@ impl Connection {
             return of_one.err().filter(|error| *error == WireError::CrossSlot).map(|_| CROSS_SLOT);
         }
         let shared = &self.thread.shared;
-        if matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb) {
+        if db == 0 && matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb) {
             let leads = shared.shards.here().iter().any(|router| router.replica().leads());
             return (!leads).then_some(WireError::ReadOnly);
         }
         let mut slots = keys_of(spec, argv).map(|at| slot_of(&argv[at]));
         let slot = slots.next()?;
-        if slots.any(|other| other != slot) {
+        // A home lies whole on one shard.
+        if db == 0 && slots.any(|other| other != slot) {
             return Some(CROSS_SLOT);
         }
         let way = match self.table() {
             None => Way::Here(shared.shards.first().clone()),
-            Some(table) => table.way(table.holder(Unit::of_slot(0, slot)))?.clone(),
+            Some(table) => table.way(table.holder(Unit::of_slot(db, slot)))?.clone(),
         };
         if let Some(replica) = way.replica() {
             let may_stay = match spec.answered_by {

@@ -158,7 +158,7 @@ impl Connection {
         while let Some(ticket) = rest {
             self.flush_before(&mut scratch.out, ticket).await?;
             // Without it a reply would end in the middle.
-            let fetched = self.home().fetch_rest(ticket).await.map_err(|_| Gone)?;
+            let fetched = self.current().fetch_rest(ticket).await.map_err(|_| Gone)?;
             scratch.out.extend_from_slice(&fetched.0);
             rest = fetched.1;
         }
@@ -167,13 +167,13 @@ impl Connection {
 
     /// Sends what is in `out` while another node keeps what comes behind it.
     pub(super) async fn flush_before(&self, out: &mut Vec<u8>, rest: Ticket) -> Result<(), Gone> {
-        let home = self.home();
+        let current = self.current();
         let mut flushed = pin!(self.socket.flush(out));
         loop {
             tokio::select! {
                 biased;
                 flushed = &mut flushed => return flushed,
-                () = home.keep_wanting(rest) => {}
+                () = current.keep_wanting(rest) => {}
             }
         }
     }

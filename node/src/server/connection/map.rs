@@ -59,7 +59,7 @@ impl Connection {
         if self.client.unixsocket.is_none() {
             return Err(NOT_LOCAL.to_owned().into());
         }
-        let look = match &self.home() {
+        let look = match &self.current() {
             Way::Here(router) => self.look_here(router, key).await?,
             Way::There(_) => Look::Unknown,
         };

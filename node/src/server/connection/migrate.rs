@@ -165,8 +165,7 @@ impl Connection {
         let (spec, db) = (CommandId::Del.spec(), self.session.db);
         let words = [&[&b"DEL"[..]][..], keys].concat();
         let mut queue = Queue::new(db);
-        let queued =
-            queue.push(spec, Argv::from(&words[..]), self.thread.settings().databases, None);
+        let queued = queue.push(spec, Argv::from(&words[..]), queue.db(), None);
         queued.map_err(|error| error.text().into_owned())?;
         let watching = self.session.watching.take();
         let executed = self.exec_writes(scratch, &queue, watching.as_ref()).await;

@@ -31,7 +31,7 @@ pub struct Moved {
     last_command: CommandId,
     told_to_watch: bool,
     table: Option<(u64, Arc<Table>)>,
-    home: Option<Way>,
+    current: Option<Way>,
     taken_ways: BTreeMap<Unit, ShardId>,
     watched: Option<Way>,
     watched_version: u64,
@@ -53,7 +53,7 @@ impl Moved {
         connection.last_command = self.last_command;
         connection.told_to_watch = Cell::new(self.told_to_watch);
         connection.table = self.table;
-        connection.home = self.home;
+        connection.current = self.current;
         connection.taken_ways = self.taken_ways;
         connection.watched = self.watched;
         connection.watched_version = self.watched_version;
@@ -95,7 +95,7 @@ impl Connection {
             last_command: self.last_command,
             told_to_watch: self.told_to_watch.get(),
             table: self.table,
-            home: self.home,
+            current: self.current,
             taken_ways: self.taken_ways,
             watched: self.watched,
             watched_version: self.watched_version,

@@ -2,6 +2,7 @@
 //! members of a cluster make the same of it.
 
 use cairn_engine::rdb::newer::{in_known_form, is_newer};
+use cairn_protocol::command::databases::prefix_len;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Argv, Frames, Limits, RequestDecoder};
@@ -27,14 +28,19 @@ impl Connection {
         requests: Requests<'_>,
         at: usize,
     ) -> Result<(), Gone> {
-        let requests: Vec<Vec<Vec<u8>>> = (at..requests.len())
-            .map(|at| requests.argv(at).iter().map(<[u8]>::to_vec).collect())
+        let requests: Vec<(usize, Vec<Vec<u8>>)> = (at..requests.len())
+            .map(|at| {
+                (
+                    requests.frames.hidden(at),
+                    requests.whole(at).iter().map(<[u8]>::to_vec).collect(),
+                )
+            })
             .collect();
         let written = tokio::task::spawn_blocking(move || {
             let mut written = Vec::new();
-            for mut words in requests {
-                let is_restore = words[0].to_ascii_lowercase().starts_with(b"restore");
-                if let Some(payload) = words.get_mut(PAYLOAD).filter(|_| is_restore)
+            for (hidden, mut words) in requests {
+                let is_restore = words[hidden].to_ascii_lowercase().starts_with(b"restore");
+                if let Some(payload) = words.get_mut(hidden + PAYLOAD).filter(|_| is_restore)
                     && is_newer(payload)
                 {
                     // What makes no sense RESTORE refuses, as it does nothing.
@@ -44,9 +50,18 @@ impl Connection {
             }
             written
         });
-        let (written, mut frames) = (written.await.map_err(|_| Gone)?, Frames::new());
-        let mut decoder = RequestDecoder::new(Limits::AUTHENTICATED);
-        decoder.decode(&written, &mut frames, usize::MAX).map_err(|_| Gone)?;
-        Box::pin(self.run_requests(scratch, Requests { frames: &frames, input: &written })).await
+        self.run_rewritten(scratch, &written.await.map_err(|_| Gone)?).await
+    }
+
+    /// Runs requests that stand in the place of a client's.
+    pub(super) async fn run_rewritten(
+        &mut self,
+        scratch: &mut Scratch,
+        input: &[u8],
+    ) -> Result<(), Gone> {
+        let (mut decoder, mut frames) = (RequestDecoder::new(Limits::AUTHENTICATED), Frames::new());
+        decoder.decode(input, &mut frames, usize::MAX).map_err(|_| Gone)?;
+        frames.hide_prefixes(input, prefix_len);
+        Box::pin(self.run_requests(scratch, Requests { frames: &frames, input })).await
     }
 }

@@ -65,7 +65,7 @@ impl Right {
 #[derive(Debug)]
 pub(in crate::server) struct Answered {
     pub(super) spec: &'static Spec,
-    pub(super) db: u16,
+    pub(super) db: u64,
     /// Its request.
     pub(super) at: usize,
     /// Where its reply lies.
@@ -136,7 +136,7 @@ impl Run<'_> {
         for (slot, at) in ahead.reads.iter_mut().zip(first..requests.len()) {
             let argv = requests.argv(at);
             let Ok(spec) = resolve(argv) else { break };
-            if spec.answered_by != AnsweredBy::Read || is_long(spec) {
+            if spec.answered_by != AnsweredBy::Read || is_long(spec) || requests.has_prefix(at) {
                 break;
             }
             let key = first_key(spec, argv).map(|key| engine.hash(key));

@@ -17,7 +17,7 @@ impl Connection {
     pub(super) fn leaves_keys_to_shards(&self, spec: &'static Spec, argv: Argv<'_>) -> bool {
         is_search(spec)
             && self.session.queue.is_none()
-            && matches!(self.session.user.check(spec, argv), Err(Denied::Key(_)))
+            && matches!(self.session.user.check(spec, self.session.db, argv), Err(Denied::Key(_)))
     }
 
     /// Whether a search needs this node, though one shard has all its keys.
@@ -32,8 +32,9 @@ impl Connection {
         argv: Argv<'_>,
     ) -> Result<Outcome, Gone> {
         let (user, shared) = (&self.session.user, &self.thread.shared);
-        let is_limited = self.session.is_restricted && user.check(spec, argv).is_err();
-        let readable = is_limited.then(|| user.readable(spec, argv));
+        let is_limited =
+            self.session.is_restricted && user.check(spec, self.session.db, argv).is_err();
+        let readable = is_limited.then(|| user.readable(spec, self.session.db, argv));
         Ok(match self.asker().search(spec, argv, readable).await.map_err(|_| Gone)? {
             Searched::Answered(outcome) => outcome,
             Searched::Denied => Outcome::Refused(self.deny(user, Denied::Key(1), spec, argv)),

@@ -1,7 +1,7 @@
 //! Where the data are spread over several shards: which of them a request goes to, and the replies of all
 //! in the order of the requests.
 //!
-//! A connection has one shard at a time, its *home*: runs of reads and the pending batch are that shard's.
+//! A connection has one shard at a time, its *current* one: runs of reads and the pending batch are that shard's.
 //! When the next request is another's, the batch is put aside into a *lane*; once the replies are wanted the
 //! lanes of all shards are executed together.
 
@@ -28,7 +28,7 @@ pub(super) fn on_the_move() -> WireError {
     )
 }
 
-/// Where a request is to be executed, seen from the connection's home.
+/// Where a request is to be executed, seen from the connection's current shard.
 pub(super) enum Next {
     /// Here, or it is about no key.
     Here,
@@ -48,8 +48,8 @@ impl Connection {
         let version = shards.version();
         self.table = shards.is_spread().then(|| (version, shards.table()));
         // The way to the same shard may be another by now.
-        let home = self.home.take();
-        self.home = home.and_then(|home| self.table()?.way(home.shard()).cloned());
+        let current = self.current.take();
+        self.current = current.and_then(|current| self.table()?.way(current.shard()).cloned());
     }
 
     /// Waits until this node knows that the data are spread, which another has told already.
@@ -60,7 +60,7 @@ impl Connection {
             self.follow_table();
             tokio::time::sleep(PAUSE).await;
         }
-        self.home = Some(self.home());
+        self.current = Some(self.current());
     }
 
     pub(super) fn table(&self) -> Option<&Table> {
@@ -68,7 +68,7 @@ impl Connection {
     }
 
     /// The way to whoever has a unit.
-    fn way_of(&self, unit: Unit) -> Option<Way> {
+    pub(super) fn way_of(&self, unit: Unit) -> Option<Way> {
         let table = self.table()?;
         table.way(table.holder(unit)).cloned()
     }
@@ -107,7 +107,12 @@ impl Connection {
         Ok(match target {
             Target::Node => Next::Here,
             Target::Unit(unit) => match self.way_in_order(scratch, unit) {
-                Some(way) if self.home.as_ref().is_some_and(|home| home.shard() == way.shard()) => {
+                Some(way)
+                    if self
+                        .current
+                        .as_ref()
+                        .is_some_and(|current| current.shard() == way.shard()) =>
+                {
                     Next::Here
                 }
                 Some(way) => Next::There(way),
@@ -120,22 +125,22 @@ impl Connection {
     /// Has the following requests go to another shard.
     pub(super) fn turn_to(&mut self, scratch: &mut Scratch, way: Way) {
         if scratch.is_busy() {
-            scratch.park(&self.home());
+            scratch.park(&self.current());
             scratch.unpark(&way);
         }
-        self.home = Some(way);
+        self.current = Some(way);
     }
 
-    /// Takes note that the home does not have the keys of a command, and goes where they may be; false once
+    /// Takes note that the current shard does not have the keys of a command, and goes where they may be; false once
     /// they have been nowhere for too long. To be asked again and again.
     pub(super) async fn turn_away(&mut self, unit: Unit, since: std::time::Instant) -> bool {
-        if let (Some(table), Some(home)) = (self.table(), &self.home) {
-            table.note_elsewhere(unit, home.shard());
+        if let (Some(table), Some(current)) = (self.table(), &self.current) {
+            table.note_elsewhere(unit, current.shard());
         }
         self.follow_table();
-        self.home = self.way_of(unit);
+        self.current = self.way_of(unit);
         tokio::time::sleep(PAUSE).await;
-        self.home.is_some() && since.elapsed() < PATIENCE
+        self.current.is_some() && since.elapsed() < PATIENCE
     }
 
     /// The same for a command that is executed by itself.
@@ -145,7 +150,7 @@ impl Connection {
         argv: Argv<'_>,
         since: std::time::Instant,
     ) -> bool {
-        if self.home.is_none() {
+        if self.current.is_none() {
             self.await_table().await;
         }
         match target::of(spec, self.session.db, argv) {
@@ -161,10 +166,10 @@ impl Connection {
 
     /// Takes the replies of the only batch, which was executed, one by one.
     pub(super) async fn settle_lane(&mut self, scratch: &mut Scratch) -> Result<(), Gone> {
-        if self.home.is_none() {
+        if self.current.is_none() {
             self.await_table().await;
         }
-        scratch.park(&self.home());
+        scratch.park(&self.current());
         let lanes = std::mem::take(&mut scratch.lanes);
         let order = std::mem::take(&mut scratch.order);
         self.assemble(scratch, lanes, order).await
@@ -172,7 +177,7 @@ impl Connection {
 
     /// Executes what is pending for several shards, and takes the replies in the order of the requests.
     pub(super) async fn settle_lanes(&mut self, scratch: &mut Scratch) -> Result<(), Gone> {
-        scratch.park(&self.home());
+        scratch.park(&self.current());
         let (mut lanes, order) =
             (std::mem::take(&mut scratch.lanes), std::mem::take(&mut scratch.order));
         let (start, session, stats) = (clock::now(), self.number(), &self.thread.stats);
@@ -246,7 +251,7 @@ impl Connection {
         };
         let start = clock::now();
         while self.turn_away(unit, start).await {
-            let Some(way) = self.home.clone() else { break };
+            let Some(way) = self.current.clone() else { break };
             let asked = self.ask(&way, |batch| batch.push_again(sent)).await?;
             if !asked.is_elsewhere {
                 return Ok(asked.reply);

@@ -85,8 +85,9 @@ pub(super) enum Executed {
 impl Connection {
     /// Queues a command that came after MULTI.
     pub(super) fn enqueue(&mut self, scratch: &mut Scratch, spec: &'static Spec, argv: Argv<'_>) {
-        let databases = self.thread.settings().databases;
-        let Some(db) = self.session.queue.as_ref().map(|queue| queue.db()) else { return };
+        let db = self.session.db_of_command();
+        let is_select = spec.id == CommandId::Select;
+        let chosen = is_select.then(|| self.session.database(&argv[1], &self.thread.settings()));
         let write = matches!(spec.answered_by, AnsweredBy::Write | AnsweredBy::Attempt);
         if let Some(damage) = write.then(|| self.damage_below(spec, db, argv)).flatten() {
             let damage = self.spoil(damage);
@@ -94,7 +95,10 @@ impl Connection {
         }
         let Some(queue) = &mut self.session.queue else { return };
         let user = self.session.is_restricted.then(|| self.session.user.name());
-        match queue.push(spec, argv, databases, user) {
+        if let Some(Ok(chosen)) = chosen {
+            queue.select(chosen);
+        }
+        match queue.push(spec, argv, db, user) {
             Ok(()) => self.place(scratch, |w| w.simple("QUEUED")),
             Err(refusal) => self.refuse(scratch, Some(spec), &refusal),
         }
@@ -120,7 +124,7 @@ impl Connection {
     /// WATCH: here, and where the shard is led.
     pub(super) async fn watch(&mut self, scratch: &mut Scratch, argv: Argv<'_>) -> After {
         let thread = Rc::clone(&self.thread);
-        let (shard, spec) = (self.home(), CommandId::Watch.spec());
+        let (shard, spec) = (self.current(), CommandId::Watch.spec());
         if let Some(watched) = self.watched.as_ref().filter(|_| self.session.watching.is_some())
             && watched.shard() != shard.shard()
         {
@@ -203,7 +207,8 @@ impl Connection {
             return After::Continue;
         }
         if let Some(watched) = self.watched.clone().filter(|_| watching.is_some()) {
-            let is_theirs = self.home.as_ref().is_none_or(|home| home.shard() == watched.shard());
+            let is_theirs =
+                self.current.as_ref().is_none_or(|current| current.shard() == watched.shard());
             if !is_theirs && queue.engine_commands().next().is_some() {
                 let mut w = Writer::new(&mut scratch.out, proto);
                 // What is watched may have moved, and nobody knows whether it has changed there.
@@ -214,7 +219,7 @@ impl Connection {
                 }
                 return After::Continue;
             }
-            self.home = self.home.take().map(|_| watched);
+            self.current = self.current.take().map(|_| watched);
         }
         let start = clock::now();
         let executed = loop {

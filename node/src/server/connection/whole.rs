@@ -47,7 +47,7 @@ impl Connection {
             let whole = tokio::task::spawn_blocking(move || read.run_whole()).await;
             reply.extend(whole.map_err(|_| "ERR a value could not be read".to_owned())?);
         }
-        let fetched = self.home().fetch_all(rest, &mut reply).await;
+        let fetched = self.current().fetch_all(rest, &mut reply).await;
         fetched.map_err(|error| format!("ERR {error}"))?;
         let decoded = ValueDecoder::new(Limits::AUTHENTICATED).decode(&reply);
         match decoded {

@@ -21,6 +21,7 @@ use hyper::{Method, StatusCode};
 
 use crate::ops::config::Settings;
 use crate::server::acl::Acl;
+use crate::server::acl::databases::Databases;
 use crate::server::acl::initial::Knows;
 use crate::server::acl::user::{DEFAULT, User};
 
@@ -150,7 +151,7 @@ pub fn check(
 pub fn may(user: &User, command: CommandId) -> bool {
     let spec = command.spec();
     let words: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
-    user.check(spec, Argv::from(&words[..])).is_ok()
+    user.check(spec, user.home().unwrap_or(0), Argv::from(&words[..])).is_ok()
 }
 
 /// Whether a user may see the name of any key, and what it takes.
@@ -158,7 +159,9 @@ pub fn may_see_keys(user: &User) -> bool {
     // Only who may use all keys may use this one.
     let asked: [&[u8]; 3] = [b"MEMORY", b"USAGE", b"\0"];
     may(user, CommandId::Scan)
-        && user.check(CommandId::MemoryUsage.spec(), Argv::from(&asked)).is_ok()
+        && user.home().is_none()
+        && user.selectors().iter().all(|selector| *selector.databases() == Databases::All)
+        && user.check(CommandId::MemoryUsage.spec(), 0, Argv::from(&asked)).is_ok()
 }
 
 /// Whether no page of another site asks, as far as a browser says. A link there may lead here: that

@@ -13,6 +13,7 @@ use cairn_store::{Db, Record};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use super::heaviest::Heaviest;
 use super::report::shown;
 use crate::ops::clock;
 use crate::routing::router::Router;
@@ -31,14 +32,14 @@ const TOLD: usize = 12;
 
 /// The walk, and what it has found.
 #[derive(Debug, Default)]
-pub struct Holders(Mutex<Walk>);
+pub struct Holders(Mutex<(Walk, Heaviest)>);
 
 #[derive(Debug, Default)]
 struct Walk {
     ended: Option<Instant>,
     /// Where it goes on.
     shard: ShardId,
-    db: u16,
+    db: Db,
     cursor: u64,
     now: Seen,
     /// What it found when it came to its end last.
@@ -62,7 +63,7 @@ impl Sum {
 #[derive(Debug)]
 struct Large {
     bytes: u64,
-    db: u16,
+    db: u64,
     key: Vec<u8>,
     ty: &'static str,
 }
@@ -78,17 +79,17 @@ struct Seen {
 impl Holders {
     /// Goes on for a moment, and says what was found: of all shards that this node leads, `replicas` in order.
     pub fn look(&self, replicas: &[Arc<Router>]) -> Value {
-        let mut walk = self.0.lock();
+        let (walk, heaviest) = &mut *self.0.lock();
         if walk.ended.is_none_or(|ended| ended.elapsed() >= PAUSE) {
             walk.go_on(replicas);
+            heaviest.go_on(replicas, AT_ONCE);
             walk.ended = Some(clock::now());
         }
-        let lens = replicas.iter().map(|shard| {
-            let engine = shard.replica().read();
-            (0..Db::COUNT).map(|db| engine.store().len(Db(db))).sum::<u64>()
-        });
-        let all = lens.sum();
-        walk.whole.as_ref().unwrap_or(&walk.now).told(all)
+        let all =
+            replicas.iter().map(|shard| shard.replica().read().store().view().all_keys()).sum();
+        let mut told = walk.whole.as_ref().unwrap_or(&walk.now).told(all);
+        told["databases"] = heaviest.told();
+        told
     }
 }
 
@@ -103,30 +104,29 @@ impl Walk {
                 return;
             };
             if replica.shard() > self.shard {
-                (self.shard, self.db, self.cursor) = (replica.shard(), 0, 0);
+                (self.shard, self.db, self.cursor) = (replica.shard(), Db(0), 0);
             }
             let (mut looked, db) = (0, self.db);
             let engine = replica.read();
-            let next = engine.store().view().scan(Db(db), self.cursor, &mut |record| {
+            let next = engine.store().view().scan(db, self.cursor, &mut |record| {
                 looked += 1;
-                self.now.add(db, record)?;
+                self.now.add(db.0, record)?;
                 Ok(looked < KEYS_A_HOLD)
             });
-            drop(engine);
             // What is damaged scrubbing tells; here it is passed over.
             self.cursor = next.unwrap_or(0);
             if self.cursor == 0 {
-                self.db += 1;
-            }
-            if self.db == Db::COUNT {
-                (self.shard, self.db) = (ShardId(self.shard.0 + 1), 0);
+                match engine.store().view().database_after(db).ok().flatten() {
+                    Some(next) => self.db = next,
+                    None => (self.shard, self.db) = (ShardId(self.shard.0 + 1), Db(0)),
+                }
             }
         }
     }
 }
 
 impl Seen {
-    fn add(&mut self, db: u16, record: &Record<'_>) -> cairn_store::Result<()> {
+    fn add(&mut self, db: u64, record: &Record<'_>) -> cairn_store::Result<()> {
         let (key, bytes) = (record.key()?, record.bytes());
         self.keys += 1;
         let one = Sum { keys: 1, bytes };

@@ -14,6 +14,7 @@
 
 mod cluster;
 mod guard;
+mod heaviest;
 pub mod history;
 pub mod holders;
 mod page;

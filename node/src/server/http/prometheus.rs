@@ -222,6 +222,14 @@ static FAMILIES: &[Family] = &[
         keys.map(|(db, keys)| labelled([("db", db.to_string())], keys.keys)).collect()
     })
     .by("db"),
+    gauge("cairn_databases", "Databases from 16 on, and branches, on this node.", |s| {
+        one(s.databases.databases)
+    }),
+    gauge("cairn_databases_keys", "Keys of those databases.", |s| one(s.databases.keys)),
+    gauge("cairn_databases_bytes", "What their keys count as.", |s| one(s.databases.bytes)),
+    gauge("cairn_databases_snapshots", "Snapshots of single databases on this node.", |s| {
+        one(s.databases.snapshots)
+    }),
     gauge("cairn_expiring_keys", "Keys with a deadline by database.", |s| {
         let keys = s.keyspace.iter().enumerate().filter(|(_, keys)| keys.keys > 0);
         keys.map(|(db, keys)| labelled([("db", db.to_string())], keys.expires)).collect()

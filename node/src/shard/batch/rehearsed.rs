@@ -22,7 +22,7 @@ pub(crate) struct Rehearsing<'a> {
     pub(crate) scripts: &'a mut Scripts,
     pub(crate) stage: &'a mut dyn Stage,
     /// Databases that there are.
-    pub(crate) databases: u16,
+    pub(crate) databases: u64,
     /// The newest engine that every member has.
     pub(crate) engine_version: u16,
 }

@@ -201,9 +201,9 @@ impl Stage for InSlices<'_> {
     fn permit(
         &mut self,
         user: &[u8],
-        command: (&'static Spec, Argv<'_>),
+        command: (&'static Spec, Db, Argv<'_>),
         is_tried: bool,
-    ) -> Result<(), WireError> {
+    ) -> Result<Option<u64>, WireError> {
         let replica = self.replica;
         match self.hold() {
             Ok(engine) => replica.permit(engine.store().view(), user, command, is_tried),
@@ -294,7 +294,7 @@ impl Replica {
             evicts,
             is_full: false,
         };
-        let (databases, engine_version) = (Db::COUNT, self.engine_version());
+        let (databases, engine_version) = (Db::CLASSIC, self.engine_version());
         let mut with =
             Rehearsing { scripts: &mut scripts, stage: &mut stage, databases, engine_version };
         let rehearsed = batch.rehearse(&mut with, &at);

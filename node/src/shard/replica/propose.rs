@@ -483,10 +483,10 @@ impl Replica {
     /// the pool has room for deleting them.
     fn make_room(&self, driver: &mut Driver) -> Option<MadeRoom> {
         let rules = self.eviction();
-        if !rules.is_on() {
+        let engine = self.engine.read();
+        if !rules.is_on() && !engine.is_crowded() {
             return Some(MadeRoom::default());
         }
-        let engine = self.engine.read();
         let Wanted { need, short, victims } = self.choose_victims(driver, &engine, rules);
         let foreseen = Foreseen { need, ..Foreseen::default() };
         let nothing = MadeRoom { foreseen, ..MadeRoom::default() };
@@ -528,7 +528,17 @@ impl Replica {
         });
         let in_flight = self.in_flight.lock();
         let in_flight = in_flight.iter().map(|entry| &entry.foreseen);
-        eviction::choose(engine, rules, &mut driver.reserve, draw, entry, in_flight)
+        let mut wanted = match rules.is_on() {
+            true => {
+                eviction::choose(engine, rules, &mut driver.reserve, draw, entry, in_flight.clone())
+            }
+            false => Wanted::default(),
+        };
+        if engine.is_crowded() {
+            let going = in_flight.flat_map(|entry| entry.victims.iter().copied()).collect();
+            wanted.victims.join(engine.victims_of_crowded(rules.samples, draw, &going));
+        }
+        wanted
     }
 
     /// Has an entry agreed on.

@@ -38,7 +38,9 @@ pub type CountReceivers = Box<dyn Fn(bool, &[u8]) -> usize + Send + Sync>;
 /// Whether a user may execute a command in a script, which sees this view; the last word says that it is about
 /// to be.
 pub type Permit = Box<
-    dyn Fn(View<'_>, &[u8], &'static Spec, Argv<'_>, bool) -> Result<(), WireError> + Send + Sync,
+    dyn Fn(View<'_>, &[u8], (&'static Spec, Db, Argv<'_>), bool) -> Result<Option<u64>, WireError>
+        + Send
+        + Sync,
 >;
 
 /// What the server answers to a command of its own that any client is answered alike; None when it is none such.
@@ -150,9 +152,9 @@ impl Stage for Held<'_> {
     fn permit(
         &mut self,
         user: &[u8],
-        command: (&'static Spec, Argv<'_>),
+        command: (&'static Spec, Db, Argv<'_>),
         is_tried: bool,
-    ) -> Result<(), WireError> {
+    ) -> Result<Option<u64>, WireError> {
         self.replica.permit(self.engine.store().view(), user, command, is_tried)
     }
 
@@ -226,11 +228,11 @@ impl Replica {
         &self,
         view: View<'_>,
         user: &[u8],
-        (spec, argv): (&'static Spec, Argv<'_>),
+        command: (&'static Spec, Db, Argv<'_>),
         is_tried: bool,
-    ) -> Result<(), WireError> {
+    ) -> Result<Option<u64>, WireError> {
         match self.scripting.permit.get() {
-            Some(permit) => permit(view, user, spec, argv, is_tried),
+            Some(permit) => permit(view, user, command, is_tried),
             None => Err(WireError::NoPerm("nobody knows what this user may do".to_owned())),
         }
     }
@@ -319,7 +321,7 @@ impl Replica {
                 continue;
             }
             let at = At { seed: at.seed.wrapping_add(written), ..at };
-            let (databases, engine_version) = (Db::COUNT, self.engine_version());
+            let (databases, engine_version) = (Db::CLASSIC, self.engine_version());
             let mut with =
                 Rehearsing { scripts: &mut scripts, stage: &mut held, databases, engine_version };
             let rehearsed = batch.rehearse(&mut with, &at);

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use cairn_engine::{Engine, Place, begins_anew, database_index};
+use cairn_engine::{Engine, Place, begins_anew};
 use cairn_protocol::command::CommandId;
+use cairn_protocol::command::databases;
 use cairn_protocol::command::keys::keys_and_flags;
 use cairn_protocol::command::spec::{Group, KeyFlags, Space, Spec};
 use cairn_protocol::op::{OpRef, operations};
@@ -149,15 +150,7 @@ pub fn add_gifts(
 
 /// The databases that an operation names beside its own.
 fn other_databases<'a>(op: &OpRef<'a>) -> impl Iterator<Item = Db> + use<'a> {
-    let argv = op.argv();
-    let (from, count) = match op.command {
-        CommandId::SwapDb => (1, 2),
-        CommandId::Move => (2, 1),
-        CommandId::Copy => {
-            let option = (3..argv.len()).find(|at| argv[*at].eq_ignore_ascii_case(b"DB"));
-            option.map_or((0, 0), |at| (at + 1, 1))
-        }
-        _ => (0, 0),
-    };
-    (from..from + count).filter_map(move |at| database_index(argv.get(at)?).ok())
+    // DIFF changes nothing, and what ADOPT names is its source.
+    let is_target = op.command.spec().parent != Some(CommandId::Db);
+    databases::named(op.command, op.argv()).filter(move |_| is_target).map(|(_, db)| Db(db))
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use cairn_store::TableSums;
 use cairn_store::check::Report;
 use cairn_store::check::shape::{Shape, encoding_name, kind_name, type_name};
 use cairn_store::layout::pool::EXTENT;
@@ -229,11 +230,17 @@ fn space(out: &mut Page, report: &Report) {
 }
 
 fn tables(out: &mut Page, shape: &Shape) {
-    out.title("databases (16 holds long values on their way)");
+    let TableSums { databases, snapshots, keys, .. } = shape.totals;
+    out.title(&match databases + snapshots {
+        0 => "databases".to_owned(),
+        _ => format!(
+            "the largest databases; from 16 on there are {databases} with {keys} keys, and {snapshots} snapshots"
+        ),
+    });
     let rows: Vec<Vec<String>> = shape
         .databases
         .iter()
-        .map(|db| numbers(&[db.db.into(), db.slots, db.keys, db.deadlines, db.bytes]))
+        .map(|db| named(db.db.to_string(), &[db.slots, db.keys, db.deadlines, db.bytes]))
         .collect();
     out.table(&["database", "hash slots", "keys", "with a deadline", "bytes"], &rows);
     out.title("keys by type (a tree: not packed into the key's block)");

@@ -1,6 +1,7 @@
 //! Walking a pool that no node has open: is everything that can be reached sound, counted right
 //! and marked in use, and is nothing else?
 
+mod databases;
 mod scrub;
 pub mod shape;
 
@@ -19,7 +20,7 @@ use crate::collection::{
 use crate::error::{Result, StoreError};
 use crate::hash::siphash13;
 use crate::heap::{Cell, Offset, expect};
-use crate::keyspace::{Db, Deadlines, OF_FIELDS, Piece, deadlines_of_fields};
+use crate::keyspace::{Db, Deadlines, OF_FIELDS, Piece, deadlines_of_fields, kind_of, since_of};
 use crate::layout::pool::{
     self as layout, CLASS_BYTES, HEADER, OFFSET_MASK, SLABS_PER_EXTENT, btree, derived, dropped,
     kind, root, slots,
@@ -155,6 +156,8 @@ struct Slab {
 enum Seen {
     /// The live root: each block is reached exactly once.
     Live,
+    /// The same, below a database or a fork that has a parent. Older blocks were reached below a fork.
+    Descendant,
     /// Nobody, what was born after this epoch; the rest is somebody else's.
     Since(u64),
     /// A snapshot.
@@ -170,6 +173,8 @@ struct Walk<'a> {
     total: u64,
     /// What is met belongs to a tree that was dropped.
     dropping: bool,
+    /// A block was met that is to be freed by itself, without what it points to.
+    has_unsorted: bool,
 }
 
 /// Where in a trie a walk is.
@@ -206,11 +211,20 @@ impl<'a> Walk<'a> {
         deep: bool,
         progress: &'a mut dyn FnMut(u64, u64),
     ) -> Walk<'a> {
-        let total = Db::all().map(|db| store.len(db)).sum();
+        let total = store.view().all_keys().saturating_add(store.len(Db::STAGE));
         let (epoch, applied) = (committed.epoch, store.applied());
         let report = Report { epoch, applied, deep, ..Report::default() };
         let reached = HashMap::new();
-        Walk { store, committed, reached, report, progress, total, dropping: false }
+        Walk {
+            store,
+            committed,
+            reached,
+            report,
+            progress,
+            total,
+            dropping: false,
+            has_unsorted: false,
+        }
     }
 
     /// All that the pool's roots lead to.
@@ -288,8 +302,10 @@ impl<'a> Walk<'a> {
             return;
         }
         self.try_part(|walk| walk.reach(at, root::LEN));
-        for db in 0..root::DATABASES {
-            self.try_part(|walk| walk.database(at, root::row(db), Db(db as u16)));
+        // Forks come before the databases that descend from them.
+        self.try_part(Walk::table);
+        for (row, db) in Db::classic().chain([Db::STAGE]).enumerate() {
+            self.try_part(|walk| walk.database(at, root::row(row), db));
         }
         self.try_part(Walk::derived);
         self.try_part(Walk::dropped);
@@ -310,7 +326,7 @@ impl<'a> Walk<'a> {
         // These records are nobody's keys.
         let keys = self.report.keys;
         for db in 0..derived::DATABASES {
-            self.try_part(|walk| walk.database(at, derived::row(db), Db(db as u16).derived()));
+            self.try_part(|walk| walk.database(at, derived::row(db), Db(db as u64).derived()));
         }
         self.report.keys = keys;
         Ok(())
@@ -318,9 +334,20 @@ impl<'a> Walk<'a> {
 
     /// A database whose row is in the block at `at`.
     fn database(&mut self, at: Offset, row: usize, db: Db) -> Result<()> {
+        let since = self.store.view().shared_upto(db)?;
+        if since > 0 {
+            return self.descendant(Cell::new(at, row), since, Some(db));
+        }
+        self.row(at, row, db)
+    }
+
+    /// The same where all its blocks are its own.
+    fn row(&mut self, at: Offset, row: usize, db: Db) -> Result<()> {
         let high = self.word(at, row + root::SLOTS)?;
         let mut counted = Counted::default();
-        if high != 0 {
+        if high >> layout::OFFSET_BITS != 0 {
+            self.trie(high, Spot { depth: 0, is_nested: false }, &mut counted)?;
+        } else if high != 0 {
             self.slots(high, &mut counted)?;
         }
         for (name, word, counted) in [
@@ -347,16 +374,8 @@ impl<'a> Walk<'a> {
                 counted.expiring
             ));
         }
-        if counted.keys > 0 {
-            let Counted { slots, keys, deadlines, bytes, .. } = counted;
-            self.report.shape.databases.push(DatabaseShape {
-                db: db.0,
-                slots,
-                keys,
-                deadlines,
-                bytes,
-            });
-        }
+        let Counted { slots, keys, deadlines, bytes, .. } = counted;
+        self.report.shape.database(DatabaseShape { db, slots, keys, deadlines, bytes });
         Ok(())
     }
 
@@ -609,7 +628,8 @@ impl<'a> Walk<'a> {
         for root in parts.roots {
             self.try_part(|walk| walk.pieces(root, dropped::ROOT, Seen::BySnapshot));
         }
-        if !parts.garbage {
+        // A block that waits to be sorted is live, and may be the only way to blocks that a snapshot keeps.
+        if !parts.garbage && !self.has_unsorted {
             self.try_part(Walk::all_kept_are_seen);
         }
         Ok(())
@@ -629,6 +649,11 @@ impl<'a> Walk<'a> {
 
     /// A tree block by block, as it is taken apart.
     fn pieces(&mut self, pointer: u64, what: u64, seen: Seen) -> Result<()> {
+        let at = pointer & OFFSET_MASK;
+        if at != 0 && self.store.heap.is_shared(at, since_of(what)) {
+            return if matches!(seen, Seen::Descendant) { self.inherit(at) } else { Ok(()) };
+        }
+        self.has_unsorted |= self.dropping && (kind_of(what) == dropped::BLOCK);
         let Some(piece) = self.store.piece(pointer, what)? else { return Ok(()) };
         if !self.enter(&piece, seen)? {
             return Ok(());
@@ -642,7 +667,7 @@ impl<'a> Walk<'a> {
     /// Notes a block of such a tree; says whether to look below it.
     fn enter(&mut self, piece: &Piece, seen: Seen) -> Result<bool> {
         match seen {
-            Seen::Live => self.reach(piece.at, piece.len).map(|()| true),
+            Seen::Live | Seen::Descendant => self.reach(piece.at, piece.len).map(|()| true),
             Seen::Since(since) => {
                 if crate::heap::head(&self.mem(), piece.at)?.birth <= since {
                     return Ok(false);

@@ -1,6 +1,7 @@
 //! What a pool is made of, counted while it is checked: for `cairn inspect`.
 
 use crate::blob::{Encoding, Type};
+use crate::keyspace::Db;
 use crate::layout::pool::{CLASS_BYTES, SLAB, kind, trie};
 use std::collections::BTreeMap;
 
@@ -21,8 +22,8 @@ pub struct Tally {
 /// A database.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DatabaseShape {
-    /// Its number; 16 holds what is staged of long values, and 17 and above what follows from the keys of 0 and above.
-    pub db: u16,
+    /// Which one it is.
+    pub db: Db,
     /// Hash slots with keys in them.
     pub slots: u64,
     /// Keys.
@@ -80,10 +81,12 @@ impl ClassUse {
 pub struct Shape {
     /// Databases that hold keys.
     pub databases: Vec<DatabaseShape>,
+    /// Sums over the databases from 16 on, and over all branches.
+    pub totals: crate::TableSums,
     /// Keys by type and encoding, as bytes of the format.
     pub types: BTreeMap<(u8, u8), TypeShape>,
     /// Live blocks by kind.
-    pub kinds: [Tally; 17],
+    pub kinds: [Tally; 20],
     /// Of those, blocks of trees that were dropped and wait to be freed.
     pub dropped: Tally,
     /// Keys by the steps from their slot to their leaf.
@@ -119,6 +122,21 @@ impl Shape {
         }
     }
 
+    /// Notes a database that has keys. Of those with a root block of their own, only the largest are kept.
+    pub(super) fn database(&mut self, shape: DatabaseShape) {
+        const LISTED_MAX: usize = 64;
+        if shape.keys == 0 {
+            return;
+        }
+        self.databases.push(shape);
+        if self.databases.len() > LISTED_MAX {
+            let others = self.databases.iter().enumerate().filter(|(_, it)| it.db.is_in_table());
+            if let Some((least, _)) = others.min_by_key(|(_, it)| it.bytes) {
+                self.databases.remove(least);
+            }
+        }
+    }
+
     pub(super) fn leaf(&mut self, entries: usize, depth: usize) {
         self.leaf_fill[entries.min(trie::LEAF_ENTRIES)] += 1;
         self.depths[depth.min(DEPTHS - 1)] += entries as u64;
@@ -148,7 +166,7 @@ impl Shape {
 
 /// What people call a kind of block.
 pub fn kind_name(kind: usize) -> &'static str {
-    const NAMES: [(u8, &str); 16] = [
+    const NAMES: [(u8, &str); 19] = [
         (kind::ROOT, "root"),
         (kind::SLOTS_HIGH, "slots, upper level"),
         (kind::SLOTS_LOW, "slots, lower level"),
@@ -165,6 +183,9 @@ pub fn kind_name(kind: usize) -> &'static str {
         (kind::KEPT, "lists of kept blocks"),
         (kind::GARBAGE, "garbage of snapshots"),
         (kind::DERIVED, "what follows from databases"),
+        (kind::TABLE, "table of databases"),
+        (kind::DATABASE, "root blocks of databases"),
+        (kind::FORK, "forks of databases"),
     ];
     NAMES.iter().find(|(number, _)| usize::from(*number) == kind).map_or("unknown", |(_, n)| *n)
 }

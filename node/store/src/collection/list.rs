@@ -198,6 +198,6 @@ impl Store {
         if Chunk::read(&self.heap.mem, pointer)?.sum.long > 0 {
             return self.drop_tree(Pile::LIVE, pointer, dropped::LIST_CHUNK);
         }
-        self.free_piece(Pile::LIVE, pointer, dropped::LIST_CHUNK)
+        self.free_piece(pointer, dropped::LIST_CHUNK)
     }
 }

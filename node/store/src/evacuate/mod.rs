@@ -11,13 +11,13 @@
 //! stands is a slot, a hash, a rank, never a block. Nothing of it is replicated, and nothing that
 //! is replicated depends on it. A crash at any point finds the committed state, as ever.
 
+mod table;
 mod walk;
 
 use crate::alloc::Alloc;
 use crate::alloc::victims::{Choice, Stuck, Survey};
 use crate::error::{Result, StoreError};
-use crate::heap::Offset;
-use crate::keyspace::Db;
+use crate::heap::{Heap, Offset};
 use crate::layout::pool::SLAB;
 use crate::pool::Store;
 use walk::Cursor;
@@ -407,12 +407,7 @@ impl Evacuated {
     }
 }
 
-/// The last database that there can be.
-fn last_db() -> Db {
-    Db::all().next_back().unwrap_or_default()
-}
-
-/// Whether any of the blocks is in a slab that is being emptied.
-fn any_leaving(alloc: &Alloc, blocks: &[Offset]) -> bool {
-    blocks.iter().any(|&block| block != 0 && alloc.is_leaving(block))
+/// Whether any of the blocks has to move.
+fn any_leaving(heap: &Heap, blocks: &[Offset]) -> bool {
+    blocks.iter().any(|&block| block != 0 && heap.must_move(block))
 }

@@ -3,7 +3,8 @@
 //! One step looks at one leaf of a tree, reading, and owns the path to it only if something there
 //! has to move. Steps may be repeated: what has moved is not met again.
 
-use super::{Evacuated, any_leaving, last_db};
+use super::table::TREES;
+use super::{Evacuated, any_leaving};
 use crate::blob::{Chunks, Record, Roots, Type, Value};
 use crate::btree::{Btree, chunk_len};
 use crate::error::{Result, StoreError};
@@ -21,13 +22,15 @@ use cairn_protocol::slot::SlotId;
 pub(super) struct Cursor {
     /// The newest snapshot when it began.
     keep_upto: u64,
-    db: u16,
+    db: Db,
     part: Part,
 }
 
 enum Part {
     /// Nothing was done yet.
     Begins,
+    /// One of the trees of the table of databases, and the rank of a leaf there.
+    Table(usize, u64),
     /// The leaf of the expiry tree with this rank.
     Expiry(u64),
     /// The keys of a slot from a leaf on.
@@ -93,7 +96,7 @@ impl InChunks {
 
 impl Cursor {
     pub(super) fn new(keep_upto: u64) -> Cursor {
-        Cursor { keep_upto, db: 0, part: Part::Begins }
+        Cursor { keep_upto, db: Db(0), part: Part::Begins }
     }
 
     /// Whether a snapshot was taken since.
@@ -104,7 +107,7 @@ impl Cursor {
     /// Goes on behind what is damaged.
     pub(super) fn skip(&mut self) {
         match &mut self.part {
-            Part::Begins => self.part = Part::Expiry(0),
+            Part::Begins | Part::Table(..) => self.part = Part::Expiry(0),
             Part::Expiry(_) => self.part = Part::Keys(Keys::default()),
             Part::Keys(keys) => match keys.value.take() {
                 Some((hash, _)) => keys.leaf.done = Some(hash),
@@ -171,7 +174,7 @@ fn tree_cell(mem: &Mem, at: Offset) -> Result<Cell> {
 /// Moves the blob that `cell` points to, if it has to; damage is left where it is.
 fn move_blob(heap: &mut Heap, cell: Cell, done: &mut Evacuated) -> Result<()> {
     let at = heap.get(cell)? & OFFSET_MASK;
-    if !heap.alloc.is_leaving(at) {
+    if !heap.must_move(at) {
         return Ok(());
     }
     match Record::read(&heap.mem, at).map(|record| record.len()) {
@@ -188,7 +191,7 @@ fn move_blob(heap: &mut Heap, cell: Cell, done: &mut Evacuated) -> Result<()> {
 fn move_ranked(heap: &mut Heap, order: Cell, cell: Cell, done: &mut Evacuated) -> Result<()> {
     let word = heap.get(cell)?;
     let at = word & OFFSET_MASK;
-    if !heap.alloc.is_leaving(at) {
+    if !heap.must_move(at) {
         return Ok(());
     }
     let len = match Record::read(&heap.mem, at) {
@@ -224,17 +227,48 @@ impl Store {
         done: &mut Evacuated,
         left: &mut usize,
     ) -> Result<bool> {
-        let db = Db(cursor.db);
+        let db = cursor.db;
+        if matches!(cursor.part, Part::Expiry(_) | Part::Keys(_)) {
+            // Without the table the pass cannot go on.
+            let Ok(shared_upto) = self.view().shared_upto(db) else { return Ok(false) };
+            self.heap.shared_upto = shared_upto;
+        }
+        let stepped = self.evacuate_part(cursor, done, left);
+        self.heap.shared_upto = 0;
+        if !self.heap.left.is_empty() {
+            // A leaf of a fork was copied together with the way to it. That way is owned, so this takes no room.
+            let at = self.own_block(db.of_keys()).inspect_err(|_| self.heap.left.clear())?;
+            self.note_left(at)?;
+        }
+        stepped
+    }
+
+    fn evacuate_part(
+        &mut self,
+        cursor: &mut Cursor,
+        done: &mut Evacuated,
+        left: &mut usize,
+    ) -> Result<bool> {
+        let db = cursor.db;
         match &mut cursor.part {
             Part::Begins => {
                 *left = left.saturating_sub(1);
                 self.evacuate_tops()?;
-                cursor.part = Part::Expiry(0);
+                cursor.part = Part::Table(0, 0);
+            }
+            Part::Table(tree, rank) => {
+                *left = left.saturating_sub(trie::LEAF_ENTRIES);
+                cursor.part = match self.evacuate_table(TREES[*tree], *rank)? {
+                    Some(next) => Part::Table(*tree, next),
+                    None if *tree + 1 < TREES.len() => Part::Table(*tree + 1, 0),
+                    None => Part::Expiry(0),
+                };
             }
             Part::Expiry(rank) => {
                 *left = left.saturating_sub(4);
                 match self.evacuate_deadlines(db, *rank)? {
                     Some(next) => *rank = next,
+                    None if db.is_flat() => cursor.part = Part::Keys(Keys::default()),
                     None => {
                         *left = left.saturating_sub(slots::FANOUT);
                         self.evacuate_tables(db)?;
@@ -245,10 +279,8 @@ impl Store {
             Part::Keys(keys) => {
                 *left = left.saturating_sub(trie::LEAF_ENTRIES);
                 if !self.evacuate_keys(db, keys, done)? {
-                    if db == last_db() {
-                        return Ok(false);
-                    }
-                    *cursor = Cursor { db: cursor.db + 1, part: Part::Expiry(0), ..*cursor };
+                    let Ok(Some(db)) = self.next_to_evacuate(db) else { return Ok(false) };
+                    *cursor = Cursor { db, part: Part::Expiry(0), ..*cursor };
                 }
             }
         }
@@ -262,17 +294,20 @@ impl Store {
             if self.heap.get(Cell::new(self.root, root::DERIVED))? != 0 {
                 self.own_row(Db(0).derived())?;
             }
+            if self.heap.get(Cell::new(self.root, root::TABLE))? != 0 {
+                self.own_table(0)?;
+            }
         }
         self.evacuate_snapshots()
     }
 
     /// A leaf of an expiry tree; where the next one begins.
     fn evacuate_deadlines(&mut self, db: Db, rank: u64) -> Result<Option<u64>> {
-        let alloc = &self.heap.alloc;
+        let heap = &self.heap;
         let tree = self.view().row_word(db, root::EXPIRY)?;
         let mut leaving = false;
         let leaf = Deadlines::leaf_at(&self.heap.mem, tree, rank, |node| {
-            leaving |= alloc.is_leaving(node);
+            leaving |= heap.must_move(node);
         })?;
         let Some(leaf) = leaf else { return Ok(None) };
         if leaving {
@@ -288,7 +323,7 @@ impl Store {
         for table in 0..slots::FANOUT {
             let slot = slot_id((table * slots::FANOUT) as u64)?;
             let [high, low] = self.tables(db, slot)?;
-            if low != 0 && any_leaving(&self.heap.alloc, &[high, low]) {
+            if low != 0 && any_leaving(&self.heap, &[high, low]) {
                 self.own_slot(db, slot)?;
             }
         }
@@ -335,17 +370,17 @@ impl Store {
 
     /// Looks at a leaf of a trie and at its entries.
     fn look_at(&self, trie: u64, leaf: Leaf) -> Result<Seen> {
-        let (mem, alloc) = (&*self.heap.mem, &self.heap.alloc);
+        let (mem, heap) = (&*self.heap.mem, &self.heap);
         let mut leaving = false;
         let (at, next) = trie::leaf_at(mem, trie, leaf.hash, |node| {
-            leaving |= alloc.is_leaving(node);
+            leaving |= heap.must_move(node);
         })?;
         let mut seen = Seen { next, leaving, nested: None };
         let Some(at) = at else { return Ok(seen) };
         let (entries, count) = trie::entries(mem, at)?;
         entries[..count].iter().for_each(|&entry| mem.prefetch(entry));
         for &entry in &entries[..count] {
-            seen.leaving |= alloc.is_leaving(entry);
+            seen.leaving |= heap.must_move(entry);
             if !is_nested(mem, entry)? {
                 continue;
             }
@@ -362,11 +397,11 @@ impl Store {
 
     /// Whether a block between the root and a slot's trie has to move.
     fn is_path_leaving(&self, db: Db, slot: SlotId) -> Result<bool> {
-        if !self.heap.alloc.has_leaving() {
+        if db.is_flat() || !self.heap.alloc.has_leaving() {
             return Ok(false);
         }
         let [high, low] = self.tables(db, slot)?;
-        Ok(any_leaving(&self.heap.alloc, &[self.root, high, low]))
+        Ok(any_leaving(&self.heap, &[high, low]))
     }
 
     /// Some of what hangs below a key's blob; false when it is done, or is not there any more.
@@ -480,10 +515,10 @@ impl Store {
         roots: Roots,
         rank: &mut u64,
     ) -> Result<bool> {
-        let alloc = &self.heap.alloc;
+        let heap = &self.heap;
         let mut leaving = false;
         let leaf = Btree::<K, V>::leaf_at(&self.heap.mem, roots.order, *rank, |node| {
-            leaving |= alloc.is_leaving(node);
+            leaving |= heap.must_move(node);
         })?;
         let Some(leaf) = leaf else { return Ok(false) };
         if leaving {
@@ -513,20 +548,20 @@ impl Store {
             }
             return Ok(true);
         }
-        let (mem, alloc) = (self.heap.mem.clone(), &self.heap.alloc);
+        let (mem, heap) = (self.heap.mem.clone(), &self.heap);
         let mut leaving = false;
         let rank = inside.leaf.hash;
         let leaf = Sequence::leaf_at(&mem, list, rank, |node| {
-            leaving |= alloc.is_leaving(node);
+            leaving |= heap.must_move(node);
         })?;
         let Some(&(start, [pointer])) = leaf.as_ref().and_then(|leaf| leaf.entries.first()) else {
             return Ok(false);
         };
-        leaving |= alloc.is_leaving(pointer & OFFSET_MASK);
+        leaving |= heap.must_move(pointer & OFFSET_MASK);
         let chunk = Chunk::read(&mem, pointer)?;
         let mut nested = None;
         chunk.each_long(&mem, &mut |index, _, blob| {
-            leaving |= alloc.is_leaving(blob);
+            leaving |= heap.must_move(blob);
             let index = start + index;
             let is_left = inside.leaf.done.is_none_or(|done| index > done);
             if is_left && nested.is_none() && is_nested(&mem, blob)? {
@@ -576,13 +611,13 @@ impl Store {
         InChunks { is_value, rank }: &mut InChunks,
         done: &mut Evacuated,
     ) -> Result<bool> {
-        let alloc = &self.heap.alloc;
+        let heap = &self.heap;
         let mut leaving = false;
         let leaf = Chunks::leaf_at(&self.heap.mem, tree, *rank, |node| {
-            leaving |= alloc.is_leaving(node);
+            leaving |= heap.must_move(node);
         })?;
         let Some(leaf) = leaf else { return Ok(false) };
-        let going = leaf.entries.iter().filter(|(_, [chunk])| alloc.is_leaving(*chunk));
+        let going = leaf.entries.iter().filter(|(_, [chunk])| heap.must_move(*chunk));
         let mut going: Vec<u64> = going.map(|&(rank, _)| rank).collect();
         if leaving && going.is_empty() {
             going.push(*rank);
@@ -672,7 +707,7 @@ impl Store {
 /// Moves the chunk of a long value that `cell` points to, if it has to.
 fn move_chunk(heap: &mut Heap, cell: Cell, done: &mut Evacuated) -> Result<()> {
     let at = heap.get(cell)? & OFFSET_MASK;
-    if !heap.alloc.is_leaving(at) {
+    if !heap.must_move(at) {
         return Ok(());
     }
     match chunk_len(&heap.mem, at) {
@@ -689,12 +724,12 @@ fn move_chunk(heap: &mut Heap, cell: Cell, done: &mut Evacuated) -> Result<()> {
 fn move_list_chunk(heap: &mut Heap, cell: Cell, done: &mut Evacuated) -> Result<()> {
     let old = heap.get(cell)? & OFFSET_MASK;
     let at = heap.own_at(cell, list::LEN)?;
-    if heap.alloc.is_leaving(old) {
+    if heap.must_move(old) {
         done.moved(list::LEN);
     }
     let mem = heap.mem.clone();
     Chunk::read(&mem, heap.get(cell)?)?.each_long(&mem, &mut |_, place, blob| {
-        if !heap.alloc.is_leaving(blob) {
+        if !heap.must_move(blob) {
             return Ok(());
         }
         match Record::read(&mem, blob).map(|record| record.len()) {

@@ -5,15 +5,17 @@
 //! on it is no longer content, so when it is worked off differs between replicas and may.
 
 use super::expiry::Deadlines;
-use super::{Cell, Store};
+use super::{Cell, Db, Store, View, trees_of_row};
 use crate::alloc::Leaked;
 use crate::alloc::room::SLABS_FOR_SNAPSHOTS;
 use crate::blob::{Chunks, Record, Value};
 use crate::btree::chunk_len;
+use crate::databases;
 use crate::error::{Result, StoreError};
 use crate::heap::{Offset, expect};
 use crate::layout::pool::{
-    self as layout, BIRTH_MASK, HEADER, OFFSET_MASK, btree, derived, dropped, kind, root, slots,
+    self as layout, BIRTH_MASK, HEADER, OFFSET_BITS, OFFSET_MASK, btree, derived, dropped, kind,
+    root, slots, state,
 };
 use crate::list::{self, Sequence};
 use crate::order::Order;
@@ -31,20 +33,40 @@ const WAITING_RECYCLES: usize = 1024;
 pub(crate) struct Pile {
     /// Holds the first page, in an owned block; `None` for the live root's list.
     cell: Option<Cell>,
-    /// Only what was born after this epoch is freed: a snapshot sees the rest. What is freed is
-    /// seen by none. 0 for trees that were cut off the live root, of which all is to go, and
-    /// snapshots may see any of it.
+    /// Only what was born after this epoch is freed: a snapshot or a fork sees the rest.
     since: u64,
+    /// No snapshot of everything sees what is freed, or the list itself.
+    is_unseen: bool,
 }
 
 impl Pile {
-    /// The live root's.
-    pub(crate) const LIVE: Pile = Pile { cell: None, since: 0 };
+    /// The live root's. While a database that descends from a fork is changed, it stands for that database's list.
+    pub(crate) const LIVE: Pile = Pile { cell: None, since: 0, is_unseen: false };
 
     /// Of a root that a rollback to the snapshot of epoch `since` left.
     pub(crate) fn abandoned(cell: Cell, since: u64) -> Pile {
-        Pile { cell: Some(cell), since }
+        Pile { cell: Some(cell), since, is_unseen: true }
     }
+
+    /// Of a database or a fork, whose parent has the epoch `since`.
+    pub(crate) fn of_state(cell: Cell, since: u64) -> Pile {
+        Pile { cell: Some(cell), since, is_unseen: false }
+    }
+}
+
+/// What kind of tree an entry is.
+pub(crate) fn kind_of(what: u64) -> u64 {
+    what & ((1 << dropped::KIND_BITS) - 1)
+}
+
+/// The epoch up to which the blocks of an entry belong to a fork.
+pub(crate) fn since_of(what: u64) -> u64 {
+    what >> dropped::KIND_BITS
+}
+
+/// Whether an entry is freed together with the block that leads to it.
+fn is_small(what: u64) -> bool {
+    matches!(kind_of(what), dropped::BLOB | dropped::CHUNK | dropped::BLOCK)
 }
 
 impl Store {
@@ -57,14 +79,26 @@ impl Store {
         if let Some(cell) = pile.cell {
             return Ok(cell);
         }
+        if self.heap.shared_upto != 0
+            && let Some(entered) = &self.entered
+        {
+            return Ok(Cell::new(entered.at, state::UNSORTED));
+        }
         self.own_root()?;
         Ok(self.dropped_cell())
     }
 
     fn own_page(&mut self, pile: Pile, cell: Cell) -> Result<Offset> {
-        match pile.cell {
-            Some(_) => self.heap.own_unseen_at(cell, dropped::LEN),
-            None => self.heap.own_at(cell, dropped::LEN),
+        match pile.is_unseen {
+            true => self.heap.own_unseen_at(cell, dropped::LEN),
+            false => self.heap.own_at(cell, dropped::LEN),
+        }
+    }
+
+    fn free_of(&mut self, pile: Pile, at: Offset, len: usize) -> Result<()> {
+        match pile.is_unseen {
+            true => self.heap.free_unseen(at, len),
+            false => self.heap.free(at, len),
         }
     }
 
@@ -76,6 +110,11 @@ impl Store {
     /// Puts a tree on the list.
     pub(crate) fn drop_tree(&mut self, pile: Pile, pointer: u64, what: u64) -> Result<()> {
         self.dropped_trees += u64::from(!self.is_on_trial());
+        self.push_tree(pile, pointer, what)
+    }
+
+    /// The same for a tree that is not counted as cut off.
+    pub(crate) fn push_tree(&mut self, pile: Pile, pointer: u64, what: u64) -> Result<()> {
         let cell = self.own_pile(pile)?;
         let (mut page, mut count) = self.own_counted_page(pile, cell)?.unwrap_or_default();
         if page == 0 || count == dropped::ENTRIES {
@@ -119,10 +158,10 @@ impl Store {
     }
 
     /// Takes one piece of a list apart. What cannot be read of it leaks; without room nothing has
-    /// changed.
-    pub(crate) fn free_next(&mut self, pile: Pile) -> Result<()> {
+    /// changed. Returns the trees that were left alone because they are older.
+    pub(crate) fn free_next(&mut self, pile: Pile) -> Result<Vec<(u64, u64)>> {
         let cell = self.own_pile(pile)?;
-        let Some((page, count)) = self.own_counted_page(pile, cell)? else { return Ok(()) };
+        let Some((page, count)) = self.own_counted_page(pile, cell)? else { return Ok(Vec::new()) };
         let last = count - 1;
         let pointer = self.heap.get(entry_cell(page, last, 0))?;
         let what = self.heap.get(entry_cell(page, last, 1))?;
@@ -131,10 +170,7 @@ impl Store {
         let mut fresh = self.make_pages(cut.trees.len().saturating_sub(dropped::ENTRIES - last))?;
         // From here on nothing is made any more.
         for (at, len) in cut.blocks {
-            let freed = match pile.since {
-                0 => self.heap.free(at, len),
-                _ => self.heap.free_unseen(at, len),
-            };
+            let freed = self.free_of(pile, at, len);
             self.or_leak(freed, at)?;
         }
         let (mut page, mut count) = (page, last);
@@ -151,14 +187,11 @@ impl Store {
             self.heap.set_count(page, count as u32)?;
         }
         if count > 0 {
-            return self.heap.set_count(page, count as u32);
+            return self.heap.set_count(page, count as u32).map(|()| cut.older);
         }
         let next = self.heap.get(Cell::new(page, HEADER / 8))?;
         self.heap.set(cell, next)?;
-        match pile.cell {
-            Some(_) => self.heap.free_unseen(page, dropped::LEN),
-            None => self.heap.free(page, dropped::LEN),
-        }
+        self.free_of(pile, page, dropped::LEN).map(|()| cut.older)
     }
 
     /// Empty pages for so many trees.
@@ -179,8 +212,8 @@ impl Store {
     /// Notes what a piece comes to when it is taken apart; what is damaged of it leaks.
     fn cut_piece(&mut self, pile: Pile, pointer: u64, what: u64, cut: &mut Cut) {
         let at = pointer & OFFSET_MASK;
-        let piece = match self.is_older(pile, at) {
-            Ok(true) => return,
+        let piece = match self.is_older(pile.since.max(since_of(what)), at) {
+            Ok(true) => return cut.older.push((pointer, what)),
             is_older => is_older.and_then(|_| self.piece(pointer, what)),
         };
         let piece = match piece {
@@ -190,16 +223,16 @@ impl Store {
         };
         cut.blocks.push((piece.at, piece.len));
         for (pointer, what) in piece.below {
-            match what {
-                dropped::BLOB | dropped::CHUNK => self.cut_piece(pile, pointer, what, cut),
-                _ => cut.trees.push((pointer, what)),
+            match is_small(what) {
+                true => self.cut_piece(pile, pointer, what, cut),
+                false => cut.trees.push((pointer, what)),
             }
         }
     }
 
-    /// Whether a snapshot sees a block of a pile, of which it is to see nothing.
-    fn is_older(&self, pile: Pile, at: Offset) -> Result<bool> {
-        Ok(pile.since > 0 && self.mem().word(at)? & BIRTH_MASK <= pile.since)
+    /// Whether the block was born by the epoch of a snapshot or a fork; 0 is none.
+    fn is_older(&self, since: u64, at: Offset) -> Result<bool> {
+        Ok(since > 0 && self.mem().word(at)? & BIRTH_MASK <= since)
     }
 
     /// Goes on where damage has kept the block at `at` from being freed: it leaks.
@@ -223,7 +256,7 @@ impl Store {
 
     /// Whether dropped trees or snapshots wait to be freed.
     pub fn has_dropped(&self) -> bool {
-        self.has_sortable_garbage() || !self.none_dropped().unwrap_or(true)
+        self.has_sortable_garbage() || self.has_unsettled() || !self.none_dropped().unwrap_or(true)
     }
 
     /// Whether snapshots that were dropped have left something that can be dealt with.
@@ -264,7 +297,14 @@ impl Store {
         let mut waits = false;
         if !self.none_dropped()? {
             match self.ensure_notes(self.heap.keep_upto > 0) {
-                Ok(()) => return self.free_next(Pile::LIVE).map(|()| true),
+                Ok(()) => return self.free_next(Pile::LIVE).map(|_| true),
+                Err(StoreError::Full) => waits = true,
+                Err(error) => return Err(error),
+            }
+        }
+        if !waits && self.has_unsettled() {
+            match self.ensure_notes(self.heap.keep_upto > 0) {
+                Ok(()) => return self.settle_next().map(|()| true),
                 Err(StoreError::Full) => waits = true,
                 Err(error) => return Err(error),
             }
@@ -309,20 +349,13 @@ impl Store {
     }
 
     /// Frees a block and puts what hangs below it on the list.
-    pub(crate) fn free_piece(&mut self, pile: Pile, pointer: u64, what: u64) -> Result<()> {
-        if self.is_older(pile, pointer & OFFSET_MASK)? {
-            return Ok(());
-        }
+    pub(crate) fn free_piece(&mut self, pointer: u64, what: u64) -> Result<()> {
         let Some(piece) = self.piece(pointer, what)? else { return Ok(()) };
-        if pile.since == 0 {
-            self.heap.free(piece.at, piece.len)?;
-        } else {
-            self.heap.free_unseen(piece.at, piece.len)?;
-        }
+        self.heap.free(piece.at, piece.len)?;
         for (pointer, what) in piece.below {
-            match what {
-                dropped::BLOB | dropped::CHUNK => self.free_piece(pile, pointer, what)?,
-                _ => self.drop_tree(pile, pointer, what)?,
+            match is_small(what) {
+                true => self.free_piece(pointer, what)?,
+                false => self.drop_tree(Pile::LIVE, pointer, what)?,
             }
         }
         Ok(())
@@ -330,26 +363,36 @@ impl Store {
 
     /// Frees a blob; what hangs below it goes to the dropped trees.
     pub(crate) fn free_blob(&mut self, at: Offset) -> Result<()> {
-        self.free_piece(Pile::LIVE, at, dropped::BLOB)
+        self.free_piece(at, dropped::BLOB)
     }
 
     /// What a pointer leads to, and what hangs below that; `None` when it leads nowhere.
+    ///
+    /// Lists are worked off from their end. The births of a fork's blocks are read while its descendants are taken
+    /// apart, so a fork stands before them, and older pages stand before the trees on a newer one.
     pub(crate) fn piece(&self, pointer: u64, what: u64) -> Result<Option<Piece>> {
         let (mem, at) = (self.mem(), pointer & OFFSET_MASK);
         if at == 0 {
             return Ok(None);
         }
         let mut below = Vec::new();
+        let (since, what) = (since_of(what), kind_of(what));
         let len = match what {
             dropped::ROOT => self.below_root(at, &mut below)?,
-            dropped::DERIVED => {
-                mem.verify(at, derived::LEN)?;
-                expect(mem, at, kind::DERIVED, "what follows from databases")?;
-                let mut rows = (0..derived::DATABASES).map(derived::row);
-                rows.try_for_each(|row| self.below_row(at, row, &mut below))?;
-                derived::LEN
+            dropped::BLOCK => {
+                let len = (pointer >> OFFSET_BITS) as usize;
+                if !(HEADER..=layout::BLOCK_MAX).contains(&len) {
+                    return Err(StoreError::corrupt("a block of a length that none has", at));
+                }
+                len
             }
+            dropped::TABLE..=dropped::UNSETTLED => databases::piece(mem, at, what, &mut below)?,
             dropped::PAGES => self.below_page(at, &mut below)?,
+            dropped::BARE_PAGES => {
+                self.page_count(at)?;
+                below.push((self.heap.get(Cell::new(at, HEADER / 8))?, what));
+                dropped::LEN
+            }
             dropped::SLOTS_HIGH => {
                 mem.verify(at, slots::HIGH_LEN)?;
                 expect(mem, at, kind::SLOTS_HIGH, "a block of slots")?;
@@ -417,6 +460,9 @@ impl Store {
             _ => return Err(StoreError::corrupt("a dropped tree of a kind nobody knows", at)),
         };
         below.retain(|&(pointer, _)| pointer & OFFSET_MASK != 0);
+        if since > 0 {
+            below.iter_mut().for_each(|(_, what)| *what |= since << dropped::KIND_BITS);
+        }
         Ok(Some(Piece { at, len, below }))
     }
 
@@ -424,26 +470,26 @@ impl Store {
     fn below_root(&self, at: Offset, below: &mut Vec<(u64, u64)>) -> Result<usize> {
         self.mem().verify(at, root::LEN)?;
         expect(self.mem(), at, kind::ROOT, "the root of all databases")?;
-        (0..root::DATABASES).try_for_each(|db| self.below_row(at, root::row(db), below))?;
-        below.push((self.heap.get(Cell::new(at, root::DERIVED))?, dropped::DERIVED));
+        below.push((self.heap.get(Cell::new(at, root::TABLE))?, dropped::TABLE));
+        let view = View::new(self.mem(), at, self.hash_key);
+        for db in Db::fixed() {
+            let Some(row) = view.row(db)? else { continue };
+            let since = view.shared_upto(db)? << dropped::KIND_BITS;
+            below.extend(trees_of_row(self.mem(), row)?.map(|(tree, what)| (tree, what | since)));
+        }
+        let derived = self.heap.get(Cell::new(at, root::DERIVED))?;
+        below.push((derived | (derived::LEN as u64) << OFFSET_BITS, dropped::BLOCK));
         below.push((self.heap.get(Cell::new(at, root::DROPPED))?, dropped::PAGES));
         Ok(root::LEN)
     }
 
-    /// The trees of a database.
-    fn below_row(&self, at: Offset, row: usize, below: &mut Vec<(u64, u64)>) -> Result<()> {
-        for (word, what) in [(root::SLOTS, dropped::SLOTS_HIGH), (root::EXPIRY, dropped::EXPIRY)] {
-            below.push((self.heap.get(Cell::new(at, row + word))?, what));
-        }
-        Ok(())
-    }
-
     fn below_page(&self, page: Offset, below: &mut Vec<(u64, u64)>) -> Result<usize> {
-        for index in 0..self.page_count(page)? {
+        let count = self.page_count(page)?;
+        below.push((self.heap.get(Cell::new(page, HEADER / 8))?, dropped::PAGES));
+        for index in 0..count {
             let pointer = self.heap.get(entry_cell(page, index, 0))?;
             below.push((pointer, self.heap.get(entry_cell(page, index, 1))?));
         }
-        below.push((self.heap.get(Cell::new(page, HEADER / 8))?, dropped::PAGES));
         Ok(dropped::LEN)
     }
 
@@ -466,10 +512,11 @@ impl Store {
         let (mut pages, mut trees) = (Vec::new(), Vec::new());
         let mut page = first & OFFSET_MASK;
         while page != 0 {
+            let first = trees.len();
             self.below_page(page, &mut trees)?;
             pages.push(page);
-            // The last one leads to the next page.
-            page = trees.pop().map_or(0, |(next, _)| next & OFFSET_MASK);
+            // The first one leads to the next page.
+            page = trees.remove(first).0 & OFFSET_MASK;
         }
         Ok((pages, trees))
     }
@@ -487,6 +534,8 @@ struct Cut {
     blocks: Vec<(Offset, usize)>,
     /// Trees that hang below them.
     trees: Vec<(u64, u64)>,
+    /// Trees that are left alone.
+    older: Vec<(u64, u64)>,
 }
 
 /// A block of a tree that is taken apart, and the pointers in it with what they lead to.

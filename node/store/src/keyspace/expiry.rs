@@ -59,6 +59,9 @@ impl Store {
     pub(super) fn note_deadline(&mut self, db: Db, key: &Key<'_>, deadline_ms: u64) -> Result<()> {
         let cell = self.deadlines_cell(db)?;
         let entry = [deadline_ms, u64::from(key.slot.get()), key.hash];
+        if let Some(entered) = &mut self.entered {
+            entered.due_ms = entered.due_ms.min(deadline_ms & !OF_FIELDS);
+        }
         let sharers = Deadlines::get(&self.heap.mem, self.heap.get(cell)?, &entry)?;
         let count = sharers.map_or(0, |[count]| count) + 1;
         Deadlines::insert(&mut self.heap, cell, &entry, &[count]).map(|_| ())
@@ -84,13 +87,13 @@ impl Store {
 }
 
 impl<'a> View<'a> {
-    /// The key with the earliest deadline at or before `now_ms`, over all databases.
+    /// The key with the earliest deadline at or before `now_ms`, over the databases 0 to 15 and the hidden ones.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the expiry tree and the keys disagree.
     pub fn next_expired(&self, now_ms: u64) -> Result<Option<(Db, Vec<u8>)>> {
         let mut earliest: Option<([u64; 3], Db)> = None;
-        for db in Db::all() {
+        for db in Db::fixed() {
             let tree = self.row_word(db, root::EXPIRY)?;
             if let Some((entry, _)) = Deadlines::seek(self.mem, tree, &[0; 3])?
                 && entry[0] <= now_ms.min(OF_FIELDS - 1)

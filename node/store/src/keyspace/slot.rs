@@ -83,12 +83,16 @@ impl<'a> View<'a> {
 }
 
 impl Store {
-    /// Empties a slot of a database. Its keys are freed later, piece by piece; their deadlines are taken out
+    /// Empties a slot of one of the databases 0 to 15. Its keys are freed later, piece by piece; their deadlines are taken out
     /// now, one by one.
     ///
     /// # Errors
     /// [`crate::StoreError::Full`] when not even the reserve has room; [`crate::StoreError::Corrupt`].
     pub fn drop_slot(&mut self, db: Db, slot: SlotId) -> Result<()> {
+        self.within(db, |store| store.drop_slot_within(db, slot))
+    }
+
+    fn drop_slot_within(&mut self, db: Db, slot: SlotId) -> Result<()> {
         let trie = self.view().trie_of(db, slot)?;
         if trie == 0 {
             return Ok(());

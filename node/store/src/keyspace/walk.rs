@@ -15,6 +15,8 @@ use crate::trie::{Position, visit_from};
 pub type Visit<'v, 'a> = dyn FnMut(&Record<'a>) -> Result<bool> + 'v;
 
 const SLOTS: u64 = (slots::FANOUT * slots::FANOUT) as u64;
+/// Keys of one trie that are counted through to draw one of them.
+const COUNTED_KEYS_MAX: u64 = 1024;
 /// Bits of a hash that a cursor keeps; those above them say at which slot it stands.
 pub const CURSOR_HASH_BITS: u32 = 48;
 
@@ -62,7 +64,7 @@ impl<'a> View<'a> {
         cursor: u64,
         mut visit: impl FnMut(u64, Record<'a>),
     ) -> Result<()> {
-        let mut slot = cursor >> CURSOR_HASH_BITS;
+        let mut slot = if db.is_flat() { 0 } else { cursor >> CURSOR_HASH_BITS };
         // In whatever slot: in few that hold many keys each, the first of all would always be drawn.
         let from = cursor << (64 - CURSOR_HASH_BITS);
         let mut is_found = false;
@@ -122,6 +124,9 @@ impl<'a> View<'a> {
     /// The first slot at or after `slot` that has keys, and its trie.
     pub(crate) fn next_slot(&self, db: Db, slot: u64) -> Result<Option<(u64, u64)>> {
         let high = self.row_word(db, root::SLOTS)?;
+        if db.is_flat() {
+            return Ok((slot == 0 && high != 0).then_some((0, high)));
+        }
         let mut slot = slot;
         while high != 0 && slot < SLOTS {
             let fanout = slots::FANOUT as u64;
@@ -141,7 +146,8 @@ impl<'a> View<'a> {
         Ok(None)
     }
 
-    /// A key drawn by `seed`: every key is as likely as any other.
+    /// A key drawn by `seed`: every key is as likely as any other. In a large database with one trie, the key is the
+    /// next one after a hash that is drawn, so a key after a wide gap is more likely.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when something on the way is not what it should be.
@@ -149,6 +155,9 @@ impl<'a> View<'a> {
         let keys = self.len(db);
         if keys == 0 {
             return Ok(None);
+        }
+        if db.is_flat() && keys > COUNTED_KEYS_MAX {
+            return self.first_from(db, seed >> (64 - CURSOR_HASH_BITS));
         }
         let mut rank = seed % keys;
         let mut slot = 0;
@@ -161,6 +170,20 @@ impl<'a> View<'a> {
             slot = found + 1;
         }
         Err(StoreError::corrupt("a database with fewer keys than it counts", self.root))
+    }
+
+    /// The first key at or after a cursor; after the last key, the first of all.
+    fn first_from(&self, db: Db, cursor: u64) -> Result<Option<Record<'a>>> {
+        let mut first = None;
+        for from in [cursor, 0] {
+            if first.is_none() {
+                self.scan(db, from, &mut |record| {
+                    first = first.or(Some(*record));
+                    Ok(false)
+                })?;
+            }
+        }
+        Ok(first)
     }
 
     fn nth_of_slot(&self, trie: u64, rank: u64) -> Result<Option<Record<'a>>> {

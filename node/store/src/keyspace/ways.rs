@@ -48,11 +48,15 @@ mod known {
     pub const DROPPED: u64 = ROOT + 1;
     pub const DEADLINES: u64 = ROOT + 2;
     /// Tables of slots, of which each database has one above, here, and 128 below, behind it.
-    pub fn tables(db: u16) -> u64 {
-        ROOT | u64::from(db + 1) << 32
+    pub fn tables(db: u64) -> u64 {
+        ROOT | crate::hash::mix(db.wrapping_add(1)) << 17
+    }
+    /// The way to its root block.
+    pub fn block(db: u64) -> u64 {
+        tables(db) + (1 << 8)
     }
     /// The first leaf of a slot, behind those.
-    pub fn first_leaf(db: u16, slot: u16) -> u64 {
+    pub fn first_leaf(db: u64, slot: u16) -> u64 {
         tables(db) + (1 << 16) + u64::from(slot)
     }
 }
@@ -106,9 +110,13 @@ impl Ways {
     fn keys(&mut self, view: &View<'_>, db: Db, key: &Key<'_>) -> Result<(u64, u64)> {
         let (slot, tables) = (key.slot.get() as usize, known::tables(db.0));
         let low = tables + 1 + (slot / slots::FANOUT) as u64;
-        let mut bytes = self.first(known::ROOT, root::LEN + MEANWHILE_BYTES as usize)
-            + self.first(tables, slots::HIGH_LEN)
-            + self.first(low, slots::LOW_LEN);
+        let mut bytes = self.first(known::ROOT, root::LEN + MEANWHILE_BYTES as usize);
+        if !db.is_flat() {
+            bytes += self.first(tables, slots::HIGH_LEN) + self.first(low, slots::LOW_LEN);
+        }
+        if view.may_have_block(db) && self.seen.insert(known::block(db.0)) {
+            bytes += crate::databases::WAY_BYTES;
+        }
         let end = trie::way(view.mem, view.trie_of(db, key.slot)?, key.hash, |at, len| {
             let copies = if len == LEAF_LEN { 1 } else { DIRECTORY_COPIES };
             bytes += self.first(at, len) * copies;

@@ -45,7 +45,8 @@ pub const INCOMPAT: u32 = FILLS_LIMIT
     | NEWER_STREAMS
     | DERIVED
     | JSON
-    | NUMBERED_FIELDS;
+    | NUMBERED_FIELDS
+    | DATABASES;
 /// That of them which a pool gets when its group's memory limit admits content up to itself: an older
 /// build would refuse writes that the other replicas take.
 pub const FILLS_LIMIT: u32 = 1;
@@ -67,6 +68,8 @@ pub const DERIVED: u32 = 128;
 pub const JSON: u32 = 256;
 /// And that which it gets with the first field of a hash that has a number, which an older build would take for damage.
 pub const NUMBERED_FIELDS: u32 = 512;
+/// The pool has a table of databases, whose keys an older build would not see.
+pub const DATABASES: u32 = 1024;
 /// Features without which a build may only read the pool.
 pub const RO_COMPAT: u32 = 0;
 
@@ -304,6 +307,12 @@ pub mod kind {
     pub const GARBAGE: u8 = 15;
     /// Rows of what follows from the keys of each database.
     pub const DERIVED: u8 = 16;
+    /// The table of databases, and their sums.
+    pub const TABLE: u8 = 17;
+    /// The root block of a database.
+    pub const DATABASE: u8 = 18;
+    /// A state that several databases descend from.
+    pub const FORK: u8 = 19;
 }
 
 /// Pointers are a 48-bit offset below a 16-bit tag.
@@ -319,7 +328,8 @@ pub const BIRTH_MASK: u64 = (1 << 48) - 1;
 ///  16 + 40 d   database d of 17: {slots, keys, keys with a deadline, bytes, expiry tree}
 /// 696          dropped trees
 /// 704          bit i: the shard's setting i is not its default
-/// 712 + 8 i    setting i of 14, 0 where it is its default
+/// 712 + 8 i    setting i of 13, 0 where it is its default
+/// 816          the table of databases, see `table`; bit d of the tag: database d has a root block
 /// 824          what follows from the keys of databases, see `derived`; 0 = nothing
 /// ```
 /// What a setting means is the engine's business: they lie here because they decide what operations
@@ -343,8 +353,9 @@ pub mod root {
     pub const DROPPED: usize = 2 + DATABASES * ROW_WORDS;
     pub const SETTINGS_GIVEN: usize = DROPPED + 1;
     pub const SETTINGS: usize = SETTINGS_GIVEN + 1;
-    pub const SETTINGS_MAX: usize = 14;
-    pub const DERIVED: usize = SETTINGS + SETTINGS_MAX;
+    pub const SETTINGS_MAX: usize = 13;
+    pub const TABLE: usize = SETTINGS + SETTINGS_MAX;
+    pub const DERIVED: usize = TABLE + 1;
     pub const LEN: usize = 832;
     const _: () = assert!((DERIVED + 1) * 8 == LEN);
 }
@@ -361,6 +372,80 @@ pub mod derived {
         2 + db * ROW_WORDS
     }
     pub const LEN: usize = row(DATABASES) * 8;
+}
+
+/// The table of databases: three B+trees, and sums over the databases that have no row in the root.
+///
+/// ```text
+///  16  blocks         {place -> root block or fork}
+///  24  due            {ms, database}: the leader has something to do for the database then
+///  32  unsettled      {place}: background work waits there
+///  40  forks          how many were ever made
+///  48  databases      56 snapshots      64 keys      72 keys with a deadline
+///  80  content bytes  88 content bytes of derived data
+/// ```
+/// A fork's place is its serial number. A database's place has the top bit set, its unit from bit 48 on, the upper
+/// 17 bits of its family from bit 21 on, and its number in the family below them.
+pub mod table {
+    #![allow(missing_docs)]
+    pub const BLOCKS: usize = 2;
+    pub const DUE: usize = 3;
+    pub const UNSETTLED: usize = 4;
+    pub const FORKS: usize = 5;
+    pub const DATABASES: usize = 6;
+    pub const SNAPSHOTS: usize = 7;
+    pub const KEYS: usize = 8;
+    pub const EXPIRES: usize = 9;
+    pub const BYTES: usize = 10;
+    pub const DERIVED_BYTES: usize = 11;
+    pub const LEN: usize = 96;
+}
+
+/// The root block of a database, and a fork. Both begin with a state: keys, and where they descend from.
+///
+/// ```text
+///  16  a row for the keys            56  a row for derived data; both are zero for the databases 0 to 15
+///  96  the place of the parent fork  104 the parent's epoch; both are zero without a parent
+/// 112  left: pages of dropped trees that the parent sees and this state does not
+/// 120  unsorted: the same, with blocks among them that are newer than the parent
+///
+/// fork      128 children   136 the XOR of their places
+/// database  header: aux = role, count = length of the name
+///           128 number     136 due_ms, 0 = never      144 used_ms      152 made_ms      160 ttl_ms
+///           168 limit bytes                           176 inherited bytes
+///           184 content bytes of relatives u48, relatives u16
+///           192 origin u24, next member u24, policy u8
+///           200 snapshots to keep u16, branches at most u16            208 name
+/// ```
+/// In the row of a family from 16 on, a trie stands in the place of the slots.
+pub mod state {
+    #![allow(missing_docs)]
+    use super::root::ROW_WORDS;
+
+    pub const KEYS_ROW: usize = 2;
+    pub const DERIVED_ROW: usize = KEYS_ROW + ROW_WORDS;
+    pub const PARENT: usize = DERIVED_ROW + ROW_WORDS;
+    pub const PARENT_EPOCH: usize = PARENT + 1;
+    pub const LEFT: usize = PARENT + 2;
+    pub const UNSORTED: usize = PARENT + 3;
+
+    pub const CHILDREN: usize = 16;
+    pub const CHILDREN_XOR: usize = 17;
+    pub const FORK_LEN: usize = 144;
+
+    pub const NUMBER: usize = 16;
+    pub const DUE_MS: usize = 17;
+    pub const USED_MS: usize = 18;
+    pub const MADE_MS: usize = 19;
+    pub const TTL_MS: usize = 20;
+    pub const LIMIT_BYTES: usize = 21;
+    pub const INHERITED_BYTES: usize = 22;
+    pub const RELATIVES: usize = 23;
+    pub const MEMBERS: usize = 24;
+    pub const COUNTS: usize = 25;
+    pub const LEN: usize = 208;
+    pub const NAME_MAX: usize = 255;
+    const _: () = assert!(UNSORTED + 1 == NUMBER && (COUNTS + 1) * 8 == LEN);
 }
 
 /// Slots of a database, 128 x 128.
@@ -498,7 +583,8 @@ pub mod list {
     const _: () = assert!(INLINE_MAX + 6 <= CAPACITY / 2 && CAPACITY * 3 < 1 << 16);
 }
 
-/// A page of the list of dropped trees: {next u64, then count entries of {pointer, what u64}}.
+/// A page of the list of dropped trees: {next u64, then count entries of {pointer, what u16, epoch u48}}.
+/// Blocks that were born up to the epoch belong to a fork, and are left alone.
 pub mod dropped {
     #![allow(missing_docs)]
     pub const LEN: usize = 528;
@@ -527,8 +613,22 @@ pub mod dropped {
     pub const BLOB: u64 = 11;
     /// A chunk of a long value: freed with the node that leads to it.
     pub const CHUNK: u64 = 12;
-    /// What follows from the keys of databases, under a root that a rollback left.
-    pub const DERIVED: u64 = 13;
+    /// One block, without what it points to. The pointer's tag is its length.
+    pub const BLOCK: u64 = 14;
+    /// The table of databases.
+    pub const TABLE: u64 = 15;
+    /// Its tree of root blocks and forks.
+    pub const STATES: u64 = 16;
+    /// A root block or a fork.
+    pub const STATE: u64 = 17;
+    /// Its tree of due times.
+    pub const DUE: u64 = 18;
+    /// Its tree of unsettled places.
+    pub const UNSETTLED: u64 = 19;
+    /// Pages of a list, without the trees on them.
+    pub const BARE_PAGES: u64 = 20;
+    /// The bits that say which of these an entry is.
+    pub const KIND_BITS: u32 = 16;
 }
 
 /// Snapshots, in blocks that no snapshot sees. The superblock leads to the catalogue.

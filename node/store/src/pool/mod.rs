@@ -18,10 +18,11 @@ pub use superblock::{Chosen, Copy, CopyLook, Superblock, choose, look_at_superbl
 use crate::alloc::record::Committed;
 use crate::alloc::{Alloc, Usage};
 use crate::blob::{LongValue, Record, Value};
+use crate::databases::Entered;
 use crate::error::{Corrupt, Result, StoreError};
 use crate::evacuate::Fruitless;
 use crate::heap::Heap;
-use crate::keyspace::{View, check_root};
+use crate::keyspace::{Db, View, check_root};
 use crate::layout::pool::{
     self, BIRTH_MASK, EXTENT, OFFSET_MASK, SUPERBLOCK_AT, capacity_within, file_bytes, sb,
 };
@@ -114,6 +115,8 @@ pub struct Store {
     pub(crate) draining: bool,
     /// What leads to the garbage of snapshots is damaged: it stays where it is.
     pub(crate) is_garbage_stuck: bool,
+    /// The same of the forks of databases.
+    pub(crate) are_forks_stuck: bool,
     /// Somebody waits for room.
     room_wanted: bool,
     /// Reclaiming waits for what has died to be free.
@@ -122,6 +125,8 @@ pub struct Store {
     pub(crate) fruitless: Option<Fruitless>,
     /// Writes that are to be taken back.
     pub(crate) trial: Option<Trial>,
+    /// The database with a root block that is being changed.
+    pub(crate) entered: Option<Entered>,
 }
 
 /// Epochs that readers hold.
@@ -320,10 +325,12 @@ impl Store {
             cut_epoch: sb.ceiling + 1,
             draining: false,
             is_garbage_stuck: false,
+            are_forks_stuck: false,
             room_wanted: false,
             reclaim_waits: false,
             fruitless: None,
             trial: None,
+            entered: None,
         }
     }
 
@@ -604,10 +611,11 @@ impl Store {
 
     /// Whether the places of a record's blocks are free again soon after it was deleted: not while
     /// a snapshot sees them, or somebody who holds a root.
-    pub fn frees_room(&self, record: &Record<'_>) -> bool {
+    pub fn frees_room(&self, db: Db, record: &Record<'_>) -> bool {
         let oldest = self.pins.held.lock().keys().next().copied();
         let birth = self.heap.mem.word(record.offset()).map_or(0, |word| word & BIRTH_MASK);
-        birth > self.heap.keep_upto && oldest.is_none_or(|held| birth > held)
+        let shared_upto = self.view().shared_upto(db).unwrap_or(0);
+        birth > self.heap.keep_upto.max(shared_upto) && oldest.is_none_or(|held| birth > held)
     }
 }
 

@@ -7,7 +7,6 @@
 
 use super::chunk;
 use super::{Export, Head, TransferError, half, word};
-use crate::keyspace::Db;
 use crate::layout::backup::{INCOMPAT, ONE, SEVERAL, VERSION, end, header};
 use crate::layout::transfer;
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
@@ -42,7 +41,7 @@ impl BackupAbout {
     pub fn of(export: &Export, id: [u8; 16], written_by: &str, begun_ms: u64) -> BackupAbout {
         let (view, state) = (export.view(), export.head().state());
         // The last database is no client's: arguments are staged there.
-        let keys = (0..Db::COUNT).map(|db| view.len(Db(db))).sum();
+        let keys = view.all_keys();
         BackupAbout {
             id,
             written_by: written_by.to_owned(),

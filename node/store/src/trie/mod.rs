@@ -11,7 +11,7 @@ mod tests;
 mod walk;
 
 pub use walk::{Node, Position, node, visit_from};
-pub(crate) use walk::{entries, leaf_at};
+pub(crate) use walk::{entries, leaf_at, unshared_leaf_at};
 
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset, expect};

@@ -55,12 +55,45 @@ pub(crate) fn leaf_at(
     mem: &Mem,
     root: u64,
     hash: u64,
-    block: impl FnMut(Offset),
+    mut block: impl FnMut(Offset),
 ) -> Result<(Option<Offset>, Position)> {
-    let (leaf, depth) = locate(mem, root, hash, block)?;
+    let (leaf, depth) = locate(mem, root, hash, |at| {
+        block(at);
+        true
+    })?;
+    Ok((leaf, behind(hash, depth)))
+}
+
+/// As [`leaf_at`], without what the trie below `other` has too: no leaf then, and the position behind the part that
+/// both share.
+///
+/// # Errors
+/// As [`leaf_at`].
+pub(crate) fn unshared_leaf_at(
+    mem: &Mem,
+    [root, other]: [u64; 2],
+    hash: u64,
+) -> Result<(Option<Offset>, Position)> {
+    // A shared node lies equally deep in both. Below these levels, sharing is only missed.
+    let (mut theirs, mut level) = ([0; 12], 0);
+    locate(mem, other, hash, |at| {
+        theirs[level.min(11)] = at;
+        level += 1;
+        true
+    })?;
+    let mut is_shared = false;
+    let (leaf, depth) = locate(mem, root, hash, |at| {
+        is_shared = theirs.contains(&at);
+        !is_shared
+    })?;
+    Ok((leaf.filter(|_| !is_shared), behind(hash, depth)))
+}
+
+/// Where the hashes end that share `depth` bits with this one.
+#[inline]
+fn behind(hash: u64, depth: u32) -> Position {
     let rest = if depth == 0 { u64::MAX } else { u64::MAX >> 1 >> (depth - 1) };
-    let next = (hash | rest).checked_add(1).map_or(Position::End, Position::At);
-    Ok((leaf, next))
+    (hash | rest).checked_add(1).map_or(Position::End, Position::At)
 }
 
 /// The entries of a leaf, in no order.
@@ -76,12 +109,13 @@ pub(crate) fn entries(mem: &Mem, leaf: Offset) -> Result<([Offset; LEAF_ENTRIES]
     Ok((entries, count))
 }
 
-/// The leaf whose range contains `hash`, and the number of bits its hashes share.
+/// The leaf whose range contains `hash`, and the number of bits its hashes share. The way ends without a leaf at a
+/// directory for which `block` returns false.
 fn locate(
     mem: &Mem,
     root: u64,
     hash: u64,
-    mut block: impl FnMut(Offset),
+    mut block: impl FnMut(Offset) -> bool,
 ) -> Result<(Option<Offset>, u32)> {
     let (mut word, mut depth, mut k) = (root, 0, 0);
     loop {
@@ -98,7 +132,9 @@ fn locate(
                         directory,
                     ));
                 }
-                block(directory);
+                if !block(directory) {
+                    return Ok((None, depth));
+                }
                 mem.verify(directory, directory_len(bits))?;
                 word = mem.word(directory_word(directory, index_in(hash, depth, bits)).at)?;
                 depth += bits;

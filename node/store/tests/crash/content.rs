@@ -4,7 +4,7 @@ use cairn_store::{Db, Record, Store, StoreError, Type, View};
 use std::collections::BTreeMap;
 
 /// By database and key: the value, spelled out, and the deadline.
-pub type Content = BTreeMap<(u16, Vec<u8>), (Vec<u8>, Option<u64>)>;
+pub type Content = BTreeMap<(u64, Vec<u8>), (Vec<u8>, Option<u64>)>;
 
 /// The live data, each snapshot's, and the last entry applied.
 #[derive(Debug, Clone, PartialEq)]
@@ -62,7 +62,7 @@ fn value(view: &View<'_>, record: &Record<'_>) -> Result<Vec<u8>, StoreError> {
 
 pub fn content(view: View<'_>) -> Result<Content, StoreError> {
     let mut out = Content::new();
-    for db in 0..Db::COUNT {
+    for db in 0..Db::CLASSIC {
         let mut cursor = 0;
         loop {
             cursor = view.scan(Db(db), cursor, &mut |record| {

@@ -54,7 +54,7 @@ fn put(edit: &mut cairn_store::Edit<'_>, model: &mut Kept, rng: &mut Rng) {
 }
 
 /// Makes a key a stream, which may be empty.
-pub fn build(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, Vec<u8>)) {
+pub fn build(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let (deadline_ms, mut kept) = (deadline(rng), Kept::default());
     let (entries, named) = ([0, 3, 200][rng.below(3) as usize], [0, 3, 300][rng.below(3) as usize]);
     let key = store.key(&at.1);
@@ -67,7 +67,7 @@ pub fn build(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, Ve
     model.insert(at, (super::Kept::Stream(kept), deadline_ms));
 }
 
-pub fn edit(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u16, Vec<u8>)) {
+pub fn edit(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let key = store.key(&at.1);
     let Some((super::Kept::Stream(kept), _)) = model.get_mut(&at) else { return };
     let done = store.edit(Db(at.0), &key, |edit| -> Result<(), StoreError> {

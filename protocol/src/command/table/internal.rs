@@ -60,4 +60,7 @@ pub(super) const ROWS: &[Spec] = &[
         .changes(ChangedKeys::Nothing)
         .engine_version(3),
     Spec::read(Id::InternalSearch, "_search", -5, Effort::Documents, Shards::One).engine_version(3),
+    Spec::write(Id::InternalDatabase, "_database", -2, Space::Family, Effort::Keys, Shards::One)
+        .changes(ChangedKeys::Any)
+        .engine_version(3),
 ];

@@ -1,5 +1,6 @@
 //! Rows of the commands on keys of any type, and on whole databases.
 
+use crate::command::databases;
 use crate::command::help;
 use crate::command::id::CommandId as Id;
 use crate::command::newer;
@@ -237,6 +238,7 @@ pub(super) const ROWS: &[Spec] = &[
         )])
         .args(&[Arg::key("key", 0), Arg::key("newkey", 1)]),
     Spec::write(Id::Copy, "copy", -3, Space::Copy, Effort::Keys, Shards::One)
+        .newer_form(3, |argv| databases::names_newer(Id::Copy, argv))
         .flags(Flags::DENYOOM)
         .acl(Categories::KEYSPACE)
         .keys(&[
@@ -372,7 +374,8 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Changes the selected database.")
         .complexity("O(1)")
         .args(&[Arg::value("index", ArgType::Integer)]),
-    Spec::write(Id::SwapDb, "swapdb", 3, Space::Tables, Effort::Short, Shards::Refused)
+    Spec::write(Id::SwapDb, "swapdb", 3, Space::Tables, Effort::Short, Shards::One)
+        .newer_form(3, |argv| databases::names_newer(Id::SwapDb, argv))
         .changes(ChangedKeys::Any)
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
@@ -384,7 +387,8 @@ pub(super) const ROWS: &[Spec] = &[
             from both databases.",
         )
         .args(&[Arg::value("index1", ArgType::Integer), Arg::value("index2", ArgType::Integer)]),
-    Spec::write(Id::Move, "move", 3, Space::OtherDatabase, Effort::Short, Shards::One)
+    Spec::write(Id::Move, "move", 3, Space::OtherDatabase, Effort::Keys, Shards::One)
+        .newer_form(3, |argv| databases::names_newer(Id::Move, argv))
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])

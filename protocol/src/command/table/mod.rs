@@ -2,7 +2,7 @@
 //!
 //! A new command is a row here (and its number in [`CommandId`]) and a handler; arity checks, room in the
 //! pool, watched keys, routing, ACL categories, COMMAND and its documentation follow from the row.
-//! Source: the command reference of Redis 7.2, for all but `cairn`.
+//! Source: the command reference of Redis 7.2, for all but `cairn` and `databases`.
 
 mod acl;
 mod attention;
@@ -10,6 +10,7 @@ mod bitmaps;
 mod cairn;
 mod cluster;
 mod connection;
+mod databases;
 mod diagnostics;
 mod fields;
 mod geo;
@@ -58,6 +59,7 @@ const FAMILIES: &[&[Spec]] = &[
     json::ROWS,
     search::ROWS,
     cairn::ROWS,
+    databases::ROWS,
     internal::ROWS,
 ];
 

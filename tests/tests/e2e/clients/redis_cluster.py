@@ -1,4 +1,4 @@
-"""redis-py's client for Redis Cluster: PORT methods|count.
+"""redis-py's client for Redis Cluster: PORT methods|count|home.
 
 `count` counts keys up until its input ends, and then says how often that was acknowledged."""
 
@@ -104,5 +104,17 @@ def count():
     assert min(counted) > 100, counted
 
 
-{"methods": methods, "count": count}[phase]()
+def home():
+    for number in range(100, 106):
+        r = connect(username=f"tenant{number}", password="secret")
+        same(len(r.get_primaries()), 1)
+        for n in range(50):
+            r.set(f"key:{n}", number)
+        same(r.dbsize(), 50)
+        same(len(list(r.scan_iter(count=7))), 50)
+        same(r.eval("return redis.call('MGET', 'key:1', 'key:2')", 1, "key:0"), [str(number)] * 2)
+    same(connect().dbsize(target_nodes=RedisCluster.PRIMARIES), 0)
+
+
+{"methods": methods, "count": count, "home": home}[phase]()
 print("ok")

@@ -81,7 +81,9 @@ fn a_source_that_is_busy_is_waited_for() {
 
 #[test]
 fn databases_that_the_target_lacks_are_left_out_and_counted() {
-    let Some(scene) = Scene::new(&["--databases", "32"]) else { return };
+    let Some(mut scene) = Scene::new(&["--databases", "32"]) else { return };
+    // With 16 or more it would have them all.
+    scene.node = scene.node.kill9().set("databases", "8").start();
     let mut conn = scene.redis.connect();
     for (db, key) in [("0", "here"), ("20", "there"), ("31", "there too")] {
         ok(&mut conn, &["SELECT", db]);
@@ -113,6 +115,10 @@ fn databases_that_the_target_lacks_are_left_out_and_counted() {
     assert_eq!(ok(&mut target, &["DBSIZE"]).int(), Some(1));
     ok(&mut target, &["SELECT", "1"]);
     assert_eq!(ok(&mut target, &["GET", "later"]).text(), "x");
+
+    scene.node = scene.node.kill9().without("databases").start();
+    cairn(&["import", text(&file), "--to", &scene.to(), "--replace"]).expect("it has all now");
+    assert_eq!(ok(&mut scene.node.connect(), &["CAIRN.IN", "31", "GET", "there too"]).text(), "x");
 }
 
 /// What Redis 4 sends a replica: scripts in the file, and then their digests alone.

@@ -1,32 +1,39 @@
 //! Emptying databases.
 
 use cairn_protocol::WireError;
+use cairn_protocol::command::databases::FAMILY;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Db;
 
 use crate::failure::Outcome;
 use crate::keyspace::WriteContext;
 
-/// FLUSHDB [ASYNC | SYNC]: either way the keys are gone at once and freed later
+/// FLUSHDB [ASYNC | SYNC]: either way the keys are gone at once and freed later. FAMILY at the end empties all that a
+/// user with a home sees as the databases 0 to 15.
 pub(crate) fn flushdb(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    check_mode(argv)?;
-    cx.clear(cx.db)?;
+    let is_family = cx.db.is_flat() && argv[argv.len() - 1].eq_ignore_ascii_case(FAMILY);
+    check_mode(argv, argv.len() - usize::from(is_family))?;
+    match is_family {
+        true => (0..Db::CLASSIC).try_for_each(|member| cx.clear(cx.db.relative(member)))?,
+        false => cx.clear(cx.db)?,
+    }
     w.ok();
     Ok(())
 }
 
 /// FLUSHALL [ASYNC | SYNC]
 pub(crate) fn flushall(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    check_mode(argv)?;
-    (0..Db::COUNT).map(Db).try_for_each(|db| cx.clear(db))?;
+    check_mode(argv, argv.len())?;
+    cx.clear_all()?;
     w.ok();
     Ok(())
 }
 
-fn check_mode(argv: Argv<'_>) -> Outcome {
+/// Checks the first `len` words.
+fn check_mode(argv: Argv<'_>, len: usize) -> Outcome {
     let known =
         |mode: &[u8]| mode.eq_ignore_ascii_case(b"async") || mode.eq_ignore_ascii_case(b"sync");
-    match argv.len() {
+    match len {
         1 => Ok(()),
         2 if known(&argv[1]) => Ok(()),
         _ => Err(WireError::Syntax.into()),

@@ -16,10 +16,8 @@ pub(crate) use restore::Survey;
 pub(super) use restore::restore;
 pub(super) use scan::{clusterscan, keys, scan};
 
-use cairn_protocol::WireError;
-use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, Record, Type};
+use cairn_store::{Record, Type};
 
 use crate::census::Census;
 use crate::failure::Outcome;
@@ -28,23 +26,6 @@ use crate::seed::mix;
 
 /// How often RANDOMKEY draws before it takes the first key that exists.
 const DRAWS_MAX: u64 = 32;
-
-/// The database a client means by `text`, as SELECT, COPY and MOVE read it.
-///
-/// # Errors
-/// Redis's texts for what is no integer, and for what is no database.
-pub fn database_index(text: &[u8]) -> Result<Db, WireError> {
-    let index = parse_i64(text).ok_or(WireError::NotInteger)?;
-    if i32::try_from(index).is_err() {
-        return Err(WireError::Static(
-            "ERR value is out of range, value must between -2147483648 and 2147483647",
-        ));
-    }
-    match u16::try_from(index) {
-        Ok(index) if index < Db::COUNT => Ok(Db(index)),
-        _ => Err(WireError::DbOutOfRange),
-    }
-}
 
 /// DEL key [key ...], and UNLINK: both leave large values to be freed later
 pub(super) fn del(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -153,7 +134,6 @@ pub(super) fn dbsize(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) 
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::*;
     use crate::commands::test::Bench;
 
     #[test]
@@ -207,25 +187,5 @@ mod tests {
             seen.insert(once);
         }
         assert_eq!(seen.len(), 20);
-    }
-
-    #[test]
-    fn database_indexes() {
-        let range = "ERR value is out of range, value must between -2147483648 and 2147483647";
-        let rows: &[(&str, Result<u16, &str>)] = &[
-            ("0", Ok(0)),
-            ("15", Ok(15)),
-            ("16", Err("ERR DB index is out of range")),
-            ("-1", Err("ERR DB index is out of range")),
-            ("65536", Err("ERR DB index is out of range")),
-            ("2147483648", Err(range)),
-            ("abc", Err("ERR value is not an integer or out of range")),
-            ("", Err("ERR value is not an integer or out of range")),
-        ];
-        for (text, wanted) in rows {
-            let got = database_index(text.as_bytes());
-            let got = got.map(|db| db.0).map_err(|error| error.text().into_owned());
-            assert_eq!(got, wanted.map_err(str::to_owned), "{text}");
-        }
     }
 }

@@ -2,10 +2,10 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
+use cairn_protocol::database;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Store};
 
-use super::database_index;
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 
@@ -39,13 +39,17 @@ fn require_existing(cx: &mut WriteContext<'_>, name: &[u8]) -> Outcome {
 
 /// MOVE key db
 pub(crate) fn move_key(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let target = database_index(&argv[2])?;
+    let target = cx.database_to_write(&argv[2])?;
     if target == cx.db {
         return Err(WireError::SameObject.into());
     }
     let key = cx.key(&argv[1]);
     let moves = cx.exists(&key)? && !cx.exists_in(target, &key)?;
     if moves {
+        if target.family() != cx.db.family() {
+            let bytes = cx.find(&key, |record| Ok(Store::counted_bytes(record)))?;
+            cx.admit_to_family(target, bytes.unwrap_or(0))?;
+        }
         cx.rename(&key, target, &key)?;
     }
     w.int(moves.into());
@@ -54,7 +58,7 @@ pub(crate) fn move_key(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
 
 /// COPY source destination [DB destination-db] [REPLACE]
 pub(crate) fn copy(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let (target, replace) = copy_options(cx.db, argv)?;
+    let (target, replace) = copy_options(cx, argv)?;
     let (from, to) = (cx.key(&argv[1]), cx.key(&argv[2]));
     if target == cx.db && from.bytes == to.bytes {
         return Err(WireError::SameObject.into());
@@ -67,7 +71,7 @@ pub(crate) fn copy(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     let taken = cx.exists_in(target, &to)?;
     let copies = match cost {
         Some(cost) if replace || !taken => {
-            cx.reserve(cost)?;
+            cx.reserve_in(target, cost)?;
             cx.copy(&from, target, &to)?;
             true
         }
@@ -77,14 +81,14 @@ pub(crate) fn copy(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     Ok(())
 }
 
-fn copy_options(db: Db, argv: Argv<'_>) -> Outcome<(Db, bool)> {
-    let (mut target, mut replace) = (db, false);
+fn copy_options(cx: &WriteContext<'_>, argv: Argv<'_>) -> Outcome<(Db, bool)> {
+    let (mut target, mut replace) = (cx.db, false);
     let mut args = Args::new(argv, 3);
     while !args.is_empty() {
         if args.keyword("REPLACE") {
             replace = true;
         } else if let Some(index) = args.keyword_with_value("DB") {
-            target = database_index(index)?;
+            target = cx.database_to_write(index)?;
         } else {
             return Err(WireError::Syntax.into());
         }
@@ -95,23 +99,25 @@ fn copy_options(db: Db, argv: Argv<'_>) -> Outcome<(Db, bool)> {
 /// SWAPDB index1 index2
 pub(crate) fn swapdb(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     // Both must be integers before either has to be a database.
-    let first = swap_index(&argv[1], "ERR invalid first DB index")?;
-    let second = swap_index(&argv[2], "ERR invalid second DB index")?;
-    let (first, second) = (first?, second?);
+    for (text, refusal) in
+        [(&argv[1], "ERR invalid first DB index"), (&argv[2], "ERR invalid second DB index")]
+    {
+        if database::parse(text, Db::CLASSIC).is_err_and(|error| error != WireError::DbOutOfRange) {
+            return Err(Failure::reply(refusal));
+        }
+    }
+    let (first, second) = (cx.database_to_write(&argv[1])?, cx.database_to_write(&argv[2])?);
+    if first.is_flat() != second.is_flat() {
+        return Err(Failure::reply(
+            "ERR SWAPDB exchanges two of the databases 0 to 15, or two from 16 on: they are stored differently",
+        ));
+    }
     if first != second {
         cx.swap(first, second)?;
     }
     cx.effects.changed += 1;
     w.ok();
     Ok(())
-}
-
-fn swap_index(text: &[u8], not_integer: &'static str) -> Outcome<Result<Db, WireError>> {
-    match database_index(text) {
-        Ok(db) => Ok(Ok(db)),
-        Err(WireError::DbOutOfRange) => Ok(Err(WireError::DbOutOfRange)),
-        Err(_) => Err(Failure::reply(not_integer)),
-    }
 }
 
 #[cfg(test)]
@@ -229,7 +235,7 @@ mod tests {
             ("SWAPDB x 16", "-ERR invalid first DB index"),
             ("SWAPDB 16 x", "-ERR invalid second DB index"),
             ("SWAPDB 0 16", "-ERR DB index is out of range"),
-            ("SWAPDB 0 99999999999", "-ERR invalid second DB index"),
+            ("SWAPDB 0 99999999999999999999", "-ERR invalid second DB index"),
         ]);
         bench.db = Db(1);
         bench.check(&[("GET a", "$1|2")]);

@@ -44,9 +44,10 @@ pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     if has_passed(deadline_ms, cx.now_ms) {
         cx.remove(&key)?;
     } else {
-        let before = cx.recency.known_of(key.hash);
+        let hash = crate::recency::in_db(cx.db, key.hash);
+        let before = cx.recency.known_of(hash);
         put(cx, &key, content, &survey, deadline_ms)?;
-        cx.recency.backdate(key.hash, before, cx.now_ms, options.idle_seconds, options.uses);
+        cx.recency.backdate(hash, before, cx.now_ms, options.idle_seconds, options.uses);
     }
     w.ok();
     Ok(())

@@ -171,7 +171,7 @@ impl Scripts {
         code: &[u8],
         longest: Duration,
     ) -> Outcome<Result<Library, String>> {
-        let (databases, engine_version) = (Db::COUNT, ENGINE_VERSION);
+        let (databases, engine_version) = (Db::CLASSIC, ENGINE_VERSION);
         let rights = Rights { writes: false, databases, engine_version };
         let mut host = Asked::new(stage, rehearsal, Db(0), rights, None).within(longest);
         let loaded = self.machine.load_library(&mut host, &Script::new(code));

@@ -244,7 +244,7 @@ pub fn count(view: View<'_>) -> u64 {
 
 /// Looks at all names in the hidden database, and at the length of each value.
 pub(super) fn for_each(view: View<'_>, look: &mut dyn FnMut(&[u8], u64)) {
-    let _ = view.scan(Db::STAGE, 0, &mut |record| {
+    let _ = crate::system::scan_but_users(&view, &mut |record| {
         look(&record.key()?, record.value().len());
         Ok(true)
     });

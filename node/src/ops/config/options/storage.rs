@@ -174,7 +174,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "N",
         default: "16",
-        help: "Number of databases that SELECT reaches, 1 to 16",
+        help: "Number of databases that SELECT reaches, 1 to 15; or 16, for any number below 2^31",
         change: Change::AtStart,
         several: false,
         set: |s, text| {

@@ -307,6 +307,7 @@ function holders(status) {
   const add = (sum, one) => { sum.keys += one.keys; sum.bytes += one.bytes; };
   const beginnings = merged(told.map((one) => one?.beginnings), (one) => text(one.name), add);
   const largest = merged(told.map((one) => one?.largest), (one) => `${one.db} ${one.key}`, () => {});
+  const families = merged(told.map((one) => one?.databases), (one) => text(one.db), () => {});
   const sum = (field) => told.reduce((all, one) => all + (number(one?.[field]) || 0), 0);
   const heaviest = (all) => all.sort((a, b) => b.bytes - a.bytes).slice(0, 12);
   if (!sum('all')) return el('p', { class: 'quiet' }, 'There are no keys.');
@@ -317,7 +318,9 @@ function holders(status) {
     table([['Keys that begin with'], ['Keys', 'number'], ['Memory', 'number']], heaviest(beginnings).map((one) =>
       [one.name ? el('code', {}, `${text(one.name)}…`) : 'anything else', count(one.keys), bytes(one.bytes)])),
     table([['Largest keys'], ['Type', 'whole'], ['Database', 'number'], ['Memory', 'number']], heaviest(largest).map((one) =>
-      [el('code', {}, text(one.key)), text(one.type), text(one.db), bytes(one.bytes)]))));
+      [el('code', {}, text(one.key)), text(one.type), text(one.db), bytes(one.bytes)]))),
+  ...(families.length ? [table([['Largest databases'], ['Keys', 'number'], ['Snapshots and branches', 'number'], ['Memory', 'number'], ['Limit', 'number']],
+    heaviest(families).map((one) => [text(one.db), count(one.keys), count(one.relatives), bytes(one.bytes), one.limit_bytes ? bytes(one.limit_bytes) : 'none']))] : []));
 }
 
 function kinds(status) {

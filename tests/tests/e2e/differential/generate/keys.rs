@@ -65,7 +65,8 @@ const PAYLOADS: &[&[u8]] = &[
     b"",
 ];
 
-const DATABASES: &[&str] = &["0", "1", "2", "3", "15", "16", "-1", "x", ""];
+/// The databases from 16 on exist only here.
+const DATABASES: &[&str] = &["0", "1", "2", "3", "15", "-1", "x", ""];
 const SMALL_DATABASES: &[&str] = &["0", "0", "0", "0", "1"];
 
 fn argument(rng: &mut Rng, name: &str) -> Option<Vec<u8>> {

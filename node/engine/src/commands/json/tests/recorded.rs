@@ -118,7 +118,7 @@ impl Session<'_> {
             db: Db(0),
             argv,
             proto: self.proto,
-            databases: Db::COUNT,
+            databases: Db::CLASSIC,
             engine_version: ENGINE_VERSION,
             user: None,
             note_read: None,

@@ -1,0 +1,190 @@
+//! The selected database as a whole: CAIRN.DB.
+
+use std::time::Duration;
+
+use cairn_protocol::number::parse_u64;
+use cairn_protocol::resp::Value;
+
+use super::millis;
+use crate::client::Client;
+use crate::cmd::Cmd;
+use crate::error::Error;
+use crate::reply::{FromValue, List, Pairs, unexpected};
+
+/// What is known of a database, a branch or a snapshot. Fields that a reply lacks are zero.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Database {
+    /// The number by which it is selected.
+    pub db: u64,
+    /// The name of a snapshot.
+    pub name: Vec<u8>,
+    /// Its keys.
+    pub keys: u64,
+    /// What they count as.
+    pub bytes: u64,
+    /// When it was last used, in ms since the Unix epoch.
+    pub used_ms: u64,
+    /// For how long it stays after that; 0 is for ever.
+    pub ttl_ms: u64,
+    /// The branches of its family.
+    pub branches: Vec<u64>,
+}
+
+/// Rules for a database. Those that are None stay as they are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DatabaseRules<'a> {
+    /// For how long it stays after its last use.
+    pub ttl: Option<Duration>,
+    /// What its family may hold.
+    pub max_bytes: Option<u64>,
+    /// Which keys make room, in the words of `maxmemory-policy`.
+    pub policy: Option<&'a str>,
+    /// How many snapshots it keeps.
+    pub keep: Option<u64>,
+    /// How many branches it may have.
+    pub branches: Option<u64>,
+}
+
+/// Another state than the selected database's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Other<'a> {
+    /// Its snapshot of that name.
+    Snapshot(&'a [u8]),
+    /// The database of that number.
+    Database(u64),
+}
+
+/// A page of the keys in which a database differs from another state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Differences {
+    /// Where the next page begins; 0 after the last.
+    pub cursor: u64,
+    /// Keys that only the database has.
+    pub added: Vec<Vec<u8>>,
+    /// Keys with another type, value or deadline.
+    pub changed: Vec<Vec<u8>>,
+    /// Keys that only the other state has.
+    pub removed: Vec<Vec<u8>>,
+}
+
+impl FromValue for Database {
+    fn from_value(value: Value) -> Result<Self, Error> {
+        let mut database = Database::default();
+        for (name, value) in Pairs::<String, Value>::from_value(value)?.0 {
+            match name.as_str() {
+                "db" => database.db = u64::from_value(value)?,
+                "name" => database.name = Vec::from_value(value)?,
+                "keys" => database.keys = u64::from_value(value)?,
+                "bytes" => database.bytes = u64::from_value(value)?,
+                "used-ms" => database.used_ms = u64::from_value(value)?,
+                "ttl-ms" => database.ttl_ms = u64::from_value(value)?,
+                "branches" => database.branches = List::from_value(value)?.0,
+                _ => {}
+            }
+        }
+        Ok(database)
+    }
+}
+
+/// A reply that has a cursor, and `N` lists after it.
+fn page<T: FromValue, const N: usize>(reply: List<Value>) -> Result<(u64, [Vec<T>; N]), Error> {
+    let mut parts = reply.0.into_iter();
+    let cursor = parts.next().and_then(|cursor| cursor.as_bytes().and_then(parse_u64));
+    let lists =
+        parts.map(|list| Ok(List::from_value(list)?.0)).collect::<Result<Vec<_>, Error>>()?;
+    match cursor.zip(lists.try_into().ok()) {
+        Some(page) => Ok(page),
+        None => unexpected("a cursor with its page", &Value::Null),
+    }
+}
+
+fn command(subcommand: &str) -> Cmd {
+    Cmd::new("CAIRN.DB").arg(subcommand)
+}
+
+fn with_option(cmd: Cmd, name: &str, value: Option<u64>) -> Cmd {
+    match value {
+        Some(value) => cmd.arg(name).uint(value),
+        None => cmd,
+    }
+}
+
+/// # Errors
+/// All methods: see [`Error`].
+impl Client {
+    /// Keeps the database as it is now under a name, in the place of a snapshot that has the name. Returns the number
+    /// by which the snapshot is selected.
+    pub async fn db_snapshot(&self, name: impl AsRef<[u8]>) -> Result<u64, Error> {
+        self.call(command("SNAPSHOT").arg(name).arg("REPLACE")).await
+    }
+
+    /// Its snapshots, the newest first.
+    pub async fn db_snapshots(&self) -> Result<Vec<Database>, Error> {
+        self.call(command("SNAPSHOTS")).await.map(|List(all)| all)
+    }
+
+    /// Deletes a snapshot.
+    pub async fn db_drop(&self, name: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.call(command("DROP").arg(name)).await
+    }
+
+    /// Gives the database the keys of a snapshot again.
+    pub async fn db_rollback(&self, name: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.call(command("ROLLBACK").arg(name)).await
+    }
+
+    /// Makes a new database of this one, or of a snapshot; returns its number. With a `ttl` it goes by itself.
+    pub async fn db_branch(
+        &self,
+        snapshot: Option<&[u8]>,
+        ttl: Option<Duration>,
+    ) -> Result<u64, Error> {
+        let cmd =
+            snapshot.into_iter().fold(command("BRANCH"), |cmd, name| cmd.arg("SNAPSHOT").arg(name));
+        self.call(with_option(cmd, "TTL", ttl.map(millis))).await
+    }
+
+    /// Gives the database the keys of a branch.
+    pub async fn db_adopt(&self, branch: u64) -> Result<(), Error> {
+        self.call(command("ADOPT").uint(branch)).await
+    }
+
+    /// The page at `cursor` (0 begins) of the keys in which the database differs from `other`.
+    pub async fn db_diff(&self, cursor: u64, other: Other<'_>) -> Result<Differences, Error> {
+        let cmd = match other {
+            Other::Snapshot(name) => command("DIFF").uint(cursor).arg("SNAPSHOT").arg(name),
+            Other::Database(db) => command("DIFF").uint(cursor).arg("DB").uint(db),
+        };
+        let (cursor, [added, changed, removed]) = page(self.call(cmd).await?)?;
+        Ok(Differences { cursor, added, changed, removed })
+    }
+
+    /// Sets its rules.
+    pub async fn db_set(&self, rules: DatabaseRules<'_>) -> Result<(), Error> {
+        let cmd =
+            rules.policy.into_iter().fold(command("SET"), |cmd, it| cmd.arg("POLICY").arg(it));
+        let options = [
+            ("TTL", rules.ttl.map(millis)),
+            ("MAXMEMORY", rules.max_bytes),
+            ("KEEP", rules.keep),
+            ("BRANCHES", rules.branches),
+        ];
+        self.call(options.into_iter().fold(cmd, |cmd, (name, it)| with_option(cmd, name, it))).await
+    }
+
+    /// What is known of it.
+    pub async fn db_info(&self) -> Result<Database, Error> {
+        self.call(command("INFO")).await
+    }
+
+    /// Deletes it with its snapshots, and with its branches unless it is one.
+    pub async fn db_forget(&self) -> Result<(), Error> {
+        self.call(command("FORGET")).await
+    }
+
+    /// The page at `cursor` (0 begins) of the databases from 16 on and the branches, after the next cursor.
+    pub async fn db_list(&self, cursor: u64) -> Result<(u64, Vec<Database>), Error> {
+        let (cursor, [found]) = page(self.call(command("LIST").uint(cursor)).await?)?;
+        Ok((cursor, found))
+    }
+}

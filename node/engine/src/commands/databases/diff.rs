@@ -1,0 +1,76 @@
+//! CAIRN.DB DIFF: the keys in which a database differs from a snapshot, or from another database.
+
+use cairn_protocol::command::Args;
+use cairn_protocol::number::{IntText, parse_u64};
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::{WireError, database};
+use cairn_store::{Db, Record, StoreError, View};
+
+use super::{count, snapshot_named};
+use crate::databases::check_exists;
+use crate::failure::Outcome;
+use crate::keyspace::ReadContext;
+use crate::state::value_hash;
+
+/// Nodes and keys that a page looks at for each key that it may name.
+const STEPS_A_KEY: u64 = 40;
+
+/// CAIRN.DB DIFF cursor (SNAPSHOT name | DB db) [COUNT count]
+pub(crate) fn diff(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let cursor = parse_u64(&argv[2]).filter(|cursor| cursor >> 63 == 0);
+    let (cursor, mut args) = (cursor.ok_or(WireError::InvalidCursor)?, Args::new(argv, 3));
+    let other = match args.keyword_with_value("SNAPSHOT") {
+        Some(name) => snapshot_named(&cx.view, cx.db, name)?,
+        None => {
+            let number = args.keyword_with_value("DB").ok_or(WireError::Syntax)?;
+            Db(database::parse(number, Db::CLASSIC)?)
+        }
+    };
+    if let Some(refusal) = check_exists(&cx.view, other)? {
+        return Err(refusal.into());
+    }
+    let most = count(&mut args)?;
+    cx.may_take(most * 10)?;
+    let (mut found, view) = (Vec::new(), cx.view);
+    let next =
+        view.differences(cx.db, (view, other), cursor, most * STEPS_A_KEY, &mut |new, old| {
+            found.push([new.copied(), old.copied()]);
+            Ok((found.len() as u64) < most)
+        })?;
+    // Values that were both written anew are compared whole.
+    let bytes = |pair: &[Option<Record<'_>>; 2]| Some(pair[0]?.bytes().min(pair[1]?.bytes()));
+    cx.may_read(found.iter().filter_map(bytes).sum())?;
+    let mut names = [Vec::new(), Vec::new(), Vec::new()];
+    for pair in found {
+        let [new, old] = pair.map(|record| match record {
+            Some(record) => cx.exists(&record).map(|exists| exists.then_some(record)),
+            None => Ok(None),
+        });
+        match (new?, old?) {
+            (Some(new), None) => names[0].push(new.key()?.into_owned()),
+            (Some(new), Some(old)) if differ(&view, &new, &old)? => {
+                names[1].push(new.key()?.into_owned());
+            }
+            (None, Some(old)) => names[2].push(old.key()?.into_owned()),
+            _ => {}
+        }
+    }
+    w.array(1 + names.len());
+    w.bulk(IntText::unsigned(next).as_bytes());
+    for names in names {
+        w.array(names.len());
+        names.iter().for_each(|name| w.bulk(name));
+    }
+    Ok(())
+}
+
+/// Whether two keys differ in type, value or deadline.
+fn differ(view: &View<'_>, new: &Record<'_>, old: &Record<'_>) -> Result<bool, StoreError> {
+    if (new.ty(), new.deadline_ms()) != (old.ty(), old.deadline_ms()) {
+        return Ok(true);
+    }
+    match (new.value().as_inline(), old.value().as_inline()) {
+        (Some(new), Some(old)) if new == old => Ok(false),
+        _ => Ok(value_hash(view, new)? != value_hash(view, old)?),
+    }
+}

@@ -1,0 +1,136 @@
+//! Making snapshots and branches, going back to them, and deleting them.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::Args;
+use cairn_protocol::database::MEMBERS;
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_store::layout::pool::state::NAME_MAX;
+use cairn_store::{Db, Facts, Role, Rules};
+
+use super::{refusal, snapshot_named, snapshots_of, unsigned};
+use crate::databases::check_exists;
+use crate::failure::{Failure, Outcome};
+use crate::keyspace::WriteContext;
+
+/// Snapshots and branches of a family: so many are gone through under the shard's lock.
+pub(super) const RELATIVES_MAX: u64 = 1024;
+
+/// CAIRN.DB SNAPSHOT name [REPLACE]
+pub(crate) fn snapshot(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (name, mut args) = (&argv[2], Args::new(argv, 3));
+    let replaces = args.keyword("REPLACE");
+    if !args.is_empty() {
+        return Err(WireError::Syntax.into());
+    }
+    if name.is_empty() || name.len() > NAME_MAX {
+        return Err(refusal(format!("ERR the name of a snapshot has 1 to {NAME_MAX} bytes")));
+    }
+    let (same, mut others): (Vec<_>, Vec<_>) =
+        snapshots_of(&cx.store.view(), cx.db)?.into_iter().partition(|(_, it)| it.name == name);
+    if !same.is_empty() && !replaces {
+        return Err(refusal(format!(
+            "SNAPSHOTEXISTS this database has a snapshot '{}' already: choose another name, or add REPLACE",
+            name.escape_ascii()
+        )));
+    }
+    let oldest = match cx.facts(cx.db.family())?.rules.keep {
+        0 => Vec::new(),
+        keep => others.split_off(others.len().min(usize::from(keep) - 1)),
+    };
+    let going: Vec<Db> = same.into_iter().chain(oldest).map(|(db, _)| db).collect();
+    let facts = Facts { role: Role::Snapshot, name: name.to_vec(), ..Facts::default() };
+    let made = make(cx, cx.db, facts, going.len() as u64)?;
+    going.into_iter().try_for_each(|db| cx.forget_one(db))?;
+    w.int(made.0 as i64);
+    Ok(())
+}
+
+/// CAIRN.DB BRANCH [SNAPSHOT name] [TTL milliseconds]
+pub(crate) fn branch(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (mut from, mut ttl_ms, mut args) = (cx.db, 0, Args::new(argv, 2));
+    let view = cx.store.view();
+    while !args.is_empty() {
+        if let Some(name) = args.keyword_with_value("SNAPSHOT") {
+            from = snapshot_named(&view, cx.db, name)?;
+        } else {
+            ttl_ms = unsigned(args.keyword_with_value("TTL").ok_or(WireError::Syntax)?)?;
+        }
+    }
+    let branches = view.family(from)?.iter().filter(|(_, it)| it.role == Role::Branch).count();
+    if let Some(most) = cx.facts(from.family())?.rules.branches_below.checked_sub(1)
+        && branches >= usize::from(most)
+    {
+        return Err(refusal(format!(
+            "BRANCHLIMIT this database may have {most} branches: delete one first (CAIRN.DB FORGET)"
+        )));
+    }
+    let facts = Facts {
+        role: Role::Branch,
+        inherited_bytes: view.whole_bytes(from),
+        rules: Rules { ttl_ms, ..Rules::default() },
+        ..Facts::default()
+    };
+    w.int(make(cx, from, facts, 0)?.0 as i64);
+    Ok(())
+}
+
+/// Makes a relative that has all of `from`. `going` others are about to be deleted.
+fn make(cx: &mut WriteContext<'_>, from: Db, facts: Facts, going: u64) -> Outcome<Db> {
+    cx.may_fork()?;
+    let view = cx.store.view();
+    if view.relatives(from)?.0 >= RELATIVES_MAX + going {
+        return Err(refusal(format!(
+            "SNAPSHOTLIMIT this database has {RELATIVES_MAX} snapshots and branches, as many as there may be: drop \
+             one first, or set a rule (CAIRN.DB SET KEEP)"
+        )));
+    }
+    let mut first = cx.facts(from.family())?;
+    // A number comes again only after two million others, so that an old one is an error and no other database.
+    let mut member = first.next_member.max(Db::CLASSIC);
+    while view.role(from.relative(member))?.is_some() {
+        member = ((member + 1) % MEMBERS).max(Db::CLASSIC);
+    }
+    first.next_member = (member + 1) % MEMBERS;
+    let (made, made_ms) = (from.relative(member), cx.now_ms);
+    cx.put_facts(from.family(), &first)?;
+    cx.put_facts(made, &Facts { origin: from.member(), made_ms, used_ms: made_ms, ..facts })?;
+    cx.fork(from, made)?;
+    Ok(made)
+}
+
+/// CAIRN.DB DROP name
+pub(crate) fn drop_one(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    cx.forget_one(snapshot_named(&cx.store.view(), cx.db, &argv[2])?)?;
+    w.ok();
+    Ok(())
+}
+
+/// CAIRN.DB ROLLBACK name
+pub(crate) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    cx.fork(snapshot_named(&cx.store.view(), cx.db, &argv[2])?, cx.db)?;
+    w.ok();
+    Ok(())
+}
+
+/// CAIRN.DB ADOPT db
+pub(crate) fn adopt(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let from = cx.database(&argv[2])?;
+    if from.family() != cx.db.family() {
+        return Err(Failure::reply(
+            "ERR only a branch, a snapshot or another relative of this database can be adopted",
+        ));
+    }
+    if let Some(refusal) = check_exists(&cx.store.view(), from)? {
+        return Err(refusal.into());
+    }
+    cx.fork(from, cx.db)?;
+    w.ok();
+    Ok(())
+}
+
+/// CAIRN.DB FORGET
+pub(crate) fn forget(cx: &mut WriteContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    cx.forget_but_limit(cx.db)?;
+    w.ok();
+    Ok(())
+}

@@ -1,0 +1,109 @@
+//! `_database`: what a leader does for a database by itself, and how a family is made again in another shard.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::database::MEMBERS;
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_store::{Db, Facts, Role, Rules};
+
+use crate::databases::deadline_ms;
+use crate::failure::Outcome;
+use crate::keyspace::WriteContext;
+
+/// What is to be done to a database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DatabaseChange {
+    /// It was read just now.
+    Use,
+    /// It is due: it goes if its time has passed, and else learns when it is due next.
+    Tend,
+    /// Its root block says this.
+    Put(Facts),
+    /// It begins anew with all that this member of its family has.
+    Fork(u64),
+    /// It goes, alone.
+    Forget,
+}
+
+impl DatabaseChange {
+    /// Appends the operation.
+    pub fn encode(&self, out: &mut Vec<u8>, db: Db) {
+        let (numbers, name): (Vec<u64>, &[u8]) = match self {
+            DatabaseChange::Use => (vec![1], b""),
+            DatabaseChange::Tend => (vec![2], b""),
+            DatabaseChange::Fork(member) => (vec![3, *member], b""),
+            DatabaseChange::Forget => (vec![4], b""),
+            DatabaseChange::Put(facts) => {
+                let Facts { role, origin, made_ms, used_ms, inherited_bytes, next_member, .. } =
+                    *facts;
+                let Rules { ttl_ms, limit_bytes, policy, keep, branches_below } = facts.rules;
+                let own = [5, role as u64, origin, made_ms, used_ms, inherited_bytes, next_member];
+                let rules =
+                    [ttl_ms, limit_bytes, policy.into(), keep.into(), branches_below.into()];
+                ([&own[..], &rules].concat(), &facts.name)
+            }
+        };
+        let numbers: Vec<u8> = numbers.into_iter().flat_map(u64::to_le_bytes).collect();
+        let argv = [&b"_database"[..], &numbers, name];
+        encode_op(out, CommandId::InternalDatabase, db.0, Argv::from(&argv));
+    }
+
+    pub(crate) fn read(argv: Argv<'_>) -> Option<DatabaseChange> {
+        let words = argv.get(1)?.as_chunks().0.iter();
+        let numbers: Vec<u64> = words.map(|word| u64::from_le_bytes(*word)).collect();
+        Some(match numbers[..] {
+            [1] => DatabaseChange::Use,
+            [2] => DatabaseChange::Tend,
+            [3, member @ ..MEMBERS] => DatabaseChange::Fork(member),
+            [4] => DatabaseChange::Forget,
+            [5, role, origin, made_ms, used_ms, inherited_bytes, next_member, ref rules @ ..] => {
+                let &[ttl_ms, limit_bytes, policy, keep, branches_below] = rules else {
+                    return None;
+                };
+                let (policy, keep) = (policy.try_into().ok()?, keep.try_into().ok()?);
+                let branches_below = branches_below.try_into().ok()?;
+                let roles = [Role::Plain, Role::Branch, Role::Snapshot];
+                DatabaseChange::Put(Facts {
+                    role: roles.into_iter().find(|known| *known as u64 == role)?,
+                    name: argv.get(2)?.to_vec(),
+                    origin: origin % MEMBERS,
+                    made_ms,
+                    used_ms,
+                    inherited_bytes,
+                    next_member: next_member % MEMBERS,
+                    rules: Rules { ttl_ms, limit_bytes, policy, keep, branches_below },
+                })
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// _DATABASE numbers name
+pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let db = cx.db;
+    match DatabaseChange::read(argv).filter(|_| db != Db::STAGE).ok_or(WireError::Syntax)? {
+        DatabaseChange::Use => cx.note_use(db)?,
+        DatabaseChange::Tend => tend(cx)?,
+        DatabaseChange::Put(facts) => cx.put_facts(db, &facts)?,
+        DatabaseChange::Fork(member) => cx.fork(db.relative(member), db)?,
+        DatabaseChange::Forget if db.member() == 0 => cx.forget(db)?,
+        DatabaseChange::Forget => cx.forget_one(db)?,
+    }
+    w.ok();
+    Ok(())
+}
+
+fn tend(cx: &mut WriteContext<'_>) -> Outcome {
+    let (db, mut facts) = (cx.db, cx.facts(cx.db)?);
+    if deadline_ms(facts.used_ms, facts.rules.ttl_ms).is_none_or(|at_ms| at_ms > cx.now_ms) {
+        return cx.renew(db);
+    }
+    if !cx.has_unit {
+        // The uses of a database that is on its way are noted at the other shard.
+        facts.used_ms = cx.now_ms;
+        return cx.put_facts(db, &facts);
+    }
+    cx.forget_but_limit(db)
+}

@@ -1,0 +1,63 @@
+//! CAIRN.DB: one database as a whole. Its snapshots and branches are databases of its family, with numbers of their own.
+
+mod describe;
+mod diff;
+mod history;
+pub(crate) mod internal;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+pub(super) use describe::{info, list, number, snapshots};
+pub(super) use diff::diff;
+pub(super) use history::{adopt, branch, drop_one, forget, roll_back, snapshot};
+pub(super) use rules::set;
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::Args;
+use cairn_protocol::number::parse_u64;
+use cairn_store::{Db, Facts, Role, View};
+
+use crate::failure::{Failure, Outcome};
+
+/// Entries of a page, unless COUNT says otherwise; and at most.
+const COUNT: u64 = 100;
+const COUNT_MAX: u64 = 10_000;
+
+/// The snapshots of a database, the newest first.
+fn snapshots_of(view: &View<'_>, db: Db) -> Outcome<Vec<(Db, Facts)>> {
+    let mut all = view.family(db)?;
+    all.retain(|(_, facts)| facts.role == Role::Snapshot && facts.origin == db.member());
+    all.sort_unstable_by_key(|(db, facts)| std::cmp::Reverse((facts.made_ms, *db)));
+    Ok(all)
+}
+
+/// The snapshot of that name.
+fn snapshot_named(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Db> {
+    let found = snapshots_of(view, db)?.into_iter().find(|(_, facts)| facts.name == name);
+    found.map(|(snapshot, _)| snapshot).ok_or_else(|| {
+        let name = name[..name.len().min(64)].escape_ascii();
+        refusal(format!(
+            "NOSUCHSNAPSHOT this database has no snapshot '{name}': CAIRN.DB SNAPSHOTS lists those it has"
+        ))
+    })
+}
+
+fn refusal(text: String) -> Failure {
+    WireError::Custom(text).into()
+}
+
+/// A number that is not negative, and fits a reply.
+fn unsigned(text: &[u8]) -> Outcome<u64> {
+    let number = parse_u64(text).filter(|number| i64::try_from(*number).is_ok());
+    Ok(number.ok_or(WireError::NotInteger)?)
+}
+
+/// The option COUNT, which must be the last.
+fn count(args: &mut Args<'_>) -> Outcome<u64> {
+    let count = args.keyword_with_value("COUNT").map_or(Ok(COUNT), unsigned)?;
+    match args.is_empty() && count > 0 {
+        true => Ok(count.min(COUNT_MAX)),
+        false => Err(WireError::Syntax.into()),
+    }
+}

@@ -1,0 +1,73 @@
+//! CAIRN.DB SET: a database's deadline, limit, and how much history it has.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::Args;
+use cairn_protocol::number::{parse_bytes, parse_i64};
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_store::{Db, Rules};
+
+use super::history::RELATIVES_MAX;
+use super::{refusal, unsigned};
+use crate::eviction::EvictionPolicy;
+use crate::failure::{Failure, Outcome};
+use crate::keyspace::WriteContext;
+
+/// CAIRN.DB SET [RESET] [TTL milliseconds] [MAXMEMORY bytes] [POLICY policy] [KEEP snapshots] [BRANCHES branches]
+pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let mut facts = cx.facts(cx.db)?;
+    let (rules, mut args) = (&mut facts.rules, Args::new(argv, 2));
+    while !args.is_empty() {
+        if args.keyword("RESET") {
+            *rules = Rules::default();
+        } else if let Some(ttl_ms) = args.keyword_with_value("TTL") {
+            rules.ttl_ms = unsigned(ttl_ms)?;
+        } else if let Some(bytes) = args.keyword_with_value("MAXMEMORY") {
+            let bytes = str::from_utf8(bytes).ok().and_then(parse_bytes);
+            rules.limit_bytes = bytes.filter(|bytes| *bytes <= i64::MAX as u64).ok_or(
+                Failure::reply("ERR MAXMEMORY is a number of bytes, or an amount such as 64mb"),
+            )?;
+        } else if let Some(name) = args.keyword_with_value("POLICY") {
+            rules.policy = policy(name)? as u8;
+        } else if let Some(count) = args.keyword_with_value("KEEP") {
+            rules.keep = relatives("KEEP", count, 0)? as u16;
+        } else if let Some(count) = args.keyword_with_value("BRANCHES") {
+            rules.branches_below = (relatives("BRANCHES", count, -1)? + 1) as u16;
+        } else {
+            return Err(WireError::Syntax.into());
+        }
+    }
+    if cx.db == Db(0) && rules.ttl_ms | rules.limit_bytes != 0 {
+        return Err(Failure::reply(
+            "ERR database 0 has no deadline and no limit of its own, since it may lie on all shards: use another",
+        ));
+    }
+    if cx.db.member() > 0 && (Rules { ttl_ms: 0, ..*rules }) != Rules::default() {
+        return Err(refusal(format!(
+            "ERR only TTL can be set here: the other rules of database {} hold for its whole family",
+            cx.db.family().0
+        )));
+    }
+    facts.used_ms = cx.now_ms;
+    cx.put_facts(cx.db, &facts)?;
+    cx.tidy(cx.db)?;
+    w.ok();
+    Ok(())
+}
+
+fn policy(name: &[u8]) -> Outcome<EvictionPolicy> {
+    let mut names = EvictionPolicy::NAMES.into_iter();
+    match names.find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())) {
+        // A node counts either when keys were used or how often, for all its databases.
+        Some((_, policy)) if policy.recency() == EvictionPolicy::NoEviction.recency() => Ok(policy),
+        _ => Err(Failure::reply(
+            "ERR the POLICY of a database is one of noeviction, allkeys-lru, allkeys-random, volatile-lru, \
+             volatile-random and volatile-ttl",
+        )),
+    }
+}
+
+fn relatives(option: &str, text: &[u8], least: i64) -> Outcome<i64> {
+    let count = parse_i64(text).filter(|count| (least..=RELATIVES_MAX as i64).contains(count));
+    count
+        .ok_or_else(|| refusal(format!("ERR {option} is a number from {least} to {RELATIVES_MAX}")))
+}

@@ -1,0 +1,141 @@
+//! Changing databases as a whole, and telling those who listen to their keys.
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::{WireError, database};
+use cairn_store::{Db, Facts, Role};
+
+use super::WriteContext;
+use crate::databases::{check_writable, limit_of, renew};
+use crate::eviction::EvictionPolicy;
+use crate::failure::{Failure, Outcome};
+
+impl WriteContext<'_> {
+    /// The database that an argument names.
+    pub(crate) fn database(&self, text: &[u8]) -> Outcome<Db> {
+        let db = database::parse(text, Db::CLASSIC)?;
+        // An older build has refused the operations of older entries, and a replay must do the same.
+        if database::is_newer(db) && self.version < database::ENGINE_VERSION {
+            return Err(WireError::DbOutOfRange.into());
+        }
+        Ok(Db(db))
+    }
+
+    /// The same for one that is to be changed.
+    pub(crate) fn database_to_write(&self, text: &[u8]) -> Outcome<Db> {
+        let db = self.database(text)?;
+        check_writable(&self.store.view(), db)?.map_or(Ok(db), |refusal| Err(refusal.into()))
+    }
+
+    /// Makes sure that the family of a database admits `bytes` more. Where it can give up keys it does so afterwards.
+    #[inline(never)]
+    pub(crate) fn admit_to_family(&self, db: Db, bytes: u64) -> Outcome {
+        let view = self.store.view().knowing(db.family());
+        let Some((limit_bytes, policy)) = limit_of(&view, db)? else { return Ok(()) };
+        let evicts = match policy {
+            EvictionPolicy::NoEviction => false,
+            policy => !policy.only_expiring() || view.expires(db) > 0,
+        };
+        let stays_bytes = if evicts { 0 } else { view.family_bytes(db)? };
+        if self.is_arriving || stays_bytes.saturating_add(bytes) <= limit_bytes {
+            return Ok(());
+        }
+        Err(WireError::Custom(format!(
+            "OOM this database may hold {limit_bytes} bytes, and the write needs more: delete keys, or raise its \
+             limit (CAIRN.DB SET MAXMEMORY)"
+        ))
+        .into())
+    }
+
+    /// What a database's root block says; that of a new one where there is none.
+    pub(crate) fn facts(&self, db: Db) -> Outcome<Facts> {
+        let new = || Facts { used_ms: self.now_ms, ..Facts::default() };
+        Ok(self.store.view().facts(db)?.unwrap_or_else(new))
+    }
+
+    /// Has it say this.
+    pub(crate) fn put_facts(&mut self, db: Db, facts: &Facts) -> Outcome {
+        self.room.forget();
+        self.effects.changed += 1;
+        self.store.inner.put_facts(db, facts)?;
+        Ok(renew(self.store.inner, db)?)
+    }
+
+    /// Removes a database that has no keys, no rules and no relatives.
+    pub(crate) fn tidy(&mut self, db: Db) -> Outcome {
+        Ok(self.store.inner.tidy(db)?)
+    }
+
+    /// Notes that a database was read.
+    pub(crate) fn note_use(&mut self, db: Db) -> Outcome {
+        Ok(self.store.inner.note_use(db, self.now_ms).map(drop)?)
+    }
+
+    /// Has a database be due when its leader next has something to do for it.
+    pub(crate) fn renew(&mut self, db: Db) -> Outcome {
+        Ok(renew(self.store.inner, db)?)
+    }
+
+    /// To be asked before anything is changed for a [fork](Self::fork).
+    pub(crate) fn may_fork(&self) -> Outcome {
+        if self.store.is_on_trial() {
+            return Err(Failure::reply(
+                "ERR a transaction with a script cannot make snapshots or branches, or go back to one",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Has `to` begin anew with all that `from` has.
+    pub(crate) fn fork(&mut self, from: Db, to: Db) -> Outcome {
+        self.may_fork()?;
+        self.room.forget();
+        self.effects.changed += 1;
+        // Nobody has read a database that is being made.
+        if !matches!(self.command, CommandId::DbBranch | CommandId::DbSnapshot) {
+            self.watches.touch_all(self.store.view(), self.now_ms, to, Some(from))?;
+        }
+        self.store.inner.fork_db(from, to)?;
+        self.renew(to)
+    }
+
+    /// Deletes a database with its snapshots; the first of a family, with all its relatives.
+    pub(crate) fn forget(&mut self, db: Db) -> Outcome {
+        let goes = |(other, facts): &(Db, Facts)| {
+            let is_its_snapshot = facts.role == Role::Snapshot && facts.origin == db.member();
+            *other != db && (db.member() == 0 || is_its_snapshot)
+        };
+        let relatives = self.store.view().family(db)?.into_iter().filter(goes);
+        relatives.map(|(other, _)| other).chain([db]).try_for_each(|db| self.forget_one(db))
+    }
+
+    /// The same, but a family with a memory limit keeps its rules. A tenant must not lose the limit by forgetting its
+    /// database, or by staying away.
+    pub(crate) fn forget_but_limit(&mut self, db: Db) -> Outcome {
+        let Facts { rules, next_member, .. } = self.facts(db)?;
+        self.forget(db)?;
+        if rules.limit_bytes == 0 {
+            return Ok(());
+        }
+        self.put_facts(db, &Facts { rules, next_member, used_ms: self.now_ms, ..Facts::default() })
+    }
+
+    /// Deletes one database alone.
+    pub(crate) fn forget_one(&mut self, db: Db) -> Outcome {
+        self.room.forget();
+        self.effects.changed += 1;
+        self.watches.touch_all(self.store.view(), self.now_ms, db, None)?;
+        Ok(self.store.inner.forget_db(db)?)
+    }
+
+    /// Deletes all keys of all databases, and all that has a root block.
+    pub(crate) fn clear_all(&mut self) -> Outcome {
+        let view = self.store.view();
+        if view.database_from(0)?.is_none() {
+            return Db::classic().try_for_each(|db| self.clear(db));
+        }
+        let keys = u32::try_from(view.all_keys()).unwrap_or(u32::MAX);
+        self.effects.changed = self.effects.changed.saturating_add(keys.max(1));
+        self.watches.touch_every_one();
+        Ok(self.store.inner.forget_all()?)
+    }
+}

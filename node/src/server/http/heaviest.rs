@@ -1,0 +1,91 @@
+//! The families of databases that hold most memory. A walk finds them a few at a time, while the console is open.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_protocol::ids::ShardId;
+use cairn_store::databases::cursor_of;
+use cairn_store::{Db, View};
+use serde_json::{Value, json};
+
+use crate::ops::clock;
+use crate::routing::router::Router;
+
+/// Databases that are looked at under one hold of the lock.
+const DATABASES_A_HOLD: u64 = 500;
+/// How many are told.
+const TOLD: usize = 12;
+
+/// A family of databases.
+#[derive(Debug)]
+struct Family {
+    db: Db,
+    bytes: u64,
+    keys: u64,
+    relatives: u64,
+    limit_bytes: u64,
+}
+
+/// The walk, and what it has found.
+#[derive(Debug, Default)]
+pub(super) struct Heaviest {
+    /// Where it goes on.
+    shard: ShardId,
+    cursor: u64,
+    /// The heaviest first.
+    now: Vec<Family>,
+    /// What it found when it came to its end last.
+    whole: Option<Vec<Family>>,
+}
+
+impl Heaviest {
+    /// Goes on for that long, through `replicas` in order.
+    pub(super) fn go_on(&mut self, replicas: &[Arc<Router>], duration: Duration) {
+        let start = clock::now();
+        while start.elapsed() < duration {
+            let found = replicas.iter().find(|shard| shard.replica().shard() >= self.shard);
+            let Some(replica) = found.map(|shard| shard.replica()) else {
+                *self =
+                    Heaviest { whole: Some(std::mem::take(&mut self.now)), ..Heaviest::default() };
+                return;
+            };
+            let (mut looked, mut next) = (0, None);
+            let cursor = if replica.shard() == self.shard { self.cursor } else { 0 };
+            // Scrubbing tells what is damaged.
+            let _ = replica.read().store().view().databases(cursor, &mut |db, view| {
+                self.add(db, view)?;
+                looked += 1;
+                next = (looked == DATABASES_A_HOLD).then(|| cursor_of(db) + 1);
+                Ok(next.is_none())
+            });
+            self.shard = ShardId(replica.shard().0 + u32::from(next.is_none()));
+            self.cursor = next.unwrap_or(0);
+        }
+    }
+
+    fn add(&mut self, db: Db, view: &View<'_>) -> cairn_store::Result<()> {
+        if db.member() > 0 {
+            return Ok(());
+        }
+        let bytes = view.family_bytes(db)?;
+        let place = self.now.partition_point(|family| family.bytes >= bytes);
+        if place < TOLD {
+            let limit_bytes = view.facts(db)?.map_or(0, |facts| facts.rules.limit_bytes);
+            let (keys, relatives) = (view.len(db), view.relatives(db)?.0);
+            self.now.insert(place, Family { db, bytes, keys, relatives, limit_bytes });
+            self.now.truncate(TOLD);
+        }
+        Ok(())
+    }
+
+    /// In JSON.
+    pub(super) fn told(&self) -> Value {
+        let told = |family: &Family| {
+            let Family { db, bytes, keys, relatives, limit_bytes } = family;
+            json!({
+                "db": db.0, "bytes": bytes, "keys": keys, "relatives": relatives, "limit_bytes": limit_bytes,
+            })
+        };
+        self.whole.as_ref().unwrap_or(&self.now).iter().map(told).collect()
+    }
+}

@@ -1,0 +1,138 @@
+//! The table of databases: each block belongs to one database or fork, and the sums are right.
+
+use std::collections::BTreeMap;
+
+use super::shape::DatabaseShape;
+use super::{Seen, Walk};
+use crate::Role;
+use crate::databases::{Due, States, Unsettled, place_of, state_len};
+use crate::error::{Result, StoreError};
+use crate::heap::{Cell, Offset, expect, head};
+use crate::keyspace::{Db, trees_of_row, word_of};
+use crate::layout::pool::{OFFSET_MASK, btree, dropped, kind, root, state, table};
+
+/// What the walk has counted, to compare it with what the table says.
+#[derive(Default)]
+struct Sums {
+    totals: [u64; 6],
+    due: u64,
+    /// For each fork: the children that it counts and that were not met yet, and the XOR of their places.
+    children: BTreeMap<u64, (u64, u64)>,
+    /// The same for the relatives of each family, and their bytes.
+    relatives: BTreeMap<Db, (u64, u64)>,
+}
+
+impl Walk<'_> {
+    pub(super) fn table(&mut self) -> Result<()> {
+        let (mem, at) = (self.mem(), self.word(self.store.root, root::TABLE)? & OFFSET_MASK);
+        if at == 0 {
+            return Ok(());
+        }
+        expect(&mem, at, kind::TABLE, "the table of databases")?;
+        self.reach(at, table::LEN)?;
+        let trees = [table::BLOCKS, table::DUE, table::UNSETTLED].map(|word| self.word(at, word));
+        let [blocks, due, unsettled] = trees;
+        let (blocks, reach) = (blocks?, &mut |node| self.reach(node, btree::NODE_LEN));
+        States::check(&mem, blocks, reach)?;
+        let due = Due::check(&mem, due?, reach)?;
+        Unsettled::check(&mem, unsettled?, reach)?;
+        let mut sums = Sums::default();
+        States::visit(&mem, blocks, &[0], &mut |&[place], &[state]| {
+            self.try_part(|walk| walk.state(place, state, &mut sums));
+            Ok(true)
+        })?;
+        self.report.shape.totals = self.store.view().totals();
+        for (is_wrong, what) in [
+            (sums.totals != self.report.shape.totals.to_words(), "sums"),
+            (sums.due != due, "times at which databases are due"),
+            (sums.children.values().any(|left| *left != (0, 0)), "children of a fork"),
+            (sums.relatives.values().any(|left| *left != (0, 0)), "relatives of a database"),
+        ] {
+            if is_wrong {
+                self.report.problem(format!("the table of databases has wrong {what}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// A root block or a fork, with the blocks that belong to it.
+    fn state(&mut self, place: u64, at: Offset, sums: &mut Sums) -> Result<()> {
+        let mem = self.mem();
+        self.reach(at, state_len(&mem, at)?)?;
+        let word = |index| mem.word(Cell::new(at, index).at);
+        let (parent, since) = (word(state::PARENT)?, word(state::PARENT_EPOCH)?);
+        match sums.children.get_mut(&parent) {
+            Some((count, places)) => (*count, *places) = (count.wrapping_sub(1), *places ^ place),
+            None if parent | since == 0 => {}
+            None => return Err(StoreError::corrupt("a database whose fork is missing", at)),
+        }
+        self.dropping = true;
+        for list in [word(state::LEFT)?, word(state::UNSORTED)?] {
+            let what = dropped::PAGES | since << dropped::KIND_BITS;
+            self.try_part(|walk| walk.pieces(list, what, Seen::Descendant));
+        }
+        self.dropping = false;
+        if head(&mem, at)?.kind == kind::FORK {
+            sums.children.insert(place, (word(state::CHILDREN)?, word(state::CHILDREN_XOR)?));
+            let mut rows = [state::KEYS_ROW, state::DERIVED_ROW].into_iter();
+            return rows.try_for_each(|row| self.descendant(Cell::new(at, row), since, None));
+        }
+        let db = Db(word(state::NUMBER)?);
+        if !cairn_protocol::database::exists(db.0) || place_of(db) != place {
+            return Err(StoreError::corrupt("a database in the place of another", at));
+        }
+        self.count_database(db, sums)?;
+        sums.due += u64::from(word(state::DUE_MS)? != 0);
+        if db.is_in_table() {
+            let keys = self.report.keys;
+            self.database(at, state::DERIVED_ROW, db.derived())?;
+            self.report.keys = keys;
+            self.database(at, state::KEYS_ROW, db)?;
+            if self.store.view().role(db)? == Some(Role::Snapshot) {
+                self.report.keys = keys;
+            }
+            (self.progress)(self.report.keys, self.total);
+        }
+        Ok(())
+    }
+
+    fn count_database(&mut self, db: Db, sums: &mut Sums) -> Result<()> {
+        let view = self.store.view().knowing(db);
+        let tally = view.tally(db)?;
+        for (sum, more) in sums.totals.iter_mut().zip(tally.to_words()) {
+            *sum = sum.wrapping_add(more);
+        }
+        if db.member() > 0 {
+            let (count, bytes) = sums.relatives.entry(db.family()).or_default();
+            (*count, *bytes) = (count.wrapping_sub(1), bytes.wrapping_sub(tally.bytes));
+        } else if view.relatives(db)? != (0, 0) {
+            sums.relatives.insert(db, view.relatives(db)?);
+        }
+        Ok(())
+    }
+
+    /// The row of a database or a fork, block by block, as far as it is newer than the epoch `since`.
+    pub(super) fn descendant(&mut self, row: Cell, since: u64, db: Option<Db>) -> Result<()> {
+        let mem = self.mem();
+        for (tree, what) in trees_of_row(&mem, row)? {
+            let what = what | since << dropped::KIND_BITS;
+            self.try_part(|walk| walk.pieces(tree, what, Seen::Descendant));
+        }
+        let Some(db) = db else { return Ok(()) };
+        let word = |index| mem.word(word_of(row, index).at);
+        let (keys, deadlines, bytes) =
+            (word(root::KEYS)?, word(root::EXPIRES)?, word(root::BYTES)?);
+        self.report.keys = self.report.keys.wrapping_add(keys);
+        self.report.shape.database(DatabaseShape { db, slots: 0, keys, deadlines, bytes });
+        Ok(())
+    }
+
+    /// Notes a block that is older than the parent of the state that leads to it.
+    pub(super) fn inherit(&mut self, at: Offset) -> Result<()> {
+        let (slab, word, bit) = self.place(at)?;
+        match slab.reached[word] & bit {
+            0 => Err(StoreError::corrupt("a block of a database that no fork holds", at)),
+            _ => Ok(()),
+        }
+    }
+}

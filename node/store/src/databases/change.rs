@@ -1,0 +1,321 @@
+//! Changing root blocks. Every change of a database's keys passes [`Store::within`], which keeps the table right.
+
+use super::facts::role_at;
+use super::{Due, Facts, Role, States, TableSums, Unsettled, place_of, state_len};
+use crate::error::{Result, StoreError};
+use crate::heap::{Cell, Offset};
+use crate::keyspace::{Db, Pile};
+use crate::layout::pool::{self, OFFSET_BITS, OFFSET_MASK, dropped, kind, root, state, table};
+use crate::pool::Store;
+
+/// A database that is being changed.
+pub(crate) struct Entered {
+    pub(crate) db: Db,
+    /// Its root block, which is owned.
+    pub(crate) at: Offset,
+    /// The earliest deadline that the change has given.
+    pub(crate) due_ms: u64,
+    before: TableSums,
+    unsorted: u64,
+}
+
+impl Store {
+    /// Has `change` change the keys of a database, or its derived data. It may change no other database.
+    #[inline]
+    pub(crate) fn within<T, E: From<StoreError>>(
+        &mut self,
+        db: Db,
+        change: impl FnOnce(&mut Store) -> std::result::Result<T, E>,
+    ) -> std::result::Result<T, E> {
+        let enters = self.entered.is_none() && self.view().may_have_block(db);
+        if enters {
+            self.enter_database(db.of_keys())?;
+        }
+        let done = change(self);
+        if enters {
+            self.leave_database()?;
+        }
+        done
+    }
+
+    #[inline(never)]
+    fn enter_database(&mut self, db: Db) -> Result<()> {
+        let at = self.own_block(db)?;
+        let word = |index| self.heap.get(Cell::new(at, index));
+        let (shared_upto, unsorted) = (word(state::PARENT_EPOCH)?, word(state::UNSORTED)?);
+        let before = self.view_of(db, at).tally(db)?;
+        self.entered = Some(Entered { db, at, due_ms: u64::MAX, before, unsorted });
+        self.heap.shared_upto = shared_upto;
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn leave_database(&mut self) -> Result<()> {
+        self.heap.shared_upto = 0;
+        let Some(Entered { db, at, due_ms, before, unsorted }) = self.entered.take() else {
+            return Ok(());
+        };
+        self.note_left(at)?;
+        let word = |store: &Store, index| store.heap.get(Cell::new(at, index));
+        if unsorted == 0 && word(self, state::UNSORTED)? != 0 {
+            self.unsettle(place_of(db))?;
+        }
+        // Deadlines of the databases 0 to 15 are looked for without the table.
+        if due_ms != u64::MAX && db.is_in_table() && role_at(&self.heap.mem, at)? != Role::Snapshot
+        {
+            self.hasten(db, due_ms)?;
+        }
+        let after = self.view_of(db, at).tally(db)?;
+        self.recount(db, before, after)?;
+        if after.keys == 0 { self.tidy(db) } else { Ok(()) }
+    }
+
+    fn view_of(&self, db: Db, at: Offset) -> crate::View<'_> {
+        crate::View { known: (db, at), ..self.view() }
+    }
+
+    /// Has `change` change blocks that belong to no fork, whatever their birth.
+    pub(crate) fn apart<T>(&mut self, change: impl FnOnce(&mut Store) -> Result<T>) -> Result<T> {
+        let shared_upto = std::mem::take(&mut self.heap.shared_upto);
+        let done = change(self);
+        self.heap.shared_upto = shared_upto;
+        done
+    }
+
+    /// Notes in the owned root block at `at` which blocks of its forks the database has given up.
+    pub(crate) fn note_left(&mut self, at: Offset) -> Result<()> {
+        let pile = Pile::of_state(Cell::new(at, state::LEFT), 0);
+        while let Some(block) = self.heap.left.pop() {
+            if let Err(error) = self.push_tree(pile, block, dropped::BLOCK) {
+                // They leak. On the list of the next database they would be freed too early.
+                self.heap.left.clear();
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Owns the table, which is made where there is none; returns one of its words.
+    pub(crate) fn own_table(&mut self, word: usize) -> Result<Cell> {
+        let cell = Cell::new(self.own_root()?, root::TABLE);
+        if self.heap.get(cell)? == 0 {
+            self.features |= pool::DATABASES;
+            let made = self.heap.make_zeroed(kind::TABLE, 0, 0, table::LEN)?;
+            self.heap.set(cell, made)?;
+        }
+        Ok(Cell::new(self.heap.own_at(cell, table::LEN)?, word))
+    }
+
+    /// Owns the root block or fork at a place. Only blocks of this epoch lead to a block of this epoch.
+    pub(crate) fn own_state(&mut self, place: u64) -> Result<Option<Offset>> {
+        let Some(at) = self.view().state_at(place)? else { return Ok(None) };
+        if self.heap.stays(at)? {
+            return Ok(Some(at));
+        }
+        let len = state_len(&self.heap.mem, at)?;
+        let copy = self.heap.copy(at, len)?;
+        self.put_in_table(place, copy, len)?;
+        self.heap.free(at, len)?;
+        Ok(Some(copy))
+    }
+
+    /// Has a place lead to a new block of `len` bytes, or frees that.
+    pub(super) fn put_in_table(&mut self, place: u64, at: Offset, len: usize) -> Result<()> {
+        let put = self
+            .own_table(table::BLOCKS)
+            .and_then(|tree| States::insert(&mut self.heap, tree, &[place], &[at]));
+        if put.is_err() {
+            self.heap.free(at, len)?;
+        }
+        put.map(drop)
+    }
+
+    /// Takes the owned block at a place out of the table, and frees it.
+    pub(super) fn take_from_table(&mut self, place: u64, at: Offset) -> Result<()> {
+        let tree = self.own_table(table::BLOCKS)?;
+        States::remove(&mut self.heap, tree, &[place])?;
+        let tree = self.own_table(table::UNSETTLED)?;
+        Unsettled::remove(&mut self.heap, tree, &[place])?;
+        self.heap.free(at, state_len(&self.heap.mem, at)?)
+    }
+
+    /// Owns the root block of a database, which is made where there is none.
+    pub(crate) fn own_block(&mut self, db: Db) -> Result<Offset> {
+        match &self.entered {
+            Some(entered) if entered.db == db => Ok(entered.at),
+            _ => match self.own_state(place_of(db))? {
+                Some(at) => Ok(at),
+                None => self.make_block(db, Role::Plain, b""),
+            },
+        }
+    }
+
+    fn make_block(&mut self, db: Db, role: Role, name: &[u8]) -> Result<Offset> {
+        let len = state::LEN + name.len();
+        let at = self.heap.make_zeroed(kind::DATABASE, role as u8, name.len() as u32, len)?;
+        self.heap.set(Cell::new(at, state::NUMBER), db.0)?;
+        self.heap.mem.store(at + state::LEN as u64, name)?;
+        self.put_in_table(place_of(db), at, len)?;
+        self.mark_classic(db, true)?;
+        self.recount(db, TableSums::default(), self.view().tally(db)?)?;
+        Ok(at)
+    }
+
+    /// Has the root say whether one of the databases 0 to 15 has a root block. The root must be owned.
+    fn mark_classic(&mut self, db: Db, has_block: bool) -> Result<()> {
+        if db.is_in_table() {
+            return Ok(());
+        }
+        let (cell, bit) = (Cell::new(self.root, root::TABLE), 1 << db.0 << OFFSET_BITS);
+        let others = self.heap.get(cell)? & !bit;
+        self.heap.set(cell, if has_block { others | bit } else { others })
+    }
+
+    /// Changes the sums of the table and of the family by what a database counts as now, and counted as before.
+    pub(super) fn recount(&mut self, db: Db, before: TableSums, after: TableSums) -> Result<()> {
+        if before == after {
+            return Ok(());
+        }
+        let table = self.own_table(0)?.at;
+        let changes = before.to_words().into_iter().zip(after.to_words());
+        for (word, (before, after)) in TableSums::WORDS.into_iter().zip(changes) {
+            self.add_to(Cell::new(table, word), after.wrapping_sub(before))?;
+        }
+        if db.member() == 0 {
+            return Ok(());
+        }
+        let word = |sums: TableSums| (sums.databases + sums.snapshots) << OFFSET_BITS | sums.bytes;
+        let first = self.own_block(db.family())?;
+        self.add_to(Cell::new(first, state::RELATIVES), word(after).wrapping_sub(word(before)))
+    }
+
+    pub(super) fn add_to(&mut self, cell: Cell, more: u64) -> Result<()> {
+        let sum = self.heap.get(cell)?.wrapping_add(more);
+        self.heap.set(cell, sum)
+    }
+
+    /// Removes a database that has no keys, no rules and no relatives.
+    ///
+    /// # Errors
+    /// As [`Store::forget_db`].
+    pub fn tidy(&mut self, db: Db) -> Result<()> {
+        let view = self.view().knowing(db);
+        let is_plain =
+            |facts: Facts| facts.role == Role::Plain && facts.rules == Default::default();
+        let is_nothing = db.is_in_table()
+            && view.is_empty(db)
+            && view.is_empty(db.derived())
+            && view.block_word(db, state::RELATIVES)? == 0
+            && view.facts(db)?.is_some_and(is_plain);
+        if is_nothing { self.forget_db(db) } else { Ok(()) }
+    }
+
+    /// Deletes a database with its rules, in O(1). Its relatives must have gone before the first of a family does.
+    ///
+    /// # Errors
+    /// [`StoreError::Full`] when not even the reserve has room; [`StoreError::Corrupt`].
+    pub fn forget_db(&mut self, db: Db) -> Result<()> {
+        if self.view().block_of(db)?.is_none() {
+            return if db.is_in_table() { Ok(()) } else { self.drop_db(db) };
+        }
+        let before = self.view().tally(db)?;
+        self.discard_state(db)?;
+        self.set_due(db, None)?;
+        let at = self.own_block(db)?;
+        self.take_from_table(place_of(db), at)?;
+        self.mark_classic(db, false)?;
+        self.recount(db, before, TableSums::default())?;
+        if db.member() > 0 { self.tidy(db.family()) } else { Ok(()) }
+    }
+
+    /// Deletes all databases but the hidden one, with their rules and relatives, in O(1).
+    ///
+    /// # Errors
+    /// As [`Store::forget_db`].
+    pub fn forget_all(&mut self) -> Result<()> {
+        let since: Vec<u64> =
+            Db::classic().map(|db| self.view().shared_upto(db)).collect::<Result<_>>()?;
+        if self.root != 0 && self.heap.get(Cell::new(self.root, root::TABLE))? != 0 {
+            let cell = Cell::new(self.own_root()?, root::TABLE);
+            self.drop_tree(Pile::LIVE, self.heap.get(cell)? & OFFSET_MASK, dropped::TABLE)?;
+            self.heap.set(cell, 0)?;
+        }
+        // These come later on the list, so they are taken apart before their forks.
+        for (db, since) in Db::classic().zip(since) {
+            self.drop_row(db.derived(), since)?;
+            self.drop_row(db, since)?;
+        }
+        Ok(())
+    }
+
+    /// Has a database's root block say this. A block that is there keeps its role and its name.
+    ///
+    /// # Errors
+    /// [`StoreError::TooLong`] for the name; as [`Store::forget_db`].
+    pub fn put_facts(&mut self, db: Db, facts: &Facts) -> Result<()> {
+        if facts.name.len() > state::NAME_MAX {
+            return Err(StoreError::TooLong {
+                what: "the name of a snapshot",
+                len_bytes: facts.name.len() as u64,
+                max_bytes: state::NAME_MAX as u64,
+            });
+        }
+        let at = match self.own_state(place_of(db))? {
+            Some(at) => at,
+            None => self.make_block(db, facts.role, &facts.name)?,
+        };
+        let before = self.view().tally(db)?;
+        for (word, value) in facts.words() {
+            self.heap.set(Cell::new(at, word), value)?;
+        }
+        self.recount(db, before, self.view().tally(db)?)
+    }
+
+    /// Notes that a database was used, if it has a root block; returns for how long it stays now, or 0.
+    ///
+    /// # Errors
+    /// As [`Store::forget_db`].
+    pub fn note_use(&mut self, db: Db, now_ms: u64) -> Result<u64> {
+        let Some(at) = self.own_state(place_of(db))? else { return Ok(0) };
+        self.heap.set(Cell::new(at, state::USED_MS), now_ms)?;
+        self.heap.get(Cell::new(at, state::TTL_MS))
+    }
+
+    /// Has a database be due at that time at the latest.
+    ///
+    /// # Errors
+    /// As [`Store::forget_db`].
+    pub fn hasten(&mut self, db: Db, due_ms: u64) -> Result<()> {
+        match self.view().block_word(db, state::DUE_MS)? {
+            was_ms if was_ms != 0 && was_ms <= due_ms.max(1) => Ok(()),
+            _ => self.set_due(db, Some(due_ms)),
+        }
+    }
+
+    /// Has a database that has a root block be due at that time, or never.
+    ///
+    /// # Errors
+    /// As [`Store::forget_db`].
+    pub fn set_due(&mut self, db: Db, due_ms: Option<u64>) -> Result<()> {
+        let due_ms = due_ms.map_or(0, |due_ms| due_ms.max(1));
+        let was_ms = self.view().block_word(db, state::DUE_MS)?;
+        if was_ms == due_ms {
+            return Ok(());
+        }
+        let Some(at) = self.own_state(place_of(db))? else { return Ok(()) };
+        let tree = self.own_table(table::DUE)?;
+        if due_ms != 0 {
+            Due::insert(&mut self.heap, tree, &[due_ms, db.0], &[])?;
+        }
+        if was_ms != 0 {
+            Due::remove(&mut self.heap, tree, &[was_ms, db.0])?;
+        }
+        self.heap.set(Cell::new(at, state::DUE_MS), due_ms)
+    }
+
+    /// Has the background look at a place.
+    pub(super) fn unsettle(&mut self, place: u64) -> Result<()> {
+        let tree = self.own_table(table::UNSETTLED)?;
+        Unsettled::insert(&mut self.heap, tree, &[place], &[]).map(drop)
+    }
+}

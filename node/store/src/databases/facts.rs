@@ -1,0 +1,401 @@
+//! What is known of a database as a whole, and the walks through all of them.
+
+use cairn_protocol::database::MEMBERS;
+
+use super::{Due, OF_DATABASE, States, cursor_of, place_of, state_len};
+use crate::error::{Result, StoreError};
+use crate::heap::{Cell, Offset, head};
+use crate::keyspace::{Db, View};
+use crate::layout::pool::{OFFSET_BITS, OFFSET_MASK, root, state, table};
+use crate::persist::Mem;
+
+/// How a database came to be.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Role {
+    /// A client has written to it. It goes when it is empty.
+    #[default]
+    Plain,
+    /// It was made from another, and stays until it is forgotten.
+    Branch,
+    /// The same, and nothing writes to it.
+    Snapshot,
+}
+
+/// What an operator has set. The store keeps the rules, and the engine follows them. 0 stands for none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Rules {
+    /// For how long the database stays after its last use.
+    pub ttl_ms: u64,
+    /// What the content of the family may come to.
+    pub limit_bytes: u64,
+    /// Which keys make room under that limit.
+    pub policy: u8,
+    /// How many snapshots each database of the family keeps.
+    pub keep: u16,
+    /// One more than the number of branches that the family may have.
+    pub branches_below: u16,
+}
+
+/// What a root block says of its database. All replicas agree on it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Facts {
+    /// How it came to be.
+    pub role: Role,
+    /// The name of a snapshot.
+    pub name: Vec<u8>,
+    /// The member of the family that a snapshot or a branch was made from.
+    pub origin: u64,
+    /// When that was.
+    pub made_ms: u64,
+    /// When it was last used, as far as the log knows.
+    pub used_ms: u64,
+    /// The content that a branch began with. The limits count only what it has beyond that.
+    pub inherited_bytes: u64,
+    /// In the first of a family: the number to try for the next snapshot or branch.
+    pub next_member: u64,
+    /// What an operator has set.
+    pub rules: Rules,
+}
+
+/// Sums over the databases that have no row in the root. Snapshots count only in `snapshots`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TableSums {
+    /// How many there are.
+    pub databases: u64,
+    /// Their snapshots, and those of the databases 0 to 15.
+    pub snapshots: u64,
+    /// Their keys.
+    pub keys: u64,
+    /// Those of them that have a deadline.
+    pub expires: u64,
+    /// What they count as under the memory limit.
+    pub bytes: u64,
+    /// What their derived data count as, inherited ones included.
+    pub derived_bytes: u64,
+}
+
+impl TableSums {
+    /// Where the table has each.
+    pub(super) const WORDS: [usize; 6] = [
+        table::DATABASES,
+        table::SNAPSHOTS,
+        table::KEYS,
+        table::EXPIRES,
+        table::BYTES,
+        table::DERIVED_BYTES,
+    ];
+
+    /// The sums of both.
+    #[must_use]
+    pub fn and(self, other: TableSums) -> TableSums {
+        let (own, other) = (self.to_words(), other.to_words());
+        TableSums::of_words(std::array::from_fn(|at| own[at].saturating_add(other[at])))
+    }
+
+    fn of_words(
+        [databases, snapshots, keys, expires, bytes, derived_bytes]: [u64; 6],
+    ) -> TableSums {
+        TableSums { databases, snapshots, keys, expires, bytes, derived_bytes }
+    }
+
+    pub(crate) fn to_words(self) -> [u64; 6] {
+        [self.databases, self.snapshots, self.keys, self.expires, self.bytes, self.derived_bytes]
+    }
+}
+
+/// The role of the database whose root block is at `at`.
+pub(super) fn role_at(mem: &Mem, at: Offset) -> Result<Role> {
+    match head(mem, at)?.aux {
+        0 => Ok(Role::Plain),
+        1 => Ok(Role::Branch),
+        2 => Ok(Role::Snapshot),
+        _ => Err(StoreError::corrupt("a database with a role that none has", at)),
+    }
+}
+
+impl Facts {
+    /// The words of a root block that hold the facts, each with its index.
+    pub(super) fn words(&self) -> [(usize, u64); 7] {
+        let Rules { ttl_ms, limit_bytes, policy, keep, branches_below } = self.rules;
+        [
+            (state::USED_MS, self.used_ms),
+            (state::MADE_MS, self.made_ms),
+            (state::TTL_MS, ttl_ms),
+            (state::LIMIT_BYTES, limit_bytes),
+            (state::INHERITED_BYTES, self.inherited_bytes),
+            (state::MEMBERS, self.origin | self.next_member << 24 | u64::from(policy) << 48),
+            (state::COUNTS, u64::from(keep) | u64::from(branches_below) << 16),
+        ]
+    }
+}
+
+impl<'a> View<'a> {
+    /// The root's word for the table.
+    #[inline]
+    fn table_pointer(&self) -> u64 {
+        match self.root {
+            0 => 0,
+            // Opening the pool has checked that the root lies in it.
+            root => self.mem.word(Cell::new(root, root::TABLE).at).unwrap_or(0),
+        }
+    }
+
+    /// A word of the table; 0 without one.
+    pub(crate) fn table_word(&self, word: usize) -> Result<u64> {
+        let at = self.table_pointer() & OFFSET_MASK;
+        if at == 0 {
+            return Ok(0);
+        }
+        self.mem.verify(self.root, root::LEN)?;
+        self.mem.verify(at, table::LEN)?;
+        self.mem.word(Cell::new(at, word).at)
+    }
+
+    /// False for the hidden database, and for one of the databases 0 to 15 that has no root block. Those cost a writer
+    /// one look at the root.
+    #[inline]
+    pub fn may_have_block(&self, db: Db) -> bool {
+        match db.of_keys() {
+            Db(classic @ ..Db::CLASSIC) => self.table_pointer() >> OFFSET_BITS >> classic & 1 == 1,
+            db => db != Db::STAGE,
+        }
+    }
+
+    /// The root block or fork at a place of the table.
+    pub(crate) fn state_at(&self, place: u64) -> Result<Option<Offset>> {
+        let found = States::get(self.mem, self.table_word(table::BLOCKS)?, &[place])?;
+        found.map(|[at]| state_len(self.mem, at).map(|_| at)).transpose()
+    }
+
+    /// The root block of a database.
+    #[inline]
+    pub(crate) fn block_of(&self, db: Db) -> Result<Option<Offset>> {
+        match self.known {
+            (known, at) if known == db => Ok((at != 0).then_some(at)),
+            _ if self.may_have_block(db) => self.state_at(place_of(db)),
+            _ => Ok(None),
+        }
+    }
+
+    /// The same view, for many looks at one database: its root block is looked up once.
+    #[must_use]
+    #[inline]
+    pub fn knowing(self, db: Db) -> View<'a> {
+        match self.block_of(db.of_keys()) {
+            Ok(at) => View { known: (db.of_keys(), at.unwrap_or(0)), ..self },
+            // The next look meets the damage.
+            Err(_) => self,
+        }
+    }
+
+    /// A word of a database's root block; 0 without one.
+    pub(crate) fn block_word(&self, db: Db, word: usize) -> Result<u64> {
+        match self.block_of(db.of_keys())? {
+            Some(at) => self.mem.word(Cell::new(at, word).at),
+            None => Ok(0),
+        }
+    }
+
+    /// The epoch of the fork that a database descends from; 0 without one. It differs between replicas.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] when the table is damaged on the way to the database.
+    pub fn shared_upto(&self, db: Db) -> Result<u64> {
+        self.block_word(db, state::PARENT_EPOCH)
+    }
+
+    /// How a database came to be; None without a root block.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn role(&self, db: Db) -> Result<Option<Role>> {
+        self.block_of(db)?.map(|at| role_at(self.mem, at)).transpose()
+    }
+
+    /// When a database was last used, and for how long it stays after that; None without a root block.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn used_and_ttl_ms(&self, db: Db) -> Result<Option<(u64, u64)>> {
+        let Some(at) = self.block_of(db)? else { return Ok(None) };
+        let word = |index| self.mem.word(Cell::new(at, index).at);
+        Ok(Some((word(state::USED_MS)?, word(state::TTL_MS)?)))
+    }
+
+    /// What a database's root block says; None without one.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn facts(&self, db: Db) -> Result<Option<Facts>> {
+        let Some(at) = self.block_of(db)? else { return Ok(None) };
+        let word = |index| self.mem.word(Cell::new(at, index).at);
+        let (members, counts) = (word(state::MEMBERS)?, word(state::COUNTS)?);
+        let name_len = state_len(self.mem, at)?.saturating_sub(state::LEN);
+        Ok(Some(Facts {
+            role: role_at(self.mem, at)?,
+            name: self.mem.bytes(at + state::LEN as u64, name_len)?.to_vec(),
+            origin: members % MEMBERS,
+            made_ms: word(state::MADE_MS)?,
+            used_ms: word(state::USED_MS)?,
+            inherited_bytes: word(state::INHERITED_BYTES)?,
+            next_member: (members >> 24) % MEMBERS,
+            rules: Rules {
+                ttl_ms: word(state::TTL_MS)?,
+                limit_bytes: word(state::LIMIT_BYTES)?,
+                policy: (members >> 48) as u8,
+                keep: counts as u16,
+                branches_below: (counts >> 16) as u16,
+            },
+        }))
+    }
+
+    /// What a database and its derived data count as.
+    pub fn whole_bytes(&self, db: Db) -> u64 {
+        let view = self.knowing(db);
+        view.content_bytes(db).saturating_add(view.content_bytes(db.derived()))
+    }
+
+    /// What a database adds to the table's sums.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn tally(&self, db: Db) -> Result<TableSums> {
+        let view = self.knowing(db);
+        Ok(match view.role(db)? {
+            Some(Role::Snapshot) => TableSums { snapshots: 1, ..TableSums::default() },
+            Some(_) if db.is_in_table() => TableSums {
+                databases: 1,
+                snapshots: 0,
+                keys: view.len(db),
+                expires: view.expires(db),
+                bytes: view
+                    .whole_bytes(db)
+                    .saturating_sub(view.block_word(db, state::INHERITED_BYTES)?),
+                derived_bytes: view.content_bytes(db.derived()),
+            },
+            _ => TableSums::default(),
+        })
+    }
+
+    /// How many relatives a family's first database has, and what they count as.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn relatives(&self, db: Db) -> Result<(u64, u64)> {
+        let word = self.block_word(db.family(), state::RELATIVES)?;
+        Ok((word >> OFFSET_BITS, word & OFFSET_MASK))
+    }
+
+    /// What the family of a database counts as under its limit.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn family_bytes(&self, db: Db) -> Result<u64> {
+        let view = self.knowing(db.family());
+        Ok(view.whole_bytes(db.family()).saturating_add(view.relatives(db)?.1))
+    }
+
+    /// The table's sums. Damage is told by whoever goes into the table.
+    pub fn totals(&self) -> TableSums {
+        TableSums::of_words(TableSums::WORDS.map(|word| self.table_word(word).unwrap_or(0)))
+    }
+
+    /// The keys that clients have in all databases, without those of snapshots.
+    pub fn all_keys(&self) -> u64 {
+        Db::classic().map(|db| self.len(db)).fold(self.totals().keys, u64::saturating_add)
+    }
+
+    /// Shows `visit` the databases that have a root block, from a [cursor](cursor_of) on, until it returns false. It
+    /// gets a view that knows the database.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`]; what `visit` returns.
+    pub fn databases(
+        &self,
+        cursor: u64,
+        visit: &mut dyn FnMut(Db, &View<'a>) -> Result<bool>,
+    ) -> Result<()> {
+        let tree = self.table_word(table::BLOCKS)?;
+        States::visit(self.mem, tree, &[OF_DATABASE | cursor], &mut |_, &[at]| {
+            let db = self.number_at(at)?;
+            visit(db, &View { known: (db, at), ..*self })
+        })
+    }
+
+    fn number_at(&self, at: Offset) -> Result<Db> {
+        state_len(self.mem, at)?;
+        let number = self.mem.word(Cell::new(at, state::NUMBER).at)?;
+        match cairn_protocol::database::exists(number) {
+            true => Ok(Db(number)),
+            false => Err(StoreError::corrupt("a database with a number that none has", at)),
+        }
+    }
+
+    /// The first database with a root block at or after a cursor.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn database_from(&self, cursor: u64) -> Result<Option<Db>> {
+        let tree = self.table_word(table::BLOCKS)?;
+        let found = States::seek(self.mem, tree, &[OF_DATABASE | cursor])?;
+        found.map(|(_, [at])| self.number_at(at)).transpose()
+    }
+
+    /// The next database in a walk through all that clients write to: 0 to 15, then those of the table.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn database_after(&self, db: Db) -> Result<Option<Db>> {
+        if db.0 + 1 < Db::CLASSIC {
+            return Ok(Some(Db(db.0 + 1)));
+        }
+        let (from, mut next) = (if db.is_in_table() { cursor_of(db) + 1 } else { 0 }, None);
+        self.databases(from, &mut |db, view| {
+            next = (db.is_in_table() && view.role(db)? != Some(Role::Snapshot)).then_some(db);
+            Ok(next.is_none())
+        })?;
+        Ok(next)
+    }
+
+    /// The members of a database's family that have a root block, by number.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn family(&self, db: Db) -> Result<Vec<(Db, Facts)>> {
+        let mut members = Vec::new();
+        self.databases(cursor_of(db.family()), &mut |member, view| {
+            let is_related = member.family() == db.family();
+            if is_related {
+                members.extend(view.facts(member)?.map(|facts| (member, facts)));
+            }
+            Ok(is_related)
+        })?;
+        Ok(members)
+    }
+
+    /// A database with a root block, drawn by `seed`.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn random_database(&self, seed: u64) -> Result<Option<Db>> {
+        let tree = self.table_word(table::BLOCKS)?;
+        let forks = States::rank(self.mem, tree, &[OF_DATABASE])?;
+        let count = States::len(self.mem, tree)?.saturating_sub(forks);
+        let found = States::select(self.mem, tree, forks + seed % count.max(1))?;
+        found.map(|(_, [at], _)| self.number_at(at)).transpose()
+    }
+
+    /// The databases that are due at `now_ms`, the earliest first, and `most` at most.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn due_databases(&self, now_ms: u64, most: usize) -> Result<Vec<Db>> {
+        let mut due = Vec::new();
+        Due::visit(self.mem, self.table_word(table::DUE)?, &[0, 0], &mut |&[due_ms, db], _| {
+            let is_due = due_ms <= now_ms && due.len() < most;
+            due.extend(is_due.then_some(Db(db)));
+            Ok(is_due)
+        })?;
+        Ok(due)
+    }
+}

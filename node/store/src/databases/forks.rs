@@ -1,0 +1,301 @@
+//! Databases that share blocks. A snapshot, a branch and a rollback are all one thing: a database begins anew with
+//! the state of another.
+//!
+//! That state becomes a *fork*, and both databases are its children. Forks have no names, and make trees whose leaves
+//! are databases. A block of a state was either written after the parent's epoch, and then belongs to this state, or
+//! the parent sees it too. So a block's birth says whose it is, and no block has a count of references.
+//!
+//! Each state has a list of what its parent sees and it does not. Two rules free what nobody sees any more:
+//!
+//! - A fork without children frees its own blocks, and goes. A deleted database becomes such a fork.
+//! - A fork with one child goes too. Of the child's list, the blocks that belonged to the fork are freed, and the older
+//!   ones join the fork's list, which the child takes over.
+//!
+//! Both are applied in the background, a few blocks at a time. So replicas differ in their forks, which no client sees.
+
+use super::{Unsettled, place_of};
+use crate::error::{Result, StoreError};
+use crate::heap::{Cell, Offset, head};
+use crate::keyspace::{Db, Pile, trees_of_row, word_of};
+use crate::layout::pool::{OFFSET_MASK, dropped, kind, root, state, table};
+use crate::pool::Store;
+
+/// Pieces of a list that are sorted in one step: the way to its state is gone once for them.
+const SORTED_AT_ONCE: usize = 2;
+/// The words of a state that say where it descends from.
+const DESCENT: [usize; 4] = [state::PARENT, state::PARENT_EPOCH, state::LEFT, state::UNSORTED];
+
+/// The keys of a database and where they descend from, on their way to another place.
+#[derive(Clone, Copy, Default)]
+struct State {
+    rows: [[u64; root::ROW_WORDS]; 2],
+    parent: u64,
+    parent_epoch: u64,
+    left: u64,
+    unsorted: u64,
+}
+
+/// The cells that hold a state, all in owned blocks.
+#[derive(Clone, Copy)]
+struct Holder {
+    place: u64,
+    at: Offset,
+    rows: [Cell; 2],
+}
+
+impl Holder {
+    fn of_block(place: u64, at: Offset) -> Holder {
+        Holder {
+            place,
+            at,
+            rows: [state::KEYS_ROW, state::DERIVED_ROW].map(|row| Cell::new(at, row)),
+        }
+    }
+
+    fn cell(self, word: usize) -> Cell {
+        Cell::new(self.at, word)
+    }
+}
+
+impl Store {
+    /// Has `to` begin anew with all that `from` has, in O(1). Both are of one family.
+    ///
+    /// # Errors
+    /// [`StoreError::Full`] when not even the reserve has room; [`StoreError::Corrupt`].
+    ///
+    /// # Panics
+    /// During a trial.
+    pub fn fork_db(&mut self, from: Db, to: Db) -> Result<()> {
+        if from == to {
+            return Ok(());
+        }
+        if self.has_changed_in_this_epoch(from)? {
+            self.end_generation();
+        }
+        self.own_block(from)?;
+        self.own_block(to)?;
+        let before = self.view().tally(to)?;
+        self.discard_state(to)?;
+        let (source, target) = (self.holder_of(from)?, self.holder_of(to)?);
+        let (state, fork) = (self.take_state(source)?, self.make_fork()?);
+        self.put_state(fork, state)?;
+        let parent_epoch = self.heap.epoch - 1;
+        let child =
+            State { rows: state.rows, parent: fork.place, parent_epoch, ..State::default() };
+        self.put_state(source, child)?;
+        self.put_state(target, child)?;
+        self.recount(to, before, self.view().tally(to)?)?;
+        self.tidy(to)?;
+        self.tidy(from)
+    }
+
+    /// Whether a database has blocks that would be changed in place.
+    fn has_changed_in_this_epoch(&self, db: Db) -> Result<bool> {
+        for db in [db, db.derived()] {
+            for word in [root::SLOTS, root::EXPIRY] {
+                let top = self.view().row_word(db, word)? & OFFSET_MASK;
+                if top != 0 && self.heap.owns(top)? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Exchanges the states of two databases. Their rules and snapshots stay with their numbers.
+    pub(crate) fn swap_states(&mut self, a: Db, b: Db) -> Result<()> {
+        let holders = [self.holder_of(a)?, self.holder_of(b)?];
+        let before = [self.view().tally(a)?, self.view().tally(b)?];
+        let states = [self.take_state(holders[0])?, self.take_state(holders[1])?];
+        self.put_state(holders[0], states[1])?;
+        self.put_state(holders[1], states[0])?;
+        self.recount(a, before[0], self.view().tally(a)?)?;
+        self.recount(b, before[1], self.view().tally(b)?)?;
+        self.tidy(a)?;
+        self.tidy(b)
+    }
+
+    /// Leaves a database without keys and without a parent. The sums are the caller's.
+    pub(super) fn discard_state(&mut self, db: Db) -> Result<()> {
+        let holder = self.holder_of(db)?;
+        let descent = DESCENT.into_iter().map(|word| self.heap.get(holder.cell(word)));
+        if descent.collect::<Result<Vec<u64>>>()? == [0; 4] {
+            return self.drop_rows(holder, Pile::LIVE);
+        }
+        let (state, fork) = (self.take_state(holder)?, self.make_fork()?);
+        self.put_state(fork, state)?;
+        self.unsettle(fork.place)
+    }
+
+    /// Puts the trees of a state on a list.
+    fn drop_rows(&mut self, holder: Holder, pile: Pile) -> Result<()> {
+        for row in holder.rows {
+            for (tree, what) in trees_of_row(&self.heap.mem, row)? {
+                if tree != 0 {
+                    self.drop_tree(pile, tree, what)?;
+                }
+            }
+            (0..root::ROW_WORDS).try_for_each(|word| self.heap.set(word_of(row, word), 0))?;
+        }
+        Ok(())
+    }
+
+    fn holder_of(&mut self, db: Db) -> Result<Holder> {
+        let at = self.own_block(db)?;
+        let rows = [self.own_row(db)?, self.own_row(db.derived())?];
+        Ok(Holder { place: place_of(db), at, rows })
+    }
+
+    /// The root block or fork at a place that another names.
+    fn own_named(&mut self, place: u64) -> Result<Holder> {
+        let missing = StoreError::corrupt("a fork whose parent or child is missing", self.root);
+        Ok(Holder::of_block(place, self.own_state(place)?.ok_or(missing)?))
+    }
+
+    fn make_fork(&mut self) -> Result<Holder> {
+        let counter = self.own_table(table::FORKS)?;
+        self.add_to(counter, 1)?;
+        let place = self.heap.get(counter)?;
+        let at = self.heap.make_zeroed(kind::FORK, 0, 0, state::FORK_LEN)?;
+        self.put_in_table(place, at, state::FORK_LEN)?;
+        Ok(Holder::of_block(place, at))
+    }
+
+    fn take_word(&mut self, cell: Cell) -> Result<u64> {
+        let word = self.heap.get(cell)?;
+        self.heap.set(cell, 0).map(|()| word)
+    }
+
+    /// Takes the state out of its holder, which is no child any more then.
+    fn take_state(&mut self, holder: Holder) -> Result<State> {
+        let mut state = State {
+            parent: self.take_word(holder.cell(state::PARENT))?,
+            parent_epoch: self.take_word(holder.cell(state::PARENT_EPOCH))?,
+            left: self.take_word(holder.cell(state::LEFT))?,
+            unsorted: self.take_word(holder.cell(state::UNSORTED))?,
+            ..State::default()
+        };
+        for (words, row) in state.rows.iter_mut().zip(holder.rows) {
+            for (index, word) in words.iter_mut().enumerate() {
+                *word = self.take_word(word_of(row, index))?;
+            }
+        }
+        self.count_child(state.parent, holder.place, false)?;
+        Ok(state)
+    }
+
+    /// Puts a state into an empty holder.
+    fn put_state(&mut self, holder: Holder, state: State) -> Result<()> {
+        for (words, row) in state.rows.into_iter().zip(holder.rows) {
+            for (index, word) in words.into_iter().enumerate() {
+                self.heap.set(word_of(row, index), word)?;
+            }
+        }
+        let descent = [state.parent, state.parent_epoch, state.left, state.unsorted];
+        for (index, word) in DESCENT.into_iter().zip(descent) {
+            self.heap.set(holder.cell(index), word)?;
+        }
+        if state.unsorted != 0 {
+            self.unsettle(holder.place)?;
+        }
+        self.count_child(state.parent, holder.place, true)
+    }
+
+    /// Tells a fork that a child comes or goes; 0 is no fork. When one child is left, the XOR is its place.
+    fn count_child(&mut self, parent: u64, child: u64, comes: bool) -> Result<()> {
+        if parent == 0 {
+            return Ok(());
+        }
+        let fork = self.own_named(parent)?;
+        self.add_to(fork.cell(state::CHILDREN), if comes { 1 } else { u64::MAX })?;
+        let children = fork.cell(state::CHILDREN_XOR);
+        let others = self.heap.get(children)?;
+        self.heap.set(children, others ^ child)
+    }
+
+    /// Whether background work waits in the table.
+    pub(crate) fn has_unsettled(&self) -> bool {
+        !self.are_forks_stuck
+            && self.view().table_word(table::UNSETTLED).is_ok_and(|tree| tree != 0)
+    }
+
+    /// Does a step of that work. If it meets damage, what the forks keep stays where it is.
+    pub(crate) fn settle_next(&mut self) -> Result<()> {
+        // Room was found before, and a step must not end in its middle.
+        let was_agreed = std::mem::replace(&mut self.heap.alloc.is_agreed, true);
+        let settled = self.settle_first();
+        self.heap.alloc.is_agreed = was_agreed;
+        if let Err(StoreError::Corrupt(damage)) = &settled {
+            self.heap.alloc.leaked.note(damage.offset);
+            self.are_forks_stuck = true;
+            return Ok(());
+        }
+        settled
+    }
+
+    fn settle_first(&mut self) -> Result<()> {
+        let tree = self.view().table_word(table::UNSETTLED)?;
+        let Some(([place], [])) = Unsettled::seek(&self.heap.mem, tree, &[0])? else {
+            return Err(StoreError::corrupt("an empty tree of unsettled databases", tree));
+        };
+        let holder = self.own_named(place)?;
+        let word = |store: &Store, index| store.heap.get(holder.cell(index));
+        if word(self, state::UNSORTED)? != 0 {
+            return self.sort_some(holder);
+        }
+        let is_fork = head(&self.heap.mem, holder.at)?.kind == kind::FORK;
+        match word(self, state::CHILDREN)? {
+            0 if is_fork => self.take_apart(holder),
+            1 if is_fork => self.merge(holder),
+            _ => {
+                let tree = self.own_table(table::UNSETTLED)?;
+                Unsettled::remove(&mut self.heap, tree, &[place]).map(drop)
+            }
+        }
+    }
+
+    /// Frees some of the unsorted blocks that belong to a state, and notes the older ones as left.
+    fn sort_some(&mut self, holder: Holder) -> Result<()> {
+        let since = self.heap.get(holder.cell(state::PARENT_EPOCH))?;
+        let unsorted = Pile::of_state(holder.cell(state::UNSORTED), since);
+        let left = Pile::of_state(holder.cell(state::LEFT), 0);
+        for _ in 0..SORTED_AT_ONCE {
+            for (tree, what) in self.free_next(unsorted)? {
+                self.push_tree(left, tree, what)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Has a fork without children give up its trees, and removes it once they are sorted.
+    fn take_apart(&mut self, fork: Holder) -> Result<()> {
+        self.drop_rows(fork, Pile::of_state(fork.cell(state::UNSORTED), 0))?;
+        if self.heap.get(fork.cell(state::UNSORTED))? != 0 {
+            return Ok(());
+        }
+        let State { parent, left, .. } = self.take_state(fork)?;
+        if left != 0 {
+            self.push_tree(Pile::LIVE, left, dropped::BARE_PAGES)?;
+        }
+        if parent != 0 {
+            self.unsettle(parent)?;
+        }
+        self.take_from_table(fork.place, fork.at)
+    }
+
+    /// Puts the only child of a fork in the fork's place. The child has each of the fork's blocks, or has it on a list.
+    fn merge(&mut self, fork: Holder) -> Result<()> {
+        let child = self.own_named(self.heap.get(fork.cell(state::CHILDREN_XOR))?)?;
+        let left = self.heap.get(child.cell(state::LEFT))?;
+        if left != 0 {
+            self.push_tree(Pile::of_state(child.cell(state::UNSORTED), 0), left, dropped::PAGES)?;
+            self.unsettle(child.place)?;
+        }
+        let State { parent, parent_epoch, left, .. } = self.take_state(fork)?;
+        self.heap.set(child.cell(state::PARENT), parent)?;
+        self.heap.set(child.cell(state::PARENT_EPOCH), parent_epoch)?;
+        self.heap.set(child.cell(state::LEFT), left)?;
+        self.count_child(parent, child.place, true)?;
+        self.take_from_table(fork.place, fork.at)
+    }
+}

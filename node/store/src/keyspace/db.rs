@@ -1,0 +1,83 @@
+//! Which database is meant.
+
+use cairn_protocol::database;
+
+/// Marks the hidden database that holds what is derived from the keys of another.
+const DERIVED: u64 = 1 << 63;
+
+/// A database by its [number](database), the hidden one of staged arguments, or the data derived from a database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub struct Db(pub u64);
+
+impl std::fmt::Display for Db {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match *self {
+            Db::STAGE => f.write_str("the hidden database"),
+            db if db.is_derived() => write!(f, "what follows from {}", db.of_keys()),
+            Db(number) => write!(f, "database {number}"),
+        }
+    }
+}
+
+impl Db {
+    /// How many databases have their rows in the root.
+    pub const CLASSIC: u64 = database::CLASSIC;
+    /// The hidden database that holds staged arguments.
+    pub const STAGE: Db = Db(database::STAGE);
+
+    /// The databases 0 to 15.
+    pub fn classic() -> impl DoubleEndedIterator<Item = Db> + Clone {
+        (0..Self::CLASSIC).map(Db)
+    }
+
+    /// All whose rows every pool has: those, the hidden one, and what is derived from those.
+    pub fn fixed() -> impl DoubleEndedIterator<Item = Db> {
+        Db::classic().chain([Db::STAGE]).chain(Db::classic().map(Db::derived))
+    }
+
+    /// Where what follows from the keys of this one is kept, such as indexes. It is emptied and exchanged with them.
+    #[must_use]
+    pub const fn derived(self) -> Db {
+        Db(self.0 | DERIVED)
+    }
+
+    /// Whether it holds derived data.
+    pub const fn is_derived(self) -> bool {
+        self.0 & DERIVED != 0
+    }
+
+    /// The database whose keys it has, or is derived from.
+    #[must_use]
+    pub const fn of_keys(self) -> Db {
+        Db(self.0 & !DERIVED)
+    }
+
+    /// The first of its family.
+    #[must_use]
+    pub const fn family(self) -> Db {
+        Db(database::family(self.0))
+    }
+
+    /// Its number in its family.
+    pub const fn member(self) -> u64 {
+        database::member(self.of_keys().0)
+    }
+
+    /// That member of its family.
+    #[must_use]
+    pub const fn relative(self, member: u64) -> Db {
+        Db(database::relative(self.0, member))
+    }
+
+    /// Whether its rows lie in a root block of its own.
+    #[inline]
+    pub const fn is_in_table(self) -> bool {
+        database::is_newer(self.of_keys().0)
+    }
+
+    /// Whether all its keys are in one trie. A whole family has the same form, so that its members can share blocks.
+    #[inline]
+    pub const fn is_flat(self) -> bool {
+        database::is_newer(self.family().0)
+    }
+}

@@ -1,0 +1,128 @@
+//! Rows of the commands about one database as a whole.
+
+use crate::command::help;
+use crate::command::id::CommandId as Id;
+use crate::command::secrets::Secret;
+use crate::command::spec::{
+    Arg, ArgType, Categories, ChangedKeys, Effort, Flags, Group, Merge, Reply, Shards, Space, Spec,
+    Timing,
+};
+use crate::database::ENGINE_VERSION;
+
+/// The version of Cairn that brought them.
+const SINCE: &str = "0.1.0";
+
+const NAME: Arg = Arg::value("name", ArgType::String);
+const SNAPSHOT: Arg = NAME.token("SNAPSHOT");
+const DATABASE: Arg = Arg::value("db", ArgType::Integer);
+const CURSOR: Arg = Arg::value("cursor", ArgType::Integer);
+const COUNT: Arg = Arg::value("count", ArgType::Integer).token("COUNT").optional();
+const TTL: Arg = Arg::value("milliseconds", ArgType::Integer).token("TTL").optional();
+const OF_RELATIVES: &str =
+    "O(N) where N is the number of snapshots and branches, whatever the data";
+
+const fn of_container(row: Spec) -> Spec {
+    let row = row.within(Id::Db).engine_version(ENGINE_VERSION).acl(Categories::KEYSPACE);
+    row.docs(Group::Cairn, SINCE).complexity(OF_RELATIVES)
+}
+
+const fn read(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
+    of_container(Spec::read(id, name, arity, effort, Shards::One))
+}
+
+/// A script is executed on trial, where no state can be kept.
+const fn write(id: Id, name: &'static str, arity: i16, changes: ChangedKeys) -> Spec {
+    let row = Spec::write(id, name, arity, Space::Family, Effort::Keys, Shards::One);
+    of_container(row).changes(changes).flags(Flags::NOSCRIPT).reply(Reply::Simple)
+}
+
+pub(super) const ROWS: &[Spec] = &[
+    Spec::server(Id::In, "cairn.in", -3, Timing::InTurn, Shards::Node)
+        .flags(Flags::NOSCRIPT)
+        .acl(Categories::CONNECTION)
+        .secrets(&[Secret::OfCommand(2)])
+        .docs(Group::Cairn, SINCE)
+        .summary("Executes one command in another database, or reads one of its snapshots.")
+        .complexity("That of the command")
+        .args(&[
+            DATABASE,
+            NAME.token("AT").optional(),
+            Arg::value("command", ArgType::String),
+            Arg::value("argument", ArgType::String).optional().multiple(),
+        ]),
+    Spec::server(Id::Db, "cairn.db", -2, Timing::InTurn, Shards::Node)
+        .docs(Group::Cairn, SINCE)
+        .summary("A container for commands about the selected database as a whole.")
+        .complexity("Depends on subcommand.")
+        .help(help::DB),
+    write(Id::DbSnapshot, "cairn.db|snapshot", -3, ChangedKeys::Nothing)
+        .flags(Flags::DENYOOM)
+        .reply(Reply::Integer)
+        .summary("Keeps the database as it is now under a name; returns the snapshot's number.")
+        .args(&[NAME, Arg::flag("replace", "REPLACE").optional()]),
+    read(Id::DbSnapshots, "cairn.db|snapshots", 2, Effort::Short)
+        .reply(Reply::Array)
+        .summary("Lists the snapshots of the database, the newest first."),
+    read(Id::DbNumber, "cairn.db|number", 3, Effort::Short)
+        .reply(Reply::Integer)
+        .summary("Returns the number by which SELECT reads a snapshot.")
+        .args(&[NAME]),
+    write(Id::DbDrop, "cairn.db|drop", 3, ChangedKeys::Any)
+        .acl(Categories::DANGEROUS)
+        .summary("Deletes a snapshot of the database.")
+        .args(&[NAME]),
+    write(Id::DbRollback, "cairn.db|rollback", 3, ChangedKeys::Any)
+        .acl(Categories::DANGEROUS)
+        .summary("Gives the database the keys of a snapshot again. All snapshots stay.")
+        .args(&[NAME]),
+    write(Id::DbBranch, "cairn.db|branch", -2, ChangedKeys::Nothing)
+        .flags(Flags::DENYOOM)
+        .reply(Reply::Integer)
+        .summary("Makes a new database of this one, or of a snapshot; returns its number.")
+        .args(&[SNAPSHOT.optional(), TTL]),
+    write(Id::DbAdopt, "cairn.db|adopt", 3, ChangedKeys::Any)
+        .acl(Categories::DANGEROUS)
+        .summary("Gives the database the keys of a branch or of another relative.")
+        .args(&[DATABASE]),
+    read(Id::DbDiff, "cairn.db|diff", -5, Effort::Keys)
+        .reply(Reply::Array)
+        .summary("Iterates over the keys that were added, changed and removed since another state.")
+        .complexity("O(N) for all pages, where N is the number of keys that the two do not share")
+        .args(&[CURSOR, Arg::one_of("other", &[SNAPSHOT, DATABASE.token("DB")]), COUNT]),
+    write(Id::DbSet, "cairn.db|set", -2, ChangedKeys::Nothing)
+        .flags(Flags::ADMIN)
+        .summary("Sets the database's deadline, its memory limit, and how much history it has.")
+        .args(&[
+            Arg::flag("reset", "RESET").optional(),
+            TTL,
+            Arg::value("bytes", ArgType::Integer).token("MAXMEMORY").optional(),
+            Arg::value("policy", ArgType::String).token("POLICY").optional(),
+            Arg::value("snapshots", ArgType::Integer).token("KEEP").optional(),
+            Arg::value("branches", ArgType::Integer).token("BRANCHES").optional(),
+        ]),
+    read(Id::DbInfo, "cairn.db|info", 2, Effort::Short)
+        .reply(Reply::Map)
+        .summary("Returns the database's size, last use and rules, and its branches."),
+    write(Id::DbForget, "cairn.db|forget", 2, ChangedKeys::Any)
+        .acl(Categories::DANGEROUS)
+        .summary("Deletes the database with its snapshots, and a family with its branches."),
+    of_container(Spec::read(
+        Id::DbList,
+        "cairn.db|list",
+        -3,
+        Effort::Keys,
+        Shards::All(Merge::Cursor),
+    ))
+    .flags(Flags::NOSCRIPT)
+    .reply(Reply::Array)
+    .summary("Iterates over the databases from 16 on and all branches, with size and last use.")
+    .complexity("O(1) for every call")
+    .args(&[CURSOR, COUNT]),
+    Spec::server(Id::DbHelp, "cairn.db|help", 2, Timing::InTurn, Shards::Node)
+        .within(Id::Db)
+        .flags(Flags::LOADING.or(Flags::STALE))
+        .reply(Reply::Array)
+        .docs(Group::Cairn, SINCE)
+        .summary("Returns helpful text about the different subcommands.")
+        .complexity("O(1)"),
+];

@@ -1,0 +1,142 @@
+//! The numbers of databases.
+//!
+//! Clients choose numbers below 2^31. Each of these databases has a *family*: itself, its snapshots, its branches,
+//! and what a user who is at home in it sees as the databases 1 to 15. A relative has the number of the family in its
+//! lower 32 bits, and its own number in the family above them. So every node knows from a number alone which shard
+//! has the database, and who may use it.
+
+use crate::error::WireError;
+use crate::number::parse_i64;
+use crate::slot::{SLOTS, SlotId};
+
+/// The databases that Redis has. Every build knows them.
+pub const CLASSIC: u64 = 16;
+/// Clients choose numbers below this one.
+pub const FAMILIES: u64 = 1 << 31;
+/// Numbers in a family stay below this one, so that JavaScript and Lua can hold the whole number.
+pub const MEMBERS: u64 = 1 << 21;
+/// The hidden database of staged arguments and system records. No client can name it.
+pub const STAGE: u64 = FAMILIES;
+/// The engine version that knows databases beyond the classic ones.
+pub const ENGINE_VERSION: u16 = 3;
+
+/// An odd number near the golden section of the slots: numbers that follow each other lie far apart.
+const SCATTER: u64 = 10_125;
+
+/// The database that a client has chosen, of which `db` is a relative.
+#[must_use]
+#[inline]
+pub const fn family(db: u64) -> u64 {
+    db & u32::MAX as u64
+}
+
+/// Which member of its family `db` is. The chosen database is member 0.
+#[must_use]
+#[inline]
+pub const fn member(db: u64) -> u64 {
+    db >> 32
+}
+
+/// That member of the family of `db`.
+#[must_use]
+pub const fn relative(db: u64, member: u64) -> u64 {
+    member << 32 | family(db)
+}
+
+/// Whether a client can name a database by that number.
+#[must_use]
+pub const fn exists(db: u64) -> bool {
+    family(db) < FAMILIES && member(db) < MEMBERS
+}
+
+/// Whether only builds of [`ENGINE_VERSION`] know it.
+#[must_use]
+#[inline]
+pub const fn is_newer(db: u64) -> bool {
+    db >= CLASSIC && db != STAGE
+}
+
+/// The hash slot with which a family from 16 on moves from shard to shard.
+#[must_use]
+pub fn slot(db: u64) -> SlotId {
+    SlotId::new((family(db) * SCATTER % u64::from(SLOTS)) as u16).unwrap_or_default()
+}
+
+/// The database that an argument names. A node that was started with fewer `databases` than 16 has no others.
+///
+/// # Errors
+/// Redis's texts for what is no integer, and for what is no database.
+pub fn parse(text: &[u8], databases: u64) -> Result<u64, WireError> {
+    let index = parse_i64(text).ok_or(WireError::NotInteger)?;
+    match u64::try_from(index).ok().filter(|db| exists(*db)) {
+        Some(db) if databases >= CLASSIC || family(db) < databases => Ok(db),
+        None if i32::try_from(index).is_err() => Err(WireError::Static(
+            "ERR value is out of range, value must between -2147483648 and 2147483647",
+        )),
+        _ => Err(WireError::DbOutOfRange),
+    }
+}
+
+/// The database that a user with that home means by a number: 0 to 15 are members of the home's family.
+#[must_use]
+pub fn seen_from(home: Option<u64>, db: u64) -> u64 {
+    match home {
+        Some(home) if db < CLASSIC => relative(home, db),
+        _ => db,
+    }
+}
+
+/// The number by which a user with that home knows a database of the home's family.
+#[must_use]
+pub fn shown_at(home: Option<u64>, db: u64) -> u64 {
+    match home {
+        Some(home) if family(db) == home && member(db) < CLASSIC => member(db),
+        _ => db,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn numbers_are_read_with_the_errors_of_redis() {
+        let range = "ERR value is out of range, value must between -2147483648 and 2147483647";
+        let rows: &[(&str, u64, Result<u64, &str>)] = &[
+            ("0", 16, Ok(0)),
+            ("16", 16, Ok(16)),
+            ("2147483647", 16, Ok(FAMILIES - 1)),
+            ("68719476778", 16, Ok(relative(42, 16))),
+            ("3", 4, Ok(3)),
+            ("4", 4, Err("ERR DB index is out of range")),
+            ("16", 4, Err("ERR DB index is out of range")),
+            ("-1", 16, Err("ERR DB index is out of range")),
+            ("2147483648", 16, Err(range)),
+            ("9007199254740992", 16, Err(range)),
+            ("abc", 16, Err("ERR value is not an integer or out of range")),
+            ("", 16, Err("ERR value is not an integer or out of range")),
+        ];
+        for (text, databases, wanted) in rows {
+            let got = parse(text.as_bytes(), *databases).map_err(|error| error.text().into_owned());
+            assert_eq!(got, wanted.map_err(str::to_owned), "{text}");
+        }
+    }
+
+    #[test]
+    fn few_numbers_in_a_row_reach_all_shards_and_relatives_stay_together() {
+        let twelfths: BTreeSet<u16> =
+            (16..40).map(|db| slot(db).get() / (SLOTS / 12 + 1)).collect();
+        assert_eq!(twelfths.len(), 12);
+        assert_eq!(slot(relative(42, 99)), slot(42));
+    }
+
+    #[test]
+    fn a_home_is_seen_as_zero() {
+        assert_eq!(seen_from(Some(42), 0), 42);
+        assert_eq!(shown_at(Some(42), seen_from(Some(42), 3)), 3);
+        assert_eq!(seen_from(Some(42), relative(42, 16)), relative(42, 16));
+        assert_eq!(seen_from(None, 3), 3);
+    }
+}
