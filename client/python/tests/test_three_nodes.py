@@ -6,6 +6,7 @@ import os
 import random
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -47,3 +48,22 @@ async def test_all_81_pass_through_a_node_that_follows(nodes: list[str]) -> None
         leads = client.info("replication")["raft_role"] == "leader"
     async with AsyncCairnSaver.from_conn_string(nodes[1 if leads else 0]) as saver:
         assert await passed("three nodes", lambda: saver) == 81
+
+
+def test_the_agent_with_branches_outlives_the_leader(nodes: list[str]) -> None:
+    told = []
+    for url in nodes:
+        with redis.Redis.from_url(url) as client:
+            told.append(client.info())
+    leader = next(info for info in told if info["raft_role"] == "leader")
+    follower = next(url for url, info in zip(nodes, told, strict=True) if info is not leader)
+    example = Path(__file__).parents[1] / "examples" / "branches.py"
+    words = [sys.executable, "-u", str(example), f"{follower}/100"]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as agent:
+        assert agent.stdout
+        assert agent.stdout.readline() == "failed with 24 kg, after 6 new keys\n"
+        with redis.Redis.from_url(follower) as client:
+            until(lambda: client.info("cairn")["databases"] >= 3)
+        os.kill(leader["process_id"], signal.SIGKILL)
+        assert agent.stdout.read() == "two ways are worth [33, 44]\nkept ['stove', 'tent']\n"
+    assert agent.returncode == 0

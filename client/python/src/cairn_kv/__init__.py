@@ -2,7 +2,8 @@
 
 from ._client import Client
 from ._connect import connect
+from ._databases import Difference
 from ._server import server
 
-__all__ = ["Client", "connect", "server"]
+__all__ = ["Client", "Difference", "connect", "server"]
 __version__ = "0.1.0"

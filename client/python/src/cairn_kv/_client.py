@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import redis
 
+from ._databases import Databases
 from ._mapping import Mapper, Word
 from ._safetensors import Place, header, places
 
@@ -19,8 +20,8 @@ if TYPE_CHECKING:
 _THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
 
 
-class Client(redis.Redis):
-    """All of `redis.Redis`, and arrays.
+class Client(Databases):
+    """All of `redis.Redis`, snapshots and branches of its database, and arrays.
 
     On the node's machine all processes that read an array share its memory. Elsewhere, and with
     other servers, each gets a copy.
