@@ -11,7 +11,7 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::{FromValue, List, Pairs, unexpected};
 
-/// What is known of a database, a branch or a snapshot. Fields that a reply lacks are zero.
+/// The facts of a database, a branch or a snapshot. Fields that a reply lacks are zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Database {
     /// The number by which it is selected.
@@ -20,7 +20,7 @@ pub struct Database {
     pub name: Vec<u8>,
     /// Its keys.
     pub keys: u64,
-    /// What they count as.
+    /// Their size.
     pub bytes: u64,
     /// When it was last used, in ms since the Unix epoch.
     pub used_ms: u64,
@@ -35,7 +35,7 @@ pub struct Database {
 pub struct DatabaseRules<'a> {
     /// For how long it stays after its last use.
     pub ttl: Option<Duration>,
-    /// What its family may hold.
+    /// The limit of its family.
     pub max_bytes: Option<u64>,
     /// Which keys make room, in the words of `maxmemory-policy`.
     pub policy: Option<&'a str>,
@@ -172,7 +172,7 @@ impl Client {
         self.call(options.into_iter().fold(cmd, |cmd, (name, it)| with_option(cmd, name, it))).await
     }
 
-    /// What is known of it.
+    /// Its size, last use and rules.
     pub async fn db_info(&self) -> Result<Database, Error> {
         self.call(command("INFO")).await
     }

@@ -1,4 +1,4 @@
-//! What holds for a database with a root block, whatever the command: whether it may be used, its deadline, its limit,
+//! The rules of a database with a root block, whatever the command: whether it may be used, its deadline, its limit,
 //! and what its leader has to do for it.
 
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ const TTL_PARTS: u64 = 10;
 const NOTED_EVERY_MS: u64 = 60_000;
 /// Families that give up keys for one entry, at most.
 const FAMILIES_AT_ONCE: usize = 8;
-/// What is given up ahead of need, so that not every entry evicts: a part of the limit, up to so many bytes.
+/// Bytes given up ahead of need, so that not every entry evicts: a part of the limit, up to so many bytes.
 const AHEAD_PART: u64 = 32;
 const AHEAD_BYTES: u64 = 64 << 10;
 

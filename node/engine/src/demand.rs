@@ -180,7 +180,7 @@ impl Engine {
         demand.and(notes).and(Demand::of_any_size(2 * copied_bytes))
     }
 
-    /// What exchanging two databases takes for their root blocks.
+    /// The room for the root blocks of two databases that are exchanged.
     fn demand_of_swap(&self, op: &OpRef<'_>) -> Demand {
         let mut named = databases::named(op.command, op.argv());
         match named.any(|(_, db)| self.store.view().may_have_block(Db(db))) {
@@ -189,7 +189,7 @@ impl Engine {
         }
     }
 
-    /// What a change of a family's root blocks takes.
+    /// The room for a change of a family's root blocks.
     fn demand_of_family(&self, op: &OpRef<'_>) -> Demand {
         let is_use = op.command == CommandId::InternalDatabase
             && DatabaseChange::read(op.argv()) == Some(DatabaseChange::Use);

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 /// Databases without a deadline whose reads wait to be noted in the log, at most.
 const READ_DATABASES_MAX: usize = 1024;
 
-/// What the sketch knows a key by, so that equal names in two databases have cells of their own.
+/// A key's hash for the sketch, so that equal names in two databases have cells of their own.
 #[inline]
 pub(crate) fn in_db(db: Db, hash: u64) -> u64 {
     hash ^ db.0.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)

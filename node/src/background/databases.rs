@@ -1,4 +1,4 @@
-//! What a leader does for databases with a root block: it has their reads noted in the log, and sees to those that are
+//! A leader's work for databases with a root block: it has their reads noted in the log, and sees to those that are
 //! due. They may have expired keys, too much content, an index that waits, or a deadline that has passed.
 
 use std::collections::BTreeSet;

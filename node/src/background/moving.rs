@@ -44,7 +44,7 @@ const CHUNK_BYTES: u64 = 8 << 20;
 /// arrived.
 const CHUNK_BYTES_LEAST: u64 = 64 << 10;
 const CHUNK_UNITS: u16 = 1024;
-/// What a database counts as beside its keys, so that a few thousand go at once at most.
+/// The weight of a database beside its keys, so that a few thousand go at once at most.
 const DATABASE_BYTES: u64 = 2 << 10;
 /// Bytes of the operations that travel together.
 const BODY_BYTES: usize = 256 << 10;

@@ -50,7 +50,7 @@ pub struct ShardHere {
     pub leads: bool,
     /// Keys of all databases.
     pub keys: u64,
-    /// What they count as.
+    /// Their size.
     pub bytes: u64,
     /// What they may come to.
     pub limit_bytes: u64,

@@ -308,7 +308,7 @@ impl<'a> View<'a> {
         self.row_word(db, root::EXPIRES).unwrap_or(0)
     }
 
-    /// What the content of a database counts as, in bytes.
+    /// The size of a database's content.
     pub fn content_bytes(&self, db: Db) -> u64 {
         let row = self.row_word(db, root::SLOTS).and_then(|slots| match slots {
             0 => Ok(None),
@@ -1161,7 +1161,7 @@ pub(crate) fn word_of(row: Cell, word: usize) -> Cell {
     Cell { at: row.at + word as u64 * 8 }
 }
 
-/// What the content of a row counts as.
+/// The size of a row's content.
 pub(crate) fn row_bytes(mem: &Mem, row: Cell) -> Result<u64> {
     let word = |word| mem.word(word_of(row, word).at);
     let entries = word(root::KEYS)?.wrapping_mul(KEY_BYTES);

@@ -46,7 +46,7 @@ impl WriteContext<'_> {
         .into())
     }
 
-    /// What a database's root block says; that of a new one where there is none.
+    /// The facts in a database's root block; those of a new one where there is none.
     pub(crate) fn facts(&self, db: Db) -> Outcome<Facts> {
         let new = || Facts { used_ms: self.now_ms, ..Facts::default() };
         Ok(self.store.view().facts(db)?.unwrap_or_else(new))

@@ -78,7 +78,7 @@ pub(crate) struct Places {
 /// Keys that the operation has changed, by what follows from them: what that was before.
 pub(super) type Followed = BTreeMap<(usize, Db, Vec<u8>), (Arc<dyn Derived>, Vec<u8>)>;
 
-/// What may follow from the keys of a database. `classic` has the indexes of the databases 0 to 15. Those of the others
+/// A database's derived data. `classic` has the indexes of the databases 0 to 15. Those of the others
 /// are read when they are needed, since there may be millions.
 pub(crate) fn derived_of<'d>(
     classic: &'d [Arc<dyn Derived>],

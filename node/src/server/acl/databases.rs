@@ -21,7 +21,7 @@ pub enum Databases {
 }
 
 impl Databases {
-    /// What a rule in lower case makes of them; None if it is about something else.
+    /// The databases that a rule in lower case allows; None if it is about something else.
     pub fn of_rule(rule: &[u8]) -> Option<Result<Databases, BadRule>> {
         let numbers = match rule {
             b"alldbs" => return Some(Ok(Databases::All)),

@@ -16,7 +16,7 @@ impl Connection {
     /// Has the next command be executed in the database that the words `CAIRN.IN db` before it name.
     ///
     /// # Errors
-    /// What the client is told instead.
+    /// The refusal for the client.
     pub(super) fn enter_database(
         &mut self,
         whole: Argv<'_>,
@@ -27,7 +27,7 @@ impl Connection {
         }
         let db = self.session.database(&whole[1], &self.thread.settings())?;
         if self.session.is_restricted {
-            // Who may not SELECT has been kept in one database by that.
+            // A user without SELECT is meant to stay in one database.
             let select = [&b"select"[..], &whole[1]];
             self.check_permission(&self.session.user, CommandId::In.spec(), db, whole)?;
             self.check_permission(

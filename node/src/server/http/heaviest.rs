@@ -34,7 +34,7 @@ pub(super) struct Heaviest {
     cursor: u64,
     /// The heaviest first.
     now: Vec<Family>,
-    /// What it found when it came to its end last.
+    /// The result of the last whole walk.
     whole: Option<Vec<Family>>,
 }
 

@@ -42,7 +42,7 @@ struct Walk {
     db: Db,
     cursor: u64,
     now: Seen,
-    /// What it found when it came to its end last.
+    /// The result of the last whole walk.
     whole: Option<Seen>,
 }
 

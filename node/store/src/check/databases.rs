@@ -11,7 +11,7 @@ use crate::heap::{Cell, Offset, expect, head};
 use crate::keyspace::{Db, trees_of_row, word_of};
 use crate::layout::pool::{OFFSET_MASK, btree, dropped, kind, root, state, table};
 
-/// What the walk has counted, to compare it with what the table says.
+/// The walk's counts, to be compared with the table's sums.
 #[derive(Default)]
 struct Sums {
     totals: [u64; 6],

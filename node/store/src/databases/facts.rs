@@ -1,4 +1,4 @@
-//! What is known of a database as a whole, and the walks through all of them.
+//! The facts of a database as a whole, and the walks through all of them.
 
 use cairn_protocol::database::MEMBERS;
 
@@ -21,12 +21,12 @@ pub enum Role {
     Snapshot,
 }
 
-/// What an operator has set. The store keeps the rules, and the engine follows them. 0 stands for none.
+/// An operator's rules for a database. The store keeps the rules, and the engine follows them. 0 stands for none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Rules {
     /// For how long the database stays after its last use.
     pub ttl_ms: u64,
-    /// What the content of the family may come to.
+    /// The limit of the family's content.
     pub limit_bytes: u64,
     /// Which keys make room under that limit.
     pub policy: u8,
@@ -36,7 +36,7 @@ pub struct Rules {
     pub branches_below: u16,
 }
 
-/// What a root block says of its database. All replicas agree on it.
+/// The facts in a database's root block. All replicas agree on them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Facts {
     /// How it came to be.
@@ -53,7 +53,7 @@ pub struct Facts {
     pub inherited_bytes: u64,
     /// In the first of a family: the number to try for the next snapshot or branch.
     pub next_member: u64,
-    /// What an operator has set.
+    /// The operator's rules.
     pub rules: Rules,
 }
 
@@ -68,9 +68,9 @@ pub struct TableSums {
     pub keys: u64,
     /// Those of them that have a deadline.
     pub expires: u64,
-    /// What they count as under the memory limit.
+    /// Their size under the memory limit.
     pub bytes: u64,
-    /// What their derived data count as, inherited ones included.
+    /// The size of their derived data, inherited ones included.
     pub derived_bytes: u64,
 }
 
@@ -222,7 +222,7 @@ impl<'a> View<'a> {
         Ok(Some((word(state::USED_MS)?, word(state::TTL_MS)?)))
     }
 
-    /// What a database's root block says; None without one.
+    /// The facts in a database's root block; None without one.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -249,13 +249,13 @@ impl<'a> View<'a> {
         }))
     }
 
-    /// What a database and its derived data count as.
+    /// The size of a database with its derived data.
     pub fn whole_bytes(&self, db: Db) -> u64 {
         let view = self.knowing(db);
         view.content_bytes(db).saturating_add(view.content_bytes(db.derived()))
     }
 
-    /// What a database adds to the table's sums.
+    /// A database's share of the table's sums.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -286,7 +286,7 @@ impl<'a> View<'a> {
         Ok((word >> OFFSET_BITS, word & OFFSET_MASK))
     }
 
-    /// What the family of a database counts as under its limit.
+    /// The size of a database's family under its limit.
     ///
     /// # Errors
     /// As [`View::shared_upto`].

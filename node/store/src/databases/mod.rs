@@ -33,7 +33,7 @@ pub(crate) type Due = Btree<2, 0>;
 /// The places where background work waits.
 pub(crate) type Unsettled = Btree<1, 0>;
 
-/// What a change of a database copies beside its keys, at most: the ways to its root block and to its family's, and
+/// The bytes that a change of a database copies beside its keys, at most: the ways to its root block and to its family's, and
 /// its entries in the other two trees.
 pub const WAY_BYTES: u64 = 24 * btree::NODE_LEN as u64;
 

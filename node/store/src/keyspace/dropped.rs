@@ -54,7 +54,7 @@ impl Pile {
     }
 }
 
-/// What kind of tree an entry is.
+/// The kind of an entry's tree.
 pub(crate) fn kind_of(what: u64) -> u64 {
     what & ((1 << dropped::KIND_BITS) - 1)
 }

@@ -1,4 +1,4 @@
-//! What clients are told of databases. None of this counts as a use.
+//! Commands that describe databases. None of them counts as a use.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;

@@ -11,7 +11,7 @@ use crate::databases::deadline_ms;
 use crate::failure::Outcome;
 use crate::keyspace::WriteContext;
 
-/// What is to be done to a database.
+/// A change of one database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DatabaseChange {
     /// It was read just now.
