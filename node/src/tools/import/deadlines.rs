@@ -9,6 +9,7 @@ use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Argv, Value};
 
 use super::ANSWER;
+use super::target::databases_with_keys;
 use crate::ops::config::HealthArgs;
 use crate::tools::peer::Peer;
 
@@ -61,10 +62,8 @@ pub(super) fn put_off(write: Argv<'_>) -> Option<(usize, IntText)> {
 /// The target does not answer, or refuses it.
 pub(super) fn put_right(target: &HealthArgs) -> Result<(), String> {
     let mut target = Peer::connect(target, ANSWER)?;
-    let about = target.info("keyspace")?;
-    let dbs = about.lines().filter_map(|line| Some(line.strip_prefix("db")?.split_once(':')?.0));
-    for db in dbs {
-        target.ask(&[b"SELECT", db.as_bytes()])?;
+    for db in databases_with_keys(&mut target)? {
+        target.ask(&[b"SELECT", IntText::unsigned(db).as_bytes()])?;
         let mut cursor = b"0".to_vec();
         loop {
             let found = target.ask(&[b"SCAN", &cursor, b"COUNT", b"1000"])?;

@@ -22,7 +22,7 @@ use cairn_protocol::resp::Value;
 
 use self::report::Report;
 use self::stream::Stream;
-use self::target::{Manner, Tally, Target};
+use self::target::{Manner, Tally, Target, databases_with_keys};
 use self::translate::{Databases, ScriptBodies, lacking};
 use super::peer::Peer;
 use super::remark;
@@ -314,13 +314,7 @@ impl Libraries {
 
 /// Refuses a target that holds keys, unless somebody has said what becomes of them.
 fn check_empty(peer: &mut Peer, existing: ImportExisting) -> Result<(), String> {
-    let about = peer.info("keyspace")?;
-    let counts = about.lines().filter_map(|line| {
-        let (_, keys) = line.strip_prefix("db")?.split_once(":keys=")?;
-        keys.split(',').next()?.parse::<u64>().ok()
-    });
-    let keys: u64 = counts.sum();
-    match (keys, existing) {
+    match (databases_with_keys(peer)?.len(), existing) {
         (1.., ImportExisting::Refuse) => Err(format!(
             "{} holds keys already: --replace gives those that are in the source too the source's values, \
              --keep leaves them as they are",

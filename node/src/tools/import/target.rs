@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use cairn_protocol::number::IntText;
+use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Frames, Limits, Proto, RequestDecoder, Value, Writer};
 use parking_lot::{Condvar, Mutex};
@@ -420,5 +420,39 @@ impl Requests<'_> {
         ![b"SELECT", MSET].contains(&self.head(number).0)
             && !text.starts_with("OOM")
             && !text.starts_with("NO")
+    }
+}
+
+/// The databases of a target that have keys.
+///
+/// # Errors
+/// The target does not answer, or refuses INFO.
+pub(super) fn databases_with_keys(peer: &mut Peer) -> Result<Vec<u64>, String> {
+    let about = peer.info("keyspace")?;
+    let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
+    let (mut found, mut cursor): (Vec<u64>, _) = (about.lines().filter_map(number).collect(), 0);
+    loop {
+        let from = IntText::unsigned(cursor);
+        peer.send(&[b"CAIRN.DB", b"LIST", from.as_bytes(), b"COUNT", b"1000"])?;
+        let page = match peer.receive()? {
+            Value::Array(page) => page,
+            Value::Error(text) if !text.starts_with("ERR") && !text.starts_with("NOPERM") => {
+                return Err(peer.refused(&text));
+            }
+            // An older build has no further databases, and a user with a home sees none.
+            _ => return Ok(found),
+        };
+        let [Value::Bulk(next), Value::Array(listed)] = &page[..] else { return Ok(found) };
+        for one in listed {
+            if let Value::Array(fields) = one
+                && let [_, Value::Int(db), _, Value::Int(1..), ..] = fields[..]
+            {
+                found.push(db.cast_unsigned());
+            }
+        }
+        cursor = parse_u64(next).unwrap_or(0);
+        if cursor == 0 {
+            return Ok(found);
+        }
     }
 }

@@ -117,8 +117,17 @@ fn databases_that_the_target_lacks_are_left_out_and_counted() {
     assert_eq!(ok(&mut target, &["GET", "later"]).text(), "x");
 
     scene.node = scene.node.kill9().without("databases").start();
-    cairn(&["import", text(&file), "--to", &scene.to(), "--replace"]).expect("it has all now");
-    assert_eq!(ok(&mut scene.node.connect(), &["CAIRN.IN", "31", "GET", "there too"]).text(), "x");
+    let mut target = scene.node.connect();
+    ok(&mut target, &["FLUSHALL"]);
+    ok(&mut target, &["CAIRN.IN", "31", "SET", "own", "x"]);
+    let refused = cairn(&["import", text(&file), "--to", &scene.to()]).expect_err("it has a key");
+    assert!(refused.contains("holds keys already"), "{refused}");
+    ok(&mut conn, &["SELECT", "31"]);
+    ok(&mut conn, &["EXPIRE", "there too", "1000"]);
+    let (is_well, said) = Move::start(&scene, &["--replace", "--until-caught-up"]).end();
+    assert!(is_well, "{said}");
+    let left = ok(&mut target, &["CAIRN.IN", "31", "TTL", "there too"]).int();
+    assert!(matches!(left, Some(1..=1000)), "{left:?}");
 }
 
 /// What Redis 4 sends a replica: scripts in the file, and then their digests alone.
