@@ -246,9 +246,11 @@ impl Connection {
             return self.socket.break_off();
         }
         let until = clock::now() + KNOWN_WITHIN;
+        // A leader has the change already, and its client need not wait for a timer.
+        acl::follow(&shared);
         while shared.acl.changes() == before && clock::now() < until {
-            acl::follow(&shared);
             tokio::time::sleep(Duration::from_millis(1)).await;
+            acl::follow(&shared);
         }
         // What this client writes next must not go to them.
         while acl::is_unsettled(&shared) && clock::now() < until {
