@@ -39,7 +39,7 @@ pub struct Led {
     pub bytes: u64,
     /// What they may come to.
     pub limit_bytes: u64,
-    /// Keys of each database, and those of them with a deadline.
+    /// Keys, and those of them with a deadline: of each of the databases 0 to 15, and then of all others together.
     pub keys: Vec<(u64, u64)>,
     /// Units that it has, and by the map of that revision another is to have.
     pub leaving: u64,
@@ -179,13 +179,14 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> Led {
         });
         here.sum::<u64>()
     };
+    let others = view.totals();
     Led {
         voters: voters.collect(),
         members: members.iter().map(|member| member.node).collect(),
         is_changing,
         bytes: store.content_bytes(),
         limit_bytes: store.limit_bytes(),
-        keys: (0..Db::CLASSIC).map(census).collect(),
+        keys: (0..Db::CLASSIC).map(census).chain([(others.keys, others.expires)]).collect(),
         leaving: map.map_or(0, leaving),
         revision: map.map_or(0, |map| map.revision),
         snapshots: store.snapshots().map_or(0, |snapshots| snapshots.len() as u64),

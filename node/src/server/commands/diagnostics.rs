@@ -162,7 +162,7 @@ fn cumulative(buckets: &[u64; COMMAND_BUCKETS]) -> Vec<(u64, u64)> {
 
 /// MEMORY STATS: Redis's names, as far as they mean something in a pool.
 pub(super) fn memory_stats(s: &Snapshot, w: &mut Writer<'_>) {
-    let keys: u64 = s.keyspace.iter().map(|db| db.keys).sum();
+    let keys = s.keyspace.iter().map(|db| db.keys).sum::<u64>() + s.databases.keys;
     let ratio = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
     let counts = [
         ("peak.allocated", s.used_memory_peak),

@@ -171,7 +171,11 @@ fn memory(s: &Snapshot) -> Value {
 
 fn databases(s: &Snapshot) -> Vec<Value> {
     let all = s.keyspace.iter().enumerate().filter(|(_, keys)| keys.keys > 0);
-    all.map(|(db, keys)| json!({ "db": db, "keys": keys.keys, "expiring": keys.expires })).collect()
+    let all =
+        all.map(|(db, keys)| json!({ "db": db, "keys": keys.keys, "expiring": keys.expires }));
+    let (keys, expiring) = (s.databases.keys, s.databases.expires);
+    let others = json!({ "db": "16 and above", "keys": keys, "expiring": expiring });
+    all.chain((keys > 0).then_some(others)).collect()
 }
 
 fn slow(entry: &Entry) -> Value {
