@@ -1,0 +1,152 @@
+//! Snapshots and branches of one database, while clients work.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use cairn_tests::bench::{key, pour, rounds, seconds, value};
+use cairn_tests::node::Node;
+use cairn_tests::process::eventually;
+use cairn_tests::resp::Conn;
+use cairn_tests::rng::Rng;
+
+use crate::{Figures, info, spread, timed, words};
+
+const DB: u64 = 100;
+const PATIENCE: Duration = Duration::from_secs(300);
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Sets the keys with these numbers.
+fn fill(node: &Node, db: u64, numbers: impl Iterator<Item = u64>, generation: u64) {
+    let sets = numbers.map(|n| vec![b"SET".to_vec(), key(n), value(n, generation)]);
+    let requests = std::iter::once(words(&format!("SELECT {db}"))).chain(sets);
+    pour(node.address(), requests).expect("the node takes the keys");
+}
+
+fn selected(address: SocketAddr, db: u64) -> Conn {
+    let mut conn = Conn::open(address).expect("the node listens");
+    timed(&mut conn, &format!("SELECT {db}"));
+    conn
+}
+
+/// Does `work` beside one client that overwrites `count` keys of the database, and one that reads in another.
+/// Returns the times of that one's GETs.
+fn under_load(node: &Node, count: u64, work: impl FnOnce()) -> Vec<f64> {
+    let (address, over) = (node.address(), &AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let (mut conn, mut rng) = (selected(address, DB), Rng::new(1));
+            while !over.load(Ordering::Relaxed) {
+                let set = |n| {
+                    let value = value(n, 7);
+                    // Values of many sizes leave slabs for evacuation.
+                    vec![b"SET".to_vec(), key(n), value.repeat(1 + usize::from(value[0] % 3))]
+                };
+                let sets: Vec<_> = (0..16).map(|_| set(rng.below(count))).collect();
+                assert!(conn.call_all(&sets).expect("answered").iter().all(|it| !it.is_error()));
+            }
+        });
+        let reader = scope.spawn(|| {
+            let (mut conn, mut times) = (selected(address, DB + 1), Vec::new());
+            timed(&mut conn, "SET other value");
+            while !over.load(Ordering::Relaxed) {
+                times.push(timed(&mut conn, "GET other").1);
+                sleep(Duration::from_micros(200));
+            }
+            times
+        });
+        work();
+        over.store(true, Ordering::Relaxed);
+        reader.join().expect("the reader is answered")
+    })
+}
+
+/// The memory in use, once nothing is left to be freed.
+fn settled(node: &Node) -> u64 {
+    let mut last = 0;
+    let rests = eventually(PATIENCE, || {
+        sleep(Duration::from_millis(500));
+        let now = info(node, "used_memory");
+        info(node, "lazyfree_pending_objects") == 0 && std::mem::replace(&mut last, now) == now
+    });
+    assert!(rests, "the memory never comes to rest");
+    last
+}
+
+pub fn large(node: Node, count: u64, figures: &mut Figures) {
+    fill(&node, DB, 0..count, 0);
+    let (mut conn, whole) = (selected(node.address(), DB), settled(&node));
+    figures.add("the database, MiB", (whole >> 20).to_string());
+    let branch = timed(&mut conn, "CAIRN.DB BRANCH").0.text();
+    fill(&node, branch.parse().expect("a number"), (0..count).step_by(100), 1);
+    let more = (settled(&node) - whole) as f64 / whole as f64;
+    figures.add("a branch with 1 % of the keys changed", format!("{:.1} % more", 100.0 * more));
+    let (mut cursor, mut changed, start) = ("0".to_owned(), 0, Instant::now());
+    while cursor != "0" || changed == 0 {
+        let page = timed(&mut conn, &format!("CAIRN.DB DIFF {cursor} DB {branch} COUNT 1000")).0;
+        (cursor, changed) = (page.items()[0].text(), changed + page.items()[2].items().len());
+    }
+    assert_eq!(changed as u64, count.div_ceil(100));
+    figures.add("all its differences, ms", start.elapsed().as_millis().to_string());
+    timed(&mut conn, &format!("CAIRN.IN {branch} CAIRN.DB FORGET"));
+
+    let rounds = rounds(20) as u32;
+    let alone = under_load(&node, count, || sleep(5 * rounds * PAUSE));
+    figures.add("another database's GET, beside writes", spread(alone));
+    let mut times = [const { Vec::new() }; 5];
+    let beside = under_load(&node, count, || {
+        let mut step = |n: usize, line: &str| {
+            sleep(PAUSE);
+            let (reply, took) = timed(&mut conn, line);
+            times[n].push(took);
+            reply.text()
+        };
+        for _ in 0..rounds {
+            step(0, "CAIRN.DB SNAPSHOT s");
+            let branch = step(1, "CAIRN.DB BRANCH");
+            step(2, "CAIRN.DB ROLLBACK s");
+            step(3, &format!("CAIRN.IN {branch} CAIRN.DB FORGET"));
+            step(4, "CAIRN.DB DROP s");
+        }
+    });
+    let names = ["SNAPSHOT", "BRANCH", "ROLLBACK", "FORGET of a branch", "DROP"];
+    names.into_iter().zip(times).for_each(|(name, times)| figures.add(name, spread(times)));
+    figures.add("the GET meanwhile", spread(beside));
+    let beside = under_load(&node, 1000, || {
+        let (took, start) = (timed(&mut conn, "CAIRN.DB FORGET").1, Instant::now());
+        figures.add("FORGET of the database", format!("{took:.0} us"));
+        assert!(eventually(PATIENCE, || {
+            sleep(PAUSE);
+            info(&node, "used_memory") < whole / 20
+        }));
+        figures.add("its memory is free after, s", format!("{:.1}", start.elapsed().as_secs_f64()));
+    });
+    figures.add("the GET meanwhile", spread(beside));
+}
+
+pub fn churn(node: Node, count: u64, figures: &mut Figures) {
+    fill(&node, DB, 0..count, 0);
+    let (mut conn, length) = (selected(node.address(), DB), seconds(60.0));
+    timed(&mut conn, "CAIRN.DB SET KEEP 10");
+    let (mut times, mut used) = (Vec::new(), Vec::new());
+    let beside = under_load(&node, count, || {
+        let start = Instant::now();
+        for n in (1..).take_while(|_| start.elapsed() < length) {
+            times.push(timed(&mut conn, &format!("CAIRN.DB SNAPSHOT s{n}")).1);
+            if start.elapsed() >= length / 6 * (used.len() as u32 + 1) - PAUSE {
+                let [own, all] = [node.anonymous_bytes(), info(&node, "used_memory")];
+                used.push(format!("{}+{}", all >> 20, own >> 20));
+            }
+            sleep((Duration::from_millis(10) * n).saturating_sub(start.elapsed()));
+        }
+    });
+    figures.add(&format!("snapshots in {length:?}, ten kept"), times.len().to_string());
+    figures.add("each", spread(times));
+    figures.add("another database's GET", spread(beside));
+    figures.add("MiB of the pool + of the process, by sixths", used.join(", "));
+    let (used, taken) = (settled(&node) >> 20, info(&node, "pool_used_bytes") >> 20);
+    figures.add("MiB at rest", format!("{used} in slabs of {taken}"));
+    assert!(eventually(PATIENCE, || info(&node, "evacuation_running") == 0));
+    figures.add("passes of evacuation that ended", node.info("evacuation_passes"));
+}

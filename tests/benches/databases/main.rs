@@ -1,0 +1,70 @@
+//! What a database for each agent costs.
+//!
+//! `cargo bench -p cairn-tests --bench databases`. `CAIRN_BENCH_ONLY` chooses among `many`, `users`, `large` and
+//! `churn`. `CAIRN_BENCH_KEYS` (1000000,10000000) gives the number of databases and users first, and the keys of the
+//! large database last. `CAIRN_BENCH_SECONDS` (60) is the length of `churn`.
+
+mod history;
+mod many;
+
+use std::time::Instant;
+
+use cairn_tests::bench::{Table, conditions, is_wanted, key_counts};
+use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::resp::{Conn, Reply};
+use cairn_tests::scratch::{Medium, Scratch};
+
+/// A part of the bench: it gets a node and a count.
+type Part = fn(Node, u64, &mut Figures);
+
+fn main() {
+    let counts = key_counts();
+    let (first, last) = (counts[0], counts[counts.len() - 1]);
+    let parts: [(&str, Part, u64, u64); 4] = [
+        ("many", many::databases, first, 3000),
+        ("users", many::users, first, 1000),
+        ("large", history::large, last, 400),
+        ("churn", history::churn, 100_000, 0),
+    ];
+    println!("{}", conditions(Medium::Memory));
+    for (name, measure, count, bytes_each) in parts.into_iter().filter(|it| is_wanted(it.0)) {
+        let (scratch, memory) = (Scratch::new(Medium::Memory), (count * bytes_each).max(1 << 30));
+        let options = NodeOptions::new(scratch.path()).set("memory", &memory.to_string());
+        let node = options.set("http-port", "0").start();
+        let mut figures = Figures(Table::new(&[name, &count.to_string()]));
+        measure(node, count, &mut figures);
+        figures.0.print();
+    }
+}
+
+struct Figures(Table);
+
+impl Figures {
+    fn add(&mut self, what: &str, figure: String) {
+        self.0.row(vec![what.to_owned(), figure]);
+    }
+}
+
+fn words(line: &str) -> Vec<Vec<u8>> {
+    line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
+}
+
+/// The reply, and the microseconds until it came.
+fn timed(conn: &mut Conn, line: &str) -> (Reply, f64) {
+    let (request, start) = (words(line), Instant::now());
+    let reply = conn.call(&request).expect("the node answers");
+    assert!(!reply.is_error(), "{line}: {}", reply.text());
+    (reply, start.elapsed().as_secs_f64() * 1e6)
+}
+
+/// A number of INFO.
+fn info(node: &Node, field: &str) -> u64 {
+    node.info(field).parse().expect(field)
+}
+
+/// Of times in microseconds: the median, the 99th percentile and the longest.
+fn spread(mut times: Vec<f64>) -> String {
+    times.sort_by(f64::total_cmp);
+    let at = |percent: usize| times[(times.len() - 1) * percent / 100];
+    format!("{:.0} us, p99 {:.0}, longest {:.0}", at(50), at(99), at(100))
+}
