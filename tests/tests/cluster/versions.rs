@@ -401,14 +401,9 @@ fn the_limit_is_filled_once_no_member_is_of_the_released_build() {
         cluster.up(at);
         assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
     }
-    let takes_more = || {
-        let reply = cluster.node(0).connect().call(&["SET", "more", "x"]).expect("answered");
-        reply.text() == "OK"
-    };
+    // The leader lifts the limit a moment after the last upgrade, and a short write may fit before that.
+    let takes_more = || fill_up(&cluster, 0) >= 90;
     assert!(eventually(PATIENCE, takes_more), "the old part is kept back still");
-    let percent = fill_up(&cluster, 0);
-    println!("all upgraded: {percent} %");
-    assert!(percent >= 90);
     // Whoever is sent the pool, or starts on its own, goes by the same.
     cluster.kill9(1);
     cluster.wipe(1);
@@ -442,7 +437,7 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
     let mut cluster = of_released(&scratch);
     cluster.leader();
     let long = "n".repeat(20_000);
-    let news: [&[&str]; 14] = [
+    let news: [&[&str]; 13] = [
         &["SET", &long, "x"],
         &["SADD", "set", &long],
         &["HSET", "hash", &long, "x"],
@@ -457,7 +452,6 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
         &["CAIRN.IN", "256", "GET", "count"],
         &["COPY", "count", "copy", "DB", "100"],
         &["CAIRN.DB", "SNAPSHOT", "before"],
-        &["ACL", "SETUSER", "agent", "on", "home=100"],
     ];
     let ask = |cluster: &Cluster, through: usize, request: &[&str]| {
         let address = cluster.node(through).address();

@@ -111,7 +111,7 @@ fn any_entry(rng: &mut Rng, now_ms: u64) -> Vec<Vec<u8>> {
         let Ok(spec) = resolve(argv) else { continue };
         if spec.answered_by == AnsweredBy::Write {
             let mut op = Vec::new();
-            encode_op(&mut op, spec.id, rng.below(2) as u64, argv);
+            encode_op(&mut op, spec.id, rng.below(2), argv);
             ops.push(op);
         }
     }

@@ -282,7 +282,7 @@ fn redis_server_gives_the_same_replies() {
         for _ in 0..500 {
             if rng.one_in(40) {
                 let db = rng.below(3);
-                replica.db = Db(db as u64);
+                replica.db = Db(db);
                 redis.ask(&[b"SELECT".to_vec(), db.to_string().into()]);
             }
             let argv = request(&mut rng);
