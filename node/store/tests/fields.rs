@@ -137,7 +137,7 @@ fn value(rng: &mut Rng) -> Vec<u8> {
 
 /// One change of a hash, of its fields' deadlines too.
 fn change(pool: &mut Pool, model: &mut Content, rng: &mut Rng) {
-    let (db, now_ms) = (rng.below(2) as u64, pool.now_ms);
+    let (db, now_ms) = (rng.below(2), pool.now_ms);
     let name = format!("hash:{}", rng.below(4)).into_bytes();
     let key = pool.store.key(&name);
     let spent = match pool.store.get(Db(db), &key).unwrap() {
@@ -187,7 +187,7 @@ fn change(pool: &mut Pool, model: &mut Content, rng: &mut Rng) {
 /// Moves, copies and drops whole hashes.
 fn move_keys(pool: &mut Pool, model: &mut Content, rng: &mut Rng) {
     let mut draw = || {
-        let (db, name) = (rng.below(2) as u64, format!("hash:{}", rng.below(4)).into_bytes());
+        let (db, name) = (rng.below(2), format!("hash:{}", rng.below(4)).into_bytes());
         (db, name)
     };
     let (from, to) = (draw(), draw());

@@ -39,7 +39,7 @@ fn apply(store: &mut Store, index: u64, payload: &[u8]) -> crate::Result<()> {
         11 => drop(store.take_snapshot(&name[..5], 1)?),
         12 => drop(store.drop_snapshot(&name[..5])?),
         13 => drop(store.roll_back(&name[..5], true)?),
-        14 => store.drop_db(Db(rng.below(2) as u64))?,
+        14 => store.drop_db(Db(rng.below(2)))?,
         _ => drop(store.reclaim(10)?),
     }
     store.set_applied(Term(1), LogIndex(index), index);
