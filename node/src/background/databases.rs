@@ -32,7 +32,9 @@ pub async fn note_uses(way: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
         if has_failed {
             return;
         }
-        read.retain(|db| some.last().is_some_and(|last| db > last));
+        for db in &some {
+            read.remove(db);
+        }
     }
 }
 
