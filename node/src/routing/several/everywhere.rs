@@ -9,18 +9,14 @@ use cairn_protocol::resp::frame::{elements, reply_end};
 use cairn_protocol::slot::SLOTS;
 use cairn_protocol::slot_map::Unit;
 use cairn_store::CURSOR_HASH_BITS;
+use cairn_store::databases::unit_at;
 
 use super::super::router::Lost;
 use super::super::{Table, Way};
 use super::{Asker, Outcome, PATIENCE, PAUSE, Part, ShardReply};
 use crate::ops::{clock, entropy};
 
-/// The unit at which a cursor stands.
-fn unit_at(cursor: u64) -> Option<Unit> {
-    u16::try_from(cursor >> CURSOR_HASH_BITS).ok().and_then(Unit::new)
-}
-
-/// The same for a cursor of database 0.
+/// The slot at which a cursor of database 0 stands.
 fn slot_at(cursor: u64) -> Option<Unit> {
     unit_at(cursor).filter(|unit| unit.db() == 0)
 }

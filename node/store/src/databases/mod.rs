@@ -48,7 +48,12 @@ pub fn cursor_of(db: Db) -> u64 {
     unit << CURSOR_HASH_BITS | db.family().0 >> 14 << 21 | db.member()
 }
 
-/// Its place in the table.
+/// The unit at which a cursor stands, of this walk or of a scan; None if there is no such unit.
+pub fn unit_at(cursor: u64) -> Option<Unit> {
+    u16::try_from(cursor >> CURSOR_HASH_BITS).ok().and_then(Unit::new)
+}
+
+/// A database's place in the table.
 pub(crate) fn place_of(db: Db) -> u64 {
     OF_DATABASE | cursor_of(db)
 }

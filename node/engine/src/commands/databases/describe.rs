@@ -5,7 +5,7 @@ use cairn_protocol::command::Args;
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::Unit;
-use cairn_store::databases::cursor_of;
+use cairn_store::databases::{cursor_of, unit_at};
 use cairn_store::{CURSOR_HASH_BITS, Db, Facts, Role, View};
 
 use super::{count, snapshot_named, snapshots_of};
@@ -89,8 +89,8 @@ pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>
 /// CAIRN.DB LIST cursor [COUNT count]: a shard stops where its units do, and its cursor names the next one.
 pub(crate) fn list(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let cursor = parse_u64(&argv[2]).ok_or(WireError::InvalidCursor)?;
-    let unit = u16::try_from(cursor >> CURSOR_HASH_BITS).ok().and_then(Unit::new);
-    let (unit, most) = (unit.ok_or(WireError::InvalidCursor)?, count(&mut Args::new(argv, 3))?);
+    let unit = unit_at(cursor).ok_or(WireError::InvalidCursor)?;
+    let most = count(&mut Args::new(argv, 3))?;
     cx.may_take(most)?;
     let own = cx.units.runs().find(|(run, holding)| run.contains(unit) && *holding == Holding::Own);
     let (run, _) = own.ok_or(WireError::Elsewhere)?;
