@@ -1,4 +1,4 @@
-//! What a database for each agent costs.
+//! The cost of a database for each agent.
 //!
 //! `cargo bench -p cairn-tests --bench databases`. `CAIRN_BENCH_ONLY` chooses among `many`, `users`, `large` and
 //! `churn`. `CAIRN_BENCH_KEYS` (1000000,10000000) gives the number of databases and users first, and the keys of the

@@ -40,7 +40,6 @@ impl BackupAbout {
     /// Of the pool that `export` holds; the rest is the caller's to say.
     pub fn of(export: &Export, id: [u8; 16], written_by: &str, begun_ms: u64) -> BackupAbout {
         let (view, state) = (export.view(), export.head().state());
-        // The last database is no client's: arguments are staged there.
         let keys = view.all_keys();
         BackupAbout {
             id,
