@@ -162,6 +162,7 @@ impl Node {
             why = stop.wait() => why,
             name = signals.asked() => Why::Signal(name),
             () = self.keep_house() => Why::Command,
+            () = self.shared.artifacts.keep() => Why::Command,
             () = self.learn_users() => Why::Command,
         };
         for router in self.shared.shards.here() {

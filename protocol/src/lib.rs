@@ -5,6 +5,7 @@
 //! state beyond that of a half-read message.
 #![forbid(unsafe_code)]
 
+pub mod artifact;
 pub mod cluster;
 pub mod command;
 pub mod database;

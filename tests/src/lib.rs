@@ -14,6 +14,7 @@
 //! one process, from a seed).
 #![forbid(unsafe_code)]
 
+pub mod artifacts;
 pub mod authority;
 pub mod balancer;
 pub mod bench;
@@ -23,6 +24,7 @@ pub mod history;
 pub mod http;
 pub mod linearize;
 pub mod load;
+pub mod local;
 pub mod moment;
 pub mod mount;
 pub mod node;

@@ -121,11 +121,21 @@ fn clocks_are_read_in_one_place_of_the_node() {
     }
 }
 
-/// Inside the node: ops < transport < raft < shard < routing < cluster < background < server < node.rs.
+/// Inside the node: ops < transport < raft < shard < routing < artifacts < cluster < background < server < node.rs.
 #[test]
 fn modules_of_the_node_import_downwards() {
-    let order =
-        ["ops", "transport", "raft", "shard", "routing", "cluster", "background", "server", "node"];
+    let order = [
+        "ops",
+        "transport",
+        "raft",
+        "shard",
+        "routing",
+        "artifacts",
+        "cluster",
+        "background",
+        "server",
+        "node",
+    ];
     for (index, module) in order.iter().enumerate() {
         let dir = format!("node/src/{module}");
         if !root().join(&dir).is_dir() {

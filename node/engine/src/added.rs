@@ -9,6 +9,7 @@ use cairn_protocol::command::spec::Space;
 use cairn_protocol::command::{CommandId, newer};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::OpRef;
+use cairn_store::layout::pool::blob::ARTIFACT_VALUE_BYTES;
 use cairn_store::layout::pool::blob::KEY_INLINE_MAX;
 use cairn_store::{Db, Demand, PACKED_MAX, Record, Store, Type};
 
@@ -209,7 +210,7 @@ impl Engine {
             | Sorted | SetOfAll | SetOfLeast | SetOfFirst | ZSetOfAll | ZSetOfLeast
             | ZSetOfFirst | Deleted | DeletedString | DeletedIf | Database | All | Snapshot
             | Tables | Family | Root | Stage | Stages | Expired | Evicted | Units | Operations
-            | Definition | Index | Indexed | Document => {
+            | Definition | Index | Indexed | Document | Artifact => {
                 return None;
             }
         })
@@ -244,7 +245,7 @@ impl Engine {
     pub(crate) fn unpacked_bytes(record: &Record<'_>) -> u64 {
         let entries = match record.ty() {
             // What a command finds that is for collections, and refuses.
-            Type::String | Type::Json => 0,
+            Type::String | Type::Json | Type::Artifact => 0,
             _ => Packed::of(record).map_or(0, |packed| packed.len() as u64),
         };
         entries * UNPACKED_ENTRY_BYTES + record.value().len()
@@ -270,6 +271,10 @@ impl Engine {
             Sketch => return self.sketched(op),
             Copy => return argv.get(1).map_or(Made::default(), |name| self.copied(op, name)),
             Restored => return self.restored(op),
+            Artifact => {
+                let content_bytes = Store::cost(argv.total_bytes(), ARTIFACT_VALUE_BYTES as u64);
+                return Made { content_bytes, demand: Demand::of_any_size(content_bytes / 4 * 5) };
+            }
             Document => return self.made_of_documents(op),
             Sorted => return self.sorted(op),
             Nearby => return self.nearby(op),

@@ -48,7 +48,7 @@ pub(crate) fn check_writable(view: &View<'_>, db: Db) -> Result<Option<WireError
 /// Whether a command is about the database that its client has selected.
 fn is_about_selected(spec: &Spec) -> bool {
     let is_for_all = spec.space == Space::All || spec.shards == Shards::Together;
-    !spec.is_internal() && !is_for_all && !matches!(spec.id, CommandId::DbList | CommandId::SwapDb)
+    !spec.is_upkeep() && !is_for_all && !matches!(spec.id, CommandId::DbList | CommandId::SwapDb)
 }
 
 /// When a database goes that was last used at `used_ms`. Reads in the first tenth of its time are not in the log.

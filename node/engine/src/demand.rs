@@ -101,7 +101,7 @@ pub fn spare_behind(command: CommandId) -> Spare {
         | Field | ExpiringFields | FieldDeadlines | ScoredMembers | PlacedMembers | Less
         | ListEnds | ListPlaces | Entry | LessEntries | Groups | Copy | Restored | Nearby
         | Sorted | SetOfAll | SetOfLeast | SetOfFirst | ZSetOfAll | ZSetOfLeast | ZSetOfFirst
-        | Tables | Operations | Definition | Indexed | Document => {
+        | Tables | Operations | Definition | Indexed | Document | Artifact => {
             match spec.flags.contains(Flags::DENYOOM) {
                 true => Spare::Deletes,
                 false => Spare::AChange,
@@ -149,7 +149,7 @@ impl Engine {
             Value | Values | ExpiringValues | Number | ExpiringNumber | Arguments | Stretched
             | StretchedToBit | LongestString | Sketch | Deadline | OptionalDeadline
             | OtherDatabase | Copy | Sorted | DeletedString | DeletedIf | Tables | Stage
-            | Expired | Operations => self.demand_of_change(op, false, ways),
+            | Expired | Operations | Artifact => self.demand_of_change(op, false, ways),
             Elements | Element | MovedElement | Members | MovedMember | Fields | Field
             | ExpiringFields | FieldDeadlines | ScoredMembers | PlacedMembers | Less | ListEnds
             | ListPlaces | Entry | LessEntries | Groups | Restored | SetOfAll | SetOfLeast
@@ -209,7 +209,7 @@ impl Engine {
         let names = match spec.space {
             Space::Expired => argv.get(1).map_or(0, le_u64),
             // The staged argument.
-            Space::Stage => 1,
+            Space::Stage | Space::Artifact => 1,
             // The other database's.
             Space::Copy | Space::OtherDatabase => 1,
             // Where a long one is made.

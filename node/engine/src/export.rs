@@ -28,6 +28,8 @@ pub struct Exported {
     pub lasting_hashes: u64,
     /// Snapshots and branches of databases, which the file does not have.
     pub left_out: u64,
+    /// Artifacts, which it does not have either.
+    pub artifacts: u64,
 }
 
 /// Takes a file's bytes in order, and the number of keys in them so far; an error ends the writing.
@@ -80,6 +82,10 @@ pub fn export(
         let mut failed = None;
         let walked = view.scan(db, 0, &mut |record| {
             if !exists_at(view, record, now_ms)? || !units.shows(db, record)? {
+                return Ok(true);
+            }
+            if record.ty() == Type::Artifact {
+                done.artifacts += 1;
                 return Ok(true);
             }
             let key = record.key()?;

@@ -58,6 +58,7 @@ mod watch;
 pub use apply::{At, ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine};
 pub use awaited::Place;
 pub use census::Census;
+pub use commands::artifacts::{ArtifactStep, LOST_ARTIFACT};
 pub use commands::databases::internal::DatabaseChange;
 pub use commands::internal::{
     LOST_STAGE, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict,

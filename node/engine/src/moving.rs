@@ -10,6 +10,7 @@ use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Record, Type, View};
 
+use crate::commands::artifacts::ArtifactStep;
 use crate::commands::keys::{Dumped, Piece};
 use crate::failure::Failure;
 use crate::rdb::{Crc64, payload};
@@ -26,6 +27,10 @@ pub fn encode_key(
 ) -> Result<(), String> {
     let key = record.key().map_err(|error| error.to_string())?;
     let deadline_ms = record.deadline_ms();
+    if let Some(artifact) = record.artifact() {
+        ArtifactStep::Arrive(deadline_ms).encode(out, db, &key, &artifact);
+        return Ok(());
+    }
     if record.ty() == Type::String {
         let value = record.value().to_vec().map_err(|error| error.to_string())?;
         let until = deadline_ms.map(IntText::unsigned);

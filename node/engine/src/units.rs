@@ -388,7 +388,7 @@ impl Engine {
     fn lacks_some(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
         // What the hidden database holds is this shard's own, and nodes' own operations are for the shard that
         // they are proposed to.
-        if db == Db::STAGE || spec.is_internal() {
+        if db == Db::STAGE || spec.is_upkeep() {
             return false;
         }
         let is_here = |at: usize| self.has(db, &argv[at]);

@@ -202,6 +202,11 @@ impl Peers {
         self.service.set_keeper(Arc::clone(keeper));
     }
 
+    /// Answers the others' questions about artifacts from now on.
+    pub fn serve_artifacts(&self, artifacts: &Arc<crate::artifacts::Artifacts>) {
+        self.service.set_artifacts(Arc::clone(artifacts));
+    }
+
     /// Answers for these shards from now on.
     pub fn serve(&self, shards: &Shards) {
         self.service.set_shards(shards.clone());

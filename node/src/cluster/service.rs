@@ -12,6 +12,7 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use super::birth::Birth;
 use super::report::{self, Reporter};
 use super::shards::Keeper;
+use crate::artifacts::Artifacts;
 use crate::ops::metrics::Shard as Stats;
 use crate::routing::Shards;
 use crate::routing::router::{Router, TAKEN_OUT};
@@ -30,6 +31,7 @@ pub struct Service {
     reporter: OnceLock<Reporter>,
     message_taker: OnceLock<MessageTaker>,
     keeper: OnceLock<Arc<Keeper>>,
+    artifacts: OnceLock<Arc<Artifacts>>,
     /// Of the transport's threads.
     stats: Arc<Stats>,
 }
@@ -37,8 +39,17 @@ pub struct Service {
 impl Service {
     /// Answers what can be answered before there is a group.
     pub fn new(birth: Arc<Birth>, transport: SharedTransport, stats: Arc<Stats>) -> Arc<Service> {
-        let (shards, reporter, message_taker, keeper) = Default::default();
-        Arc::new(Service { birth, transport, shards, reporter, message_taker, keeper, stats })
+        let (shards, reporter, message_taker, keeper, artifacts) = Default::default();
+        Arc::new(Service {
+            birth,
+            transport,
+            shards,
+            reporter,
+            message_taker,
+            keeper,
+            artifacts,
+            stats,
+        })
     }
 
     /// Answers for these shards too, from now on.
@@ -68,6 +79,12 @@ impl Service {
     pub fn set_keeper(&self, keeper: Arc<Keeper>) {
         // As with the group.
         let _ = self.keeper.set(keeper);
+    }
+
+    /// Answers members' questions about artifacts, from now on.
+    pub fn set_artifacts(&self, artifacts: Arc<Artifacts>) {
+        // As with the group.
+        let _ = self.artifacts.set(artifacts);
     }
 
     /// What a member asks of this node as one of those that the data lie on.
@@ -175,6 +192,17 @@ impl Handler for Service {
                 }
                 let first = self.replica();
                 let is_member = || first.is_some_and(|first| first.has_member(from));
+                if let Ask::Artifacts(question) = ask {
+                    let artifacts = self.artifacts.get().filter(|_| is_member()).cloned();
+                    return Box::pin(async move {
+                        let nobody = || refused(RefusedCode::Unavailable, "not yet, or not to you");
+                        artifacts
+                            .ok_or_else(nobody)?
+                            .answer(from, &question)
+                            .await
+                            .ok_or_else(nobody)
+                    });
+                }
                 match self.shard(shard) {
                     // The first shard's replica tells who was taken out, and of what it waits for.
                     Ok(_) if shard != ShardId::FIRST && !is_member() => {

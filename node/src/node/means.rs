@@ -4,7 +4,7 @@ use std::path::Path;
 
 use cairn_protocol::ids::ShardId;
 use cairn_store::layout::pool::capacity_within;
-use cairn_store::media::{device_bytes, is_device};
+use cairn_store::media::{Medium, device_bytes, is_device};
 use cairn_store::{Store, limit_within, pool_bytes};
 
 use crate::ops::config::{MEMORY_MIN, Settings};
@@ -81,6 +81,19 @@ pub(super) fn capacity_on_device(wanted: Option<u64>, device: &Path) -> Result<u
         )),
         _ => Ok(chosen),
     }
+}
+
+/// `--artifacts-size`. A directory in memory may claim more than the machine or the container has, so there the
+/// default is the memory that the pool and the process leave.
+pub(super) fn artifacts_limit_bytes(
+    settings: &Settings,
+    medium: Medium,
+    capacity_bytes: u64,
+) -> Option<u64> {
+    let left = |ram: u64| (ram - ram / 8).saturating_sub(pool_bytes(capacity_bytes));
+    settings
+        .artifacts_bytes
+        .or_else(|| machine::memory_bytes().filter(|_| medium == Medium::Tmpfs).map(left))
 }
 
 /// As many clients as there may be open files, and no more than asked for.

@@ -12,9 +12,13 @@ use cairn_store::media::{Dax, Medium};
 use tokio::task::JoinSet;
 
 use super::doors::{Doors, Listening};
-use super::means::{affordable_clients, capacity_bytes, no_less_than_before};
+use super::means::{
+    affordable_clients, artifacts_limit_bytes, capacity_bytes, no_less_than_before,
+};
 use super::ready::{console_text, durability_on, medium_text, ready_line};
 use super::{Node, NotStarted};
+use crate::artifacts::Artifacts;
+use crate::artifacts::shelf::Shelf;
 use crate::cluster::kept::Kept;
 use crate::cluster::shards::{self, Keeper, KeeperThread};
 use crate::cluster::{Met, Peers, direct_advertise};
@@ -91,7 +95,8 @@ impl Node {
         let ready = base.ready_line(&settings, &listening, started);
         let identity = base.identity(&settings, &listening, peers.as_ref(), (started, direct_port));
         let stats = metrics.shard();
-        let ends = Ends { metrics, certificate, log, keeper: Arc::clone(&keeper) };
+        let artifacts = base.artifacts(&settings, peers.as_ref(), metrics.shard())?;
+        let ends = Ends { artifacts, metrics, certificate, log, keeper: Arc::clone(&keeper) };
         let shared = share(settings, &base, identity, peers.as_ref(), ends);
         if let Some(peers) = &peers {
             let shared = Arc::downgrade(&shared);
@@ -113,6 +118,7 @@ impl Node {
         let handshakes = shake_hands(&shared)?;
         if let Some(peers) = &peers {
             peers.serve_keeper(&keeper);
+            peers.serve_artifacts(&shared.artifacts);
         }
         let keeper_thread = KeeperThread::start(keeper)
             .map_err(|error| format!("cannot start the thread that keeps the shards: {error}"))?;
@@ -250,6 +256,22 @@ impl Base {
         Ok(Base { shards, host, found, kept, stop, capacity_bytes, medium, dax, log_medium })
     }
 
+    fn artifacts(
+        &self,
+        settings: &Settings,
+        peers: Option<&Peers>,
+        stats: Arc<Stats>,
+    ) -> Result<Arc<Artifacts>, String> {
+        let limit_bytes = artifacts_limit_bytes(settings, self.log_medium, self.capacity_bytes);
+        let shelf = Shelf::open(&settings.dir, &settings.artifacts_cold, limit_bytes)?;
+        Ok(Artifacts::new(
+            shelf,
+            self.shards.clone(),
+            peers.map(|peers| Arc::clone(peers.transport())),
+            stats,
+        ))
+    }
+
     fn ready_line(&self, settings: &Settings, listening: &Listening, started: Instant) -> String {
         let medium = medium_text(self.medium, self.dax, self.log_medium);
         let [plain, tls] = &listening.addresses;
@@ -287,6 +309,7 @@ impl Base {
 
 /// The handles that the clients' side of the node gets from its other parts.
 struct Ends {
+    artifacts: Arc<Artifacts>,
     metrics: Arc<Metrics>,
     certificate: Option<Arc<Certificate>>,
     log: LogControl,
@@ -328,6 +351,7 @@ fn share(
         hot_keys: Default::default(),
         cursors: Default::default(),
         mapped: Default::default(),
+        artifacts: ends.artifacts,
         latency: LatencyMonitor::default(),
         memory_peak: AtomicU64::default(),
         http_told_ms: AtomicU64::default(),

@@ -457,6 +457,16 @@ impl Router {
         }
     }
 
+    /// Waits until the replica has applied all that was acknowledged before; false if it has not in time.
+    pub async fn catch_up(&self) -> bool {
+        let start = self.now();
+        let Ok(upto) = self.find_acknowledged().await else { return false };
+        while self.replica.applied() < upto && self.now() - start < CAUGHT_UP_WITHIN {
+            self.rest(Duration::from_millis(1)).await;
+        }
+        self.replica.is_filled() && self.replica.applied() >= upto
+    }
+
     /// Up to where all lies that was acknowledged before this call, by whichever node; None: nobody
     /// leads who could say.
     async fn acknowledged_anywhere(&self) -> Option<LogIndex> {
@@ -473,6 +483,9 @@ impl Router {
         payload.first_chunk().map(|bytes| LogIndex(u64::from_le_bytes(*bytes)))
     }
 }
+
+/// A follower waits this long for the writes that were acknowledged.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
 
 /// What is said at a node that is no member any more.
 pub const TAKEN_OUT: &str = "this node was taken out of its cluster: ask another, or start this one with an \

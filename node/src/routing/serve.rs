@@ -129,7 +129,9 @@ impl Router {
             Ask::Enqueue(..) | Ask::Wait(_) if !self.has_majority().await => Ok(nobody()),
             Ask::Enqueue(..) | Ask::Wait(_) => self.serve_waits(from, ask).await,
             // Another room answers those, and the last is answered above: here they are batches without commands.
-            Ask::Report | Ask::Standing | Ask::Order(_) | Ask::Feed { .. } => Ok(done()),
+            Ask::Report | Ask::Standing | Ask::Order(_) | Ask::Artifacts(_) | Ask::Feed { .. } => {
+                Ok(done())
+            }
             Ask::Deliveries { .. } | Ask::Withdraw { .. } => Ok(done()),
             Ask::Commands(commands) => self.serve_commands(from, commands, &stats).await,
             Ask::Several(all) => {

@@ -10,6 +10,7 @@
 
 mod advance;
 mod ahead;
+mod artifacts;
 mod at_once;
 mod attention;
 mod backup;

@@ -1,7 +1,7 @@
 //! INFO: gathered once into [`Snapshot`], then rendered without looking at anything else.
 //!
 //! Fields that Redis has keep Redis's names and are only printed where they say something true of
-//! Cairn; what only Cairn has stands in the section `Cairn`.
+//! Cairn; what only Cairn has stands in the sections `Artifacts` and `Cairn`.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use super::registry::Names;
 use super::role::is_master;
 use super::tracking::TrackingCounts;
 use super::{Shared, readiness};
+use crate::artifacts::shelf::Usage;
 use crate::ops::metrics::{CommandTotals, Counter, Instantaneous, Totals};
 use crate::ops::units::human_bytes;
 use crate::ops::{clock, host};
@@ -95,6 +96,8 @@ pub struct Snapshot {
     /// Bytes of the data, without the copies that clients map.
     pub used_memory: u64,
     pub mapped_bytes: u64,
+    pub artifacts: Usage,
+    pub artifacts_missing: u64,
     pub used_memory_peak: u64,
     pub used_memory_rss: u64,
     pub anonymous_bytes: u64,
@@ -190,6 +193,8 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
         direct_port: identity.direct_port,
         unixsocket: settings.unixsocket.clone().unwrap_or_default().display().to_string(),
         mapped_bytes: shared.mapped.usage().bytes,
+        artifacts: shared.artifacts.shelf.usage(),
+        artifacts_missing: shared.artifacts.missing(),
         tls_certificate_until: certificate.map(Certificate::until).unwrap_or_default(),
         tls_certificate_days: certificate.and_then(Certificate::days_left),
         server_time_usec: clock::wall_us(),
@@ -373,6 +378,7 @@ const SECTIONS: &[Section] = &[
     ("Latencystats", latencystats),
     ("Cluster", |info, lines| lines.field("cluster_enabled", u8::from(info.is_direct))),
     ("Keyspace", keyspace),
+    ("Artifacts", artifacts),
     ("Cairn", cairn),
 ];
 
@@ -462,6 +468,16 @@ fn clients(s: &Snapshot, lines: &mut Lines) {
     let [keys, grouped] = s.blocking_keys;
     lines.field("total_blocking_keys", keys);
     lines.field("total_blocking_keys_on_nokey", grouped);
+}
+
+fn artifacts(s: &Snapshot, lines: &mut Lines) {
+    lines.field("artifacts_hot", s.artifacts.hot.files);
+    lines.bytes("artifacts_hot_bytes", s.artifacts.hot.bytes);
+    lines.field("artifacts_hot_limit_bytes", s.artifacts.hot_limit_bytes);
+    lines.field("artifacts_cold", s.artifacts.cold.files);
+    lines.bytes("artifacts_cold_bytes", s.artifacts.cold.bytes);
+    lines.field("artifacts_draft_bytes", s.artifacts.draft_bytes);
+    lines.field("artifacts_missing", s.artifacts_missing);
 }
 
 fn memory(s: &Snapshot, lines: &mut Lines) {

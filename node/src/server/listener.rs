@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::io::Errno;
+use rustix::net::sockopt::socket_peercred;
+use rustix::process::geteuid;
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, UnixListener};
 
@@ -182,6 +184,8 @@ impl Dealer {
         let mut client = Client::new(id, address, here, stream.as_raw_fd());
         client.unixsocket =
             local.and_then(|local| Some(local.as_pathname()?.display().to_string()));
+        let peer = client.unixsocket.as_ref().and_then(|_| socket_peercred(&*socket).ok());
+        client.is_own_user = peer.is_some_and(|peer| peer.uid.is_root() || peer.uid == geteuid());
         let client = Arc::new(client);
         shared.clients.insert(Arc::clone(&client));
         Ok(client)

@@ -59,6 +59,7 @@ use cairn_protocol::command::Spec;
 use cairn_store::media::Dax;
 use parking_lot::Mutex;
 
+use crate::artifacts::Artifacts;
 use crate::cluster::shards::Keeper;
 use crate::ops::config::Config;
 use crate::ops::metrics::Metrics;
@@ -174,6 +175,8 @@ pub struct Shared {
     pub cursors: Cursors,
     /// The values that clients read in place.
     pub mapped: Mapped,
+    /// The files that keys name.
+    pub artifacts: Arc<Artifacts>,
     /// What took long, by kind.
     pub latency: LatencyMonitor,
     /// The most bytes that the data have taken since the start, as far as somebody looked.

@@ -47,6 +47,8 @@ pub struct Client {
     pub local: SocketAddr,
     /// The path, if it came by the Unix socket.
     pub unixsocket: Option<String>,
+    /// It has come by that socket, and runs as the node's user or as root: it can reach the node's files anyway.
+    pub is_own_user: bool,
     /// The socket's number in this process.
     pub fd: i32,
     /// Which io thread serves it.
@@ -140,6 +142,7 @@ impl Client {
             address,
             local,
             unixsocket: None,
+            is_own_user: false,
             fd,
             io_thread: AtomicUsize::new(0),
             since: clock::now(),

@@ -13,6 +13,7 @@ use super::monitor::Monitoring;
 use super::pubsub::subscriber::Subscriber;
 use super::queue::{Queue, Watching};
 use super::tracking::Tracked;
+use crate::artifacts::{ArtifactsBackup, Draft};
 use crate::cluster::shards::SpreadBackup;
 use crate::ops::config::Settings;
 use crate::shard::backup::Backup;
@@ -31,9 +32,29 @@ pub enum ReplyMode {
     Skipping,
 }
 
+/// The artifact that a connection writes.
+#[derive(Debug)]
+pub struct OwnDraft {
+    /// The database of its key.
+    pub db: u64,
+    /// Its key.
+    pub key: Vec<u8>,
+    /// Its file.
+    pub draft: Arc<Draft>,
+}
+
 /// A backup on its way to a connection's client.
 #[derive(Debug)]
-pub enum TakenBackup {
+pub struct TakenBackup {
+    /// The pools, until all of them are taken.
+    pub pools: Option<TakenPools>,
+    /// The artifacts that they name, if they name any.
+    pub artifacts: Option<ArtifactsBackup>,
+}
+
+/// The pools of such a backup.
+#[derive(Debug)]
+pub enum TakenPools {
     /// Of the one shard there is.
     One(Arc<Backup>),
     /// Of all shards.
@@ -70,7 +91,9 @@ pub struct Session {
     /// Whether reads count as uses of their keys (CLIENT NO-TOUCH).
     pub touch: Touch,
     /// The backup that it takes.
-    pub backup: Option<TakenBackup>,
+    pub backup: Option<Box<TakenBackup>>,
+    /// The artifact that it writes.
+    pub draft: Option<Box<OwnDraft>>,
     /// What it subscribes to.
     pub subscriber: Option<Box<Subscriber>>,
     /// Which keys it is told of that it keeps.
@@ -103,6 +126,7 @@ impl Session {
             readonly: false,
             touch: Touch::Use,
             backup: None,
+            draft: None,
             subscriber: None,
             tracked: None,
             monitoring: None,

@@ -83,11 +83,24 @@ fn read_all(
     quiet: bool,
 ) -> Result<(BackupAbout, u64), BackupError> {
     let mut reader = BackupReader::open(stream)?;
-    let mut progress = Progress::of(&reader, pieces, quiet);
+    verify(&mut reader, pieces, quiet)?;
+    Ok((reader.about().clone(), reader.bytes()))
+}
+
+/// Reads a backup to its end.
+pub(super) fn verify<R: Read>(
+    reader: &mut BackupReader<R>,
+    pieces: u64,
+    quiet: bool,
+) -> Result<(), BackupError> {
+    let mut progress = Progress::of(reader, pieces, quiet);
     loop {
-        progress.follow(&mut reader, |_, _| Ok::<_, BackupError>(()))?;
+        progress.follow(reader, |_, _| Ok::<_, BackupError>(()))?;
         if !reader.next_pool()? {
-            return Ok((reader.about().clone(), reader.bytes()));
+            return reader.read_artifacts(|_, _, _| {
+                progress.bar.inc(1);
+                Ok(())
+            });
         }
     }
 }
@@ -149,8 +162,12 @@ pub(super) fn summary(about: &BackupAbout, bytes: u64, start: Instant) -> String
         // The first holds none.
         shards => format!("in {} shards", shards - 1),
     };
+    let artifacts = match about.artifacts {
+        0 => String::new(),
+        count => format!(" with {count} artifacts"),
+    };
     format!(
-        "{} keys as of {} ({where_from}), {} in {:.1} s",
+        "{} keys{artifacts} as of {} ({where_from}), {} in {:.1} s",
         about.keys,
         utc(about.begun_ms),
         human_bytes(bytes),

@@ -1,7 +1,10 @@
 //! `cairn check`: is what a stopped node left whole?
 
+use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::Path;
 
+use cairn_protocol::artifact::{Artifact, ArtifactId};
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use cairn_store::StoreError;
 use cairn_store::check::{Report, check_file};
@@ -9,6 +12,8 @@ use cairn_store::log::{Log, LogError, Recovered};
 
 use super::place::{Place, incoming};
 use super::{Verdict, epoch_text, progress_bar, say};
+use crate::artifacts::shelf::{crc32_of, tiers_of};
+use crate::cluster::identity;
 use crate::ops::config::CheckArgs;
 use crate::ops::lock_file::LockFile;
 use crate::ops::units::human_bytes;
@@ -23,6 +28,8 @@ struct Findings {
     problems: Vec<String>,
     /// How much of it is not listed.
     unlisted: u64,
+    /// The artifacts that keys name.
+    artifacts: BTreeMap<ArtifactId, Artifact>,
 }
 
 impl Findings {
@@ -71,6 +78,7 @@ pub fn check(args: &CheckArgs) -> Result<Verdict, String> {
             check_pair(&place, (shard, &pool), applied, &log, &mut findings);
         }
     }
+    check_artifacts(args, &mut findings);
     for (path, bytes) in place.pools().iter().filter_map(|(_, pool)| incoming(pool)) {
         let size = human_bytes(bytes);
         say(&format!(
@@ -101,6 +109,8 @@ fn check_pool(
         Err(error) => return Err(error.to_string()),
     };
     say(&format!("pool {}: {}", pool.display(), summary(&report)));
+    let named = report.artifacts.iter().filter(|reference| !reference.is_staged);
+    findings.artifacts.extend(named.map(|reference| (reference.artifact.id, reference.artifact)));
     findings.mends.extend(report.note);
     findings.unlisted += report.problem_count - report.problems.len() as u64;
     findings.problems.extend(report.problems);
@@ -121,8 +131,49 @@ fn summary(report: &Report) -> String {
         report.keys,
         report.blocks,
         report.live_bytes,
-        if report.deep { "checksums verified" } else { "checksums not verified (--deep does)" },
+        checksums_text(report.deep),
     )
+}
+
+/// Looks for the file of each artifact that a key names.
+fn check_artifacts(args: &CheckArgs, findings: &mut Findings) {
+    let (artifacts, tiers) = (std::mem::take(&mut findings.artifacts), tiers_of(&args.dir));
+    for (id, artifact) in &artifacts {
+        let Some(path) =
+            tiers.iter().map(|tier| tier.join(id.to_string())).find(|path| path.exists())
+        else {
+            match identity::is_in(&args.dir) {
+                true => findings
+                    .mends
+                    .push(format!("the artifact {id} is not here, and is fetched from the others")),
+                false => {
+                    findings.problems.push(format!("the file of the artifact {id} is missing"))
+                }
+            }
+            continue;
+        };
+        let is_whole = File::open(&path).and_then(|file| {
+            Ok(file.metadata()?.len() == artifact.len_bytes
+                && (!args.deep || crc32_of(&file)? == artifact.crc32))
+        });
+        let why = match is_whole {
+            Ok(true) => continue,
+            Ok(false) => "it has other bytes than were sealed".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        let shown = path.display();
+        findings.problems.push(format!(
+            "{shown}: {why}; a member of a cluster fetches it anew if you remove it"
+        ));
+    }
+    if !artifacts.is_empty() {
+        let bytes = human_bytes(artifacts.values().map(|artifact| artifact.len_bytes).sum());
+        say(&format!("artifacts: {} of {bytes}, {}", artifacts.len(), checksums_text(args.deep)));
+    }
+}
+
+fn checksums_text(deep: bool) -> &'static str {
+    if deep { "checksums verified" } else { "checksums not verified (--deep does)" }
 }
 
 /// Reads the log, every checksum in it; `None` when it cannot be opened.

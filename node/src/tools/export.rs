@@ -139,7 +139,12 @@ fn write(
         out.write(piece)
     });
     bar.finish_and_clear();
-    let Exported { keys, libraries, lasting_hashes, left_out } = written?;
+    let Exported { keys, libraries, lasting_hashes, left_out, artifacts } = written?;
+    if artifacts > 0 {
+        remark(&format!(
+            "{artifacts} artifacts are not in the file, since Redis has no such thing: `cairn backup` keeps them"
+        ));
+    }
     if left_out > 0 {
         remark(&format!(
             "{left_out} snapshots and branches of databases are not in the file, since Redis has no such thing: \

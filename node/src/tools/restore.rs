@@ -5,14 +5,15 @@
 //! all of it is there the directory says that it is not, and no node starts on it.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::path::Path;
 
 use cairn_protocol::ids::ShardId;
 use cairn_store::{BackupError, BackupReader, Import, PoolOptions, StoreError, TransferError};
 
-use super::backup::{Progress, summary};
+use super::backup::{Progress, summary, verify};
 use super::remark;
+use crate::artifacts::shelf;
 use crate::cluster::identity::{self, IdentityFile};
 use crate::ops::config::{Durability, MEMORY_MIN, RestoreArgs};
 use crate::ops::lock_file::{LOCK_FILE, LockFile};
@@ -45,8 +46,9 @@ pub fn restore(args: &RestoreArgs) -> Result<(), String> {
     let wrong = |error: BackupError| format!("{name}: {error}");
     let mut backup =
         BackupReader::open(io::BufReader::with_capacity(256 << 10, from)).map_err(wrong)?;
+    let chunks = backup.about().chunks;
     let done = match args.check {
-        true => check(&mut backup, args.quiet),
+        true => verify(&mut backup, chunks, args.quiet).map_err(Failed::Backup),
         false => restore_into(&mut backup, args),
     };
     done.map_err(|failed| match failed {
@@ -75,17 +77,6 @@ impl From<BackupError> for Failed {
 impl From<String> for Failed {
     fn from(why: String) -> Failed {
         Failed::Other(why)
-    }
-}
-
-/// Reads a backup to its end.
-fn check<R: Read>(backup: &mut BackupReader<R>, quiet: bool) -> Result<(), Failed> {
-    let mut progress = Progress::of(backup, backup.about().chunks, quiet);
-    loop {
-        progress.follow(backup, |_, _| Ok::<_, Failed>(()))?;
-        if !backup.next_pool()? {
-            return Ok(());
-        }
     }
 }
 
@@ -176,6 +167,7 @@ fn make<R: Read>(
 ) -> Result<(), Failed> {
     let dir = &args.dir;
     put_pools(backup, dir, args.quiet)?;
+    put_artifacts(backup, &dir.join(shelf::DIR))?;
     let about = backup.about();
     let moment = Some(about.id).filter(|_| about.shards > 0);
     settle(dir, Durability::Always, limit_bytes, moment)?;
@@ -187,6 +179,31 @@ fn make<R: Read>(
         false => identity::remove(dir).map_err(|error| format!("{}: {error}", dir.display())),
     };
     Ok(done?)
+}
+
+/// Makes the files of a backup's artifacts in a tier.
+fn put_artifacts<R: Read>(backup: &mut BackupReader<R>, tier: &Path) -> Result<(), Failed> {
+    let (unfinished, mut open) = (shelf::unfinished_in(tier), None);
+    backup.read_artifacts(|artifact, offset, piece| {
+        let mut put = || {
+            let mut file = match open.take() {
+                Some(file) => file,
+                None => shelf::make_tier(tier).and_then(|()| File::create_new(&unfinished))?,
+            };
+            file.write_all(piece)?;
+            match offset + piece.len() as u64 == artifact.len_bytes {
+                true => shelf::put_in_place(&file, &unfinished, artifact.id)?,
+                false => open = Some(file),
+            }
+            Ok(())
+        };
+        put().map_err(|error: io::Error| {
+            Failed::Other(format!(
+                "{}: {error}; free space there, or choose another --dir",
+                tier.display()
+            ))
+        })
+    })
 }
 
 /// Makes pools in `dir` of a backup's.

@@ -33,13 +33,13 @@ pub enum Type {
     Hash = 4,
     Stream = 5,
     Json = 6,
+    Artifact = 7,
 }
 
 impl Type {
     fn from_u8(byte: u8) -> Option<Type> {
-        [Type::String, Type::List, Type::Set, Type::ZSet, Type::Hash, Type::Stream, Type::Json]
-            .get(byte as usize)
-            .copied()
+        use Type::*;
+        [String, List, Set, ZSet, Hash, Stream, Json, Artifact].get(byte as usize).copied()
     }
 }
 

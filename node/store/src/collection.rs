@@ -52,7 +52,7 @@ impl Roots {
             Type::ZSet => out.extend([(self.tree, dropped::KEYS), (self.order, dropped::ORDER)]),
             Type::List | Type::Json => out.push((self.tree, dropped::LIST)),
             Type::Stream => out.extend([(self.tree, dropped::LIST), (self.order, dropped::LIST)]),
-            Type::String => {
+            Type::String | Type::Artifact => {
                 let what = "a collection of a type that has no trees";
                 return Err(StoreError::corrupt(what, self.tree));
             }

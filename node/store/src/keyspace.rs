@@ -21,6 +21,7 @@ mod slot;
 pub(crate) mod walk;
 mod ways;
 
+use crate::artifacts;
 use crate::blob::{
     self, Body, Encoding, Meta, Record, Type, VALUE_MAX, Value, Writing, content_bytes,
 };
@@ -518,6 +519,10 @@ impl Store {
         match ty {
             blob::Type::Stream => self.features |= pool::STREAMS,
             blob::Type::Json => self.features |= pool::JSON,
+            blob::Type::Artifact => {
+                self.features |= pool::ARTIFACTS;
+                self.artifact_puts += 1;
+            }
             _ => {}
         }
     }
@@ -538,6 +543,8 @@ impl Store {
                 // Only strings lie in chunks. A document that does not fit beside its key is a list of one element.
                 return self.build(db, key, meta, |edit| edit.list_push_back(value));
             }
+        } else if meta.ty == blob::Type::Artifact {
+            artifacts::check_key(meta.ty, key.bytes)?;
         } else if meta.ty != blob::Type::String && value.len() > PACKED_MAX {
             return Err(StoreError::TooLong {
                 what: "a packed collection",
@@ -857,6 +864,7 @@ impl Store {
             return Ok(true);
         }
         let (meta, at) = (record.meta, record.at);
+        artifacts::check_key(meta.ty, to.bytes)?;
         if meta.ty == blob::Type::Json && !blob::is_inline(to.bytes.len(), record.value().len()) {
             // The longer key leaves no room for the document, which changes its form for that.
             self.copy(db, from, to_db, to)?;
@@ -914,6 +922,7 @@ impl Store {
         let source = Record::read(&mem, record.at)?;
         let (meta, value) = (record.meta, source.value());
         self.check_lengths(to, value.len())?;
+        artifacts::check_key(meta.ty, to.bytes)?;
         if let Value::Tree(_) = value {
             return self.copy_collection(&source, to_db, to).map(|()| true);
         }

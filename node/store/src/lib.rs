@@ -3,13 +3,14 @@
 //!
 //! Knows no clock, no randomness, no sockets: times and seeds come in with each operation.
 //! Rooms, bottom up: `layout` (bytes on media) < `media` < `persist` < `alloc` < `heap` <
-//! `btree`, `trie` < `blob` < `order`, `list` < `keyspace`, `databases`, `pool`, `trial` < `limit`, `snapshot`, `evacuate`,
+//! `btree`, `trie` < `blob` < `order`, `list` < `keyspace`, `databases`, `pool`, `trial` < `artifacts`, `limit`, `snapshot`, `evacuate`,
 //! `check` < `transfer`; `log` stands beside them, on `layout` and `media`; `vectors` stands alone; `fuzzing` above all.
 
 #[cfg(test)]
 extern crate self as cairn_store;
 
 pub mod alloc;
+pub mod artifacts;
 pub mod blob;
 pub mod btree;
 pub mod check;

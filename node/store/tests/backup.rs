@@ -1,6 +1,7 @@
 //! Pools as files outside of any node: whole ones are read back, whatever build wrote them; what was
 //! cut short, changed or written by a newer build is refused.
 
+use cairn_protocol::artifact::{Artifact, ArtifactId};
 use cairn_protocol::ids::ShardId;
 use cairn_store::check::check_file;
 use cairn_store::layout::backup::{end, header, moment};
@@ -114,6 +115,7 @@ fn read(bytes: &[u8], into: Option<&Path>) -> Result<BackupAbout, BackupError> {
             import.finish(&mut |_, _| {}).unwrap();
         }
         if !reader.next_pool()? {
+            reader.read_artifacts(|_, _, _| Ok::<_, BackupError>(()))?;
             return Ok(reader.about().clone());
         }
     }
@@ -265,5 +267,32 @@ fn what_a_newer_build_wrote_is_refused_by_name_and_what_is_none_at_once() {
     bytes[..8].copy_from_slice(b"REDIS001");
     for other in [&bytes[..], b"REDIS", b"hello\n"] {
         assert!(matches!(read(other, None), Err(BackupError::Other)));
+    }
+}
+
+#[test]
+fn artifacts_follow_the_pools_and_no_byte_of_them_is_unguarded() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, export) = pool(&dir.path().join("pool"));
+    for pools in [write(&store, &export), write_spread(dir.path())] {
+        let whole = BackupAbout { artifacts: 2, ..read(&pools, None).unwrap() };
+        let (mut frame, mut bytes) = FrameWriter::begin(&whole);
+        frame.pass(&pools);
+        bytes.extend(pools);
+        let behind_pools = bytes.len();
+        for content in [&b""[..], b"weights"] {
+            let (len_bytes, crc32) = (content.len() as u64, crc32fast::hash(content));
+            bytes.extend(frame.artifact(&Artifact { id: ArtifactId(ID), len_bytes, crc32 }));
+            frame.pass(content);
+            bytes.extend(content);
+        }
+        bytes.extend(frame.end());
+        assert_eq!((bytes[8], read(&bytes, None).unwrap()), (3, whole));
+        for at in [160, 256 + 80].into_iter().chain(behind_pools..bytes.len()) {
+            assert!(read(&bytes[..at], None).is_err(), "cut at {at}");
+            bytes[at] ^= 0x80;
+            assert!(read(&bytes, None).is_err(), "changed at {at}");
+            bytes[at] ^= 0x80;
+        }
     }
 }

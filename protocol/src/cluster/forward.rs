@@ -55,6 +55,9 @@ pub const ENQUEUE: u32 = 1 << 27;
 /// [`Ask::Deliveries`], and in its answer. Sent only to nodes that know it.
 pub const DELIVERIES: u32 = 1 << 28;
 
+/// [`Ask::Artifacts`], and in the answer of a build that knows it.
+pub const ARTIFACTS: u32 = 1 << 29;
+
 /// In an answer: the transaction was not proposed.
 pub const BROKEN: u32 = 1;
 /// In an answer: it is the first piece, and the ticket for the next stands before it.
@@ -163,6 +166,8 @@ pub enum Ask {
     /// Change how the data lie over the nodes, as an operator wants it: the text of the order. The answer counts
     /// 1 when it was refused, and says why; else what comes of it.
     Order(Bytes),
+    /// Answer a [`Question`](super::artifacts::Question) about artifacts, whoever leads.
+    Artifacts(Bytes),
     /// Hand out a backup of the pool, whoever leads: one step of it. The answer counts 1 with the next bytes, and
     /// 0 without any.
     Backup {
@@ -291,6 +296,7 @@ impl From<Ask> for Forward {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(0, STANDING, Bytes::new()) }
             }
             Ask::Order(order) => Forward { count: 0, ..note(0, ORDER, order) },
+            Ask::Artifacts(question) => Forward { count: 0, ..note(0, ARTIFACTS, question) },
             Ask::Backup { id, step } => {
                 Forward { count: 0, ..note(step as u64, BACKUP, id.to_vec().into()) }
             }
@@ -332,6 +338,7 @@ impl From<Forward> for Ask {
             }
             () if has(REPORT) => Ask::Report,
             () if has(STANDING) => Ask::Standing,
+            () if has(ARTIFACTS) => Ask::Artifacts(payload),
             () if has(ORDER) => Ask::Order(payload),
             // One that makes no sense asks for nothing, and gets as many answers.
             () if has(SEVERAL) => {
@@ -411,6 +418,7 @@ mod tests {
             (Ask::Remove { node: NodeId(4) }, 256, 4),
             (Ask::Report, 1 << 16, 0),
             (Ask::Standing, 1 << 22, 0),
+            (Ask::Artifacts(Bytes::from_static(b"question")), 1 << 29, 0),
             (Ask::Order(Bytes::from_static(b"shards 16")), 1 << 23, 0),
             (Ask::Backup { id: [7; 16], step: BackupStep::Begin }, 1 << 24, 1),
             (Ask::Backup { id: [7; 16], step: BackupStep::Next }, 1 << 24, 2),

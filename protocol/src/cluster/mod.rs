@@ -8,6 +8,7 @@
 //!
 //! Knows nothing of connections, certificates or time: that is the transport's.
 
+pub mod artifacts;
 pub mod deliveries;
 pub mod envelope;
 pub mod feed;

@@ -94,6 +94,9 @@ pub enum Space {
     /// The parts of a JSON document that change where the path behind its key leads, and the values behind that path.
     Document,
 
+    /// The description of an artifact, for its key or its stage.
+    Artifact,
+
     /// A copy of a key.
     Copy,
     /// The value that a payload of DUMP holds, the third argument.

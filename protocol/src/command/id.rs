@@ -894,6 +894,18 @@ command_ids! {
     BackupHelp = 724,
     /// `CAIRN.MAP`
     Map = 740,
+    /// `CAIRN.CREATE`
+    ArtifactCreate = 741,
+    /// `CAIRN.WRITE`
+    ArtifactWrite = 742,
+    /// `CAIRN.SEAL`
+    ArtifactSeal = 743,
+    /// `CAIRN.ADOPT`
+    ArtifactAdopt = 744,
+    /// `CAIRN.READ`
+    ArtifactRead = 745,
+    /// `CAIRN.STAT`
+    ArtifactStat = 746,
     /// `CAIRN.IN`
     In = 970,
     /// `CAIRN.DB`
@@ -1054,6 +1066,10 @@ command_ids! {
     InternalSearch = 65297,
     /// Changes a database as a whole: what is to be done, and its arguments
     InternalDatabase = 65298,
+    /// Takes a step on an artifact's way to its key: key, description, step
+    InternalArtifact = 65299,
+    /// Answers the description of a key's artifact: key
+    InternalArtifactOf = 65300,
 }
 
 impl CommandId {

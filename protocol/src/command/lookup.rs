@@ -5,7 +5,7 @@ use super::spec::Spec;
 use super::table::TABLE;
 
 /// Entries of the index: a power of two, a few times the rows, so that probes stay short.
-const BUCKETS: usize = 2048;
+const BUCKETS: usize = 4096;
 const EMPTY: u16 = u16::MAX;
 
 /// Open addressing by [`hash`] of parent and short name; entries are places in the table.

@@ -666,6 +666,8 @@ pub struct Spec {
     pub better_with: u16,
     /// Which of its forms came later, if some did.
     newer_form: Option<NewerForm>,
+    /// It is an internal operation that a node sends for a client.
+    is_for_client: bool,
     /// Whether rows with subcommands follow.
     pub has_subcommands: bool,
     /// What COMMAND DOCS says.
@@ -781,6 +783,7 @@ impl Spec {
             engine_version: 1,
             better_with: 0,
             newer_form: None,
+            is_for_client: false,
             has_subcommands: false,
             docs,
         }
@@ -829,6 +832,13 @@ impl Spec {
     #[must_use]
     pub const fn engine_version(mut self, version: u16) -> Self {
         self.engine_version = version;
+        self
+    }
+
+    /// Marks an internal operation that a node sends for a client.
+    #[must_use]
+    pub const fn for_client(mut self) -> Self {
+        self.is_for_client = true;
         self
     }
 
@@ -1003,6 +1013,13 @@ impl Spec {
     #[must_use]
     pub const fn is_internal(&self) -> bool {
         matches!(self.docs.group, Group::Internal)
+    }
+
+    /// Whether it is a node's own work on the shard that it is proposed to. Any other command is refused where its
+    /// keys or its database are not.
+    #[must_use]
+    pub const fn is_upkeep(&self) -> bool {
+        self.is_internal() && !self.is_for_client
     }
 
     /// Whether a request of `count` arguments, name included, satisfies the arity.

@@ -14,7 +14,7 @@ use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
 /// Runs the binary with nothing in its environment but `env`.
-fn cairn(args: &[&str], env: &[(&str, &str)]) -> Output {
+pub(crate) fn cairn(args: &[&str], env: &[(&str, &str)]) -> Output {
     let mut command = Command::new(binary());
     command.args(args).env_clear().envs(env.iter().copied()).stdin(Stdio::null());
     command.output().expect("the cairn binary can be run")

@@ -11,6 +11,7 @@
 //! `tests/rigs/blocks/run` takes 200 images; here it is a handful. Skipped, with the reason, where
 //! nothing may be mounted.
 
+mod artifacts;
 mod mixes;
 
 use std::path::{Path, PathBuf};

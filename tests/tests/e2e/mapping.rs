@@ -1,56 +1,16 @@
 //! The Unix socket, and values that clients map there.
 
-use std::fs::File;
-use std::io::{IoSliceMut, Read, Write};
-use std::mem::MaybeUninit;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, insist};
-use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::local::Local;
+use cairn_tests::node::NodeOptions;
 use cairn_tests::process::eventually;
-use cairn_tests::resp::push_request;
 use cairn_tests::scratch::{Medium, Scratch};
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 
 const PATIENCE: Duration = Duration::from_secs(20);
-
-struct Local(UnixStream);
-
-impl Local {
-    fn of(node: &Node) -> Local {
-        let socket = UnixStream::connect(node.info("unixsocket")).expect("it listens");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a time");
-        Local(socket)
-    }
-
-    /// A short reply, and the descriptor that came with it.
-    fn call(&mut self, words: &[&str]) -> (String, Option<File>) {
-        let mut request = Vec::new();
-        push_request(&mut request, words);
-        self.0.write_all(&request).expect("it is taken");
-        let (mut bytes, mut space) = ([0; 1024], [MaybeUninit::uninit(); 64]);
-        let mut beside = RecvAncillaryBuffer::new(&mut space);
-        let into = &mut [IoSliceMut::new(&mut bytes)];
-        let len =
-            recvmsg(&self.0, into, &mut beside, RecvFlags::CMSG_CLOEXEC).expect("a reply").bytes;
-        let file = beside.drain().find_map(|message| match message {
-            RecvAncillaryMessage::ScmRights(mut files) => files.next().map(File::from),
-            _ => None,
-        });
-        (String::from_utf8_lossy(&bytes[..len]).trim_end().to_owned(), file)
-    }
-
-    /// The value at a key, and the number of its file.
-    fn map(&mut self, key: &str) -> (String, u64) {
-        let ((reply, file), mut text) = (self.call(&["CAIRN.MAP", key]), String::new());
-        let mut file = file.unwrap_or_else(|| panic!("no descriptor came with {reply}"));
-        file.read_to_string(&mut text).expect("readable");
-        assert_eq!(reply, format!(":{}", text.len()));
-        (text, file.metadata().expect("a file").ino())
-    }
-}
 
 #[test]
 fn the_socket_is_private_speaks_as_the_port_and_goes_with_the_node() {

@@ -4,6 +4,7 @@
 //! changes what it changes, in this order as far as it can: an error leaves the data as it was and
 //! takes back what was written of the reply. Arity has been checked before it runs.
 
+pub(crate) mod artifacts;
 pub(crate) mod bits;
 pub(crate) mod databases;
 mod expiry;
@@ -374,6 +375,8 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::FtHybrid => Read(search::hybrid),
         Id::FtProfile => Read(search::profile),
 
+        Id::InternalArtifact => Write(artifacts::change),
+        Id::InternalArtifactOf => Read(artifacts::describe),
         Id::InternalStage => Write(internal::stage),
         Id::InternalDropStages => Write(internal::drop_stages),
         Id::InternalReclaim => Write(internal::reclaim),

@@ -83,6 +83,7 @@ impl Named {
             Id::SetBit | Id::BitField => Named::change(Class::STRING, "setbit"),
             Id::PfAdd | Id::PfMerge | Id::PfDebug => Named::change(Class::STRING, "pfadd"),
             Id::Restore | Id::RestoreAsking => Named::change(Class::GENERIC, "restore"),
+            Id::InternalArtifact => Named::change(Class::GENERIC, "seal"),
             Id::Copy => Named::change(Class::GENERIC, "copy_to"),
             Id::Sort => Named::change(Class::LIST, "sortstore"),
             Id::LPush | Id::LPushX => Named::LPUSH,

@@ -233,6 +233,15 @@ impl SpreadBackup {
         &self.about
     }
 
+    /// The other nodes that hold pools for it.
+    pub fn holders(&self) -> Vec<NodeId> {
+        let there = self.parts.iter().filter_map(|part| match part.place {
+            Place::There(_, node) => Some(node),
+            Place::Here(..) => None,
+        });
+        there.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
+    }
+
     /// In how many pieces it comes.
     pub fn pieces(&self) -> u64 {
         // As each pool, all together have one before them and one behind them.

@@ -193,6 +193,8 @@ pub struct Settings {
     pub dir: PathBuf,
     /// A devdax device.
     pub pool: Option<PathBuf>,
+    pub artifacts_bytes: Option<u64>,
+    pub artifacts_cold: Vec<PathBuf>,
     /// Bytes; None until the composition root has asked the machine.
     pub memory: Option<u64>,
     pub shards: usize,
@@ -307,6 +309,8 @@ impl Settings {
             config_file: None,
             dir: PathBuf::new(),
             pool: None,
+            artifacts_bytes: None,
+            artifacts_cold: Vec::new(),
             memory: None,
             shards: 1,
             replicas: 3,

@@ -101,8 +101,10 @@ pub(super) enum After {
     Backup(BackupStep),
     /// Sends keys to another server.
     Migrate(Box<Migration>),
-    /// Passes a descriptor of the string at the command's key.
+    /// Passes a descriptor of the string or artifact at the command's key.
     Map,
+    /// Writes or reads an artifact.
+    Artifact,
     /// Changes what all replicas share. The reply stands if that succeeds.
     Change(SharedSettings),
 }
@@ -262,6 +264,12 @@ fn run(
         }
         Id::Migrate => return Ok(After::Migrate(Box::new(Migration::parse(argv)?))),
         Id::Map => return Ok(After::Map),
+        Id::ArtifactCreate
+        | Id::ArtifactWrite
+        | Id::ArtifactSeal
+        | Id::ArtifactAdopt
+        | Id::ArtifactRead
+        | Id::ArtifactStat => return Ok(After::Artifact),
         Id::Debug => return debug::run(cx, argv, w),
         Id::LatencyDoctor => diagnostics::latency_doctor(cx, w),
         Id::LatencyGraph => diagnostics::graph(cx, argv, w)?,

@@ -45,7 +45,10 @@ impl Connection {
                 !self.replica().is_some_and(|replica| replica.is_alone())
                     || staging::is_too_long(argv)
             }
-            _ => spec.id == CommandId::Map,
+            _ => matches!(
+                spec.id,
+                CommandId::Map | CommandId::ArtifactRead | CommandId::ArtifactStat
+            ),
         };
         if reads {
             let (shared, settings) = (&self.thread.shared, self.thread.settings());

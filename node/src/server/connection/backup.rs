@@ -6,9 +6,11 @@ use cairn_protocol::resp::Writer;
 use cairn_store::BackupAbout;
 
 use super::Connection;
+use crate::artifacts::ArtifactsBackup;
 use crate::ops::entropy;
+use crate::server::Shared;
 use crate::server::commands::BackupStep;
-use crate::server::session::TakenBackup;
+use crate::server::session::{TakenBackup, TakenPools};
 use crate::shard::backup::Holds;
 
 /// After each piece the node rests for so many times as long as that took, while it has clients to
@@ -42,20 +44,20 @@ impl Connection {
             let one =
                 router.replica().begin_backup(entropy::random_16(), Holds::Upto(upto)).await?;
             // They may have been spread meanwhile, and some keys be elsewhere.
-            backup = Some(one).filter(|one| !one.is_spread()).map(TakenBackup::One);
+            backup = Some(one).filter(|one| !one.is_spread()).map(TakenPools::One);
         }
         let backup = match backup {
             Some(backup) => backup,
-            None => TakenBackup::Spread(Box::new(keeper.begin_backup().await?)),
+            None => TakenPools::Spread(Box::new(keeper.begin_backup().await?)),
         };
-        match &backup {
+        let (about, pieces, holders) = match &backup {
             // With what stands before the chunks, and behind them.
-            TakenBackup::One(backup) => {
-                self.describe(backup.about(), backup.about().chunks + 2, out)
-            }
-            TakenBackup::Spread(backup) => self.describe(backup.about(), backup.pieces(), out),
-        }
-        self.session.backup = Some(backup);
+            TakenPools::One(backup) => (backup.about(), backup.about().chunks + 2, Vec::new()),
+            TakenPools::Spread(backup) => (backup.about(), backup.pieces(), backup.holders()),
+        };
+        let artifacts = self.thread.shared.artifacts.begin_backup(about, &holders).await?;
+        self.describe(about, pieces + artifacts.as_ref().map_or(0, ArtifactsBackup::pieces), out);
+        self.session.backup = Some(Box::new(TakenBackup { pools: Some(backup), artifacts }));
         Ok(())
     }
 
@@ -81,26 +83,40 @@ impl Connection {
 
     async fn next_of_backup(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
         let none = "no backup is being taken on this connection: CAIRN.BACKUP BEGIN begins one";
-        let is_busy = self.thread.shared.metrics.instantaneous().ops >= BUSY_OPS;
-        let rests = if is_busy { RESTS } else { 0 };
-        let piece = match self.session.backup.as_mut().ok_or(none)? {
-            TakenBackup::One(backup) => {
-                tokio::time::sleep(backup.took() * rests).await;
-                let (backup, replica) =
-                    (Arc::clone(backup), Arc::clone(self.thread.shared.replica()));
-                let piece = tokio::task::spawn_blocking(move || backup.next(&replica)).await;
-                piece.map_err(|_| "it failed inside; see the server's log")??
+        let TakenBackup { pools, artifacts } = &mut **self.session.backup.as_mut().ok_or(none)?;
+        let mut piece = artifacts.as_mut().and_then(ArtifactsBackup::take_header);
+        if let (None, Some(taken)) = (&piece, pools.as_mut()) {
+            piece = next_of_pools(&self.thread.shared, taken).await?;
+            match &piece {
+                Some(piece) => artifacts.iter_mut().for_each(|frame| frame.pass(piece)),
+                None => *pools = None,
             }
-            TakenBackup::Spread(backup) => {
-                tokio::time::sleep(backup.took() * rests).await;
-                backup.next().await?
-            }
-        };
+        }
+        if let (None, Some(artifacts)) = (&piece, artifacts) {
+            piece = artifacts.next().await?;
+        }
         let mut w = Writer::new(out, self.session.proto);
         match piece {
             Some(piece) => w.bulk(&piece),
             None => w.null(),
         }
         Ok(())
+    }
+}
+
+/// The next bytes of a backup's pools; None once all have been taken.
+async fn next_of_pools(shared: &Shared, pools: &mut TakenPools) -> Result<Option<Vec<u8>>, String> {
+    let rests = if shared.metrics.instantaneous().ops >= BUSY_OPS { RESTS } else { 0 };
+    match pools {
+        TakenPools::One(backup) => {
+            tokio::time::sleep(backup.took() * rests).await;
+            let (backup, replica) = (Arc::clone(backup), Arc::clone(shared.replica()));
+            let piece = tokio::task::spawn_blocking(move || backup.next(&replica)).await;
+            piece.map_err(|_| "it failed inside; see the server's log")?
+        }
+        TakenPools::Spread(backup) => {
+            tokio::time::sleep(backup.took() * rests).await;
+            backup.next().await
+        }
     }
 }

@@ -1,11 +1,11 @@
-//! CAIRN.MAP: a string as a descriptor of a file in memory, passed over the Unix socket.
+//! CAIRN.MAP: a string or an artifact as a descriptor, passed over the Unix socket.
 
 use std::fs::File;
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::time::Duration;
 
 use cairn_engine::{At, has_passed};
+use cairn_protocol::artifact::Artifact;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Value as Reply, Writer};
 use cairn_store::{Db, Record, Type, Value, View};
@@ -20,23 +20,21 @@ use crate::server::io_thread::Scratch;
 use crate::server::mapped::{MappedValue, Room, Short, Source};
 use crate::shard::replica::Replica;
 
-/// A follower waits this long for the writes that were acknowledged. Then it fetches the value from the leader.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
-
 const NOT_LOCAL: &str = "ERR CAIRN.MAP passes a descriptor, which only the Unix socket can: connect to the path \
                          that INFO server has as unixsocket";
 
 /// The result of a look at this node's replica.
 enum Look {
     Found(Arc<MappedValue>),
+    Artifact(Artifact),
     Missing,
     /// The leader has to say what the key holds.
     Unknown,
 }
 
 impl Connection {
-    /// Answers the length of a string, and passes a descriptor with the reply.
-    pub(super) async fn map(&self, scratch: &mut Scratch, key: &[u8]) -> Result<(), Gone> {
+    /// Answers the length of a string or an artifact, and passes a descriptor with the reply.
+    pub(super) async fn map(&mut self, scratch: &mut Scratch, key: &[u8]) -> Result<(), Gone> {
         let opened = self.open_mapped(scratch, key).await;
         let mut w = Writer::new(&mut scratch.out, self.session.proto);
         match opened {
@@ -52,7 +50,7 @@ impl Connection {
     }
 
     async fn open_mapped(
-        &self,
+        &mut self,
         scratch: &mut Scratch,
         key: &[u8],
     ) -> Result<Option<(File, u64)>, Refusal> {
@@ -65,6 +63,7 @@ impl Connection {
         };
         let value = match look {
             Look::Found(value) => value,
+            Look::Artifact(artifact) => return self.open_artifact(artifact).await,
             Look::Missing => return Ok(None),
             Look::Unknown => match self.read_whole(scratch, CommandId::Get.spec(), key).await? {
                 Reply::Bulk(bytes) => {
@@ -72,7 +71,11 @@ impl Connection {
                     let value = self.reserve(source, bytes.len() as u64)?;
                     fill_aside(value, move |value| value.fill(Value::Inline(&bytes))).await?
                 }
-                Reply::Error(text) => return Err(text.into()),
+                Reply::Error(text) => match self.artifact_at(key).await {
+                    Ok(Some(artifact)) => return self.open_artifact(artifact).await,
+                    Ok(None) => return Ok(None),
+                    Err(_) => return Err(text.into()),
+                },
                 _ => return Ok(None),
             },
         };
@@ -80,11 +83,16 @@ impl Connection {
         Ok(Some((file, value.len_bytes)))
     }
 
+    async fn open_artifact(&self, artifact: Artifact) -> Result<Option<(File, u64)>, Refusal> {
+        let opened = self.socket.attend(self.thread.shared.artifacts.open(artifact)).await;
+        Ok(Some((opened.map_err(|Gone| Refusal::Gone)??, artifact.len_bytes)))
+    }
+
     /// Finds the value in this node's replica, once that has all that was acknowledged.
     async fn look_here(&self, router: &Router, key: &[u8]) -> Result<Look, Refusal> {
         let replica = router.replica();
         let right = Right::of(replica, &self.session);
-        if right.is_none() && !has_caught_up(router).await {
+        if right.is_none() && !router.catch_up().await {
             return Ok(Look::Unknown);
         }
         let (mapped, db) = (&self.thread.shared.mapped, Db(self.session.db));
@@ -103,9 +111,10 @@ impl Connection {
             let (view, pool) = (engine.store().view(), engine.store().uuid());
             let found = match find(&view, db, key, now_ms) {
                 Ok(None) => Some(Look::Missing),
-                Ok(Some((_, id))) => {
-                    mapped.find(Source::Pool(pool, id), clock::now()).map(Look::Found)
-                }
+                Ok(Some((record, id))) => match record.artifact() {
+                    Some(artifact) => Some(Look::Artifact(artifact)),
+                    None => mapped.find(Source::Pool(pool, id), clock::now()).map(Look::Found),
+                },
                 Err(()) => Some(Look::Unknown),
             };
             if let Some(look) = found {
@@ -130,7 +139,9 @@ impl Connection {
             engine.store().uuid() == pool && engine.has(db, key)
         };
         let (id, len_bytes) = match find(&pinned.view(), db, key, now_ms) {
-            Ok(Some((record, id))) if is_here && still_holds() => (id, record.value().len()),
+            Ok(Some((record, id))) if record.ty() == Type::String && is_here && still_holds() => {
+                (id, record.value().len())
+            }
             _ => return Ok(Look::Unknown),
         };
         let (value, key) = (self.reserve(Source::Pool(pool, id), len_bytes)?, key.to_vec());
@@ -164,7 +175,7 @@ impl Connection {
     }
 }
 
-/// The string at a key, with its id. An error stands for anything that GET would refuse.
+/// The string or artifact at a key, with its value's id. An error stands for any other type, and for damage.
 fn find<'v>(
     view: &View<'v>,
     db: Db,
@@ -174,19 +185,9 @@ fn find<'v>(
     let record = view.get(db, &view.key(key)).map_err(drop)?;
     match record.filter(|record| !has_passed(record.deadline_ms(), now_ms)) {
         None => Ok(None),
-        Some(record) if record.ty() != Type::String => Err(()),
+        Some(record) if !matches!(record.ty(), Type::String | Type::Artifact) => Err(()),
         Some(record) => Ok(Some((record, view.value_id(&record).map_err(drop)?))),
     }
-}
-
-/// Waits until a replica has applied all that was acknowledged before; false if it has not in time.
-async fn has_caught_up(router: &Router) -> bool {
-    let (start, replica) = (clock::now(), router.replica());
-    let Ok(upto) = router.find_acknowledged().await else { return false };
-    while replica.applied() < upto && start.elapsed() < CAUGHT_UP_WITHIN {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    replica.is_filled() && replica.applied() >= upto
 }
 
 /// Has a thread of its own copy the value.

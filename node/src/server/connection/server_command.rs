@@ -67,7 +67,10 @@ impl Connection {
                 self.socket.attend(answered).await?
             }
             After::Remove(node) => {
-                let removed = self.thread.shared.shards.first().remove(node).await;
+                let removed = match thread.shared.artifacts.check_may_leave(node).await {
+                    Ok(()) => thread.shared.shards.first().remove(node).await,
+                    stays => stays,
+                };
                 let mut w = Writer::new(&mut scratch.out, self.session.proto);
                 match removed {
                     Ok(()) => w.ok(),
@@ -150,6 +153,11 @@ impl Connection {
                 self.socket.flush(&mut scratch.out).await?;
                 from = 0;
                 self.map(scratch, &argv[1]).await
+            }
+            After::Artifact => {
+                self.socket.flush(&mut scratch.out).await?;
+                from = 0;
+                self.run_artifact_command(scratch, spec, argv).await
             }
             After::Change(changes) => {
                 self.change(scratch, from, &changes).await;

@@ -87,6 +87,16 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
              members must reach each other.",
         );
     }
+    if s.artifacts_missing > 0 {
+        say(
+            Level::Note,
+            format!(
+                "It lacks the files of {} artifacts, and tries to fetch them.",
+                s.artifacts_missing
+            ),
+            "Wait before you stop another node. If the number stays, its log says why.",
+        );
+    }
     if s.unready == BEHIND {
         say(
             Level::Note,

@@ -244,6 +244,19 @@ static FAMILIES: &[Family] = &[
     gauge("cairn_memory_mapped_bytes", "Memory of the copies that clients map.", |s| {
         one(s.mapped_bytes)
     }),
+    gauge("cairn_artifacts", "Files of artifacts on this node, hot or cold.", |s| {
+        let tiers = [("hot", s.artifacts.hot), ("cold", s.artifacts.cold)];
+        tiers.map(|(name, tier)| labelled([("tier", name.to_owned())], tier.files)).into()
+    })
+    .by("tier"),
+    gauge("cairn_artifacts_bytes", "Their size, beside the pool; `draft` is what is being written or fetched.", |s| {
+        let tiers = [("hot", s.artifacts.hot.bytes), ("cold", s.artifacts.cold.bytes), ("draft", s.artifacts.draft_bytes)];
+        tiers.map(|(name, bytes)| labelled([("tier", name.to_owned())], bytes)).into()
+    })
+    .by("tier"),
+    gauge("cairn_artifacts_missing", "Artifacts that keys here name and that this node has yet to fetch.", |s| {
+        one(s.artifacts_missing)
+    }),
     gauge("cairn_memory_snapshots_bytes", "Memory of what only snapshots still hold.", |s| {
         one(s.snapshots_kept_bytes)
     }),

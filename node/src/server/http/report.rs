@@ -166,6 +166,12 @@ fn memory(s: &Snapshot) -> Value {
         "dead": s.dead_bytes,
         "used": s.pool_used_bytes,
         "policy": s.maxmemory_policy,
+        "mapped": s.mapped_bytes,
+        "artifacts": {
+            "hot": { "files": s.artifacts.hot.files, "bytes": s.artifacts.hot.bytes },
+            "cold": { "files": s.artifacts.cold.files, "bytes": s.artifacts.cold.bytes },
+            "drafts": s.artifacts.draft_bytes,
+        },
     })
 }
 

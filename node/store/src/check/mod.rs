@@ -12,6 +12,7 @@ use shape::{ClassUse, DatabaseShape};
 
 use crate::alloc::record::{self, Bits, Committed};
 use crate::alloc::{Alloc, slab_of};
+use crate::artifacts::Reference;
 use crate::blob::{Chunks, Record, Roots, Type, Value};
 use crate::btree::chunk_len;
 use crate::collection::{
@@ -63,6 +64,8 @@ pub struct Report {
     pub shape: Shape,
     /// Snapshots, the newest first.
     pub snapshots: Vec<Snapshot>,
+    /// The blobs that name artifacts.
+    pub artifacts: Vec<Reference>,
     /// What is wrong, the first hundred.
     pub problems: Vec<String>,
     /// How many there are.
@@ -101,6 +104,7 @@ pub fn check(mem: Arc<Mem>, deep: bool, progress: &mut dyn FnMut(u64, u64)) -> R
     let mut walk = Walk::of(&store, committed, deep, progress);
     walk.report.note = note;
     walk.everything();
+    walk.try_part(|walk| walk.store.artifacts().map(|found| walk.report.artifacts = found));
     walk.compare(extents);
     Ok(walk.report)
 }

@@ -192,7 +192,7 @@ pub fn kind_name(kind: usize) -> &'static str {
 
 /// The name of a type, as TYPE answers it.
 pub fn type_name(ty: u8) -> &'static str {
-    const NAMES: [(Type, &str); 7] = [
+    const NAMES: [(Type, &str); 8] = [
         (Type::String, "string"),
         (Type::List, "list"),
         (Type::Set, "set"),
@@ -200,6 +200,7 @@ pub fn type_name(ty: u8) -> &'static str {
         (Type::Hash, "hash"),
         (Type::Stream, "stream"),
         (Type::Json, "ReJSON-RL"),
+        (Type::Artifact, "artifact"),
     ];
     NAMES.iter().find(|(known, _)| *known as u8 == ty).map_or("unknown", |(_, name)| *name)
 }

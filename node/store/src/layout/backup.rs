@@ -17,15 +17,25 @@
 //! Commits of several pools have no common moment. So each of them but the first shard's, which holds
 //! no data, has that moment as a snapshot named [`moment`], and is to be brought back to it.
 //!
+//! Version 3 is data with artifacts:
+//! ```text
+//! header                 256 B
+//! the pools              a whole backup of version 1 or 2, with the same id
+//! for each artifact:     its description, 28 B; its bytes
+//! end                     28 B
+//! ```
+//!
 //! The header is as long in every version, and its first 96 bytes mean the same, so that a build
 //! can say whose backup it does not read. Little-endian, reserved bytes zero.
 
 /// The newest format that this build writes and reads.
-pub const VERSION: u32 = SEVERAL;
+pub const VERSION: u32 = WITH_ARTIFACTS;
 /// That of one pool.
 pub const ONE: u32 = 1;
 /// That of several.
 pub const SEVERAL: u32 = 2;
+/// That of pools with their artifacts.
+pub const WITH_ARTIFACTS: u32 = 3;
 /// Features that a build must know to read a backup. Those that it need not know stand in `compat`.
 pub const INCOMPAT: u64 = 0;
 
@@ -51,7 +61,8 @@ pub fn moment(id: &[u8; 16]) -> Vec<u8> {
 /// 120  clock ms u64        the shard's time at that entry; of several the first shard's
 /// 128  keys u64           136 live bytes u64
 /// 144  chunks u64         152 shards u64, 0 in version 1
-/// 160  reserved
+/// 160  artifacts u64       0 before version 3
+/// 168  reserved
 /// ```
 pub mod header {
     #![allow(missing_docs)]
@@ -71,6 +82,7 @@ pub mod header {
     pub const LIVE_BYTES: usize = 136;
     pub const CHUNKS: usize = 144;
     pub const SHARDS: usize = 152;
+    pub const ARTIFACTS: usize = 160;
     pub const LEN: usize = 256;
     const _: () = assert!(WRITTEN_BY + WRITTEN_BY_MAX == ID && ID + 16 == BEGUN_MS);
 }
@@ -80,7 +92,7 @@ pub mod header {
 /// ```text
 ///  0  magic                8 B
 ///  8  bytes u64            before this end
-/// 16  chunks u64           or, of several pools, how many
+/// 16  chunks u64           or, around several pools or artifacts, how many
 /// 24  crc32 u32            of all before it, from the header's first byte on
 /// ```
 pub mod end {

@@ -46,7 +46,8 @@ pub const INCOMPAT: u32 = FILLS_LIMIT
     | DERIVED
     | JSON
     | NUMBERED_FIELDS
-    | DATABASES;
+    | DATABASES
+    | ARTIFACTS;
 /// That of them which a pool gets when its group's memory limit admits content up to itself: an older
 /// build would refuse writes that the other replicas take.
 pub const FILLS_LIMIT: u32 = 1;
@@ -70,6 +71,8 @@ pub const JSON: u32 = 256;
 pub const NUMBERED_FIELDS: u32 = 512;
 /// The pool has a table of databases, whose keys an older build would not see.
 pub const DATABASES: u32 = 1024;
+/// The pool has named an artifact, whose key an older build would take for damage.
+pub const ARTIFACTS: u32 = 2048;
 /// Features without which a build may only read the pool.
 pub const RO_COMPAT: u32 = 0;
 
@@ -528,6 +531,15 @@ pub mod blob {
     pub const KEY_MAX: usize = 4_000_000;
     /// Longest packed collection.
     pub const PACKED_MAX: usize = 1024;
+    /// The value of an artifact's key: its description, and zeros that bring the blob into the class below.
+    pub const ARTIFACT_VALUE_BYTES: usize = 9352;
+    pub const ARTIFACT_BLOCK_BYTES: usize = 10920;
+    const _: () = {
+        let shortest = super::HEADER + ARTIFACT_VALUE_BYTES;
+        let class = super::CLASS_BY_WORDS[shortest.div_ceil(8)];
+        assert!(super::CLASS_BYTES[class as usize] as usize == ARTIFACT_BLOCK_BYTES);
+        assert!(shortest + 16 + cairn_protocol::artifact::KEY_MAX <= ARTIFACT_BLOCK_BYTES);
+    };
     /// Bytes of the fields of a NESTED string.
     pub const CHUNKS_FIELDS: usize = 16;
     /// Bytes of the fields of a NESTED collection.

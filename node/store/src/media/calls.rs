@@ -50,7 +50,7 @@ pub(crate) fn exists(path: &Path) -> io::Result<bool> {
 ///
 /// # Errors
 /// The system's. [`ErrorKind::Interrupted`] only where signals never let it do anything.
-pub(crate) fn allocate(file: &File, offset: u64, len: u64) -> io::Result<()> {
+pub fn allocate(file: &File, offset: u64, len: u64) -> io::Result<()> {
     in_pieces(offset, len, |offset, len| {
         // SAFETY: a plain system call on an owned descriptor.
         let refused = unsafe {

@@ -19,10 +19,11 @@ pub(crate) mod lines;
 pub(crate) mod map;
 mod sigbus;
 mod trace;
+mod writers;
 
 pub use cached::{hold_in_cache, is_cached};
-pub(crate) use calls::{allocate, exists};
-pub use calls::{try_lock, uninterrupted};
+pub(crate) use calls::exists;
+pub use calls::{allocate, try_lock, uninterrupted};
 pub use crash::{CrashMedia, Granularity, Image};
 pub use device::{DeviceMedia, device_bytes, is_device};
 pub use file::FileMedia;
@@ -31,6 +32,7 @@ use file::kind_in;
 pub use heap::HeapMedia;
 pub use sigbus::EXIT_CODE as MEDIUM_FAILED_EXIT_CODE;
 pub use trace::{Event, Lost, Pages, Persist, Replay, Site, Trace};
+pub use writers::has_writers;
 
 use crate::error::{Result, StoreError};
 use std::path::Path;

@@ -88,6 +88,8 @@ pub struct Store {
     pub(crate) features: u32,
     /// Trees that were cut off whole since the pool was opened.
     pub(crate) dropped_trees: u64,
+    /// Keys and stages that were given an artifact since then.
+    pub(crate) artifact_puts: u64,
     applied: (Term, LogIndex),
     clock_ms: u64,
     pub(crate) membership: Vec<u8>,
@@ -308,6 +310,7 @@ impl Store {
             limit_bytes: sb.limit_bytes,
             features: sb.features,
             dropped_trees: 0,
+            artifact_puts: 0,
             applied: sb.applied,
             clock_ms: sb.clock_ms,
             membership: sb.membership.clone(),
@@ -451,10 +454,10 @@ impl Store {
             && (alloc.free_bytes() < little || alloc.free_slab_bytes() < LITTLE_BYTES)
     }
 
-    /// Whether what has died makes up much of the pool, and a commit would free some of it: where nobody writes
-    /// there is none otherwise.
+    /// Whether what has died makes up much of the pool or may keep the file of an artifact, and a commit would free
+    /// some of it: where nobody writes there is none otherwise.
     fn is_slimmed_by_commit(&self) -> bool {
-        self.is_wasteful_with_dead()
+        (self.is_wasteful_with_dead() || self.has_artifacts())
             && self.dead.would_free(self.committed.epoch, &self.pins.epochs())
     }
 

@@ -7,11 +7,15 @@
 
 use super::chunk;
 use super::{Export, Head, TransferError, half, word};
-use crate::layout::backup::{INCOMPAT, ONE, SEVERAL, VERSION, end, header};
+use crate::layout::backup::{INCOMPAT, ONE, SEVERAL, VERSION, WITH_ARTIFACTS, end, header};
 use crate::layout::transfer;
+use cairn_protocol::artifact::Artifact;
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use std::fmt;
 use std::io::{self, ErrorKind, Read};
+
+/// The bytes of an artifact that a reader holds at once.
+const ARTIFACT_PIECE_BYTES: u64 = 1 << 20;
 
 /// What a backup says of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +38,8 @@ pub struct BackupAbout {
     pub chunks: u64,
     /// Over how many shards the data are spread, each with a pool of its own; 0: there is one pool.
     pub shards: u64,
+    /// How many artifacts follow the pools.
+    pub artifacts: u64,
 }
 
 impl BackupAbout {
@@ -51,6 +57,16 @@ impl BackupAbout {
             live_bytes: state.live_bytes,
             chunks: export.head().chunks(),
             shards: 0,
+            artifacts: 0,
+        }
+    }
+
+    /// The oldest format that can hold it.
+    fn version(&self) -> u32 {
+        match (self.shards, self.artifacts) {
+            (0, 0) => ONE,
+            (_, 0) => SEVERAL,
+            _ => WITH_ARTIFACTS,
         }
     }
 
@@ -58,8 +74,7 @@ impl BackupAbout {
     pub fn encode(&self) -> [u8; header::LEN] {
         let mut bytes = [0; header::LEN];
         bytes[..8].copy_from_slice(&header::MAGIC);
-        let version = if self.shards == 0 { ONE } else { SEVERAL };
-        bytes[header::VERSION..header::CRC].copy_from_slice(&version.to_le_bytes());
+        bytes[header::VERSION..header::CRC].copy_from_slice(&self.version().to_le_bytes());
         bytes[header::ID..header::ID + 16].copy_from_slice(&self.id);
         let cut = self.written_by.floor_char_boundary(header::WRITTEN_BY_MAX);
         let by = &self.written_by.as_bytes()[..cut];
@@ -74,6 +89,7 @@ impl BackupAbout {
             (header::LIVE_BYTES, self.live_bytes),
             (header::CHUNKS, self.chunks),
             (header::SHARDS, self.shards),
+            (header::ARTIFACTS, self.artifacts),
         ];
         for (at, word) in words {
             bytes[at..at + 8].copy_from_slice(&word.to_le_bytes());
@@ -105,13 +121,9 @@ impl BackupAbout {
             });
         }
         let word = |at| word(bytes, at);
-        let shards = word(header::SHARDS);
-        if (version == ONE) != (shards == 0) {
-            return Err(BackupError::damaged("its header", 0));
-        }
         let mut id = [0; 16];
         id.copy_from_slice(&bytes[header::ID..header::ID + 16]);
-        Ok(BackupAbout {
+        let about = BackupAbout {
             id,
             written_by,
             begun_ms: word(header::BEGUN_MS),
@@ -120,8 +132,14 @@ impl BackupAbout {
             keys: word(header::KEYS),
             live_bytes: word(header::LIVE_BYTES),
             chunks: word(header::CHUNKS),
-            shards,
-        })
+            shards: word(header::SHARDS),
+            artifacts: word(header::ARTIFACTS),
+        };
+        if about.version() == version {
+            Ok(about)
+        } else {
+            Err(BackupError::damaged("its header", 0))
+        }
     }
 }
 
@@ -185,17 +203,18 @@ impl BackupWriter {
     }
 }
 
-/// Makes what stands around the pools of several shards, which are written as if each were alone.
+/// Makes what stands around the pools of several shards, which are written as if each were alone; or around a
+/// backup and its artifacts.
 #[derive(Clone, Debug)]
 pub struct FrameWriter {
-    shards: u64,
+    parts: u64,
     sum: Sum,
 }
 
 impl FrameWriter {
     /// Begins a backup; the first bytes of it.
     pub fn begin(about: &BackupAbout) -> (FrameWriter, Vec<u8>) {
-        let (mut writer, header) = (FrameWriter { shards: 0, sum: Sum::default() }, about.encode());
+        let (mut writer, header) = (FrameWriter { parts: 0, sum: Sum::default() }, about.encode());
         writer.sum.add(&header);
         (writer, header.to_vec())
     }
@@ -203,19 +222,26 @@ impl FrameWriter {
     /// What stands before the pool of a shard.
     pub fn shard(&mut self, shard: ShardId) -> [u8; 4] {
         let number = shard.0.to_le_bytes();
-        self.shards += 1;
+        self.parts += 1;
         self.sum.add(&number);
         number
     }
 
-    /// Takes note of what follows: a piece of that pool's backup.
+    /// The bytes that stand before those of an artifact.
+    pub fn artifact(&mut self, artifact: &Artifact) -> [u8; Artifact::BYTES] {
+        self.parts += 1;
+        self.sum.add(&artifact.encode());
+        artifact.encode()
+    }
+
+    /// Takes note of what follows: a piece of that pool's backup, or of that artifact.
     pub fn pass(&mut self, piece: &[u8]) {
         self.sum.add(piece);
     }
 
     /// The end, behind the last pool.
     pub fn end(self) -> Vec<u8> {
-        self.sum.end(self.shards).to_vec()
+        self.sum.end(self.parts).to_vec()
     }
 }
 
@@ -314,10 +340,17 @@ impl<R: Read> BackupReader<R> {
     /// [`BackupError`]: it is no backup, or not one for this build.
     pub fn open(from: R) -> Result<BackupReader<R>, BackupError> {
         let (frame, pool) = (None, Sum::default());
-        let mut source = Source { from, pool, frame };
+        let mut source = Source { from, pool, frame, outer: None };
         let about = read_header(&mut source)?;
+        let mut at = 0;
+        if about.artifacts > 0 {
+            (at, source.outer) = (source.bytes(), Some(std::mem::take(&mut source.pool)));
+            if read_inner_header(&mut source)? != (BackupAbout { artifacts: 0, ..about.clone() }) {
+                return Err(BackupError::damaged("the header of its pools", at));
+            }
+        }
         let pool = match about.shards {
-            0 => read_head(&mut source, ShardId::FIRST, about.clone(), 0)?,
+            0 => read_head(&mut source, ShardId::FIRST, about.clone(), at)?,
             _ => {
                 source.frame = Some(source.pool.clone());
                 read_pool(&mut source, &about, None)?
@@ -363,7 +396,7 @@ impl<R: Read> BackupReader<R> {
             read_end(&mut self.source, at, number, self.pool.about.chunks)?;
             self.pool.is_over = true;
             if self.about.shards == 0 {
-                self.source.read_nothing()?;
+                self.source.end_pools()?;
             }
             return Ok(None);
         }
@@ -385,7 +418,7 @@ impl<R: Read> BackupReader<R> {
     }
 
     /// Goes on to the next shard's pool, once all of the last one was read; false behind the last, when the
-    /// whole backup has its end mark.
+    /// pools have their end mark.
     ///
     /// # Errors
     /// [`BackupError`].
@@ -402,7 +435,42 @@ impl<R: Read> BackupReader<R> {
         let at = self.source.bytes();
         self.source.pool = self.source.frame.take().unwrap_or_default();
         read_end(&mut self.source, at, self.pools, self.about.shards)?;
-        self.source.read_nothing().map(|()| false)
+        self.source.end_pools().map(|()| false)
+    }
+
+    /// Reads the artifacts behind the last pool, and the end of the backup. `put` gets each piece with its offset, an
+    /// empty artifact as one piece, and the last piece only once the artifact is found to be whole.
+    ///
+    /// # Errors
+    /// [`BackupError`], or that of `put`.
+    pub fn read_artifacts<E: From<BackupError>>(
+        &mut self,
+        mut put: impl FnMut(&Artifact, u64, &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Some(outer) = self.source.outer.take() else { return Ok(()) };
+        self.source.pool = outer;
+        for _ in 0..self.about.artifacts {
+            let (at, mut description) = (self.source.bytes(), [0; Artifact::BYTES]);
+            self.source.read(&mut description)?;
+            let damaged = || BackupError::damaged("an artifact", at);
+            let artifact = Artifact::decode(&description).ok_or_else(damaged)?;
+            let mut sum = crc32fast::Hasher::new();
+            for offset in (0..artifact.len_bytes.max(1)).step_by(ARTIFACT_PIECE_BYTES as usize) {
+                let left_bytes = artifact.len_bytes - offset;
+                self.chunk.resize(left_bytes.min(ARTIFACT_PIECE_BYTES) as usize, 0);
+                self.source.read(&mut self.chunk)?;
+                sum.update(&self.chunk);
+                if left_bytes <= ARTIFACT_PIECE_BYTES && sum.clone().finalize() != artifact.crc32 {
+                    return Err(
+                        BackupError::damaged(format!("the artifact {}", artifact.id), at).into()
+                    );
+                }
+                put(&artifact, offset, &self.chunk)?;
+            }
+        }
+        let at = self.source.bytes();
+        read_end(&mut self.source, at, self.about.artifacts, self.about.artifacts)?;
+        Ok(self.source.read_nothing()?)
     }
 }
 
@@ -416,6 +484,16 @@ fn read_header<R: Read>(source: &mut Source<R>) -> Result<BackupAbout, BackupErr
     }
     read?;
     BackupAbout::decode(&first)
+}
+
+/// Reads a header that stands within a backup.
+fn read_inner_header<R: Read>(source: &mut Source<R>) -> Result<BackupAbout, BackupError> {
+    let at = source.bytes();
+    read_header(source).map_err(|error| match error {
+        BackupError::Other => BackupError::damaged("the beginning of a pool", at),
+        BackupError::Damaged { what, .. } => BackupError::damaged(what, at),
+        error => error,
+    })
 }
 
 /// Reads the head of a pool whose header is at that byte.
@@ -455,12 +533,8 @@ fn read_pool<R: Read>(
         return Err(damaged());
     }
     source.pool = Sum::default();
-    let about = read_header(source).map_err(|error| match error {
-        BackupError::Other => damaged(),
-        BackupError::Damaged { what, .. } => BackupError::damaged(what, at + 4),
-        error => error,
-    })?;
-    if about.shards > 0 || about.id != whole.id {
+    let about = read_inner_header(source)?;
+    if about.version() != ONE || about.id != whole.id {
         return Err(damaged());
     }
     read_head(source, shard, about, at + 4)
@@ -489,11 +563,13 @@ struct Source<R> {
     pool: Sum,
     /// Of all, where there are several.
     frame: Option<Sum>,
+    /// Of all, until the artifacts come, where there are some.
+    outer: Option<Sum>,
 }
 
 impl<R: Read> Source<R> {
     fn bytes(&self) -> u64 {
-        self.frame.as_ref().unwrap_or(&self.pool).bytes
+        self.outer.as_ref().or(self.frame.as_ref()).unwrap_or(&self.pool).bytes
     }
 
     /// Fills `into`, or says that the backup is over.
@@ -516,9 +592,12 @@ impl<R: Read> Source<R> {
 
     fn add(&mut self, bytes: &[u8]) {
         self.pool.add(bytes);
-        if let Some(frame) = &mut self.frame {
-            frame.add(bytes);
-        }
+        self.frame.iter_mut().chain(&mut self.outer).for_each(|sum| sum.add(bytes));
+    }
+
+    /// Makes sure that nothing follows the pools, unless artifacts do.
+    fn end_pools(&mut self) -> Result<(), BackupError> {
+        if self.outer.is_some() { Ok(()) } else { self.read_nothing() }
     }
 
     /// Makes sure that nothing follows.

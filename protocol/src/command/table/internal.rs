@@ -1,7 +1,7 @@
 //! Rows of the operations that only a node proposes: no client can name them.
 
 use crate::command::id::CommandId as Id;
-use crate::command::spec::{ChangedKeys, Effort, KeyFlags, KeySpec, Shards, Space, Spec};
+use crate::command::spec::{ChangedKeys, Effort, Flags, KeyFlags, KeySpec, Shards, Space, Spec};
 
 /// The number of the first row; the others follow it without a gap.
 pub(super) const FIRST: usize = 0xff00;
@@ -62,5 +62,14 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(Id::InternalSearch, "_search", -5, Effort::Documents, Shards::One).engine_version(3),
     Spec::write(Id::InternalDatabase, "_database", -2, Space::Family, Effort::Keys, Shards::One)
         .changes(ChangedKeys::Any)
+        .engine_version(3),
+    Spec::write(Id::InternalArtifact, "_artifact", 4, Space::Artifact, Effort::Short, Shards::One)
+        .flags(Flags::DENYOOM)
+        .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
+        .for_client()
+        .engine_version(3),
+    Spec::read(Id::InternalArtifactOf, "_artifactof", 2, Effort::Short, Shards::One)
+        .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
+        .for_client()
         .engine_version(3),
 ];

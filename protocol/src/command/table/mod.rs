@@ -2,9 +2,10 @@
 //!
 //! A new command is a row here (and its number in [`CommandId`]) and a handler; arity checks, room in the
 //! pool, watched keys, routing, ACL categories, COMMAND and its documentation follow from the row.
-//! Source: the command reference of Redis 7.2, for all but `cairn` and `databases`.
+//! Source: the command reference of Redis 7.2, for all but `cairn`, `artifacts` and `databases`.
 
 mod acl;
+mod artifacts;
 mod attention;
 mod bitmaps;
 mod cairn;
@@ -59,6 +60,7 @@ const FAMILIES: &[&[Spec]] = &[
     json::ROWS,
     search::ROWS,
     cairn::ROWS,
+    artifacts::ROWS,
     databases::ROWS,
     internal::ROWS,
 ];

@@ -14,6 +14,8 @@ use crate::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
 use crate::rdb::{Crc64, fields, modules, payload, write};
 
+const NO_FORM: &str = "ERR an artifact has no form for DUMP: read it with CAIRN.READ";
+
 /// DUMP key
 pub(crate) fn dump(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let Some(record) = cx.find(&argv[1], Touch::Use)? else {
@@ -91,6 +93,7 @@ impl<'a> Dumped<'a> {
             Type::ZSet => Dumped::ZSet(ZSet::of(view, record)?),
             Type::Stream => Dumped::Stream(Stream::of(view, record)?),
             Type::Json => Dumped::Json(Document::open(view, record)?.ok_or(WireError::WrongType)?),
+            Type::Artifact => return Err(WireError::Static(NO_FORM).into()),
         })
     }
 

@@ -84,6 +84,7 @@ pub fn type_name(ty: Type) -> &'static str {
         Type::Hash => "hash",
         Type::Stream => "stream",
         Type::Json => "ReJSON-RL",
+        Type::Artifact => "artifact",
     }
 }
 

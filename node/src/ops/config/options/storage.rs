@@ -99,6 +99,42 @@ pub(super) const ROWS: &[OptionRow] = &[
         get: |s| s.maxmemory_samples.to_string(),
     },
     OptionRow {
+        name: "artifacts-size",
+        config_name: "artifacts-size",
+        group: Group::Storage,
+        value_name: "BYTES",
+        default: "auto",
+        help: "Room for artifacts in --dir, beside --memory. `auto` is the free space of the medium; under \
+               /dev/shm at most seven eighths of RAM less the pool",
+        change: Change::AtStart,
+        several: false,
+        set: |s, text| {
+            s.artifacts_bytes = or_auto(text, memory_value)?;
+            Ok(())
+        },
+        get: |s| s.artifacts_bytes.map_or("auto".to_owned(), |bytes| bytes.to_string()),
+    },
+    OptionRow {
+        name: "artifacts-cold",
+        config_name: "artifacts-cold",
+        group: Group::Storage,
+        value_name: "PATH",
+        default: "",
+        help: "Directories for the artifacts that were read longest ago when --dir has no room, the fastest \
+               first; with commas between them or given several times. No other node may use them",
+        change: Change::AtStart,
+        several: true,
+        set: |s, text| {
+            let paths = text.split(',').filter(|word| !word.is_empty());
+            s.artifacts_cold = paths.map(path).collect::<Result<_, _>>()?;
+            Ok(())
+        },
+        get: |s| {
+            let paths = s.artifacts_cold.iter().map(|path| path.display().to_string());
+            paths.collect::<Vec<_>>().join(",")
+        },
+    },
+    OptionRow {
         name: "durability",
         config_name: "durability",
         group: Group::Storage,

@@ -262,7 +262,7 @@ function plot(title, explanation, all, words, least = 10) {
 // ---- Memory, slow commands, snapshots
 
 function memory(report) {
-  const { limit, live, snapshots, dead, used, policy } = report?.memory || {};
+  const { limit, live, snapshots, dead, used, policy, mapped, artifacts } = report?.memory || {};
   const sum = (live || 0) + (snapshots || 0) + (dead || 0);
   const parts = [
     ['live', 'Data and their indexes', live || 0],
@@ -275,6 +275,12 @@ function memory(report) {
   const whole = Math.max(limit || 0, taken, 1);
   const databases = list(report?.databases).map(({ db, keys, expiring }) =>
     el('tr', {}, el('th', { scope: 'row' }, `Database ${text(db)}`), el('td', { class: 'number' }, count(keys)), el('td', { class: 'number' }, count(expiring))));
+  const beside = [
+    [`Artifacts, hot: ${count(artifacts?.hot?.files)}`, artifacts?.hot?.bytes],
+    [`Artifacts, cold: ${count(artifacts?.cold?.files)}`, artifacts?.cold?.bytes],
+    ['Artifacts being written or fetched', artifacts?.drafts],
+    ['Copies of values that clients map', mapped],
+  ].filter(([, size]) => size > 0);
   const bar = el('div', { class: 'bar', 'aria-hidden': 'true' }, parts.map(([name, , size]) => el('span', { class: name, 'data-share': (100 * size / whole).toFixed(2) })));
   return el('div', { class: 'card' },
     el('p', {}, `${bytes(live)} of ${bytes(limit)} (${Math.round(100 * (live || 0) / (limit || 1))} %). `,
@@ -285,7 +291,8 @@ function memory(report) {
         el('tr', {}, el('th', { scope: 'row' }, el('span', { class: `part ${name}`, 'aria-hidden': 'true' }), words), el('td', { class: 'number' }, bytes(size)))))),
       databases.length ? el('table', {},
         el('thead', {}, el('tr', {}, el('th', { scope: 'col' }, 'Keys'), el('th', { scope: 'col', class: 'number' }, 'All'), el('th', { scope: 'col', class: 'number' }, 'Expiring'))),
-        el('tbody', {}, databases)) : el('p', { class: 'quiet' }, 'There are no keys.')));
+        el('tbody', {}, databases)) : el('p', { class: 'quiet' }, 'There are no keys.')),
+    ...(beside.length ? [table([['Beside the pool'], ['Size', 'number']], beside.map(([words, size]) => [words, bytes(size)]))] : []));
 }
 
 const reports = (status, field) => status.nodes.map((node) => node.report?.[field]);

@@ -1,0 +1,178 @@
+//! The operations on keys of artifacts. The engine knows their descriptions alone: their bytes are the node's affair.
+
+use cairn_protocol::WireError;
+use cairn_protocol::artifact::Artifact;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_store::artifacts::value_of;
+use cairn_store::{Db, Encoding, Meta, Store, Type};
+
+use crate::failure::{Failure, Outcome};
+use crate::keyspace::{ReadContext, Touch, WriteContext};
+
+/// The refusal of a step whose stage was swept: some nodes may have removed the file since.
+pub const LOST_ARTIFACT: &str =
+    "TRYAGAIN the artifact took too long to reach a majority: seal it again";
+
+const META: Meta = Meta { ty: Type::Artifact, encoding: Encoding::Raw, deadline_ms: None };
+
+/// A step on an artifact's way to its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ArtifactStep {
+    /// A stage names the artifact, so that no node removes its file. The reply is OK.
+    Stage,
+    /// The key takes the stage's place. The reply is OK.
+    Set,
+    /// The same if there is no such key. Else the stage goes, and the reply is null.
+    SetNew,
+    /// The key comes from another shard, with this deadline.
+    Arrive(Option<u64>),
+}
+
+impl ArtifactStep {
+    /// Appends the step's operation.
+    pub fn encode(self, out: &mut Vec<u8>, db: Db, key: &[u8], artifact: &Artifact) {
+        let step = match self {
+            ArtifactStep::Stage => vec![0],
+            ArtifactStep::Set => vec![1],
+            ArtifactStep::SetNew => vec![2],
+            ArtifactStep::Arrive(until) => {
+                [3].into_iter().chain(until.into_iter().flat_map(u64::to_le_bytes)).collect()
+            }
+        };
+        let argv = [&b"_artifact"[..], key, &artifact.encode(), &step];
+        encode_op(out, CommandId::InternalArtifact, db.0, Argv::from(&argv));
+    }
+
+    fn decode(bytes: &[u8]) -> Option<ArtifactStep> {
+        match bytes {
+            [0] => Some(ArtifactStep::Stage),
+            [1] => Some(ArtifactStep::Set),
+            [2] => Some(ArtifactStep::SetNew),
+            [3, until @ ..] => {
+                Some(ArtifactStep::Arrive(until.first_chunk().copied().map(u64::from_le_bytes)))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// _ARTIFACT key description step
+pub(super) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (artifact, step) =
+        Artifact::decode(&argv[2]).zip(ArtifactStep::decode(&argv[3])).ok_or(WireError::Syntax)?;
+    let (key, stage, value) = (cx.key(&argv[1]), cx.key(artifact.id.stage()), value_of(&artifact));
+    let cost = Store::cost(key.bytes.len(), value.len() as u64);
+    match step {
+        ArtifactStep::Stage => {
+            cx.reserve(cost)?;
+            cx.store.put_record(&stage, META, &value)?;
+        }
+        ArtifactStep::Set | ArtifactStep::SetNew => {
+            if cx.store.get(Db::STAGE, &stage)?.and_then(|record| record.artifact())
+                != Some(artifact)
+            {
+                return Err(Failure::reply(LOST_ARTIFACT));
+            }
+            cx.store.remove_record(&stage)?;
+            cx.room.forget();
+            if cx.exists(&key)? && step == ArtifactStep::SetNew {
+                w.null();
+                return Ok(());
+            }
+            cx.reserve(cost)?;
+            cx.put(&key, META, &value)?;
+        }
+        ArtifactStep::Arrive(deadline_ms) => {
+            cx.reserve(cost)?;
+            cx.put(&key, Meta { deadline_ms, ..META }, &value)?;
+        }
+    }
+    w.ok();
+    Ok(())
+}
+
+/// _ARTIFACTOF key
+pub(super) fn describe(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    match cx.find(&argv[1], Touch::Use)? {
+        Some(record) => w.bulk(&record.artifact().ok_or(WireError::WrongType)?.encode()),
+        None => w.null(),
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::artifact::{ArtifactId, KEY_MAX};
+
+    use super::*;
+    use crate::commands::test::Bench;
+    use crate::encode_key;
+
+    const ARTIFACT: Artifact = Artifact { id: ArtifactId([5; 16]), len_bytes: 1 << 40, crc32: 7 };
+
+    fn step(bench: &mut Bench, step: ArtifactStep) -> String {
+        let reply = bench.internal(|out| step.encode(out, Db(0), b"a", &ARTIFACT));
+        String::from_utf8_lossy(&reply).trim_end().to_owned()
+    }
+
+    fn sealed() -> Bench {
+        let mut bench = Bench::new();
+        assert_eq!(
+            [ArtifactStep::Stage, ArtifactStep::Set].map(|it| step(&mut bench, it)),
+            ["+OK"; 2]
+        );
+        bench
+    }
+
+    #[test]
+    fn a_key_gets_an_artifact_only_in_the_place_of_its_stage() {
+        let mut bench = sealed();
+        assert_eq!(bench.engine.store().len(Db::STAGE), 0);
+        assert_eq!(step(&mut bench, ArtifactStep::Set), format!("-{LOST_ARTIFACT}"));
+        assert_eq!(step(&mut bench, ArtifactStep::Stage), "+OK");
+        assert_eq!(step(&mut bench, ArtifactStep::SetNew), "$-1");
+        assert_eq!(bench.engine.store().len(Db::STAGE), 0);
+    }
+
+    #[test]
+    fn the_key_is_like_any_and_its_value_is_out_of_reach() {
+        let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
+        let mut bench = sealed();
+        bench.check(&[
+            ("TYPE a", "+artifact"),
+            ("GET a", wrong),
+            ("APPEND a x", wrong),
+            ("SETRANGE a 0 x", wrong),
+            ("HSET a f v", wrong),
+            ("LPUSH a x", wrong),
+            ("EXPIRE a 100", ":1"),
+            ("COPY a b", ":1"),
+            ("RENAME b c", "+OK"),
+            ("MOVE c 1", ":1"),
+            ("DUMP a", "-ERR an artifact has no form for DUMP: read it with CAIRN.READ"),
+        ]);
+        let (longest, longer) = ("k".repeat(KEY_MAX), "k".repeat(KEY_MAX + 1));
+        bench.check(&[(&format!("COPY a {longest}"), ":1")]);
+        for command in ["COPY", "RENAME"] {
+            let reply = bench.run(&[command.as_bytes(), b"a", longer.as_bytes()]);
+            let reply = String::from_utf8_lossy(&reply);
+            assert!(reply.contains("the key of an artifact"), "{reply}");
+        }
+        let found = bench.engine.store().artifacts().expect("it is sound");
+        assert!(found.iter().filter(|it| it.artifact == ARTIFACT && !it.is_staged).count() >= 3);
+    }
+
+    #[test]
+    fn the_key_moves_to_another_shard_with_its_deadline() {
+        let (mut here, mut there, mut op) = (sealed(), Bench::new(), Vec::new());
+        here.check(&[("PEXPIRE a 5000", ":1")]);
+        let store = here.engine.store();
+        let record = store.get(Db(0), &store.key(b"a")).unwrap().unwrap();
+        encode_key(&mut op, &store.view(), Db(0), &record).unwrap();
+        assert_eq!(there.internal(|out| out.extend_from_slice(&op)), b"+OK\r\n");
+        there.check(&[("PTTL a", ":5000")]);
+        assert_eq!(there.engine.store().artifacts().unwrap()[0].artifact, ARTIFACT);
+    }
+}

@@ -1,0 +1,114 @@
+//! The frame around a backup whose pools name artifacts: a header before the pools, and the files behind them.
+//!
+//! The files come last, so that no pool stays pinned for them. The backup counts as a need of this node instead.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_protocol::artifact::Artifact;
+use cairn_protocol::cluster::artifacts::{Answer, PIECE_BYTES, Question};
+use cairn_protocol::ids::NodeId;
+use cairn_store::{BackupAbout, FrameWriter};
+
+use super::{Artifacts, reason};
+
+/// The artifacts of a backup. No node removes their files while this lives.
+#[derive(Debug)]
+pub(super) struct Borrowed(pub(super) Vec<Artifact>);
+
+/// The part of a backup that stands around its pools.
+#[derive(Debug)]
+pub struct ArtifactsBackup {
+    artifacts: Arc<Artifacts>,
+    borrowed: Arc<Borrowed>,
+    /// The first bytes, until they are taken.
+    header: Option<Vec<u8>>,
+    frame: Option<FrameWriter>,
+    /// The artifact that comes next, and the bytes that were taken of it.
+    next: (usize, u64),
+}
+
+impl Artifacts {
+    /// Begins the frame of a backup whose pools this node and the `holders` have pinned; None if they name no artifact.
+    ///
+    /// # Errors
+    /// The reason why the artifacts cannot be listed.
+    pub async fn begin_backup(
+        self: &Arc<Self>,
+        about: &BackupAbout,
+        holders: &[NodeId],
+    ) -> Result<Option<ArtifactsBackup>, String> {
+        let mut all = self.needs(false).await?.artifacts;
+        for node in holders {
+            match self.ask(*node, Question::Needs { is_proven: false }).await? {
+                Answer::Needs(needs) => all.extend(needs.artifacts),
+                _ => return Err(format!("node {node} cannot list its artifacts: see its log")),
+            }
+        }
+        let named: BTreeMap<_, _> = all
+            .iter()
+            .filter(|need| need.has_key)
+            .map(|need| (need.artifact.id, need.artifact))
+            .collect();
+        if named.is_empty() {
+            return Ok(None);
+        }
+        let borrowed = Arc::new(Borrowed(named.into_values().collect()));
+        let mut all = self.borrowed.lock();
+        all.retain(|other| other.strong_count() > 0);
+        all.push(Arc::downgrade(&borrowed));
+        let (frame, header) = FrameWriter::begin(&BackupAbout {
+            artifacts: borrowed.0.len() as u64,
+            ..about.clone()
+        });
+        let (artifacts, header, frame) = (Arc::clone(self), Some(header), Some(frame));
+        Ok(Some(ArtifactsBackup { artifacts, borrowed, header, frame, next: (0, 0) }))
+    }
+}
+
+impl ArtifactsBackup {
+    /// The number of its pieces, beside those of the pools.
+    pub fn pieces(&self) -> u64 {
+        2 + self
+            .borrowed
+            .0
+            .iter()
+            .map(|artifact| artifact.len_bytes.div_ceil(PIECE_BYTES).max(1))
+            .sum::<u64>()
+    }
+
+    /// The bytes before the pools, once.
+    pub fn take_header(&mut self) -> Option<Vec<u8>> {
+        self.header.take()
+    }
+
+    /// Takes note of a piece of the pools.
+    pub fn pass(&mut self, piece: &[u8]) {
+        self.frame.iter_mut().for_each(|frame| frame.pass(piece));
+    }
+
+    /// The next bytes behind the pools; None once all have been taken.
+    ///
+    /// # Errors
+    /// The reason why an artifact cannot be read.
+    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
+        let (number, offset) = self.next;
+        let (Some(frame), Some(artifact)) = (&mut self.frame, self.borrowed.0.get(number)) else {
+            let end = self.frame.take().map(FrameWriter::end);
+            self.borrowed = Arc::new(Borrowed(Vec::new()));
+            return Ok(end);
+        };
+        let piece = self.artifacts.read(*artifact, offset, PIECE_BYTES, false).await;
+        let mut piece = piece.map_err(|why| reason(&why).to_owned())?;
+        let offset_after = offset + piece.len() as u64;
+        self.next = if offset_after < artifact.len_bytes {
+            (number, offset_after)
+        } else {
+            (number + 1, 0)
+        };
+        let description = (offset == 0).then(|| frame.artifact(artifact));
+        frame.pass(&piece);
+        piece.splice(..0, description.into_iter().flatten());
+        Ok(Some(piece))
+    }
+}

@@ -1,0 +1,261 @@
+//! The bytes of an artifact on their way between nodes. The node that lacks them always asks for them.
+
+use std::fs::File;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_protocol::artifact::Artifact;
+use cairn_protocol::cluster::artifacts::{Answer, PIECE_BYTES, Question};
+use cairn_protocol::ids::NodeId;
+use futures_util::future::{BoxFuture, Shared};
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{FutureExt, Stream, StreamExt};
+
+use super::shelf::read_at;
+use super::{Artifacts, Draft, aside, reason};
+use crate::ops::clock;
+use crate::routing::Way;
+
+/// The pieces that are asked for before the first has come.
+const PIECES_AHEAD: usize = 4;
+/// A node that cannot be reached for this long does not count towards a majority.
+const REACHED_WITHIN: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A fetch that is under way. Everybody who needs the file waits for the same one.
+pub(super) struct Fetch {
+    pub(super) artifact: Artifact,
+    done: Shared<BoxFuture<'static, Result<(), String>>>,
+}
+
+impl Artifacts {
+    /// Returns once the file is on this node's shelf. `hint` names a node that has it.
+    pub(super) async fn fetch(
+        self: &Arc<Self>,
+        artifact: Artifact,
+        hint: Option<NodeId>,
+    ) -> Result<(), String> {
+        let done = {
+            let mut fetches = self.fetches.lock();
+            if self.shelf.hold(artifact.id) {
+                return Ok(());
+            }
+            let runtime = self.runtime.get().ok_or("ERR this node does not serve yet")?;
+            let begin = || {
+                let this = Arc::clone(self);
+                let task = runtime.spawn(async move {
+                    let fetched = this.fetch_from_any(artifact, hint).await;
+                    this.fetches.lock().remove(&artifact.id);
+                    fetched
+                });
+                let done =
+                    task.map(|done| done.unwrap_or_else(|_| Err("ERR this node stops".to_owned())));
+                Fetch { artifact, done: done.boxed().shared() }
+            };
+            fetches.entry(artifact.id).or_insert_with(begin).done.clone()
+        };
+        done.await
+    }
+
+    async fn fetch_from_any(&self, artifact: Artifact, hint: Option<NodeId>) -> Result<(), String> {
+        let (mut refusals, mut draft) = (Vec::new(), None);
+        for node in
+            hint.into_iter().chain(self.others().into_iter().filter(|node| Some(*node) != hint))
+        {
+            // No room is made for a file that the node lacks.
+            if let Err(why) = self.piece_from(node, &artifact, artifact.len_bytes).await {
+                refusals.push(why);
+                continue;
+            }
+            let shelf = Arc::clone(&self.shelf);
+            let into = match draft.take() {
+                Some(draft) => draft,
+                None => {
+                    aside(move || Draft::create(&shelf, artifact.len_bytes).map(Arc::new)).await?
+                }
+            };
+            match self.fill_from(node, &artifact, &into).await {
+                Ok(()) => return aside(move || into.finish(artifact.id)).await,
+                Err(why) => refusals.push(why),
+            }
+            draft = Some(into);
+        }
+        Err(unavailable(&artifact, &refusals))
+    }
+
+    async fn fill_from(
+        &self,
+        node: NodeId,
+        artifact: &Artifact,
+        draft: &Arc<Draft>,
+    ) -> Result<(), String> {
+        let mut pieces = std::pin::pin!(self.pieces_from(node, artifact, 0..artifact.len_bytes));
+        let (mut sum, mut offset) = (crc32fast::Hasher::new(), 0);
+        while let Some(piece) = pieces.next().await {
+            let (piece, draft) = (piece?, Arc::clone(draft));
+            (sum, offset) = aside(move || {
+                sum.update(&piece);
+                draft.write(offset, &piece).map(|()| (sum, offset + piece.len() as u64))
+            })
+            .await?;
+        }
+        match sum.finalize() == artifact.crc32 {
+            true => Ok(()),
+            false => Err(format!("the file at node {node} is damaged")),
+        }
+    }
+
+    /// The pieces that cover a range, in order.
+    fn pieces_from<'a>(
+        &'a self,
+        node: NodeId,
+        artifact: &'a Artifact,
+        range: Range<u64>,
+    ) -> impl Stream<Item = Result<Bytes, String>> + 'a {
+        let offsets = stream::iter(range.step_by(PIECE_BYTES as usize));
+        offsets.map(move |offset| self.piece_from(node, artifact, offset)).buffered(PIECES_AHEAD)
+    }
+
+    async fn piece_from(
+        &self,
+        node: NodeId,
+        artifact: &Artifact,
+        offset: u64,
+    ) -> Result<Bytes, String> {
+        let due_bytes = (artifact.len_bytes - offset).min(PIECE_BYTES);
+        match self.ask(node, Question::Read(artifact.id, offset)).await? {
+            Answer::Piece(piece) if piece.len() as u64 == due_bytes => Ok(piece),
+            Answer::Failed(why) => Err(format!("node {node}: {why}")),
+            _ => Err(format!("the file at node {node} has another length")),
+        }
+    }
+
+    /// A read-only descriptor for a client. A node that lacks the file fetches it first.
+    ///
+    /// # Errors
+    /// The reply for the client.
+    pub async fn open(self: &Arc<Self>, artifact: Artifact) -> Result<File, String> {
+        let open = || {
+            self.shelf.whole_reader(&artifact, true).map_err(|error| unreadable(&artifact, &error))
+        };
+        if let Some(file) = open()? {
+            return Ok(file);
+        }
+        self.fetch(artifact, None).await?;
+        open()?.ok_or_else(|| "TRYAGAIN the artifact was removed meanwhile".to_owned())
+    }
+
+    /// So many bytes from `offset` on, or fewer at the end: from this node's file, or else from another node's.
+    ///
+    /// # Errors
+    /// The reply for the client.
+    pub async fn read(
+        &self,
+        artifact: Artifact,
+        offset: u64,
+        count: u64,
+        is_use: bool,
+    ) -> Result<Vec<u8>, String> {
+        let range =
+            offset.min(artifact.len_bytes)..offset.saturating_add(count).min(artifact.len_bytes);
+        let (shelf, len_bytes) = (Arc::clone(&self.shelf), range.end - range.start);
+        let here = aside(move || {
+            let read = shelf
+                .whole_reader(&artifact, is_use)
+                .and_then(|file| file.map(|file| read_at(&file, offset, len_bytes)).transpose());
+            read.map_err(|error| unreadable(&artifact, &error))
+        });
+        if let Some(bytes) = here.await? {
+            return Ok(bytes);
+        }
+        let mut refusals = Vec::new();
+        'nodes: for node in self.others() {
+            let (mut pieces, mut bytes) =
+                (std::pin::pin!(self.pieces_from(node, &artifact, range.clone())), Vec::new());
+            while let Some(piece) = pieces.next().await {
+                match piece {
+                    Ok(piece) => bytes.extend_from_slice(&piece),
+                    Err(why) => {
+                        refusals.push(why);
+                        continue 'nodes;
+                    }
+                }
+            }
+            bytes.truncate(len_bytes as usize);
+            return Ok(bytes);
+        }
+        Err(unavailable(&artifact, &refusals))
+    }
+
+    /// Has all replicas of a shard fetch a file of this node, and returns once a majority has it on its medium.
+    ///
+    /// # Errors
+    /// The reply for the client.
+    pub async fn replicate(&self, artifact: Artifact, way: &Way) -> Result<(), String> {
+        let nodes: Vec<NodeId> = match way {
+            Way::Here(router) => router.replica().agreed_voters().into_iter().collect(),
+            Way::There(_) => self
+                .shards
+                .table()
+                .map
+                .shards
+                .get(&way.shard())
+                .map(|placed| placed.nodes.clone())
+                .unwrap_or_default(),
+        };
+        let mut answers: FuturesUnordered<_> =
+            nodes.iter().map(|node| self.have_fetched(*node, artifact)).collect();
+        let (mut held, mut refusals) = (0, Vec::new());
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(()) => held += 1,
+                Err(why) => refusals.push(why),
+            }
+            if held > nodes.len() / 2 {
+                return Ok(());
+            }
+        }
+        Err(format!(
+            "NOREPLICAS {held} of {} nodes have taken the artifact, which is no majority: {}",
+            nodes.len(),
+            refusals.join("; ")
+        ))
+    }
+
+    async fn have_fetched(&self, node: NodeId, artifact: Artifact) -> Result<(), String> {
+        if node == self.node() {
+            return self
+                .shelf
+                .hold(artifact.id)
+                .then_some(())
+                .ok_or_else(|| "its file is gone".to_owned());
+        }
+        let mut heard = clock::now();
+        loop {
+            // No stage names the file while a slow node keeps the others waiting.
+            self.shelf.hold(artifact.id);
+            match self.ask(node, Question::Fetch(artifact)).await {
+                Ok(Answer::Held) => return Ok(()),
+                Ok(Answer::Failed(why)) => return Err(format!("node {node}: {why}")),
+                Ok(_) => heard = clock::now(),
+                Err(why) if heard.elapsed() > REACHED_WITHIN => return Err(why),
+                Err(_) => tokio::time::sleep(PAUSE).await,
+            }
+        }
+    }
+}
+
+fn unreadable(artifact: &Artifact, error: &std::io::Error) -> String {
+    format!("ERR the file of artifact {} cannot be read: {error}", artifact.id)
+}
+
+fn unavailable(artifact: &Artifact, refusals: &[String]) -> String {
+    let others: String = refusals.iter().map(|why| format!("; {}", reason(why))).collect();
+    format!(
+        "ERR no node that answers has the file of artifact {}: this node lacks it{others}. Start the nodes that are \
+         down, or put the artifact again",
+        artifact.id
+    )
+}

@@ -1,0 +1,180 @@
+//! The periodic work: files that keys name are fetched, the others are removed, and much-read ones move up.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use cairn_engine::read_shard_map;
+use cairn_protocol::artifact::ArtifactId;
+use cairn_protocol::cluster::artifacts::Needs;
+use cairn_protocol::ids::{NodeId, ShardId};
+use futures_util::future::join;
+use tokio::runtime::Handle;
+
+use super::{Artifacts, aside, reason};
+use crate::ops::clock;
+
+const EVERY: Duration = Duration::from_millis(500);
+/// A file that nobody here needs waits this long for its next reader, or for the stage of its sealing.
+const KEPT: Duration = Duration::from_secs(3);
+/// The pause after a fetch has failed.
+const AGAIN_AFTER: Duration = Duration::from_secs(5);
+
+/// The nodes whose votes count, for each shard.
+type Groups = BTreeMap<ShardId, Vec<NodeId>>;
+
+impl Artifacts {
+    /// Does that work for ever. Work for other nodes runs in the same runtime from now on.
+    pub async fn keep(self: &Arc<Self>) {
+        // A node serves once.
+        let _ = self.runtime.set(Handle::current());
+        join(self.fetch_missing(), self.tidy()).await;
+    }
+
+    async fn fetch_missing(self: &Arc<Self>) {
+        let mut failed: HashMap<ArtifactId, Instant> = HashMap::new();
+        loop {
+            tokio::time::sleep(EVERY).await;
+            let Ok(Needs { mut artifacts, .. }) = self.needs(false).await else { continue };
+            artifacts.retain(|need| need.has_key && !need.is_held);
+            self.missing.store(artifacts.len() as u64, Ordering::Relaxed);
+            let mut before = std::mem::take(&mut failed);
+            for artifact in artifacts.into_iter().map(|need| need.artifact) {
+                let last = before.remove(&artifact.id);
+                if let Some(last) = last.filter(|last| last.elapsed() < AGAIN_AFTER) {
+                    failed.insert(artifact.id, last);
+                    continue;
+                }
+                match self.fetch(artifact, None).await {
+                    Ok(()) => drop(self.missing.fetch_sub(1, Ordering::Relaxed)),
+                    Err(why) => {
+                        if last.is_none() {
+                            tracing::warn!("an artifact is missing here: {}", reason(&why));
+                        }
+                        failed.insert(artifact.id, clock::now());
+                    }
+                }
+            }
+        }
+    }
+
+    async fn tidy(self: &Arc<Self>) {
+        let mut last_failure = None;
+        loop {
+            tokio::time::sleep(EVERY).await;
+            if self.shelf.is_empty() {
+                continue;
+            }
+            let failure = self.tidy_once().await.err();
+            if let Some(why) = failure.as_ref().filter(|_| failure != last_failure) {
+                tracing::warn!("no artifacts are removed: {}", reason(why));
+            }
+            last_failure = failure;
+        }
+    }
+
+    async fn tidy_once(self: &Arc<Self>) -> Result<(), String> {
+        let Some(since) = clock::now().checked_sub(KEPT) else { return Ok(()) };
+        let needed: HashSet<_> =
+            self.needs(false).await?.artifacts.iter().map(|need| need.artifact.id).collect();
+        let shelf = Arc::clone(&self.shelf);
+        let mut idle = aside(move || Ok(shelf.idle(since, |id| !needed.contains(&id)))).await?;
+        // A key may move to a shard that has answered already. The second round finds it there.
+        for _ in 0..2 {
+            if !idle.is_empty() {
+                let all = self.survey(true).await?;
+                idle = unneeded(idle, self.node(), &self.groups(), &all);
+            }
+        }
+        let shelf = Arc::clone(&self.shelf);
+        aside(move || {
+            shelf.remove(&idle, since);
+            shelf.promote();
+            Ok(())
+        })
+        .await
+    }
+
+    /// The groups by the first shard's pool, which is never behind the table of routes.
+    fn groups(&self) -> Groups {
+        let first = self.shards.first().replica();
+        let map = read_shard_map(&first.read().store().view());
+        let others =
+            map.into_iter().flat_map(|map| map.shards).map(|(shard, placed)| (shard, placed.nodes));
+        others.chain([(ShardId::FIRST, first.agreed_voters().into_iter().collect())]).collect()
+    }
+}
+
+/// Those of the `idle` files of the node `own` that may go. A majority of each shard has to prove what it needs, this
+/// node among them where it has a replica. A file stays while any node needs it and lacks it.
+fn unneeded(
+    mut idle: Vec<ArtifactId>,
+    own: NodeId,
+    groups: &Groups,
+    all: &BTreeMap<NodeId, Needs>,
+) -> Vec<ArtifactId> {
+    let is_proven = |(shard, nodes): (&ShardId, &Vec<NodeId>)| {
+        let proves =
+            |node: &NodeId| all.get(node).is_some_and(|needs| needs.shards.contains(shard));
+        nodes.iter().filter(|node| proves(node)).count() > nodes.len() / 2
+            && (proves(&own) || !nodes.contains(&own))
+    };
+    if !groups.iter().all(is_proven) {
+        return Vec::new();
+    }
+    let needs =
+        all.iter().flat_map(|(node, needs)| needs.artifacts.iter().map(move |need| (*node, need)));
+    let kept: HashSet<_> = needs
+        .filter(|(node, need)| *node == own || !need.is_held)
+        .map(|(_, need)| need.artifact.id)
+        .collect();
+    idle.retain(|id| !kept.contains(id));
+    idle
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::artifact::Artifact;
+    use cairn_protocol::cluster::artifacts::Need;
+
+    use super::*;
+
+    const ID: ArtifactId = ArtifactId([1; 16]);
+
+    /// Whether node 1 removes the file. The nodes 1 to 3 have shard 0, the nodes 2 to 4 have shard 1. Each answer has
+    /// its node, the shards that it proves, and whether it holds the file if it needs it.
+    fn goes(answers: &[(u64, &[u32], Option<bool>)]) -> bool {
+        let nodes = |first: u64| (first..first + 3).map(NodeId).collect();
+        let groups = Groups::from([(ShardId(0), nodes(1)), (ShardId(1), nodes(2))]);
+        let answer = |(node, shards, is_held): &(u64, &[u32], Option<bool>)| {
+            let artifact = Artifact { id: ID, len_bytes: 1, crc32: 0 };
+            let artifacts =
+                is_held.iter().map(|&is_held| Need { artifact, has_key: true, is_held }).collect();
+            (
+                NodeId(*node),
+                Needs { shards: shards.iter().copied().map(ShardId).collect(), artifacts },
+            )
+        };
+        !unneeded(vec![ID], NodeId(1), &groups, &answers.iter().map(answer).collect()).is_empty()
+    }
+
+    #[test]
+    fn a_file_goes_only_when_every_shard_has_proved_that_nobody_lacks_it() {
+        assert!(
+            goes(&[(1, &[0], None), (2, &[0, 1], None), (4, &[1], None)]),
+            "node 3 may be down"
+        );
+        assert!(goes(&[(1, &[0], None), (2, &[0, 1], Some(true)), (4, &[1], Some(true))]));
+        assert!(!goes(&[(1, &[0], None), (2, &[0, 1], Some(true)), (4, &[1], Some(false))]));
+        assert!(!goes(&[(1, &[0], Some(true)), (2, &[0, 1], None), (4, &[1], None)]));
+        assert!(
+            !goes(&[(1, &[0], None), (2, &[0, 1], None), (4, &[], None)]),
+            "shard 1 has no majority"
+        );
+        assert!(
+            !goes(&[(1, &[], None), (2, &[0, 1], None), (3, &[0, 1], None)]),
+            "this node is behind"
+        );
+    }
+}

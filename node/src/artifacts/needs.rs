@@ -1,0 +1,112 @@
+//! The artifacts that this node needs: those that its pools name, and those that it fetches or backs up.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_protocol::artifact::{Artifact, ArtifactId};
+use cairn_protocol::cluster::artifacts::{Need, Needs};
+use cairn_protocol::ids::ShardId;
+use cairn_store::artifacts::{ArtifactSearch, Reference};
+use futures_util::future::join_all;
+
+use super::{Artifacts, aside};
+use crate::ops::metrics::Shard as Stats;
+use crate::routing::router::Router;
+use crate::shard::replica::Replica;
+
+/// A replica that takes longer to catch up proves nothing.
+pub(super) const PROVEN_WITHIN: Duration = Duration::from_secs(2);
+/// The references that are checked under one hold of the engine's lock.
+const CHECKED_AT_ONCE: usize = 256;
+
+/// The last search of each pool.
+pub(super) struct Searches {
+    last: HashMap<ShardId, ArtifactSearch>,
+    stats: Arc<Stats>,
+}
+
+impl Searches {
+    pub(super) fn new(stats: Arc<Stats>) -> Searches {
+        Searches { last: HashMap::new(), stats }
+    }
+
+    /// The references of a replica's pool. It is searched only if some have come or gone.
+    fn of(&mut self, replica: &Replica) -> Result<&[Reference], String> {
+        let holds = |search: &ArtifactSearch| {
+            let mut parts = search.found().chunks(CHECKED_AT_ONCE).chain([&[][..]]);
+            parts.all(|part| replica.read().store().still_finds(search, part))
+        };
+        let last = match self.last.remove(&replica.shard()).filter(holds) {
+            Some(last) => last,
+            None => self.search(replica)?,
+        };
+        Ok(self.last.entry(replica.shard()).or_insert(last).found())
+    }
+
+    fn search(&self, replica: &Replica) -> Result<ArtifactSearch, String> {
+        // A reference that comes before the pin is found, and any later one has the next look search again.
+        let mut search = replica.read().store().search_artifacts();
+        let _pinned = replica.pin(&self.stats);
+        let failed =
+            |error| format!("the artifacts of shard {} cannot be listed: {error}", replica.shard());
+        while !replica.read().store().go_on_searching(&mut search).map_err(failed)? {}
+        Ok(search)
+    }
+}
+
+impl Artifacts {
+    /// Whether any pool here has ever named an artifact.
+    pub(super) fn are_named(&self) -> bool {
+        self.shards.here().iter().any(|router| router.replica().read().store().has_artifacts())
+    }
+
+    /// All that this node needs. With `is_proven`, a shard is listed only if its replica has first applied all that
+    /// was acknowledged.
+    pub(super) async fn needs(self: &Arc<Self>, is_proven: bool) -> Result<Needs, String> {
+        let here = self.shards.here();
+        let proves = async |router: &Arc<Router>| {
+            !is_proven
+                || tokio::time::timeout(PROVEN_WITHIN, router.catch_up()).await.unwrap_or(false)
+        };
+        let proven = join_all(here.iter().map(proves)).await;
+        let shards = here
+            .iter()
+            .zip(proven)
+            .filter(|(_, is)| *is)
+            .map(|(router, _)| router.replica().shard())
+            .collect();
+        let mut all: HashMap<ArtifactId, (Artifact, bool)> = HashMap::new();
+        let mut add = |artifact: Artifact, has_key| {
+            all.entry(artifact.id).or_insert((artifact, false)).1 |= has_key
+        };
+        if self.are_named() {
+            let this = Arc::clone(self);
+            let named = aside(move || this.references(&here)).await?;
+            named.into_iter().for_each(|reference| add(reference.artifact, !reference.is_staged));
+        }
+        self.fetches.lock().values().for_each(|fetch| add(fetch.artifact, false));
+        let borrowed: Vec<_> =
+            self.borrowed.lock().iter().filter_map(std::sync::Weak::upgrade).collect();
+        borrowed.iter().flat_map(|borrowed| &borrowed.0).for_each(|artifact| add(*artifact, false));
+        let need = |(artifact, has_key): (Artifact, bool)| Need {
+            artifact,
+            has_key,
+            is_held: self.shelf.tier_of(artifact.id).is_some(),
+        };
+        Ok(Needs { shards, artifacts: all.into_values().map(need).collect() })
+    }
+
+    fn references(&self, here: &[Arc<Router>]) -> Result<Vec<Reference>, String> {
+        let (mut searches, mut all) = (self.searches.lock(), Vec::new());
+        searches
+            .last
+            .retain(|shard, _| here.iter().any(|router| router.replica().shard() == *shard));
+        for replica in here.iter().map(|router| router.replica()) {
+            if replica.read().store().has_artifacts() {
+                all.extend(searches.of(replica)?);
+            }
+        }
+        Ok(all)
+    }
+}

@@ -1,0 +1,127 @@
+//! Questions about artifacts to the other nodes, and this node's answers to theirs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_protocol::artifact::ArtifactId;
+use cairn_protocol::cluster::artifacts::{Answer, Needs, PIECE_BYTES, Question};
+use cairn_protocol::cluster::forward::{ARTIFACTS, Ask};
+use cairn_protocol::cluster::message::Forwarded;
+use cairn_protocol::cluster::{Reply, Request};
+use cairn_protocol::ids::{NodeId, ShardId};
+use futures_util::future::{join, join_all};
+
+use super::needs::PROVEN_WITHIN;
+use super::shelf::read_at;
+use super::{Artifacts, aside, reason};
+use crate::transport::{Call, Class};
+
+/// A node answers that a fetch is under way after this long.
+const FETCHED_WITHIN: Duration = Duration::from_secs(1);
+/// The time for an answer, beside the time for which its node waits on purpose.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+
+impl Artifacts {
+    /// Asks another node. A build that knows no artifacts needs none, and can do nothing else.
+    pub(super) async fn ask(&self, to: NodeId, question: Question) -> Result<Answer, String> {
+        let peers = self.peers.as_ref().ok_or("this node is alone")?;
+        let deadline = match question {
+            Question::Needs { .. } => 2 * PROVEN_WITHIN,
+            _ => ANSWERED_WITHIN,
+        };
+        let request = Request::Forward(Ask::Artifacts(question.encode()).into());
+        let call = Call { to, class: Class::Snapshot, shard: ShardId::FIRST, request, deadline };
+        let answer = match peers.call(call).await.map_err(|error| error.to_string())? {
+            Reply::Forward(Forwarded::Done { count, flags, payload }) if flags & ARTIFACTS != 0 => {
+                Answer::decode(count, payload)
+                    .ok_or_else(|| format!("node {to} answers what makes no sense"))?
+            }
+            _ if matches!(question, Question::Needs { .. }) => Answer::Needs(Needs::default()),
+            _ => Answer::Failed("it has yet to be upgraded".to_owned()),
+        };
+        Ok(answer)
+    }
+
+    /// The needs of this node, and of all others that answer.
+    pub(super) async fn survey(
+        self: &Arc<Self>,
+        is_proven: bool,
+    ) -> Result<BTreeMap<NodeId, Needs>, String> {
+        let of = async |node| match self.ask(node, Question::Needs { is_proven }).await {
+            Ok(Answer::Needs(needs)) => Some((node, needs)),
+            _ => None,
+        };
+        let (own, others) =
+            join(self.needs(is_proven), join_all(self.others().into_iter().map(of))).await;
+        Ok(others.into_iter().flatten().chain([(self.node(), own?)]).collect())
+    }
+
+    /// Answers a member; None if the question makes no sense, or this node does not serve.
+    pub async fn answer(self: Arc<Self>, from: NodeId, question: &[u8]) -> Option<Reply> {
+        let (question, runtime) = (Question::decode(question)?, self.runtime.get()?.clone());
+        let answered = runtime.spawn(async move {
+            match question {
+                Question::Fetch(artifact) => {
+                    match tokio::time::timeout(FETCHED_WITHIN, self.fetch(artifact, Some(from)))
+                        .await
+                    {
+                        Ok(fetched) => fetched.map(|()| Answer::Held),
+                        Err(_) => Ok(Answer::UnderWay),
+                    }
+                }
+                Question::Read(id, offset) => self.piece(id, offset).await,
+                Question::Needs { is_proven } => self.needs(is_proven).await.map(Answer::Needs),
+            }
+        });
+        let answer =
+            answered.await.ok()?.unwrap_or_else(|why| Answer::Failed(reason(&why).to_owned()));
+        let (count, payload) = answer.encode();
+        Some(Reply::Forward(Forwarded::Done { count, flags: ARTIFACTS, payload }))
+    }
+
+    async fn piece(&self, id: ArtifactId, offset: u64) -> Result<Answer, String> {
+        let shelf = Arc::clone(&self.shelf);
+        aside(move || {
+            let file = shelf
+                .reader(id, false)
+                .map_err(|error| error.to_string())?
+                .ok_or("it lacks the file")?;
+            let piece = read_at(&file, offset, PIECE_BYTES).map_err(|error| error.to_string())?;
+            Ok(Answer::Piece(piece.into()))
+        })
+        .await
+    }
+
+    /// Refuses while a node that is to leave has artifacts that others still have to fetch.
+    ///
+    /// # Errors
+    /// The reason why the node should stay for now.
+    pub async fn check_may_leave(self: &Arc<Self>, node: NodeId) -> Result<(), String> {
+        let mut all = self.survey(false).await?;
+        // A node that does not answer has nothing to give.
+        if all.remove(&node).is_none() {
+            return Ok(());
+        }
+        let lacked = all
+            .values()
+            .flat_map(|needs| &needs.artifacts)
+            .filter(|need| need.has_key && !need.is_held);
+        for id in lacked.map(|need| need.artifact.id) {
+            let is_there = match node == self.node() {
+                true => self.shelf.hold(id),
+                false => matches!(
+                    self.ask(node, Question::Read(id, u64::MAX)).await,
+                    Ok(Answer::Piece(_))
+                ),
+            };
+            if is_there {
+                return Err(format!(
+                    "node {node} has artifacts that other nodes still fetch: try again when INFO says \
+                     artifacts_missing:0 on all nodes"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

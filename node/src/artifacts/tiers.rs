@@ -1,0 +1,301 @@
+//! Room for a new file, and the moves of files between the tiers.
+//!
+//! A new file comes into the highest tier that has room, or can get it. The files that were read longest ago move one
+//! tier down for that. A file that was read twice moves up, in the place of files that were read before both times.
+//! A file with readers stays, since its room would not become free.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use cairn_protocol::artifact::ArtifactId;
+
+use super::shelf::{Entry, Shelf, make_tier, put_in_place, unfinished_in};
+use crate::ops::host;
+use crate::ops::units::human_bytes;
+
+/// The most files of a node. The list of their ids has to fit into one message.
+const FILES_MAX: usize = 100_000;
+/// Artifacts leave an eighth of a medium to the pool and the log, and at most this.
+const HEADROOM_BYTES: u64 = 256 << 20;
+
+/// Which files may move down to make room.
+#[derive(Clone, Copy)]
+enum GiveWay {
+    Any,
+    ReadBefore(Instant),
+}
+
+impl Shelf {
+    /// Finds room for so many bytes, and has `make` put an unfinished file at the path that it is given. A file that
+    /// `is_there` takes no more of the hot tier's medium, and can be in no other tier.
+    pub(super) fn reserve(
+        &self,
+        len_bytes: u64,
+        is_there: bool,
+        make: impl FnOnce(&Path) -> Result<(), String>,
+    ) -> Result<PathBuf, String> {
+        let _arranging = self.arranging.lock();
+        self.remove_abandoned();
+        if self.index.lock().files.len() >= FILES_MAX {
+            return Err(format!(
+                "OOM this node has {FILES_MAX} artifacts, the most that it can: delete some"
+            ));
+        }
+        make_tier(&self.tiers[0])
+            .map_err(|error| format!("ERR {}: {error}", self.tiers[0].display()))?;
+        let mut tiers = 0..if is_there { 1 } else { self.tiers.len() };
+        let tier = tiers.find(|tier| self.make_room(*tier, (len_bytes, is_there), GiveWay::Any));
+        let tier = tier.ok_or_else(|| self.no_room(len_bytes, is_there))?;
+        let path = unfinished_in(&self.tiers[tier]);
+        if let Err(why) = make(&path) {
+            self.index.lock().abandoned.push(path);
+            return Err(why);
+        }
+        self.index.lock().drafts.insert(path.clone(), (tier, len_bytes));
+        Ok(path)
+    }
+
+    fn no_room(&self, len_bytes: u64, is_there: bool) -> String {
+        let why = match self.hot_limit_bytes {
+            Some(limit) if is_there || self.over_limit_bytes(len_bytes) > 0 => format!(
+                "they may take {} here (--artifacts-size), and take {}",
+                human_bytes(limit),
+                human_bytes(self.taken_bytes(0))
+            ),
+            _ => format!(
+                "{} has {} to spare",
+                self.tiers[0].display(),
+                human_bytes(spare_bytes(&self.tiers[0]))
+            ),
+        };
+        format!(
+            "OOM no room for an artifact of {}: {why}. Delete some, which frees their room within seconds, or give the \
+             node more room or a further tier (--artifacts-cold)",
+            human_bytes(len_bytes)
+        )
+    }
+
+    fn taken_bytes(&self, tier: usize) -> u64 {
+        let index = self.index.lock();
+        let files = index.files.values().map(|entry| (entry.tier, entry.len_bytes));
+        files
+            .chain(index.drafts.values().copied())
+            .filter(|(at, _)| *at == tier)
+            .map(|(_, bytes)| bytes)
+            .sum()
+    }
+
+    /// The bytes by which the hot tier would pass its limit.
+    fn over_limit_bytes(&self, len_bytes: u64) -> u64 {
+        self.hot_limit_bytes
+            .map_or(0, |limit| self.taken_bytes(0).saturating_add(len_bytes).saturating_sub(limit))
+    }
+
+    /// The bytes that must leave a tier before a file fits.
+    fn short_bytes(&self, tier: usize, (len_bytes, is_there): (u64, bool)) -> u64 {
+        let of_medium =
+            if is_there { 0 } else { len_bytes.saturating_sub(spare_bytes(&self.tiers[tier])) };
+        of_medium.max(if tier == 0 { self.over_limit_bytes(len_bytes) } else { 0 })
+    }
+
+    /// Moves files down until a new one fits; false if that is not possible.
+    fn make_room(&self, tier: usize, new: (u64, bool), give_way: GiveWay) -> bool {
+        let short_bytes = self.short_bytes(tier, new);
+        if short_bytes == 0 {
+            return true;
+        }
+        let lower = tier + 1..self.tiers.len();
+        let leaving =
+            if lower.is_empty() { None } else { self.least_used(tier, short_bytes, give_way) };
+        let move_down = |(id, len_bytes)| {
+            let to = lower.clone().find(|to| self.make_room(*to, (len_bytes, false), GiveWay::Any));
+            to.is_some_and(|to| self.move_to(id, to))
+        };
+        leaving.is_some_and(|leaving| leaving.into_iter().all(move_down))
+            && self.short_bytes(tier, new) == 0
+    }
+
+    /// The files of a tier that give way, with their lengths; None if they free less than so many bytes.
+    fn least_used(
+        &self,
+        tier: usize,
+        bytes: u64,
+        give_way: GiveWay,
+    ) -> Option<Vec<(ArtifactId, u64)>> {
+        let index = self.index.lock();
+        let may_go = |entry: &Entry| match give_way {
+            GiveWay::Any => true,
+            GiveWay::ReadBefore(then) => entry.used[0].is_none_or(|used| used < then),
+        };
+        let mut files: Vec<_> =
+            index.files.iter().filter(|(_, entry)| entry.tier == tier && may_go(entry)).collect();
+        files.sort_by_key(|(_, entry)| entry.used[0].unwrap_or(entry.wanted));
+        let (mut leaving, mut freed_bytes) = (Vec::new(), 0);
+        for (id, entry) in files.into_iter().filter(|(id, _)| !self.has_readers(tier, **id)) {
+            leaving.push((*id, entry.len_bytes));
+            freed_bytes += entry.len_bytes;
+            if freed_bytes >= bytes {
+                return Some(leaving);
+            }
+        }
+        None
+    }
+
+    /// Copies a file into another tier, and then removes the former one; false if it stays.
+    fn move_to(&self, id: ArtifactId, tier: usize) -> bool {
+        let Some(from) = self.tier_of(id) else { return false };
+        let (unfinished, old, new) =
+            (unfinished_in(&self.tiers[tier]), self.path(from, id), self.path(tier, id));
+        let copied = create(&unfinished).and_then(|mut copy| {
+            io::copy(&mut File::open(&old)?, &mut copy)?;
+            put_in_place(&copy, &unfinished, id)
+        });
+        if let Err(error) = &copied {
+            tracing::warn!(
+                "{} cannot be moved to {}: {error}",
+                old.display(),
+                self.tiers[tier].display()
+            );
+        }
+        let mut index = self.index.lock();
+        // A reader may have come meanwhile. On the way up it goes on with the former file.
+        let moves = copied.is_ok() && (tier < from || !self.has_readers(from, id));
+        let entry = index.files.get_mut(&id).filter(|_| moves);
+        let is_moved = entry.map(|entry| (entry.tier, entry.used[1]) = (tier, None)).is_some();
+        index.abandoned.extend([unfinished, if is_moved { old } else { new }]);
+        drop(index);
+        self.remove_abandoned();
+        is_moved
+    }
+
+    /// Moves one file up that has been read twice, if it finds room.
+    pub(super) fn promote(&self) {
+        let _arranging = self.arranging.lock();
+        let (id, entry, first_use) = {
+            let mut index = self.index.lock();
+            let read_twice = index.files.iter_mut().filter(|(_, entry)| entry.tier > 0);
+            let Some((id, entry)) = read_twice.max_by_key(|(_, entry)| entry.used[1]) else {
+                return;
+            };
+            // It is tried again after its next use.
+            let Some(first_use) = entry.used[1].take() else { return };
+            (*id, *entry, first_use)
+        };
+        let _ = make_tier(&self.tiers[0]);
+        // The lock keeps it from giving way itself.
+        let _reader = self.reader(id, false);
+        let has_room = |tier: &usize| {
+            self.make_room(*tier, (entry.len_bytes, false), GiveWay::ReadBefore(first_use))
+        };
+        if let Some(tier) = (0..entry.tier).find(has_room) {
+            self.move_to(id, tier);
+        }
+    }
+}
+
+/// The bytes that artifacts may still take of a medium.
+fn spare_bytes(tier: &Path) -> u64 {
+    host::room(tier)
+        .map_or(0, |room| room.free_bytes.saturating_sub(HEADROOM_BYTES.min(room.total_bytes / 8)))
+}
+
+/// Makes an empty file that only this node's user can open.
+pub(super) fn create(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::artifacts::Draft;
+
+    /// A shelf whose hot tier has room for two files of 100 bytes.
+    fn shelf(dir: &Path, has_cold: bool) -> Arc<Shelf> {
+        let cold: Vec<_> = has_cold.then(|| dir.join("cold")).into_iter().collect();
+        Arc::new(Shelf::open(dir, &cold, Some(200)).expect("a shelf"))
+    }
+
+    fn put(shelf: &Arc<Shelf>, byte: u8) -> Result<ArtifactId, String> {
+        let draft = Draft::create(shelf, 100)?;
+        draft.write(0, &[byte; 100])?;
+        draft.seal().map(|artifact| artifact.id)
+    }
+
+    fn read(shelf: &Shelf, id: ArtifactId) -> File {
+        shelf.reader(id, true).expect("it opens").expect("it is here")
+    }
+
+    /// Another test may fork, and its child would keep the lock for a moment.
+    fn glance(shelf: &Shelf, id: ArtifactId) {
+        read(shelf, id).unlock().expect("it was locked");
+    }
+
+    #[test]
+    fn without_a_further_tier_a_full_one_refuses() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let shelf = shelf(dir.path(), false);
+        let draft = Draft::create(&shelf, 100).expect("room");
+        put(&shelf, 1).expect("room");
+        assert!(
+            put(&shelf, 2)
+                .is_err_and(|why| why.starts_with("OOM") && why.contains("--artifacts-size"))
+        );
+        drop(draft);
+        put(&shelf, 2).expect("the draft's room");
+        assert_eq!(std::fs::read_dir(&shelf.tiers[0]).expect("the tier").count(), 2);
+    }
+
+    #[test]
+    fn files_move_by_use_and_never_under_a_reader() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let shelf = shelf(dir.path(), true);
+        let [first, second] = [1, 2].map(|byte| put(&shelf, byte).expect("room"));
+        let mapped = read(&shelf, first);
+        glance(&shelf, second);
+        let third = put(&shelf, 3).expect("room");
+        let tiers =
+            |shelf: &Shelf| [first, second, third].map(|id| shelf.tier_of(id).expect("it is here"));
+        assert_eq!(tiers(&shelf), [0, 1, 0], "the first was read longest ago, and has a reader");
+        mapped.unlock().expect("it was locked");
+        glance(&shelf, third);
+        shelf.promote();
+        assert_eq!(tiers(&shelf), [0, 1, 0]);
+        glance(&shelf, second);
+        shelf.promote();
+        assert_eq!(tiers(&shelf), [1, 0, 0]);
+        for (id, byte) in [(first, 1), (second, 2)] {
+            assert_eq!(
+                crate::artifacts::shelf::read_at(&read(&shelf, id), 0, 200).expect("bytes"),
+                [byte; 100]
+            );
+        }
+    }
+
+    #[test]
+    fn a_start_finds_each_file_once_and_misses_no_tier() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let before = shelf(dir.path(), true);
+        let ids = [1, 2, 3].map(|byte| put(&before, byte).expect("room"));
+        // A move and a draft that a kill has cut short, and a file of somebody else.
+        std::fs::copy(before.path(0, ids[2]), before.path(1, ids[2])).expect("a copy");
+        std::fs::write(unfinished_in(&before.tiers[1]), "half").expect("a draft");
+        std::fs::write(before.tiers[1].join("notes"), "mine").expect("a file");
+        assert!(
+            Shelf::open(dir.path(), &before.tiers[1..], None)
+                .is_err_and(|why| why.contains("in use"))
+        );
+        let (cold, usage) = (before.tiers[1].clone(), before.usage());
+        before.unlock_cold();
+        assert!(
+            Shelf::open(dir.path(), &[], None).is_err_and(|why| why.contains("--artifacts-cold"))
+        );
+        let after = shelf(dir.path(), true);
+        after.remove(&[], crate::ops::clock::now());
+        assert_eq!((after.usage(), std::fs::read_dir(cold).expect("the tier").count()), (usage, 2));
+    }
+}

@@ -1,0 +1,282 @@
+//! The commands that write and read artifacts. [`crate::artifacts`] says how keys and files stay together.
+
+use std::ffi::OsStr;
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use cairn_engine::{ArtifactStep, LOST_ARTIFACT};
+use cairn_protocol::WireError;
+use cairn_protocol::artifact::{Artifact, KEY_MAX};
+use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::number::parse_u64;
+use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder, Writer};
+use cairn_store::Db;
+
+use super::spread::on_the_move;
+use super::whole::Refusal;
+use super::{Connection, Gone};
+use crate::artifacts::{Draft, aside};
+use crate::ops::clock;
+use crate::server::io_thread::Scratch;
+use crate::server::session::OwnDraft;
+use crate::shard::batch::Batch;
+
+/// The most bytes of one CAIRN.READ.
+const READ_BYTES_MAX: u64 = 64 << 20;
+/// A stage is swept after a long transfer, and the next attempt finds the files there.
+const SEAL_ATTEMPTS: usize = 3;
+
+const NO_DRAFT: &str = "ERR this connection has no draft for that key: CAIRN.CREATE begins one";
+const NOT_OWN_USER: &str = "NOADOPT only a client on the Unix socket that runs as the node's user, or as root, may \
+                            name a file: copy it with CAIRN.CREATE";
+
+impl From<WireError> for Refusal {
+    fn from(error: WireError) -> Refusal {
+        Refusal::Told(error.text().into_owned())
+    }
+}
+
+impl Connection {
+    /// Answers a command about an artifact.
+    pub(super) async fn run_artifact_command(
+        &mut self,
+        scratch: &mut Scratch,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+    ) -> Result<(), Gone> {
+        let done = match spec.id {
+            CommandId::ArtifactCreate => self.create_draft(scratch, argv).await,
+            CommandId::ArtifactWrite => self.write_draft(&mut scratch.out, argv).await,
+            CommandId::ArtifactSeal => self.seal_draft(&mut scratch.out, argv).await,
+            CommandId::ArtifactAdopt => self.adopt_file(&mut scratch.out, argv).await,
+            CommandId::ArtifactRead => self.read_artifact(&mut scratch.out, argv).await,
+            _ => self.describe_artifact(&mut scratch.out, &argv[1]).await,
+        };
+        match done {
+            Ok(()) => {}
+            Err(Refusal::Told(text)) => self.writer(&mut scratch.out).error_text(&text),
+            Err(Refusal::Gone) => return Err(Gone),
+        }
+        Ok(())
+    }
+
+    fn writer<'a>(&self, out: &'a mut Vec<u8>) -> Writer<'a> {
+        Writer::new(out, self.session.proto)
+    }
+
+    /// CAIRN.CREATE key size
+    async fn create_draft(&mut self, scratch: &mut Scratch, argv: Argv<'_>) -> Result<(), Refusal> {
+        let (key, len_bytes) = (checked_key(&argv[1])?, number(&argv[2])?);
+        self.session.draft = None;
+        let shelf = Arc::clone(&self.thread.shared.artifacts.shelf);
+        let draft = Arc::new(aside(move || Draft::create(&shelf, len_bytes)).await?);
+        let passes = self.client.unixsocket.is_some() && !self.session.is_silent();
+        let file = passes.then(|| draft.writer()).transpose()?;
+        self.session.draft =
+            Some(Box::new(OwnDraft { db: self.session.db, key: key.to_vec(), draft }));
+        self.writer(&mut scratch.out).ok();
+        if let Some(file) = file {
+            self.socket
+                .flush_with(&mut scratch.out, file.as_fd())
+                .await
+                .map_err(|Gone| Refusal::Gone)?;
+        }
+        Ok(())
+    }
+
+    fn draft_for(&self, key: &[u8]) -> Result<Arc<Draft>, String> {
+        let own =
+            self.session.draft.as_ref().filter(|own| own.db == self.session.db && own.key == key);
+        own.map(|own| Arc::clone(&own.draft)).ok_or_else(|| NO_DRAFT.to_owned())
+    }
+
+    /// CAIRN.WRITE key offset bytes
+    async fn write_draft(&self, out: &mut Vec<u8>, argv: Argv<'_>) -> Result<(), Refusal> {
+        let (draft, offset, bytes) =
+            (self.draft_for(&argv[1])?, number(&argv[2])?, argv[3].to_vec());
+        aside(move || draft.write(offset, &bytes)).await?;
+        self.writer(out).ok();
+        Ok(())
+    }
+
+    /// CAIRN.SEAL key [NX]
+    async fn seal_draft(&mut self, out: &mut Vec<u8>, argv: Argv<'_>) -> Result<(), Refusal> {
+        let (step, draft) = (last_step(argv, 2)?, self.draft_for(&argv[1])?);
+        let artifact = aside(move || draft.seal()).await?;
+        self.session.draft = None;
+        let is_set = self.set_artifact(&argv[1], artifact, step).await?;
+        self.answer_set(out, is_set);
+        Ok(())
+    }
+
+    /// CAIRN.ADOPT key path [NX]
+    async fn adopt_file(&mut self, out: &mut Vec<u8>, argv: Argv<'_>) -> Result<(), Refusal> {
+        let (key, step) = (checked_key(&argv[1])?, last_step(argv, 3)?);
+        if !self.client.is_own_user {
+            return Err(NOT_OWN_USER.to_owned().into());
+        }
+        let shelf = Arc::clone(&self.thread.shared.artifacts.shelf);
+        let (path, taking) = (PathBuf::from(OsStr::from_bytes(&argv[2])), Arc::clone(&shelf));
+        let (artifact, source) = aside(move || Draft::adopt(&taking, &path)).await?;
+        let set = self.set_artifact(key, artifact, step).await;
+        // If nobody knows what became of it, the file stays read-only under both names.
+        let is_set = match set {
+            Err(Refusal::Gone) => return Err(Refusal::Gone),
+            _ => matches!(set, Ok(true)),
+        };
+        aside(move || {
+            match is_set {
+                true => source.give_up(),
+                false => source.give_back(&shelf, artifact.id),
+            }
+            Ok(())
+        })
+        .await?;
+        self.answer_set(out, set?);
+        Ok(())
+    }
+
+    fn answer_set(&self, out: &mut Vec<u8>, is_set: bool) {
+        match is_set {
+            true => self.writer(out).ok(),
+            false => self.writer(out).null(),
+        }
+    }
+
+    /// Gives a key an artifact of this node's shelf, by the step `last`; false if the key was to be new and is not.
+    async fn set_artifact(
+        &mut self,
+        key: &[u8],
+        artifact: Artifact,
+        last: ArtifactStep,
+    ) -> Result<bool, Refusal> {
+        let (artifacts, db) = (Arc::clone(&self.thread.shared.artifacts), Db(self.session.db));
+        // The file would go while this waits for a leader.
+        let _reader = artifacts.shelf.reader(artifact.id, false);
+        let push = |step: ArtifactStep| {
+            move |batch: &mut Batch| {
+                batch.push_encoded(CommandId::InternalArtifact.spec(), |out| {
+                    step.encode(out, db, key, &artifact)
+                });
+            }
+        };
+        for _ in 0..SEAL_ATTEMPTS {
+            self.ask_about(key, push(ArtifactStep::Stage)).await?;
+            let way = self.current();
+            self.socket
+                .attend(artifacts.replicate(artifact, &way))
+                .await
+                .map_err(|Gone| Refusal::Gone)??;
+            match self.ask_about(key, push(last)).await {
+                Err(Refusal::Told(text)) if text == LOST_ARTIFACT => {}
+                reply => return Ok(reply? != Value::Null),
+            }
+        }
+        Err(LOST_ARTIFACT.to_owned().into())
+    }
+
+    /// The artifact at a key, by all that was acknowledged.
+    pub(super) async fn artifact_at(&mut self, key: &[u8]) -> Result<Option<Artifact>, Refusal> {
+        let (spec, db) = (CommandId::InternalArtifactOf.spec(), self.session.db);
+        let words = [spec.name.as_bytes(), key];
+        let reply = self
+            .ask_about(key, |batch| batch.push_read(spec, db, Argv::from(&words), false))
+            .await?;
+        Ok(reply.as_bytes().and_then(Artifact::decode))
+    }
+
+    /// Has the shard that has `key` by now execute one operation; its reply, unless that is an error.
+    async fn ask_about(&mut self, key: &[u8], fill: impl Fn(&mut Batch)) -> Result<Value, Refusal> {
+        let (spec, start) = (CommandId::ArtifactStat.spec(), clock::now());
+        let words = [spec.name.as_bytes(), key];
+        loop {
+            let asked = self.ask(&self.current(), &fill).await.map_err(|Gone| Refusal::Gone)?;
+            if !asked.is_elsewhere {
+                return match ValueDecoder::new(Limits::AUTHENTICATED).decode(&asked.reply) {
+                    Ok((_, Some(Value::Error(text)))) => Err(text.into()),
+                    Ok((_, Some(value))) => Ok(value),
+                    _ => Err(Refusal::Gone),
+                };
+            }
+            if !self.goes_elsewhere(spec, Argv::from(&words), start).await {
+                return Err(on_the_move().into());
+            }
+        }
+    }
+
+    /// CAIRN.READ key offset count [ID id]
+    async fn read_artifact(&mut self, out: &mut Vec<u8>, argv: Argv<'_>) -> Result<(), Refusal> {
+        let (offset, count) = (number(&argv[2])?, number(&argv[3])?);
+        let wanted = match argv.len() {
+            4 => None,
+            6 if argv[4].eq_ignore_ascii_case(b"ID") => Some(&argv[5]),
+            _ => return Err(WireError::Syntax.into()),
+        };
+        let Some(artifact) = self.artifact_at(&argv[1]).await? else {
+            self.writer(out).null();
+            return Ok(());
+        };
+        if wanted.is_some_and(|id| id != artifact.id.to_string().as_bytes()) {
+            return Err(format!("CHANGED the key holds the artifact {} now", artifact.id).into());
+        }
+        if count.min(artifact.len_bytes.saturating_sub(offset)) > READ_BYTES_MAX {
+            return Err(format!(
+                "ERR one CAIRN.READ answers {READ_BYTES_MAX} bytes at most: read it in pieces"
+            )
+            .into());
+        }
+        let bytes = self.thread.shared.artifacts.read(artifact, offset, count, offset == 0).await?;
+        self.writer(out).bulk(&bytes);
+        Ok(())
+    }
+
+    /// CAIRN.STAT key
+    async fn describe_artifact(&mut self, out: &mut Vec<u8>, key: &[u8]) -> Result<(), Refusal> {
+        let found = self.artifact_at(key).await?;
+        let mut w = self.writer(out);
+        let Some(Artifact { id, len_bytes, crc32 }) = found else {
+            w.null();
+            return Ok(());
+        };
+        w.map(4);
+        w.bulk(b"id");
+        w.bulk(id.to_string().as_bytes());
+        w.bulk(b"bytes");
+        w.int(len_bytes as i64);
+        w.bulk(b"crc32");
+        w.int(crc32.into());
+        w.bulk(b"tier");
+        w.bulk(match self.thread.shared.artifacts.shelf.tier_of(id) {
+            Some(0) => b"hot",
+            Some(_) => b"cold",
+            None => b"none",
+        });
+        Ok(())
+    }
+}
+
+fn number(text: &[u8]) -> Result<u64, WireError> {
+    parse_u64(text).filter(|number| i64::try_from(*number).is_ok()).ok_or(WireError::NotInteger)
+}
+
+fn checked_key(key: &[u8]) -> Result<&[u8], String> {
+    match key.len() {
+        ..=KEY_MAX => Ok(key),
+        len => Err(format!(
+            "ERR the key of an artifact has {KEY_MAX} bytes at most, and this one has {len}"
+        )),
+    }
+}
+
+/// The step that gives the key its artifact, by the option at `at`.
+fn last_step(argv: Argv<'_>, at: usize) -> Result<ArtifactStep, WireError> {
+    match argv.get(at) {
+        None => Ok(ArtifactStep::Set),
+        Some(word) if word.eq_ignore_ascii_case(b"NX") && argv.len() == at + 1 => {
+            Ok(ArtifactStep::SetNew)
+        }
+        Some(_) => Err(WireError::Syntax),
+    }
+}

@@ -1,0 +1,92 @@
+//! The description of an artifact: a file that is written once. Keys, operations, messages and backups name the file
+//! by it, and its bytes travel beside them.
+
+use std::fmt;
+
+/// The longest key of an artifact, in bytes.
+pub const KEY_MAX: usize = 1024;
+
+/// The name of an artifact on all nodes, drawn at random.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct ArtifactId(pub [u8; 16]);
+
+impl ArtifactId {
+    /// Reads the 32 digits that [`Display`](fmt::Display) writes.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<ArtifactId> {
+        let id = ArtifactId(u128::from_str_radix(text, 16).ok()?.to_be_bytes());
+        (id.to_string() == text).then_some(id)
+    }
+
+    /// The name of the stage that stands for the artifact until a key does.
+    #[must_use]
+    pub fn stage(&self) -> &[u8] {
+        &self.0[..8]
+    }
+}
+
+impl fmt::Display for ArtifactId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+    }
+}
+
+/// All that is needed to find an artifact and to verify it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Artifact {
+    /// Its name.
+    pub id: ArtifactId,
+    /// Its length.
+    pub len_bytes: u64,
+    /// The checksum of its bytes, as zlib computes it.
+    pub crc32: u32,
+}
+
+impl Artifact {
+    /// The length of a description: id, length and checksum, little-endian.
+    pub const BYTES: usize = 28;
+
+    /// The description's bytes.
+    #[must_use]
+    pub fn encode(&self) -> [u8; Artifact::BYTES] {
+        let mut bytes = [0; Artifact::BYTES];
+        bytes[..16].copy_from_slice(&self.id.0);
+        bytes[16..24].copy_from_slice(&self.len_bytes.to_le_bytes());
+        bytes[24..].copy_from_slice(&self.crc32.to_le_bytes());
+        bytes
+    }
+
+    /// The description with which `bytes` begin; None if they are too few.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Artifact> {
+        let (id, rest) = bytes.split_first_chunk()?;
+        let (len, rest) = rest.split_first_chunk()?;
+        let (len_bytes, crc32) =
+            (u64::from_le_bytes(*len), u32::from_le_bytes(*rest.first_chunk()?));
+        Some(Artifact { id: ArtifactId(*id), len_bytes, crc32 })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_description_keeps_its_bytes() {
+        let artifact = Artifact { id: ArtifactId([7; 16]), len_bytes: 0x0102, crc32: 0x0304 };
+        let bytes = artifact.encode();
+        assert_eq!(bytes[15..], [7, 2, 1, 0, 0, 0, 0, 0, 0, 4, 3, 0, 0]);
+        assert_eq!(Artifact::decode(&bytes), Some(artifact));
+        assert_eq!(Artifact::decode(&bytes[1..]), None);
+    }
+
+    #[test]
+    fn an_id_has_one_spelling() {
+        let id = ArtifactId([0x0a; 16]);
+        assert_eq!(ArtifactId::parse(&id.to_string()), Some(id));
+        for other in [id.to_string().to_uppercase(), id.to_string()[1..].to_owned(), String::new()]
+        {
+            assert_eq!(ArtifactId::parse(&other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Artifacts as a client writes and reads them, and a writer that knows what each of its keys may hold.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::cluster::open;
+use crate::process::eventually;
+use crate::resp::{Conn, Reply};
+use crate::rng::Rng;
+
+const PATIENCE: Duration = Duration::from_secs(40);
+const PIECE_BYTES: usize = 700_000;
+/// The keys that a [`Sealer`] writes in turn.
+const KEYS: u64 = 3;
+
+fn call(conn: &mut Conn, words: &[&[u8]]) -> io::Result<Reply> {
+    conn.call(words).and_then(|reply| {
+        if reply.is_error() { Err(io::Error::other(reply.text())) } else { Ok(reply) }
+    })
+}
+
+/// Makes `bytes` the artifact at a key.
+///
+/// # Errors
+/// The first refusal, or the connection's.
+pub fn put(conn: &mut Conn, key: &str, bytes: &[u8]) -> io::Result<()> {
+    let key = key.as_bytes();
+    call(conn, &[b"CAIRN.CREATE", key, bytes.len().to_string().as_bytes()])?;
+    for (number, piece) in bytes.chunks(PIECE_BYTES).enumerate() {
+        call(conn, &[b"CAIRN.WRITE", key, (number * PIECE_BYTES).to_string().as_bytes(), piece])?;
+    }
+    call(conn, &[b"CAIRN.SEAL", key]).map(drop)
+}
+
+/// The artifact at a key, read in pieces.
+///
+/// # Errors
+/// As [`put`].
+pub fn read(conn: &mut Conn, key: &str) -> io::Result<Option<Vec<u8>>> {
+    let mut bytes = Vec::new();
+    loop {
+        let [offset, count] = [bytes.len(), 2 * PIECE_BYTES].map(|number| number.to_string());
+        let reply =
+            call(conn, &[b"CAIRN.READ", key.as_bytes(), offset.as_bytes(), count.as_bytes()])?;
+        match reply.bytes() {
+            None => return Ok(None),
+            Some([]) => return Ok(Some(bytes)),
+            Some(piece) => bytes.extend_from_slice(piece),
+        }
+    }
+}
+
+/// The same of a node that may not answer yet.
+pub fn insist_on_reading(address: SocketAddr, key: &str) -> Option<Vec<u8>> {
+    let mut last = Ok(None);
+    eventually(PATIENCE, || {
+        last = open(address, PATIENCE).and_then(|mut conn| read(&mut conn, key));
+        last.is_ok()
+    });
+    last.unwrap_or_else(|error| panic!("{key} at {address}: {error}"))
+}
+
+/// All files in the hot tier of the node in `dir`.
+pub fn files(dir: &Path) -> Vec<PathBuf> {
+    std::fs::read_dir(dir.join("artifacts"))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|file| file.path())
+        .collect()
+}
+
+/// The bytes of an artifact with this number. They begin with it, and every seventh spans several messages.
+pub fn content(number: u64) -> Vec<u8> {
+    let len = if number.is_multiple_of(7) { 2_500_000 } else { 3000 };
+    let pattern = Rng::new(number).bytes(1021);
+    number.to_le_bytes().into_iter().chain(pattern.into_iter().cycle().take(len)).collect()
+}
+
+/// Seals numbered artifacts, one after the other.
+#[derive(Debug, Default)]
+pub struct Sealer {
+    acknowledged: AtomicU64,
+}
+
+impl Sealer {
+    /// The number of the last artifact that was acknowledged; 0 before the first.
+    pub fn acknowledged(&self) -> u64 {
+        self.acknowledged.load(Ordering::SeqCst)
+    }
+
+    /// Goes on until a command fails, or `goes_on` says no. The next run begins with the artifact that failed.
+    pub fn run(&self, address: SocketAddr, goes_on: impl Fn() -> bool) {
+        let Ok(mut conn) = open(address, PATIENCE) else { return };
+        while goes_on() {
+            let next = self.acknowledged() + 1;
+            if put(&mut conn, &key_of(next), &content(next)).is_err() {
+                return;
+            }
+            self.acknowledged.store(next, Ordering::SeqCst);
+        }
+    }
+
+    /// Checks that each key holds a whole artifact: none older than was acknowledged with the number `least`, and none
+    /// newer than was sent after the number `most`.
+    pub fn assert_holds(address: SocketAddr, least: u64, most: u64) {
+        for last in (least + 1).saturating_sub(KEYS).max(1)..=least {
+            let bytes = insist_on_reading(address, &key_of(last))
+                .unwrap_or_else(|| panic!("artifact {last} is lost"));
+            let number = u64::from_le_bytes(*bytes.first_chunk().expect("its number"));
+            assert!(
+                (last..=most + 1).contains(&number),
+                "{number} stands where {last} was acknowledged"
+            );
+            assert!(bytes == content(number), "artifact {number} has other bytes");
+        }
+    }
+}
+
+fn key_of(number: u64) -> String {
+    format!("artifact:{}", number % KEYS)
+}

@@ -1,0 +1,406 @@
+//! Artifacts on one node and on several: written, adopted, read in place, kept and removed.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::path::Path;
+use std::time::Duration;
+
+use cairn_protocol::command::TABLE;
+use cairn_tests::artifacts::{Sealer, content, files, insist_on_reading, put, read};
+use cairn_tests::cluster::{Cluster, await_spread, insist, open};
+use cairn_tests::http;
+use cairn_tests::local::Local;
+use cairn_tests::mount::Mounted;
+use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::process::eventually;
+use cairn_tests::rng::{Rng, seeds};
+use cairn_tests::scratch::{Medium, Scratch};
+
+use crate::backup::{back_up, cairn, ok, restore, text};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+/// A file that nobody needs is gone after this long.
+const SWEPT: Duration = Duration::from_secs(6);
+
+fn comes_to_have(node: &Node, count: usize) {
+    let has =
+        || files(node.dir()).len() == count && node.info("artifacts_hot") == count.to_string();
+    assert!(eventually(PATIENCE, has), "not {count}: {:?}\n{}", files(node.dir()), node.log());
+}
+
+fn mapped(local: &mut Local, key: &str) -> (File, Vec<u8>) {
+    let ((reply, file), mut bytes) = (local.call(&["CAIRN.MAP", key]), Vec::new());
+    let mut file = file.unwrap_or_else(|| panic!("no descriptor came with {reply}"));
+    file.read_to_end(&mut bytes).expect("readable");
+    assert_eq!(reply, format!(":{}", bytes.len()));
+    (file, bytes)
+}
+
+/// The exit code of `cairn check --deep`, and what it says.
+fn check(dir: &Path) -> (Option<i32>, String) {
+    let output = cairn(&["check", "--deep", "--dir", text(dir)], &[]);
+    (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+// Promise: artifacts.md#writing
+#[test]
+fn a_draft_is_filled_in_place_and_sealed_only_without_writers() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).set("artifacts-size", "1mb").start();
+    let mut local = Local::of(&node);
+    let file = local.call(&["CAIRN.CREATE", "k", "7"]).1.expect("a descriptor");
+    file.write_all_at(b"weig", 0).expect("writable");
+    assert!(local.call(&["CAIRN.SEAL", "k"]).0.contains("still open or mapped for writing"));
+    let inode = file.metadata().expect("a file").ino();
+    drop(file);
+    for (words, refusal) in [
+        (&["CAIRN.WRITE", "k", "4", "htsx"][..], "behind the draft"),
+        (&["CAIRN.WRITE", "k", "9223372036854775807", "x"], "behind the draft"),
+        (&["CAIRN.WRITE", "other", "0", "x"], "no draft"),
+        (&["CAIRN.SEAL", "k", "XX"], "syntax"),
+        (&["CAIRN.CREATE", "k", "-1"], "not an integer"),
+        (&["CAIRN.CREATE", &"k".repeat(1025), "1"], "1024 bytes at most"),
+    ] {
+        assert!(local.call(words).0.contains(refusal), "{words:?}");
+    }
+    assert_eq!(local.call(&["CAIRN.WRITE", "k", "4", "hts"]).0, "+OK");
+    assert_eq!(local.call(&["EXISTS", "k"]).0, ":0");
+    // A child that another test forks has the descriptor for a moment.
+    assert!(eventually(PATIENCE, || local.call(&["CAIRN.SEAL", "k"]).0 == "+OK"));
+    let (file, bytes) = mapped(&mut local, "k");
+    assert_eq!((file.metadata().expect("a file").ino(), &bytes[..]), (inode, &b"weights"[..]));
+    assert!(file.write_all_at(b"x", 0).is_err());
+    let mut conn = node.connect();
+    let stat = conn.call(&["CAIRN.STAT", "k"]).expect("answered");
+    let stat: Vec<String> = stat.items().iter().map(|item| item.text()).collect();
+    assert_eq!(
+        stat[2..],
+        ["bytes", "7", "crc32", &crc32fast::hash(b"weights").to_string(), "tier", "hot"]
+    );
+    assert_eq!(ok(&mut conn, &["CAIRN.READ", "k", "5", "99999999999", "ID", &stat[1]]), "ts");
+    put(&mut conn, "k", b"").expect("an empty one");
+    assert!(local.call(&["CAIRN.READ", "k", "0", "1", "ID", &stat[1]]).0.starts_with("-CHANGED"));
+    ok(&mut conn, &["CAIRN.CREATE", "k", "1"]);
+    assert!(conn.call(&["CAIRN.SEAL", "k", "NX"]).expect("answered").is_null());
+    assert_eq!(mapped(&mut local, "k").1, b"");
+    // A draft holds its room, and goes with its connection.
+    ok(&mut conn, &["CAIRN.CREATE", "large", "1000000"]);
+    assert!(local.call(&["CAIRN.CREATE", "large", "1000000"]).0.starts_with("-OOM"));
+    drop(conn);
+    assert!(eventually(PATIENCE, || local.call(&["CAIRN.CREATE", "large", "1000000"]).0 == "+OK"));
+    assert!(local.call(&["CAIRN.CREATE", "large", "9223372036854775807"]).0.starts_with("-OOM"));
+}
+
+#[test]
+fn no_other_command_takes_an_artifact_for_its_own_type() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).start();
+    let mut conn = node.connect();
+    put(&mut conn, "kept", b"bytes").expect("sealed");
+    let has_keys = TABLE.iter().filter(|spec| !spec.is_internal() && !spec.keys.is_empty());
+    for spec in has_keys
+        .filter(|spec| !spec.name.starts_with("cairn.") && !spec.name.ends_with("subscribe"))
+    {
+        for other in ["1", "k"] {
+            ok(&mut conn, &["COPY", "kept", "k", "REPLACE"]);
+            let mut words: Vec<&str> = spec.name.split('|').chain(["k"]).collect();
+            words.resize(words.len().max(spec.arity.unsigned_abs().into()), other);
+            conn.call(&words).unwrap_or_else(|error| panic!("{words:?}: {error}\n{}", node.log()));
+            if ok(&mut conn, &["TYPE", "k"]) == "artifact" {
+                assert_eq!(
+                    read(&mut conn, "k").expect("readable").as_deref(),
+                    Some(&b"bytes"[..]),
+                    "{words:?}"
+                );
+            }
+        }
+    }
+    ok(&mut conn, &["DEBUG", "DIGEST"]);
+    assert_eq!(check(node.stop().0.dir()).0, Some(0));
+}
+
+// Promise: artifacts.md#writing
+#[test]
+fn a_file_is_adopted_without_a_copy_or_stays_as_it_was() {
+    let (scratch, beside, disk) =
+        (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory), Scratch::new(Medium::File));
+    let node = NodeOptions::new(scratch.path()).start();
+    let (mut local, path) = (Local::of(&node), beside.path().join("model"));
+    let [link, far, own] =
+        [beside.path().join("link"), disk.path().join("far"), scratch.path().join("own")];
+    [&path, &far, &own].iter().for_each(|path| fs::write(path, "weights").expect("written"));
+    std::os::unix::fs::symlink(&path, &link).expect("a link");
+    let before = path.metadata().expect("a file");
+    let is_untouched =
+        || path.metadata().is_ok_and(|now| (now.mode(), now.nlink()) == (before.mode(), 1));
+    assert!(
+        node.connect()
+            .call(&["CAIRN.ADOPT", "k", text(&path)])
+            .expect("answered")
+            .text()
+            .starts_with("NOADOPT")
+    );
+    for other in [&link, &far, &own, beside.path(), Path::new("model")] {
+        assert!(
+            local.call(&["CAIRN.ADOPT", "k", text(other)]).0.starts_with("-NOADOPT"),
+            "{other:?}"
+        );
+    }
+    let writer = File::options().append(true).open(&path).expect("writable");
+    assert!(
+        local.call(&["CAIRN.ADOPT", "k", text(&path)]).0.contains("still open") && is_untouched()
+    );
+    drop(writer);
+    local.call(&["SET", "k", "taken"]);
+    assert!(
+        eventually(PATIENCE, || local.call(&["CAIRN.ADOPT", "k", text(&path), "NX"]).0 == "$-1")
+    );
+    assert!(is_untouched());
+    assert_eq!(local.call(&["CAIRN.ADOPT", "k", text(&path)]).0, "+OK");
+    let node = node.kill9().start();
+    let (file, bytes) = mapped(&mut Local::of(&node), "k");
+    assert_eq!(
+        (file.metadata().expect("a file").ino(), &bytes[..], path.exists()),
+        (before.ino(), &b"weights"[..], false)
+    );
+}
+
+// Promise: artifacts.md#what-you-can-rely-on
+#[test]
+fn a_file_stays_for_keys_snapshots_branches_and_readers_and_no_longer() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).start();
+    let mut conn = node.connect();
+    for key in ["renamed", "mapped", "expires", "in snapshot"] {
+        put(&mut conn, key, key.as_bytes()).expect("sealed");
+    }
+    let reader = mapped(&mut Local::of(&node), "mapped").0;
+    ok(&mut conn, &["DEL", "mapped"]);
+    ok(&mut conn, &["COPY", "renamed", "copy"]);
+    ok(&mut conn, &["DEL", "renamed"]);
+    ok(&mut conn, &["RENAME", "copy", &"long".repeat(256)]);
+    ok(&mut conn, &["PEXPIRE", "expires", "1"]);
+    comes_to_have(&node, 3);
+    ok(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "s"]);
+    ok(&mut conn, &["DEL", "in snapshot"]);
+    ok(&mut conn, &["SELECT", "100"]);
+    put(&mut conn, "k", b"in branch").expect("sealed");
+    let branch = ok(&mut conn, &["CAIRN.DB", "BRANCH"]);
+    ok(&mut conn, &["FLUSHDB"]);
+    // The new process learns of the reader from the kernel.
+    let node = node.kill9().start();
+    std::thread::sleep(SWEPT);
+    assert_eq!(files(node.dir()).len(), 4);
+    let mut conn = node.connect();
+    ok(&mut conn, &["SELECT", &branch]);
+    assert_eq!(read(&mut conn, "k").expect("readable").as_deref(), Some(&b"in branch"[..]));
+    ok(&mut conn, &["SELECT", "0"]);
+    ok(&mut conn, &["CAIRN.SNAPSHOT", "ROLLBACK", "s"]);
+    assert_eq!(
+        read(&mut conn, "in snapshot").expect("readable").as_deref(),
+        Some(&b"in snapshot"[..])
+    );
+    drop(reader);
+    comes_to_have(&node, 2);
+    ok(&mut conn, &["CAIRN.SNAPSHOT", "DROP", "s"]);
+    ok(&mut conn, &["FLUSHALL"]);
+    comes_to_have(&node, 0);
+}
+
+// Promise: artifacts.md#tiers
+#[test]
+fn files_move_between_the_tiers_by_use() {
+    let (scratch, cold) = (Scratch::new(Medium::Memory), Scratch::new(Medium::File));
+    let options =
+        NodeOptions::new(scratch.path()).set("artifacts-size", "6mb").set("http-port", "0");
+    let node = options.set("artifacts-cold", text(cold.path())).start();
+    let (mut conn, keys) = (node.connect(), ["7", "14", "21"]);
+    keys.iter().for_each(|key| {
+        put(&mut conn, key, &content(key.parse().expect("a number"))).expect("sealed")
+    });
+    let tiers = |node: &Node| {
+        keys.map(|key| insist(node.address(), &["CAIRN.STAT", key]).items()[7].text())
+    };
+    assert_eq!(tiers(&node), ["cold", "hot", "hot"]);
+    let metrics = http::get(node.console(), "/metrics", &[]).expect("answered").body;
+    assert!(metrics.contains("cairn_artifacts_bytes{tier=\"cold\"} 2500008"), "{metrics}");
+    for key in ["14", "7", "7"] {
+        assert!(
+            insist_on_reading(node.address(), key) == Some(content(key.parse().expect("a number")))
+        );
+    }
+    assert!(eventually(PATIENCE, || tiers(&node) == ["hot", "hot", "cold"]), "{:?}", tiers(&node));
+    let options = node.kill9();
+    assert!(check(options.dir()).1.contains("artifacts: 3 of"));
+    assert!(
+        options
+            .clone()
+            .without("artifacts-cold")
+            .try_start()
+            .is_err_and(|why| why.text.contains("has artifacts"))
+    );
+    assert!(mapped(&mut Local::of(&options.start()), "21").1 == content(21));
+}
+
+// Promise: artifacts.md#what-you-can-rely-on
+#[test]
+fn a_full_medium_refuses_the_artifact_and_loses_nothing() {
+    let small = match Mounted::tmpfs(Scratch::new(Medium::Memory), 96) {
+        Ok(small) => small,
+        Err(why) => return eprintln!("skipped: no small file system here: {why}"),
+    };
+    let scratch = Scratch::new(Medium::Memory);
+    let mut plan = Cluster::plan(scratch.path());
+    plan.set("memory", "16mb");
+    let first = plan.options(0).in_dir(&small.at().join("data"));
+    let mut cluster = Cluster::of(vec![first, plan.options(1), plan.options(2)]).started();
+    let connect =
+        |cluster: &Cluster, at| open(cluster.node(at).address(), PATIENCE).expect("it listens");
+    insist(cluster.node(0).address(), &["SET", "a", "1"]);
+    put(&mut connect(&cluster, 0), "old", &content(1)).expect("room");
+    let ballast = File::create(small.at().join("ballast")).expect("a file");
+    let free = rustix::fs::statvfs(small.at())
+        .map(|stat| stat.f_bavail * stat.f_frsize)
+        .expect("its room");
+    rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, free - (8 << 20))
+        .expect("room");
+    assert!(
+        put(&mut connect(&cluster, 0), "new", &content(7))
+            .is_err_and(|why| why.to_string().starts_with("OOM"))
+    );
+    put(&mut connect(&cluster, 1), "new", &content(7)).expect("the other two are a majority");
+    assert!(insist_on_reading(cluster.node(0).address(), "new") == Some(content(7)));
+    assert!(eventually(PATIENCE, || cluster.node(0).info("artifacts_missing") == "1"));
+    cluster.kill9(2);
+    insist(cluster.node(1).address(), &["SET", "a", "2"]);
+    let refusal =
+        put(&mut connect(&cluster, 1), "old", &content(14)).expect_err("no majority").to_string();
+    assert!(refusal.starts_with("NOREPLICAS 1 of 3") && refusal.contains("no room"), "{refusal}");
+    assert!(insist_on_reading(cluster.node(1).address(), "old") == Some(content(1)));
+    ballast.set_len(0).expect("room again");
+    comes_to_have(cluster.node(0), 2);
+}
+
+// Promise: artifacts.md#what-you-can-rely-on
+#[test]
+fn kills_at_any_moment_leave_no_key_without_bytes_and_no_file_without_a_key() {
+    for (seed, count) in seeds(1).into_iter().flat_map(|seed| [(seed, 1), (seed, 3)]) {
+        let (scratch, mut rng, sealer) =
+            (Scratch::new(Medium::Memory), Rng::new(seed), Sealer::default());
+        let mut cluster = match count {
+            1 => Cluster::of(vec![NodeOptions::new(scratch.path())]).started(),
+            _ => Cluster::start(scratch.path()),
+        };
+        for _ in 0..if count == 1 { 30 } else { 6 } {
+            let [asked, killed] = [0; 2].map(|_| rng.below(count) as usize);
+            let (address, before) = (cluster.node(asked).address(), sealer.acknowledged());
+            insist(address, &["SET", "a", "1"]);
+            let is_down = std::sync::atomic::AtomicBool::new(false);
+            std::thread::scope(|scope| {
+                let sealing = scope.spawn(|| {
+                    sealer.run(address, || !is_down.load(std::sync::atomic::Ordering::SeqCst))
+                });
+                eventually(PATIENCE, || sealer.acknowledged() > before || sealing.is_finished());
+                std::thread::sleep(Duration::from_micros(rng.below(20_000)));
+                cluster.kill9(killed);
+                is_down.store(true, std::sync::atomic::Ordering::SeqCst);
+            });
+            let (code, said) = check(cluster.options(killed).dir());
+            assert!(matches!(code, Some(0 | 1)), "{said}");
+            if count == 1 {
+                cluster.up(killed);
+            }
+            // The two that stay must have all that was acknowledged.
+            let stays = cluster.node((killed + 1) % count as usize).address();
+            Sealer::assert_holds(stays, sealer.acknowledged(), sealer.acknowledged());
+            if count == 3 {
+                cluster.up(killed);
+            }
+        }
+        assert!(sealer.acknowledged() > 3, "hardly anything was sealed");
+        (0..count as usize).for_each(|at| comes_to_have(cluster.node(at), 3));
+    }
+}
+
+// Promise: artifacts.md#what-you-can-rely-on
+#[test]
+fn a_majority_has_the_bytes_at_the_reply_and_damage_is_not_passed_on() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start(scratch.path());
+    insist(cluster.node(0).address(), &["SET", "a", "1"]);
+    cluster.kill9(2);
+    insist(cluster.node(0).address(), &["SET", "a", "1"]);
+    put(&mut cluster.node(0).connect(), "k", &content(7)).expect("sealed");
+    assert!(fs::read(&files(cluster.node(1).dir())[0]).expect("it is there") == content(7));
+    cluster.stop(0);
+    let damaged = files(cluster.options(0).dir()).remove(0);
+    fs::set_permissions(&damaged, fs::Permissions::from_mode(0o644)).expect("its mode");
+    File::options()
+        .write(true)
+        .open(&damaged)
+        .and_then(|file| file.write_all_at(b"rot", 5000))
+        .expect("written");
+    let (code, said) = check(cluster.options(0).dir());
+    assert!(code == Some(4) && said.contains("other bytes than were sealed"), "{said}");
+    cluster.up_all([0, 2]);
+    assert!(mapped(&mut Local::of(cluster.node(2)), "k").1 == content(7));
+    fs::remove_file(&damaged).expect("removed");
+    assert!(mapped(&mut Local::of(cluster.node(0)), "k").1 == content(7));
+}
+
+// Promise: artifacts.md#what-you-can-rely-on
+#[test]
+fn files_follow_their_keys_to_other_nodes_and_into_a_backup() {
+    let [scratch, kept, restored] = [0; 3].map(|_| Scratch::new(Medium::Memory));
+    let mut cluster = Cluster::plan(scratch.path());
+    cluster.set("replicas", "1");
+    let cluster = cluster.started();
+    let (address, numbers) = (cluster.node(0).address(), 1..=12);
+    insist(address, &["SET", "a", "1"]);
+    let seal = |number: u64| {
+        let sealed = || {
+            put(
+                &mut cluster.node(number as usize % 3).connect(),
+                &number.to_string(),
+                &content(number),
+            )
+        };
+        assert!(eventually(PATIENCE, || sealed().is_ok()));
+    };
+    (1..=4).for_each(seal);
+    let whole = back_up(address, kept.path());
+    insist(address, &["CAIRN.CLUSTER", "SHARDS", "4"]);
+    (5..=8).for_each(seal);
+    await_spread(address, 4, PATIENCE);
+    (9..=12).for_each(seal);
+    let held = || (0..3).map(|at| files(cluster.node(at).dir()).len()).collect::<Vec<_>>();
+    assert!(
+        eventually(PATIENCE, || held().iter().sum::<usize>() == 12),
+        "one node has each: {:?}",
+        held()
+    );
+    for (number, at) in numbers.clone().flat_map(|number| (0..3).map(move |at| (number, at))) {
+        assert!(
+            insist_on_reading(cluster.node(at).address(), &number.to_string())
+                == Some(content(number))
+        );
+    }
+    let spread = back_up(address, kept.path());
+    for number in numbers {
+        assert!(mapped(&mut Local::of(cluster.node(1)), &number.to_string()).1 == content(number));
+    }
+    for (file, count) in [(whole, 4), (spread, 12)] {
+        let dir = restored.path().join(count.to_string());
+        let said = restore(&["--from", text(&file), "--dir", text(&dir)], &[]).expect("restored");
+        assert!(said.contains(" artifacts as of"), "{said}");
+        assert_eq!(check(&dir).0, Some(0));
+        let node = NodeOptions::new(&dir).start();
+        (1..=count).for_each(|n| {
+            assert!(insist_on_reading(node.address(), &n.to_string()) == Some(content(n)))
+        });
+        comes_to_have(&node, count as usize);
+        fs::remove_file(&files(node.stop().0.dir())[0]).expect("removed");
+        assert!(check(&dir).1.contains("is missing"));
+    }
+}
