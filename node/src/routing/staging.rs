@@ -15,7 +15,9 @@ use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations};
 use cairn_protocol::resp::{Argv, Proto};
+use cairn_store::layout::pool::CHUNK_BYTES;
 use cairn_store::layout::pool::blob::KEY_MAX;
+use tokio::task::yield_now;
 
 use super::client::ShardClient;
 use crate::ops::entropy;
@@ -27,6 +29,9 @@ const STAGE_FROM_BYTES: usize = 1 << 20;
 /// Bytes of one piece, and pieces proposed together.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECES_AT_ONCE: usize = 4;
+/// The same on a lone node in memory, which does all the work in the client's thread: its other clients wait for one
+/// piece, and the copies of a piece stay in the processor's cache. It fills whole chunks of the pool.
+const PIECE_BYTES_IN_PLACE: usize = 15 * CHUNK_BYTES;
 /// Bytes of an operation beside its piece, at most.
 const HEAD_BYTES: usize = 64;
 /// Bytes that the command's own operation may keep after its long arguments are staged.
@@ -216,7 +221,11 @@ fn longest(spec: &'static Spec, argv: Argv<'_>, least: usize) -> Vec<usize> {
 
 async fn stage(way: &mut ShardClient<'_>, id: u64, arg: &[u8]) -> Result<(), WireError> {
     let mut offset = 0;
-    for pieces in arg.chunks(PIECE_BYTES * PIECES_AT_ONCE) {
+    let is_in_place =
+        way.local().is_some_and(|replica| replica.is_alone() && replica.log().is_immediate());
+    let bytes_at_once =
+        if is_in_place { PIECE_BYTES_IN_PLACE } else { PIECE_BYTES * PIECES_AT_ONCE };
+    for pieces in arg.chunks(bytes_at_once) {
         {
             let mut batch = way.batch();
             for piece in pieces.chunks(PIECE_BYTES) {
@@ -239,6 +248,10 @@ async fn stage(way: &mut ShardClient<'_>, id: u64, arg: &[u8]) -> Result<(), Wir
         let mut replies = Vec::new();
         way.batch().take_replies(&mut replies);
         first_error(&replies)?;
+        if is_in_place {
+            // Nothing has waited, so the thread has not looked at its other sockets.
+            yield_now().await;
+        }
     }
     Ok(())
 }
