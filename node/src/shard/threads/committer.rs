@@ -162,6 +162,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 const EVACUATION_PAUSE: Duration = Duration::from_micros(400);
 /// Slices between two commits at the least, however hard writers press for the next.
 const EVACUATION_SLICES: u32 = 4;
+/// A pool churns while more than this part of its file is dead, and for so long afterwards.
+const CHURN_PART: u64 = 8;
+const CHURN_OVER: Duration = Duration::from_secs(1);
 /// Commits in a row after which evacuation still has no room, and is given up.
 const EVACUATION_WAITS: u32 = 4;
 
@@ -304,6 +307,8 @@ struct Worker {
     /// Slices of evacuation since the last commit.
     slices: u32,
     pass: Evacuation,
+    /// No pass begins before then, unless writers wait for room.
+    churns_until: Instant,
     told: Told,
     asked_medium: Instant,
 }
@@ -371,6 +376,7 @@ impl Worker {
             until: clock::now(),
             slices: 0,
             pass: Evacuation::default(),
+            churns_until: clock::now(),
             told: Told::default(),
             asked_medium: clock::now(),
         }
@@ -439,7 +445,7 @@ impl Worker {
 
     /// A slice of evacuation, if it is worth its while; says whether more can be done at once.
     fn evacuate_some(&mut self) -> bool {
-        if !self.pass.is_running() && !self.replica.read().store().should_evacuate(false) {
+        if !self.pass.is_running() && !self.should_evacuate() {
             return false;
         }
         let progress = self.evacuate(false);
@@ -448,6 +454,18 @@ impl Worker {
             self.recycle();
         }
         progress != Progress::Waits
+    }
+
+    /// Whether to begin a pass. While long values replace each other, much of the file dies and is used again within
+    /// two commits. A pass would give those pages back, and the next writes would pay for fresh ones.
+    fn should_evacuate(&mut self) -> bool {
+        let (engine, now) = (self.replica.read(), clock::now());
+        let usage = engine.store().usage();
+        let is_roomy = usage.extents_bytes < usage.capacity_bytes / 2;
+        if is_roomy && usage.dead_bytes > usage.extents_bytes / CHURN_PART {
+            self.churns_until = now + CHURN_OVER;
+        }
+        (!is_roomy || now >= self.churns_until) && engine.store().should_evacuate(false)
     }
 
     fn evacuate(&mut self, last_resort: bool) -> Progress {
