@@ -20,6 +20,7 @@ use tokio::task::{JoinSet, LocalSet};
 
 use super::Shared;
 use super::connection::{Answered, Connection, Moved, READ_BYTES};
+use super::long_buffers::LongBuffers;
 use super::registry::Client;
 use super::stream::Stream;
 use super::wake_list::WakeList;
@@ -30,7 +31,7 @@ use crate::ops::metrics::Shard as Stats;
 use crate::routing::Way;
 use crate::shard::batch::Submission;
 
-/// Capacity above which a buffer is given back to the system rather than kept.
+/// Capacity above which a buffer does not stay with its set.
 const KEEP_BYTES: usize = 1 << 20;
 /// How often a thread looks up for nothing, at least.
 const TICK: Duration = Duration::from_secs(1);
@@ -129,13 +130,15 @@ impl Scratch {
         Box::new(Scratch { input: Vec::with_capacity(READ_BYTES), ..Scratch::default() })
     }
 
-    fn reset(&mut self) {
-        for buffer in [&mut self.input, &mut self.out] {
-            buffer.clear();
-            if buffer.capacity() > KEEP_BYTES {
-                *buffer = Vec::new();
-            }
+    fn reset(&mut self, long_buffers: &LongBuffers) {
+        if self.input.capacity() > KEEP_BYTES {
+            long_buffers.keep(std::mem::take(&mut self.input));
         }
+        if self.out.capacity() > KEEP_BYTES {
+            self.out = Vec::new();
+        }
+        self.input.clear();
+        self.out.clear();
         self.input.reserve(READ_BYTES);
         self.frames.clear();
         self.run.clear();
@@ -160,6 +163,8 @@ pub(super) struct Thread {
     scratches: RefCell<Vec<Box<Scratch>>>,
     /// How many its connections have now.
     scratches_taken: Cell<usize>,
+    /// The buffers of long requests that are answered.
+    pub long_buffers: LongBuffers,
     seeds: RefCell<Seeds>,
     /// Clients that this thread's have published something to.
     pub wake_list: WakeList,
@@ -176,6 +181,7 @@ impl Thread {
             settings_version: Cell::new(shared.config.version()),
             scratches: RefCell::default(),
             scratches_taken: Cell::new(0),
+            long_buffers: LongBuffers::default(),
             seeds: RefCell::default(),
             wake_list: WakeList::default(),
             placed: Cell::new(number),
@@ -225,7 +231,7 @@ impl Thread {
     /// Gives them back, emptied.
     pub fn put_scratch(&self, mut scratch: Box<Scratch>) {
         self.scratches_taken.set(self.scratches_taken.get() - 1);
-        scratch.reset();
+        scratch.reset(&self.long_buffers);
         let mut scratches = self.scratches.borrow_mut();
         if scratches.len() < KEEP_SCRATCHES {
             scratches.push(scratch);
@@ -283,9 +289,10 @@ impl IoThread {
 /// Keeps a timer that is due soon. tokio wakes the thread, by a system call and a turn of its loop for
 /// nothing, for each new timer that is due before all others. Without this one that would be so for
 /// every write of a cluster's client, since each has a time limit.
-async fn keep_a_timer() {
+async fn keep_a_timer(thread: Rc<Thread>) {
     loop {
         tokio::time::sleep(TICK).await;
+        thread.long_buffers.drop_idle();
     }
 }
 
@@ -293,7 +300,7 @@ async fn serve_all(mut receiver: UnboundedReceiver<Arrival>, thread: Rc<Thread>)
     let mut connections = JoinSet::new();
     let waking = Rc::clone(&thread);
     tokio::task::spawn_local(async move { waking.wake_list.keep_waking().await });
-    tokio::task::spawn_local(keep_a_timer());
+    tokio::task::spawn_local(keep_a_timer(Rc::clone(&thread)));
     loop {
         tokio::select! {
             arrival = receiver.recv() => match arrival {

@@ -26,6 +26,7 @@ pub mod io_thread;
 pub mod io_threads;
 pub mod latency;
 pub mod listener;
+mod long_buffers;
 pub mod mapped;
 pub mod messenger;
 pub mod monitor;

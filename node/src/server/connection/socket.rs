@@ -159,7 +159,7 @@ impl Socket {
     }
 
     /// Puts an incomplete request in front of what is about to be read, with room for the rest as
-    /// far as it is known: at most doubling, since the peer has only claimed those bytes.
+    /// far as it is known: an idle buffer, or else at most doubling, since the peer has only claimed those bytes.
     fn restore_partial(&mut self, input: &mut Vec<u8>, decoder: &RequestDecoder) {
         if self.partial.is_empty() {
             return;
@@ -169,9 +169,17 @@ impl Socket {
         } else {
             input.extend_from_slice(&self.partial);
         }
-        let wanted = decoder.need_hint(input.len()).clamp(READ_BYTES, input.len().max(READ_BYTES));
-        if input.capacity() - input.len() < wanted.min(READ_BYTES) {
-            input.reserve_exact(wanted);
+        let claimed = decoder.need_hint(input.len());
+        let least = if claimed == 0 { READ_BYTES } else { claimed.min(READ_BYTES) };
+        if input.capacity() - input.len() >= least {
+            return;
+        }
+        match self.thread.long_buffers.take(input.len() + claimed.max(least)) {
+            Some(mut idle) => {
+                idle.extend_from_slice(input);
+                *input = idle;
+            }
+            None => input.reserve_exact(claimed.clamp(READ_BYTES, input.len().max(READ_BYTES))),
         }
     }
 
