@@ -1,0 +1,219 @@
+"""Commands with long values and with descriptors.
+
+redis-py copies a long value several times, and drops the descriptor that comes with a reply. So it
+only opens the connection here, with TLS, password and database. This module uses its socket.
+"""
+
+from __future__ import annotations
+
+import array
+import os
+import socket
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+import redis
+
+T = TypeVar("T")
+
+Key = str | bytes
+# A list of buffers is sent as one word.
+Word = Key | int | Sequence[memoryview]
+
+# Shorter pieces are cheaper to copy than to send alone.
+_GATHER_BYTES = 64 << 10
+
+
+class Wire:
+    """One connection, for one thread at a time."""
+
+    def __init__(self, connection: Any, timeout_s: float | None) -> None:
+        connection.connect()
+        self._connection = connection
+        self._socket: socket.socket = connection._sock
+        self._socket.settimeout(timeout_s)
+        self._unread = bytearray()
+        self._files: list[int] = []
+        self.is_local = self._socket.family == socket.AF_UNIX
+
+    def call(self, *words: Word) -> Any:
+        """Send a command, and read its reply."""
+        self.send([words])
+        return self.reply()
+
+    def send(self, commands: Iterable[Sequence[Word]]) -> None:
+        """Send commands without waiting for their replies."""
+        gathered = bytearray()
+        with _as_redis_errors():
+            for piece in _pieces(commands):
+                is_long = len(piece) >= _GATHER_BYTES
+                if not is_long:
+                    gathered += piece
+                if is_long or len(gathered) >= _GATHER_BYTES:
+                    self._socket.sendall(gathered)
+                    gathered.clear()
+                if is_long:
+                    self._socket.sendall(piece)
+            self._socket.sendall(gathered)
+
+    def reply(self) -> Any:
+        """The next reply: a number, bytes or None. An error is raised."""
+        kind, rest = self._line()
+        if kind == b":":
+            return int(rest)
+        if kind == b"+":
+            return rest
+        if (size := _length(kind, rest)) is None:
+            return None
+        value = bytearray(size)
+        self._fill([memoryview(value)])
+        return value
+
+    def reply_into(self, buffers: Sequence[memoryview]) -> bool:
+        """Receive a string straight into buffers. A null, or another length, leaves them alone."""
+        if (size := _length(*self._line())) is None:
+            return False
+        fits = size == sum(map(len, buffers))
+        self._fill(buffers if fits else [memoryview(bytearray(size))])
+        return fits
+
+    def take_file(self) -> int:
+        """The descriptor that came with the last reply. The caller closes it."""
+        if not self._files:
+            raise OSError("The node's descriptor was lost: this process has too many open files.")
+        return self._files.pop()
+
+    def close(self) -> None:
+        """Close the connection."""
+        while self._files:
+            os.close(self._files.pop())
+        self._connection.disconnect()
+
+    def _line(self) -> tuple[bytes, bytes]:
+        while (end := self._unread.find(b"\r\n")) < 0:
+            with _as_redis_errors():
+                self._unread += self._receive()
+        kind, rest = bytes(self._unread[:1]), bytes(self._unread[1:end])
+        del self._unread[: end + 2]
+        if kind == b"-":
+            raise redis.ResponseError(rest.decode(errors="replace"))
+        return kind, rest
+
+    def _receive(self) -> bytes:
+        if not self.is_local:
+            piece = self._socket.recv(4096)
+        else:
+            # A child process that inherited a draft's descriptor would keep it from being sealed.
+            flags, files = getattr(socket, "MSG_CMSG_CLOEXEC", 0), array.array("i")
+            piece, passed, _, _ = self._socket.recvmsg(4096, socket.CMSG_LEN(files.itemsize), flags)
+            for level, kind, data in passed:
+                if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):
+                    files.frombytes(data)
+            self._files += files
+        if not piece:
+            raise ConnectionResetError("The server has closed it.")
+        return piece
+
+    def _fill(self, buffers: Sequence[memoryview]) -> None:
+        """Receive the bytes of a string, and the end of its line."""
+        with _as_redis_errors():
+            for buffer in buffers:
+                done = min(len(buffer), len(self._unread))
+                buffer[:done] = self._unread[:done]
+                del self._unread[:done]
+                while done < len(buffer):
+                    if not (count := self._socket.recv_into(buffer[done:])):
+                        raise ConnectionResetError("The server has closed it.")
+                    done += count
+        self._line()
+
+
+class Wires:
+    """Connections to one server. Each thread takes its own, so a slow reply holds up no other."""
+
+    def __init__(self, kind: Callable[..., Any], options: dict[str, Any]) -> None:
+        self._kind, self._options = kind, options
+        self._idle: list[Wire] = []
+        self._pid = os.getpid()
+
+    def run(self, talk: Callable[[Wire], T]) -> T:
+        """Have `talk` use a connection. It may be called twice."""
+        if self._pid != os.getpid():
+            self._pid = os.getpid()
+            self.close()
+        if idle := self._take():
+            try:
+                return self._lend(idle, talk)
+            except redis.ConnectionError:
+                # The server may have been started again since the last call.
+                self.close()
+        return self._lend(self._open(self._options.get("socket_timeout")), talk)
+
+    @contextmanager
+    def patient(self) -> Iterator[Wire]:
+        """A new connection without a timeout, which ends with the block."""
+        wire = self._open(None)
+        try:
+            yield wire
+        finally:
+            wire.close()
+
+    def close(self) -> None:
+        """Close the connections that are not in use."""
+        while idle := self._take():
+            idle.close()
+
+    def _open(self, timeout_s: float | None) -> Wire:
+        return Wire(self._kind(**self._options), timeout_s)
+
+    def _take(self) -> Wire | None:
+        try:
+            return self._idle.pop()
+        except IndexError:
+            return None
+
+    def _lend(self, wire: Wire, talk: Callable[[Wire], T]) -> T:
+        try:
+            result = talk(wire)
+        except BaseException:
+            # A reply that comes late would be taken for the next one.
+            wire.close()
+            raise
+        self._idle.append(wire)
+        return result
+
+
+def _pieces(commands: Iterable[Sequence[Word]]) -> Iterator[bytes | memoryview]:
+    for words in commands:
+        yield b"*%d\r\n" % len(words)
+        for word in words:
+            if isinstance(word, str | int):
+                word = str(word).encode()
+            if isinstance(word, bytes):
+                yield b"$%d\r\n%b\r\n" % (len(word), word)
+            else:
+                yield b"$%d\r\n" % sum(map(len, word))
+                yield from word
+                yield b"\r\n"
+
+
+def _length(kind: bytes, rest: bytes) -> int | None:
+    """The length of the string that a line announces. None for the null of either protocol."""
+    if kind == b"_" or (kind, rest) == (b"$", b"-1"):
+        return None
+    if kind != b"$":
+        raise redis.InvalidResponse(f"The server answered {kind + rest!r} in place of a string.")
+    return int(rest)
+
+
+@contextmanager
+def _as_redis_errors() -> Iterator[None]:
+    try:
+        yield
+    except TimeoutError as error:
+        raise redis.TimeoutError(
+            "The server did not answer in time. Raise socket_timeout in its URL."
+        ) from error
+    except OSError as error:
+        raise redis.ConnectionError(f"The connection to the server broke: {error}") from error
