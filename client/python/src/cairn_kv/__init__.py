@@ -3,7 +3,23 @@
 from ._client import Client
 from ._connect import connect
 from ._databases import Difference
+from ._drafts import Draft
+from ._mapping import Artifact, directory
+from ._models import Model, Version, VersionInfo
+from ._safetensors import Place
 from ._server import server
 
-__all__ = ["Client", "Difference", "connect", "server"]
+__all__ = [
+    "Artifact",
+    "Client",
+    "Difference",
+    "Draft",
+    "Model",
+    "Place",
+    "Version",
+    "VersionInfo",
+    "connect",
+    "directory",
+    "server",
+]
 __version__ = "0.1.0"

@@ -1,56 +1,44 @@
-"""A client of redis-py that also stores arrays, and reads them in place."""
+"""A client of redis-py that also stores arrays and models, and reads them in place."""
 
 from __future__ import annotations
 
 import math
 import mmap
-import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-import redis
-
-from ._databases import Databases
-from ._mapping import Mapper, Word
-from ._safetensors import Place, header, places
+from ._artifacts import Artifacts
+from ._mapping import map_file
+from ._models import Model
+from ._safetensors import Place, as_array, as_tensor, encode, places
+from ._wire import Key
 
 if TYPE_CHECKING:
     from numpy.typing import DTypeLike, NDArray
 
-_THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
 
-
-class Client(Databases):
-    """All of `redis.Redis`, snapshots and branches of its database, and arrays.
+class Client(Artifacts):
+    """All of `redis.Redis`, snapshots and branches of its database, arrays, artifacts and models.
 
     On the node's machine all processes that read an array share its memory. Elsewhere, and with
     other servers, each gets a copy.
     """
 
-    _mapper: Mapper | None = None
-    _has_looked = False
+    def model(self, name: str) -> Model:
+        """A named set of files in versions, to publish or to read."""
+        return Model(self, name)
 
-    def put_array(self, key: Word, array: Any, **options: Any) -> None:
+    def put_array(self, key: Key, array: Any, **options: Any) -> None:
         """Store a NumPy array or a PyTorch tensor with its type and shape.
 
         The value is a safetensors file. `options` are those of `set`, such as `ex`.
         """
-        if hasattr(array, "detach"):
-            import torch
-
-            dtype = str(array.dtype).removeprefix("torch.")
-            head = header(dtype, array.shape)
-            flat = array.detach().cpu().resolve_conj().contiguous().reshape(-1)
-            elements = flat.view(torch.uint8).numpy()
-        else:
-            head = header(array.dtype.name, array.shape)
-            little_endian = array.astype(array.dtype.newbyteorder("<"), copy=False)
-            elements = little_endian.ravel().view("uint8")
-        self.set(key, b"".join([head, elements.data]), **options)
+        _, pieces = encode({"array": array})
+        self.set(key, b"".join(pieces), **options)
 
     def array(
         self,
-        key: Word,
+        key: Key,
         dtype: DTypeLike | None = None,
         shape: Sequence[int] | None = None,
         *,
@@ -66,84 +54,34 @@ class Client(Databases):
         value = self._read(key, mmap.ACCESS_READ)
         wanted = None if dtype is None else np.dtype(dtype)
         place = _place(value, key, name, None if wanted is None else wanted.name)
-        elements = value[place.start : place.end]
-        flat = np.frombuffer(elements, place.dtype if wanted is None else wanted)
-        return flat.reshape(place.shape if shape is None else shape)
+        array = as_array(value, place, wanted)
+        return array if shape is None else array.reshape(shape)
 
     def tensor(
         self,
-        key: Word,
+        key: Key,
         dtype: Any = None,
         shape: Sequence[int] | None = None,
         *,
         name: str | None = None,
     ) -> Any:
         """The same as a PyTorch tensor. A write copies the page, so no other reader sees it."""
-        import torch
-
         value = self._read(key, mmap.ACCESS_COPY)
         place = _place(value, key, name, dtype and str(dtype).removeprefix("torch."))
-        elements, dtype = value[place.start : place.end], getattr(torch, place.dtype)
-        if elements.readonly:
-            elements = memoryview(bytearray(elements))
-        flat = torch.frombuffer(elements, dtype=dtype) if elements else torch.empty(0, dtype=dtype)
-        return flat.reshape(place.shape if shape is None else tuple(shape))
+        if value.readonly:
+            value = memoryview(bytearray(value[place.start : place.end]))
+            place = place._replace(start=0, end=len(value))
+        tensor = as_tensor(value, place)
+        return tensor if shape is None else tensor.reshape(tuple(shape))
 
-    def reads_in_place(self) -> bool:
-        """Whether arrays share the node's memory, or are copies."""
-        if not self._has_looked:
-            self._mapper, self._has_looked = self._find_mapper(), True
-        return self._mapper is not None
-
-    def close(self) -> None:
-        """Close all connections. Arrays stay."""
-        if self._mapper is not None:
-            self._mapper.close()
-        super().close()
-
-    def _read(self, key: Word, access: int) -> memoryview:
-        if self.reads_in_place() and self._mapper is not None:
-            try:
-                value = self._mapper.map(key, access)
-            except (FileNotFoundError, ConnectionError, TimeoutError) as error:
-                raise redis.ConnectionError(f"The node's Unix socket: {error}") from error
-        else:
-            copy = self.execute_command("GET", key, NEVER_DECODE=True)  # type: ignore[no-untyped-call]
-            value = None if copy is None else memoryview(copy)
-        if value is None:
-            raise KeyError(key)
-        return value
-
-    def _find_mapper(self) -> Mapper | None:
-        options = self.connection_pool.connection_kwargs
-        # Another machine must not choose the socket that the password goes to.
-        if "path" not in options and options.get("host") not in _THIS_MACHINE:
-            return None
-        try:
-            server: Any = self.info("server")
-        except redis.exceptions.NoPermissionError:
-            # Without INFO only a URL with the socket's path leads there.
-            server = {"unixsocket": options.get("path")}
-        path = server.get("unixsocket") and options.get("path", server["unixsocket"])
-        if not path or not os.access(path, os.W_OK):
-            return None
-        user, password = options.get("username"), options.get("password")
-        if "path" not in options:
-            # A node in a container may name a path at which another node listens here.
-            with redis.Redis(unix_socket_path=path, username=user, password=password) as there:
-                try:
-                    theirs: Any = there.info("server")
-                except redis.RedisError:
-                    return None
-            if theirs["run_id"] != server["run_id"]:
-                return None
-        greetings: list[list[Word]] = [["AUTH", user or "default", password]] if password else []
-        if options.get("db"):
-            greetings.append(["SELECT", str(options["db"])])
-        return Mapper(path, greetings, options.get("socket_timeout"))
+    def _read(self, key: Key, access: int) -> memoryview:
+        if isinstance(found := self._fetch(key), bytes):
+            return memoryview(found)
+        with found:
+            return map_file(found.fileno(), found.size, access)
 
 
-def _place(value: memoryview, key: Word, name: str | None, dtype: str | None) -> Place:
+def _place(value: memoryview, key: Key, name: str | None, dtype: str | None) -> Place:
     """The array that a caller means."""
     found = places(value)
     if found is None:

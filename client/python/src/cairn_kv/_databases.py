@@ -50,7 +50,7 @@ class Databases(redis.Redis):
 
     def snapshots(self) -> list[dict[str, Any]]:
         """Its snapshots, the newest first."""
-        return [_fields(one) for one in self._ask("SNAPSHOTS")]
+        return [fields(one) for one in self._ask("SNAPSHOTS")]
 
     def drop_snapshot(self, name: str) -> None:
         """Delete a snapshot."""
@@ -109,14 +109,14 @@ class Databases(redis.Redis):
 
     def describe(self) -> dict[str, Any]:
         """Its size, last use and rules, and the numbers of its branches."""
-        return _fields(self._ask("INFO"))
+        return fields(self._ask("INFO"))
 
     def databases(self) -> Iterator[dict[str, Any]]:
         """All databases from 16 on and all branches, with size and last use, in no order."""
         cursor = b"0"
         while True:
             cursor, page = self._ask("LIST", cursor, "COUNT", 1000)
-            yield from map(_fields, page)
+            yield from map(fields, page)
             if cursor == b"0":
                 return
 
@@ -128,7 +128,7 @@ def _options(**given: object) -> list[object]:
     return [word for pair in given.items() if pair[1] is not None for word in pair]
 
 
-def _fields(reply: Any) -> dict[str, Any]:
+def fields(reply: Any) -> dict[str, Any]:
     """A map of either protocol, with names as Python writes them."""
     pairs = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=True)
     return {name.decode().replace("-", "_"): _text(value) for name, value in pairs}

@@ -1,88 +1,137 @@
-"""CAIRN.MAP on the Unix socket. redis-py would drop the descriptor that comes with a reply."""
+"""An artifact that a reader holds open. Nothing here talks to a server."""
 
 from __future__ import annotations
 
 import mmap
 import os
-import socket
-import threading
-from collections.abc import Sequence
+import tempfile
+import warnings
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO, Self
 
-import redis
+from . import _pinning
+from ._safetensors import Header, Place, as_array, as_tensor, parse
+from ._wire import Key
 
-Word = str | bytes
+if TYPE_CHECKING:
+    from numpy.typing import NDArray
 
 
-class Mapper:
-    """One connection, which threads share. It is made anew after a fork or a restart."""
+class Artifact:
+    """The bytes that a key held when it was opened. They never change.
 
-    def __init__(self, path: str, greetings: Sequence[Sequence[Word]], timeout_s: float | None):
-        self._path, self._greetings, self._timeout_s = path, greetings, timeout_s
-        self._lock, self._pid = threading.Lock(), os.getpid()
-        self._socket: socket.socket | None = None
+    Arrays and tensors lie on these bytes without a copy, and they outlive `close`.
+    """
 
-    def map(self, key: Word, access: int) -> memoryview | None:
-        """The bytes of a string in place. None if the key does not exist."""
-        if self._pid != os.getpid():
-            self._lock, self._pid = threading.Lock(), os.getpid()
-            self.close()
-        with self._lock:
-            try:
-                reply, files = self._ask(key)
-            except ConnectionError:
-                # The node may have been started again since the last call.
-                reply, files = self._ask(key)
-        try:
-            if not reply.startswith(b":"):
-                return None
-            if not files:
-                raise OSError("The value's descriptor was lost: this process has too many files.")
-            size = int(reply[1:])
-            return memoryview(mmap.mmap(files[0], size, access=access) if size else b"")
-        finally:
-            for file in files:
-                os.close(file)
+    def __init__(self, key: Key, file: BinaryIO, size: int) -> None:
+        self.key, self._file, self.size = key, file, size
+        self._mappings: dict[int, memoryview] = {}
+        self._is_pinned = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @property
+    def buffer(self) -> memoryview:
+        """All bytes, read-only."""
+        return self._mapped(mmap.ACCESS_READ)
+
+    @property
+    def places(self) -> dict[str, Place]:
+        """The type and shape of each array of a safetensors file, by name."""
+        return dict(self._header.places)
+
+    @property
+    def metadata(self) -> dict[str, str]:
+        """The metadata of a safetensors file."""
+        return dict(self._header.metadata)
+
+    def array(self, name: str) -> NDArray[Any]:
+        """One array of a safetensors file, for NumPy. It is read-only."""
+        return as_array(self.buffer, self._header.places[name])
+
+    def tensor(self, name: str) -> Any:
+        """The same for PyTorch. A write copies the page, so no other reader sees it."""
+        place = self._header.places[name]
+        if not self._is_pinned:
+            return as_tensor(self._mapped(mmap.ACCESS_COPY), place)
+        with warnings.catch_warnings():
+            # PyTorch has no read-only tensors. `pin` tells its caller so.
+            warnings.filterwarnings("ignore", "The given buffer is not writable")
+            return as_tensor(self.buffer, place)
+
+    def arrays(self) -> dict[str, NDArray[Any]]:
+        """All arrays by name."""
+        return {name: self.array(name) for name in self._header.places}
+
+    def tensors(self) -> dict[str, Any]:
+        """All tensors by name, as `load_state_dict` takes them."""
+        return {name: self.tensor(name) for name in self._header.places}
+
+    def pin(self) -> None:
+        """Pin the bytes in place: for CUDA where PyTorch finds a GPU, and with mlock elsewhere.
+
+        Arrays and tensors that are taken afterwards lie on the pinned memory. It is read-only, so
+        a write to such a tensor kills the process. The pin ends when the artifact is closed and the
+        last of them is gone.
+        """
+        if self.size and not self._is_pinned:
+            pinned = _pinning.pin(self.fileno(), self.size)
+            self._mappings, self._is_pinned = {mmap.ACCESS_READ: memoryview(pinned)}, True
+
+    def fileno(self) -> int:
+        """The file's descriptor. The path /proc/self/fd/N opens it anew."""
+        return self._file.fileno()
 
     def close(self) -> None:
-        """Close the connection. Mapped values stay."""
-        if self._socket is not None:
-            self._socket.close()
-            self._socket = None
+        """Let go of the file. Its memory is free when its key and the last array are gone too."""
+        self._mappings = {}
+        self._file.close()
 
-    def _ask(self, key: Word) -> tuple[bytes, list[int]]:
-        is_usable = False
-        try:
-            if self._socket is None:
-                self._socket = socket.socket(socket.AF_UNIX)
-                self._socket.settimeout(self._timeout_s)
-                self._socket.connect(self._path)
-                for words in self._greetings:
-                    _check(_call(self._socket, words)[0])
-            reply, files = _call(self._socket, ["CAIRN.MAP", key])
-            is_usable = True
-        finally:
-            # A reply that comes late would be taken for the next one.
-            if not is_usable:
-                self.close()
-        return _check(reply), files
+    @cached_property
+    def _header(self) -> Header:
+        return parse(self.buffer, self.key)
+
+    def _mapped(self, access: int) -> memoryview:
+        if access not in self._mappings:
+            self._mappings[access] = map_file(self.fileno(), self.size, access)
+        # A caller may release its view.
+        return self._mappings[access][:]
 
 
-def _call(connection: socket.socket, words: Sequence[Word]) -> tuple[bytes, list[int]]:
-    """Send a command whose reply is one line."""
-    parts = [word.encode() if isinstance(word, str) else word for word in words]
-    bulks = b"".join(b"$%d\r\n%b\r\n" % (len(part), part) for part in parts)
-    connection.sendall(b"*%d\r\n%b" % (len(parts), bulks))
-    reply, files = b"", []
-    while not reply.endswith(b"\r\n"):
-        piece, passed, _, _ = socket.recv_fds(connection, 1024, 1)
-        if not piece:
-            raise ConnectionResetError("The node has closed the connection.")
-        reply += piece
-        files += passed
-    return reply, files
+def map_file(file: int, size: int, access: int) -> memoryview:
+    """A file's bytes in place. The mapping ends with its last view."""
+    if not size:
+        return memoryview(b"" if access == mmap.ACCESS_READ else bytearray())
+    return memoryview(mmap.mmap(file, size, access=access))
 
 
-def _check(reply: bytes) -> bytes:
-    if reply.startswith(b"-"):
-        raise redis.ResponseError(reply[1:-2].decode(errors="replace"))
-    return reply
+def check_file_name(name: str) -> None:
+    """Refuse a name that would lead out of a directory."""
+    if "\0" in name or any(part in ("", ".", "..") for part in name.split("/")):
+        raise ValueError(f"{name!r} cannot name a file. Give a relative path without . and ..")
+
+
+@contextmanager
+def directory(files: Mapping[str, Artifact]) -> Iterator[Path]:
+    """A temporary directory in which artifacts stand under file names, for any loader.
+
+    The files are links to this process's descriptors, so nothing is copied. Other processes of the
+    same user can read them too. This needs Linux.
+    """
+    with ExitStack() as stack:
+        root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cairn-")))
+        for name, artifact in files.items():
+            check_file_name(name)
+            # The number of a closed artifact's descriptor would soon name another file.
+            file = os.dup(artifact.fileno())
+            stack.callback(os.close, file)
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
+            (root / name).symlink_to(f"/proc/{os.getpid()}/fd/{file}")
+        yield root

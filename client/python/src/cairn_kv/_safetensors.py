@@ -1,32 +1,46 @@
-"""Values that say what they hold: the safetensors format, read and written without a copy."""
+"""Values that say what they hold: the safetensors format, read and written without a copy.
+
+The rules are those of the format's README in huggingface/safetensors.
+"""
 
 from __future__ import annotations
 
 import json
 import math
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-# The format's name for each type, its name in NumPy and PyTorch, and its bytes.
+if TYPE_CHECKING:
+    from numpy.typing import NDArray
+
+# The format's name for each type, its name in NumPy and PyTorch, and its bits. Neither library has
+# the types below a byte, so those are only listed.
 _TYPES = {
-    "BOOL": ("bool", 1),
-    "U8": ("uint8", 1),
-    "I8": ("int8", 1),
-    "F8_E4M3": ("float8_e4m3fn", 1),
-    "F8_E5M2": ("float8_e5m2", 1),
-    "U16": ("uint16", 2),
-    "I16": ("int16", 2),
-    "F16": ("float16", 2),
-    "BF16": ("bfloat16", 2),
-    "U32": ("uint32", 4),
-    "I32": ("int32", 4),
-    "F32": ("float32", 4),
-    "U64": ("uint64", 8),
-    "I64": ("int64", 8),
-    "F64": ("float64", 8),
-    "C64": ("complex64", 8),
+    "F4": ("float4_e2m1", 4),
+    "F6_E2M3": ("float6_e2m3", 6),
+    "F6_E3M2": ("float6_e3m2", 6),
+    "BOOL": ("bool", 8),
+    "U8": ("uint8", 8),
+    "I8": ("int8", 8),
+    "F8_E4M3": ("float8_e4m3fn", 8),
+    "F8_E4M3FNUZ": ("float8_e4m3fnuz", 8),
+    "F8_E5M2": ("float8_e5m2", 8),
+    "F8_E5M2FNUZ": ("float8_e5m2fnuz", 8),
+    "F8_E8M0": ("float8_e8m0fnu", 8),
+    "U16": ("uint16", 16),
+    "I16": ("int16", 16),
+    "F16": ("float16", 16),
+    "BF16": ("bfloat16", 16),
+    "U32": ("uint32", 32),
+    "I32": ("int32", 32),
+    "F32": ("float32", 32),
+    "U64": ("uint64", 64),
+    "I64": ("int64", 64),
+    "F64": ("float64", 64),
+    "C64": ("complex64", 64),
 }
-_CODES = {name: code for code, (name, _) in _TYPES.items()}
+_CODES = {name: code for code, (name, bits) in _TYPES.items() if bits >= 8}
+_METADATA = "__metadata__"
 # The format's own limit.
 _HEADER_BYTES_MAX = 100_000_000
 # Vector instructions want their data at such a multiple.
@@ -34,7 +48,7 @@ _ALIGNMENT = 64
 
 
 class Place(NamedTuple):
-    """An array within a value."""
+    """An array within a value: its type, its shape, and where its bytes begin and end."""
 
     dtype: str
     shape: tuple[int, ...]
@@ -42,32 +56,149 @@ class Place(NamedTuple):
     end: int
 
 
-def header(dtype: str, shape: Sequence[int]) -> bytes:
-    """The bytes that stand before the elements of one array."""
-    if dtype not in _CODES:
-        raise TypeError(f"An array of {dtype} cannot be stored. These can: {', '.join(_CODES)}.")
-    size = math.prod(shape) * _TYPES[_CODES[dtype]][1]
-    about = {"dtype": _CODES[dtype], "shape": list(shape), "data_offsets": [0, size]}
-    text = json.dumps({"array": about}, separators=(",", ":")).encode()
+class Header(NamedTuple):
+    places: dict[str, Place]
+    metadata: dict[str, str]
+
+
+def encode(
+    arrays: Mapping[str, Any], metadata: Mapping[str, str] | None = None
+) -> tuple[int, Iterator[memoryview]]:
+    """The size of a file with these arrays or tensors, and its bytes.
+
+    The pieces are made one by one, so only one tensor at a time has a copy outside of its GPU.
+    """
+    if _METADATA in arrays or not all(isinstance(name, str) for name in arrays):
+        raise ValueError(f"An array's name must be a string other than {_METADATA}.")
+    if metadata is not None and not _is_text(dict(metadata)):
+        raise TypeError("Metadata may hold only strings. Convert its names and values with str().")
+    codes = {name: _code(array) for name, array in arrays.items()}
+    # The format allows no gaps. With the widest types first each array is aligned to its type.
+    names = sorted(arrays, key=lambda name: (-_TYPES[codes[name]][1], name))
+    about: dict[str, Any] = {} if metadata is None else {_METADATA: dict(metadata)}
+    end = 0
+    for name in names:
+        code, shape = codes[name], list(arrays[name].shape)
+        start, end = end, end + math.prod(shape) * _TYPES[code][1] // 8
+        about[name] = {"dtype": code, "shape": shape, "data_offsets": [start, end]}
+    text = json.dumps(about, separators=(",", ":")).encode()
     text += b" " * (-(8 + len(text)) % _ALIGNMENT)
-    return len(text).to_bytes(8, "little") + text
+
+    def pieces() -> Iterator[memoryview]:
+        yield memoryview(len(text).to_bytes(8, "little") + text)
+        yield from (_elements(arrays[name]) for name in names)
+
+    return 8 + len(text) + end, pieces()
+
+
+def parse(value: memoryview, source: object) -> Header:
+    """The header of a whole file. The ValueError names `source` and the rule that it breaks."""
+    try:
+        return _parse(value)
+    except (ValueError, RecursionError) as error:
+        raise ValueError(f"{source!r} is no valid safetensors file: {error}.") from None
 
 
 def places(value: memoryview) -> dict[str, Place] | None:
     """The arrays of a value by name. None if it is not in this format."""
-    start = 8 + int.from_bytes(value[:8], "little")
-    if bytes(value[8:9]) != b"{" or start > min(len(value), _HEADER_BYTES_MAX):
-        return None
-    found = {}
     try:
-        for name, about in json.loads(bytes(value[8:start])).items():
-            if name != "__metadata__":
-                (dtype, size), (first, last) = _TYPES[about["dtype"]], about["data_offsets"]
-                place = Place(dtype, tuple(about["shape"]), start + first, start + last)
-                if first < 0 or last - first != math.prod(place.shape) * size:
-                    return None
-                found[name] = place
-    except (ValueError, KeyError, TypeError, RecursionError):
+        return _parse(value).places
+    except (ValueError, RecursionError):
         return None
-    is_whole = max((place.end for place in found.values()), default=start) == len(value)
-    return found if is_whole else None
+
+
+def as_array(value: memoryview, place: Place, dtype: Any = None) -> NDArray[Any]:
+    """A NumPy array on a value's own memory."""
+    import numpy as np
+
+    try:
+        dtype = np.dtype(place.dtype if dtype is None else dtype)
+    except TypeError:
+        raise _no_such_type("NumPy", place) from None
+    return np.frombuffer(value[place.start : place.end], dtype).reshape(place.shape)
+
+
+def as_tensor(value: memoryview, place: Place) -> Any:
+    """A PyTorch tensor on a value's own memory."""
+    import torch
+
+    elements, dtype = value[place.start : place.end], getattr(torch, place.dtype, None)
+    if dtype is None:
+        raise _no_such_type("PyTorch", place)
+    flat = torch.frombuffer(elements, dtype=dtype) if elements else torch.empty(0, dtype=dtype)
+    return flat.reshape(place.shape)
+
+
+def _no_such_type(library: str, place: Place) -> TypeError:
+    return TypeError(
+        f"{library} has no type {place.dtype}. Use a library that has it, or take the bytes "
+        f"{place.start} to {place.end} of artifact(key).buffer."
+    )
+
+
+def _code(array: Any) -> str:
+    name = str(array.dtype).removeprefix("torch.") if _is_tensor(array) else array.dtype.name
+    if name not in _CODES:
+        raise TypeError(f"An array of {name} cannot be stored. These can: {', '.join(_CODES)}.")
+    return _CODES[name]
+
+
+def _is_tensor(array: Any) -> bool:
+    return hasattr(array, "detach")
+
+
+def _elements(array: Any) -> memoryview:
+    if _is_tensor(array):
+        import torch
+
+        flat = array.detach().cpu().resolve_conj().contiguous().reshape(-1)
+        return memoryview(flat.view(torch.uint8).numpy() if flat.numel() else b"")
+    little_endian = array.astype(array.dtype.newbyteorder("<"), copy=False)
+    return memoryview(little_endian.ravel().view("uint8"))
+
+
+def _parse(value: memoryview) -> Header:
+    length = int.from_bytes(value[:8], "little")
+    if bytes(value[8:9]) != b"{":
+        raise ValueError("its header does not begin with {")
+    if length > min(len(value) - 8, _HEADER_BYTES_MAX):
+        raise ValueError(f"a header of {length} bytes is too long")
+    end = start = 8 + length
+    entries = json.loads(str(value[8:start], "utf-8"), object_pairs_hook=_unique)
+    metadata = entries.pop(_METADATA, None)
+    if metadata is not None and not _is_text(metadata):
+        raise ValueError("its metadata are not all strings")
+    found = {name: _place(name, about, start) for name, about in entries.items()}
+    for name in sorted(found, key=lambda name: found[name][2:]):
+        if found[name].start != end:
+            raise ValueError(f"{name!r} overlaps the array before it, or leaves a gap")
+        end = found[name].end
+    if end != len(value):
+        raise ValueError(f"it has {len(value)} bytes, and its header describes {end}")
+    return Header(found, metadata or {})
+
+
+def _place(name: str, about: Any, start: int) -> Place:
+    match about:
+        case {"dtype": str(code), "shape": list(shape), "data_offsets": [first, last]} if all(
+            type(number) is int and number >= 0 for number in (*shape, first, last)
+        ):
+            if code not in _TYPES:
+                raise ValueError(f"{name!r} has the unknown type {code}")
+            dtype, bits = _TYPES[code]
+            if (last - first) * 8 != math.prod(shape) * bits:
+                raise ValueError(f"the shape of {name!r} does not fit its {last - first} bytes")
+            return Place(dtype, tuple(shape), start + first, start + last)
+    raise ValueError(f"{name!r} lacks a proper dtype, shape or data_offsets")
+
+
+def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    if len(entries := dict(pairs)) < len(pairs):
+        raise ValueError("a name stands twice in its header")
+    return entries
+
+
+def _is_text(metadata: Any) -> bool:
+    return isinstance(metadata, dict) and all(
+        isinstance(text, str) for pair in metadata.items() for text in pair
+    )

@@ -1,0 +1,245 @@
+"""Artifacts: files of any size that are written once, and read in place on the node's machine."""
+
+from __future__ import annotations
+
+import mmap
+import os
+import stat
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import cached_property, partial
+from typing import Any, BinaryIO, Literal
+
+import redis
+
+from ._databases import Databases, fields
+from ._drafts import PIECE_BYTES, Draft
+from ._mapping import Artifact, map_file
+from ._safetensors import encode, parse
+from ._wire import Key, Wire, Wires
+
+FilePath = str | os.PathLike[str]
+Adoption = Literal["adopted", "copied", "exists"]
+
+_THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
+_READ_BYTES = 16 << 20
+_DOWNLOADS_MAX = 3
+# TYPE answers text or bytes, as the client was told.
+_ARTIFACT_OR_GONE = ("artifact", b"artifact", "none", b"none")
+
+
+class Artifacts(Databases):
+    """The methods of a client that are about artifacts.
+
+    A write returns when a majority of the nodes has the bytes, and has no timeout. With `nx` it
+    leaves a key that exists alone. It is not repeated when its connection breaks.
+    """
+
+    def put_artifact(self, key: Key, data: Any, *, nx: bool = False) -> bool:
+        """Store bytes, or any contiguous buffer. False if `nx` kept them out."""
+        view = memoryview(data)
+        return self._put(key, view.nbytes, [view.cast("B")] if view.nbytes else [], nx)
+
+    def put_safetensors(
+        self,
+        key: Key,
+        arrays: Mapping[str, Any],
+        *,
+        metadata: Mapping[str, str] | None = None,
+        nx: bool = False,
+    ) -> bool:
+        """Store NumPy arrays or PyTorch tensors as one safetensors file."""
+        return self._put(key, *encode(arrays, metadata), nx)
+
+    def put_file(self, key: Key, path: FilePath, *, nx: bool = False) -> bool:
+        """Store a copy of a file. A file named *.safetensors must keep that format's rules."""
+        check_file(path)
+        with open(path, "rb") as file:
+            pieces = (memoryview(piece) for piece in iter(partial(file.read, PIECE_BYTES), b""))
+            return self._put(key, os.fstat(file.fileno()).st_size, pieces, nx)
+
+    def adopt_file(
+        self, key: Key, path: FilePath, *, copy: bool = True, nx: bool = False
+    ) -> Adoption:
+        """Hand a file to the node without a copy. After "adopted" it is gone from its path.
+
+        The file and this process must belong to the node's user, and the file must lie on the file
+        system of the node's directory. Any other file is "copied" and stays. With `copy=False` that
+        is an error which begins with NOADOPT. "exists" says that `nx` kept the file out.
+        """
+        check_file(path)
+        try:
+            return "adopted" if self._adopt(key, path, nx) else "exists"
+        except redis.ResponseError as error:
+            if not (copy and str(error).startswith("NOADOPT")):
+                raise
+        return "copied" if self.put_file(key, path, nx=nx) else "exists"
+
+    @contextmanager
+    def write_artifact(self, key: Key, size: int) -> Iterator[Draft]:
+        """Fill an artifact in place, through the draft's `buffer`.
+
+        The key gets it at the end of the block. An exception leaves the key as it was.
+        """
+        with self._draft(key, size) as draft:
+            yield draft
+            draft._seal(nx=False)
+
+    def artifact(self, key: Key) -> Artifact:
+        """Open an artifact or a string: in place on the node's machine, and elsewhere as a copy."""
+        if isinstance(found := self._fetch(key), Artifact):
+            return found
+        copy = Artifact(key, _memory_file(len(found)), len(found))
+        map_file(copy.fileno(), copy.size, mmap.ACCESS_WRITE)[:] = found
+        return copy
+
+    def stat_artifact(self, key: Key) -> dict[str, Any] | None:
+        """An artifact's `id`, `bytes`, `crc32c`, and its `tier` on this node. None without key."""
+        reply = self.execute_command("CAIRN.STAT", key, NEVER_DECODE=True)  # type: ignore[no-untyped-call]
+        return None if reply is None else fields(reply)
+
+    def reads_in_place(self) -> bool:
+        """Whether arrays and artifacts share the node's memory, or are copies."""
+        return self._local is not None
+
+    def close(self) -> None:
+        """Close all connections. Arrays and open artifacts stay."""
+        for name in ("_local", "_remote"):
+            if (wires := vars(self).get(name)) is not None:
+                wires.close()
+        super().close()
+
+    def _put(self, key: Key, size: int, pieces: Iterable[memoryview], nx: bool) -> bool:
+        with self._draft(key, size) as draft:
+            offset = 0
+            for piece in pieces:
+                draft._write(offset, piece[: size - offset])
+                if (offset := offset + len(piece)) > size:
+                    break
+            if offset != size:
+                raise OSError(f"The source of {key!r} changed its size. Put it when it is whole.")
+            return draft._seal(nx)
+
+    @contextmanager
+    def _draft(self, key: Key, size: int) -> Iterator[Draft]:
+        with (self._local or self._remote).patient() as wire:
+            draft = Draft(wire, key, size)
+            try:
+                yield draft
+            finally:
+                draft._close()
+
+    def _adopt(self, key: Key, path: FilePath, nx: bool) -> bool:
+        if self._local is None:
+            raise redis.ResponseError(
+                "NOADOPT This client does not reach the node's Unix socket. Run it on the node's "
+                "machine as the node's user, or allow a copy."
+            )
+        # The node has another working directory.
+        whole = os.fsencode(os.path.join(os.getcwd(), path))
+        with self._local.patient() as wire:
+            return wire.call("CAIRN.ADOPT", key, whole, *(["NX"] if nx else [])) is not None
+
+    def _fetch(self, key: Key) -> Artifact | bytes:
+        """A key's bytes. A string that crosses TCP needs no file."""
+        found = self._local.run(partial(_map, key)) if self._local else self._get(key)
+        if found is None:
+            raise KeyError(key)
+        return found
+
+    def _get(self, key: Key) -> Artifact | bytes | None:
+        try:
+            value: bytes | None = self.execute_command("GET", key, NEVER_DECODE=True)  # type: ignore[no-untyped-call]
+        except redis.ResponseError as error:
+            if not str(error).startswith("WRONGTYPE") or self.type(key) not in _ARTIFACT_OR_GONE:
+                raise
+        else:
+            return value
+        for _ in range(_DOWNLOADS_MAX):
+            if (about := self.stat_artifact(key)) is None:
+                return None
+            if copy := self._download(key, about["id"], about["bytes"]):
+                return copy
+        raise redis.ResponseError(
+            f"CHANGED {key!r} was replaced during each of {_DOWNLOADS_MAX} downloads. Give each "
+            "version a key of its own, as model() does."
+        )
+
+    def _download(self, key: Key, identity: str, size: int) -> Artifact | None:
+        """A copy of one artifact. None if the key has lost it meanwhile."""
+
+        def read(offset: int, wire: Wire) -> bool:
+            wire.send([["CAIRN.READ", key, offset, _READ_BYTES, "ID", identity]])
+            return wire.reply_into([copy[offset : offset + _READ_BYTES]])
+
+        file, is_whole = _memory_file(size), False
+        try:
+            copy = map_file(file.fileno(), size, mmap.ACCESS_WRITE)
+            offsets = range(0, size, _READ_BYTES)
+            is_whole = all(self._remote.run(partial(read, offset)) for offset in offsets)
+        except redis.ResponseError as error:
+            if not str(error).startswith("CHANGED"):
+                raise
+        finally:
+            if not is_whole:
+                file.close()
+        return Artifact(key, file, size) if is_whole else None
+
+    @cached_property
+    def _remote(self) -> Wires:
+        return Wires(self.connection_pool.connection_class, self.connection_pool.connection_kwargs)
+
+    @cached_property
+    def _local(self) -> Wires | None:
+        """Connections to the node's Unix socket, if this process can reach it."""
+        options = self.connection_pool.connection_kwargs
+        # Another machine must not choose the socket that the password goes to.
+        if "path" not in options and options.get("host") not in _THIS_MACHINE:
+            return None
+        try:
+            server: Any = self.info("server")
+        except redis.exceptions.NoPermissionError:
+            # Without INFO only a URL with the socket's path leads there.
+            server = {"unixsocket": options.get("path")}
+        path = server.get("unixsocket") and options.get("path", server["unixsocket"])
+        if not path or not os.access(path, os.W_OK):
+            return None
+        user, password = options.get("username"), options.get("password")
+        if "path" not in options:
+            # A node in a container may name a path at which another node listens here.
+            with redis.Redis(unix_socket_path=path, username=user, password=password) as there:
+                try:
+                    theirs: Any = there.info("server")
+                except redis.RedisError:
+                    return None
+            if theirs["run_id"] != server["run_id"]:
+                return None
+        same = {name: options.get(name) for name in ("username", "password", "socket_timeout")}
+        return Wires(redis.UnixDomainSocketConnection, {"path": path, "db": self.number, **same})
+
+
+def check_file(path: FilePath, name: str = "") -> None:
+    """Refuse a path that is no plain file, and a safetensors file that breaks the rules."""
+    about = os.stat(path)
+    if not stat.S_ISREG(about.st_mode):
+        raise ValueError(f"{os.fspath(path)!r} is no plain file. Give the path of one.")
+    if any(one.endswith(".safetensors") for one in (os.fspath(path), name)):
+        with open(path, "rb") as file:
+            parse(map_file(file.fileno(), about.st_size, mmap.ACCESS_READ), os.fspath(path))
+
+
+def _map(key: Key, wire: Wire) -> Artifact | None:
+    if (size := wire.call("CAIRN.MAP", key)) is None:
+        return None
+    return Artifact(key, os.fdopen(wire.take_file(), "rb", buffering=0), size)
+
+
+def _memory_file(size: int) -> BinaryIO:
+    """A file without a name. A copy lies in one, so that it serves all that the original does."""
+    if hasattr(os, "memfd_create"):
+        file = os.fdopen(os.memfd_create("cairn"), "r+b", buffering=0)
+    else:
+        file = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115
+    file.truncate(size)
+    return file
