@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Iterator, Mapping
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ _METADATA = "__metadata__"
 _HEADER_BYTES_MAX = 100_000_000
 # Vector instructions want their data at such a multiple.
 _ALIGNMENT = 64
+_SHORT_BYTES = 1024
 
 
 class Place(NamedTuple):
@@ -163,8 +165,13 @@ def _parse(value: memoryview) -> Header:
         raise ValueError("its header does not begin with {")
     if length > min(len(value) - 8, _HEADER_BYTES_MAX):
         raise ValueError(f"a header of {length} bytes is too long")
-    end = start = 8 + length
-    entries = json.loads(str(value[8:start], "utf-8"), object_pairs_hook=_unique)
+    read = _read_short if length <= _SHORT_BYTES else _read
+    return read(bytes(value[8 : 8 + length]), len(value))
+
+
+def _read(text: bytes, size: int) -> Header:
+    end = start = 8 + len(text)
+    entries = json.loads(text.decode(), object_pairs_hook=_unique)
     metadata = entries.pop(_METADATA, None)
     if metadata is not None and not _is_text(metadata):
         raise ValueError("its metadata are not all strings")
@@ -173,9 +180,13 @@ def _parse(value: memoryview) -> Header:
         if found[name].start != end:
             raise ValueError(f"{name!r} overlaps the array before it, or leaves a gap")
         end = found[name].end
-    if end != len(value):
-        raise ValueError(f"it has {len(value)} bytes, and its header describes {end}")
+    if end != size:
+        raise ValueError(f"it has {size} bytes, and its header describes {end}")
     return Header(found, metadata or {})
+
+
+# Checking a header would take a good part of the time in which an array is mapped.
+_read_short = lru_cache(maxsize=256)(_read)
 
 
 def _place(name: str, about: Any, start: int) -> Place:

@@ -45,7 +45,7 @@ class Wire:
     def send(self, commands: Iterable[Sequence[Word]]) -> None:
         """Send commands without waiting for their replies."""
         gathered = bytearray()
-        with _as_redis_errors():
+        with _RedisErrors():
             for piece in _pieces(commands):
                 is_long = len(piece) >= _GATHER_BYTES
                 if not is_long:
@@ -92,7 +92,7 @@ class Wire:
 
     def _line(self) -> tuple[bytes, bytes]:
         while (end := self._unread.find(b"\r\n")) < 0:
-            with _as_redis_errors():
+            with _RedisErrors():
                 self._unread += self._receive()
         kind, rest = bytes(self._unread[:1]), bytes(self._unread[1:end])
         del self._unread[: end + 2]
@@ -117,7 +117,7 @@ class Wire:
 
     def _fill(self, buffers: Sequence[memoryview]) -> None:
         """Receive the bytes of a string, and the end of its line."""
-        with _as_redis_errors():
+        with _RedisErrors():
             for buffer in buffers:
                 done = min(len(buffer), len(self._unread))
                 buffer[:done] = self._unread[:done]
@@ -207,13 +207,16 @@ def _length(kind: bytes, rest: bytes) -> int | None:
     return int(rest)
 
 
-@contextmanager
-def _as_redis_errors() -> Iterator[None]:
-    try:
-        yield
-    except TimeoutError as error:
-        raise redis.TimeoutError(
-            "The server did not answer in time. Raise socket_timeout in its URL."
-        ) from error
-    except OSError as error:
-        raise redis.ConnectionError(f"The connection to the server broke: {error}") from error
+class _RedisErrors:
+    """Turns a socket's errors into those that users of redis-py expect."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        if isinstance(error, TimeoutError):
+            raise redis.TimeoutError(
+                "The server did not answer in time. Raise socket_timeout in its URL."
+            ) from error
+        if isinstance(error, OSError):
+            raise redis.ConnectionError(f"The connection to the server broke: {error}") from error
