@@ -32,6 +32,40 @@ def url(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
             yield found
 
 
+@pytest.fixture(scope="session")
+def near_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """A Cairn whose clients read in place."""
+    with cairn_kv.server(tmp_path_factory.mktemp("near"), options=["--memory", "512mb"]) as found:
+        yield found
+
+
+@pytest.fixture(scope="session")
+def far_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """A Cairn that has only TCP, as on another machine."""
+    options = ["--memory", "512mb", "--unixsocket", "no"]
+    with cairn_kv.server(tmp_path_factory.mktemp("far"), options=options) as found:
+        yield found
+
+
+@pytest.fixture
+def near(near_url: str) -> Iterator[cairn_kv.Client]:
+    with cairn_kv.connect(near_url) as client:
+        assert client.reads_in_place()
+        yield client
+
+
+@pytest.fixture
+def far(far_url: str) -> Iterator[cairn_kv.Client]:
+    with cairn_kv.connect(far_url + "/3") as client:
+        assert not client.reads_in_place()
+        yield client
+
+
+@pytest.fixture(params=["near", "far"])
+def client(request: pytest.FixtureRequest) -> Any:
+    return request.getfixturevalue(request.param)
+
+
 @pytest.fixture
 def prefix() -> str:
     return f"test-{uuid4().hex}"

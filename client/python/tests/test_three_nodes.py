@@ -13,10 +13,12 @@ from pathlib import Path
 import pytest
 import redis
 
+import cairn_kv
 from cairn_kv.langgraph import AsyncCairnSaver
 
 from .conftest import until
 from .test_conformance import passed
+from .test_models import published, read
 
 
 @pytest.fixture
@@ -67,3 +69,12 @@ def test_the_agent_with_branches_outlives_the_leader(nodes: list[str]) -> None:
         os.kill(leader["process_id"], signal.SIGKILL)
         assert agent.stdout.read() == "two ways are worth [33, 44]\nkept ['stove', 'tent']\n"
     assert agent.returncode == 0
+
+
+def test_a_model_from_one_node_is_read_on_all(nodes: list[str]) -> None:
+    clients = [cairn_kv.connect(url) for url in nodes]
+    for number, client in enumerate(clients):
+        model = published(client, f"model-{number}", 2)
+        assert [read(other.model(model.name)) for other in clients] == [2, 2, 2]
+        model.rollback()
+        assert [read(other.model(model.name)) for other in clients] == [1, 1, 1]

@@ -95,7 +95,7 @@ class Artifacts(Databases):
         return copy
 
     def stat_artifact(self, key: Key) -> dict[str, Any] | None:
-        """An artifact's `id`, `bytes`, `crc32c`, and its `tier` on this node. None without key."""
+        """An artifact's `id`, `bytes`, `crc32`, and its `tier` on this node. None without key."""
         reply = self.execute_command("CAIRN.STAT", key, NEVER_DECODE=True)  # type: ignore[no-untyped-call]
         return None if reply is None else fields(reply)
 
