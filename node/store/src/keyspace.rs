@@ -3,6 +3,7 @@
 //! Everything here hangs under one root block. A writer owns the path from the root before it
 //! changes a leaf; a reader needs only the root's offset.
 
+pub use cold::Lookup;
 pub use db::Db;
 pub use differences::EachDifference;
 pub(crate) use dropped::{Piece, Pile, kind_of, since_of};
@@ -11,6 +12,7 @@ pub(crate) use expiry::Deadlines;
 pub(crate) use fields::{OF_FIELDS, deadlines_of_fields, due_fields, first_of_fields};
 pub(crate) use walk::slot_id;
 
+mod cold;
 mod db;
 mod differences;
 mod dropped;

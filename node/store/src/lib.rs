@@ -52,7 +52,7 @@ pub use databases::{Facts, Role, Rules, TableSums};
 pub use error::{Corrupt, Result, StoreError};
 pub use evacuate::{Evacuated, Evacuation, Progress};
 pub use keyspace::{
-    CURSOR_HASH_BITS, Change, Db, Deadline, EachChange, EachDifference, Key, View, Ways,
+    CURSOR_HASH_BITS, Change, Db, Deadline, EachChange, EachDifference, Key, Lookup, View, Ways,
 };
 pub use limit::{limit_within, pool_bytes};
 pub use list::Sought;

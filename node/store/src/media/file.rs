@@ -4,6 +4,7 @@ use super::calls::{allocate, exists, uninterrupted};
 use super::large_pages::{self, LARGE_PAGE};
 use super::lines::{self, Asked, WriteBack};
 use super::map::{Map, Sharing, grants_map_sync};
+use super::page_cache::{PageCache, Seen};
 use super::{Dax, Media, Medium};
 use crate::error::{Corrupt, Result, StoreError};
 use crate::layout::pool::PAGE;
@@ -26,6 +27,7 @@ pub struct FileMedia {
     /// How often the file was cut here.
     cuts: AtomicU64,
     kind: Kind,
+    seen: Seen,
 }
 
 /// What a file's pages are.
@@ -115,7 +117,8 @@ impl FileMedia {
             .map_err(|e| no_addresses(path, reserved, e))?;
         let path = path.to_path_buf();
         let (len_now, mapped, cuts) = <(AtomicU64, AtomicU64, AtomicU64)>::default();
-        let media = FileMedia { file, path, map, sharing, len: len_now, mapped, cuts, kind };
+        let seen = Seen::default();
+        let media = FileMedia { file, path, map, sharing, len: len_now, mapped, cuts, kind, seen };
         // Only whole pages are mapped; the pool itself refuses a file that is cut short.
         media.map_upto(len / PAGE * PAGE)?;
         Ok(media)
@@ -344,6 +347,12 @@ unsafe impl Media for FileMedia {
 
     fn warm(&self, offset: u64, len: u64) {
         self.populate(offset, len);
+    }
+
+    fn page_cache(&self) -> Option<PageCache<'_>> {
+        let FileMedia { file, map, seen, .. } = self;
+        let is_cached = self.kind == Kind::File && self.sharing == Sharing::Shared;
+        is_cached.then(|| PageCache { file, map, seen, len_bytes: self.len() })
     }
 
     fn enlarge_pages(&self, offset: u64, len: u64) {

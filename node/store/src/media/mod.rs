@@ -6,7 +6,7 @@
 //!
 //! * [`FileMedia`]: files. * [`DeviceMedia`]: devdax. * [`HeapMedia`], [`CrashMedia`]: for tests.
 //! * `map`: addresses and what is mapped there. * `lines`: cache lines and how to write them back.
-//! * `calls`: system calls that signals interrupt.
+//! * `calls`: system calls that signals interrupt. * [`PageCache`]: which pages of a file on a disk are in memory.
 
 mod cached;
 mod calls;
@@ -17,6 +17,7 @@ mod heap;
 mod large_pages;
 pub(crate) mod lines;
 pub(crate) mod map;
+mod page_cache;
 mod sigbus;
 mod trace;
 mod writers;
@@ -30,6 +31,7 @@ pub use file::FileMedia;
 pub(crate) use file::free_bytes_in;
 use file::kind_in;
 pub use heap::HeapMedia;
+pub use page_cache::PageCache;
 pub use sigbus::EXIT_CODE as MEDIUM_FAILED_EXIT_CODE;
 pub use trace::{Event, Lost, Pages, Persist, Replay, Site, Trace};
 pub use writers::has_writers;
@@ -185,6 +187,10 @@ pub unsafe trait Media: Send + Sync {
     fn warm(&self, offset: u64, len: u64) {
         let _ = (offset, len);
     }
+    /// The cache through which it is read, when it lies on a disk.
+    fn page_cache(&self) -> Option<PageCache<'_>> {
+        None
+    }
     /// How it is reached, when it is DAX.
     fn dax(&self) -> Option<Dax> {
         None
@@ -259,6 +265,10 @@ unsafe impl<M: Media + ?Sized> Media for std::sync::Arc<M> {
 
     fn enlarge_pages(&self, offset: u64, len: u64) {
         (**self).enlarge_pages(offset, len);
+    }
+
+    fn page_cache(&self) -> Option<PageCache<'_>> {
+        (**self).page_cache()
     }
 
     fn path(&self) -> Option<&Path> {

@@ -6,10 +6,12 @@
 //! leaf becomes a directory of its own. A leaf entry carries 16 bits of its key's hash, taken from
 //! a window that moves with depth, so that splitting seldom needs the key itself.
 
+mod guarded;
 #[cfg(test)]
 mod tests;
 mod walk;
 
+pub(crate) use guarded::reach;
 pub use walk::{Node, Position, node, visit_from};
 pub(crate) use walk::{entries, leaf_at, unshared_leaf_at};
 

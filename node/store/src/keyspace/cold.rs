@@ -1,0 +1,100 @@
+//! Finds out which pages a lookup lacks, without waiting for any of them.
+//!
+//! A lookup goes as far as its pages are in memory, and names the next ones. The caller fetches those of many lookups
+//! together, and asks again. Each time begins at the root, so the pool may change in between.
+
+use super::{Db, View};
+use crate::alloc::Alloc;
+use crate::blob::{Record, Type, Value};
+use crate::collection::ENTRY_BYTES;
+use crate::error::Result;
+use crate::hash::siphash13;
+use crate::layout::pool::{BLOCK_MAX, HEADER};
+use crate::media::PageCache;
+use crate::persist::Mem;
+use crate::trie;
+
+/// A key that is about to be used, and members of its collection.
+#[derive(Debug, Clone)]
+pub struct Lookup<'a> {
+    /// The key's database.
+    pub db: Db,
+    /// The key's name.
+    pub key: &'a [u8],
+    /// Names of fields or members.
+    pub members: Vec<&'a [u8]>,
+}
+
+impl View<'_> {
+    /// Adds to `missing` the pages that `lookup` needs next and that are not in memory, and drops the members that
+    /// lack nothing. True when the whole lookup lacks nothing. Damage is left for the command to report.
+    pub fn note_missing(&self, lookup: &mut Lookup<'_>, missing: &mut Vec<u64>) -> bool {
+        let Some(cache) = self.mem.media().page_cache() else { return true };
+        let before = missing.len();
+        let mut probe = Probe { mem: self.mem, cache, missing };
+        let key = self.key(lookup.key);
+        let mean_bytes = mean_bytes(self.content_bytes(lookup.db), self.len(lookup.db));
+        // The tables of slots are few, and every command uses them: they are taken to be in memory.
+        let root = self.trie_of(lookup.db, key.slot);
+        if let Ok(Some(record)) = root.and_then(|root| probe.record(root, key.hash, mean_bytes)) {
+            self.probe_members(&record, &mut lookup.members, &mut probe);
+        }
+        missing.len() == before
+    }
+
+    fn probe_members(
+        &self,
+        record: &Record<'_>,
+        names: &mut Vec<&[u8]>,
+        probe: &mut Probe<'_, '_>,
+    ) {
+        let (Value::Tree(roots), Type::Hash | Type::Set | Type::ZSet) =
+            (record.value(), record.ty())
+        else {
+            return;
+        };
+        let mean_bytes = mean_bytes(roots.bytes, roots.len);
+        names.retain(|name| {
+            let before = probe.missing.len();
+            let _ = probe.record(roots.tree, siphash13(&self.hash_key, name), mean_bytes);
+            probe.missing.len() > before
+        });
+    }
+}
+
+/// How long the block of one of `count` entries probably is. Only the block itself tells, and a second request for its
+/// end would cost the disk as much as the first. The vectors of a table all have one length.
+fn mean_bytes(all_bytes: u64, count: u64) -> usize {
+    match (all_bytes / count.max(1)).saturating_sub(ENTRY_BYTES) {
+        mean if mean <= BLOCK_MAX as u64 => HEADER.max(mean as usize),
+        _ => HEADER,
+    }
+}
+
+/// Reads blocks that are in memory, and notes the pages of the others.
+struct Probe<'a, 'm> {
+    mem: &'a Mem,
+    cache: PageCache<'a>,
+    missing: &'m mut Vec<u64>,
+}
+
+impl<'a> Probe<'a, '_> {
+    /// The record for `hash` in a trie, if there is one and all of it is in memory.
+    fn record(&mut self, root: u64, hash: u64, mean_bytes: usize) -> Result<Option<Record<'a>>> {
+        let mem = self.mem;
+        let Some(at) = trie::reach(mem, root, hash, |at, len| self.has(at, len))? else {
+            return Ok(None);
+        };
+        if !self.has(at, mean_bytes) {
+            return Ok(None);
+        }
+        let record = Record::read(mem, at)?;
+        Ok(self.has(at, record.len()).then_some(record))
+    }
+
+    /// A checksum covers the block's padding too.
+    fn has(&mut self, at: u64, len_bytes: usize) -> bool {
+        let len_bytes = if self.mem.trusts(at) { len_bytes } else { Alloc::block_bytes(len_bytes) };
+        self.cache.has(at, len_bytes as u64, self.missing)
+    }
+}

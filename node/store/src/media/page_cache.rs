@@ -1,0 +1,113 @@
+//! The pages of a pool on a disk: which of them are in memory, reading many at once, and giving some up.
+//!
+//! All of this is advice. A wrong answer costs a page fault or a needless read, and changes no byte.
+
+use super::map::Map;
+use crate::layout::pool::PAGE;
+use std::fs::File;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+const MADV_POPULATE_READ: libc::c_int = 22;
+
+/// A bit for each page that was lately found in memory: it spares a system call. The bits are made at their first use.
+#[derive(Default)]
+pub(super) struct Seen(OnceLock<Box<[AtomicU64]>>);
+
+/// The kernel's cache of one shared mapping of a file. Pages are named by their numbers.
+#[derive(Clone, Copy)]
+pub struct PageCache<'a> {
+    pub(super) file: &'a File,
+    pub(super) map: &'a Map,
+    pub(super) seen: &'a Seen,
+    pub(super) len_bytes: u64,
+}
+
+impl PageCache<'_> {
+    /// Whether these bytes can be read without the disk. If not, their pages that are missing are added to `missing`.
+    pub(crate) fn has(&self, offset: u64, len_bytes: u64, missing: &mut Vec<u64>) -> bool {
+        let before = missing.len();
+        missing.extend(self.pages_of(offset, len_bytes).filter(|&page| !self.has_page(page)));
+        missing.len() == before
+    }
+
+    fn has_page(&self, page: u64) -> bool {
+        let (word, bit) = self.bit_of(page);
+        if word.load(Ordering::Relaxed) & bit != 0 {
+            return true;
+        }
+        let mut state = [1];
+        self.map.ask_resident(page * PAGE, &mut state);
+        if state[0] & 1 == 1 {
+            word.fetch_or(bit, Ordering::Relaxed);
+        }
+        state[0] & 1 == 1
+    }
+
+    /// The pages of these bytes that are not in memory now.
+    pub fn missing(&self, offset: u64, len_bytes: u64) -> Vec<u64> {
+        let pages = self.pages_of(offset, len_bytes);
+        let mut states = vec![1; pages.clone().count()];
+        self.map.ask_resident(pages.start * PAGE, &mut states);
+        pages.zip(states).filter(|(_, state)| state & 1 == 0).map(|(page, _)| page).collect()
+    }
+
+    /// Reads pages and maps them. The disk gets all requests before any is waited for.
+    pub fn fetch(&self, mut pages: Vec<u64>) {
+        pages.retain(|&page| page < self.len_bytes / PAGE);
+        pages.sort_unstable();
+        pages.dedup();
+        for run in runs(&pages) {
+            self.map.advise(run.start, run.end - run.start, libc::MADV_WILLNEED);
+        }
+        // The last request is mostly answered last, so this thread sleeps once and not for each.
+        for run in runs(&pages).rev() {
+            self.map.advise(run.start, run.end - run.start, MADV_POPULATE_READ);
+        }
+        for (word, bit) in pages.iter().map(|&page| self.bit_of(page)) {
+            word.fetch_or(bit, Ordering::Relaxed);
+        }
+    }
+
+    /// Takes pages, in ascending order, out of memory. The kernel keeps those that are not written yet.
+    pub fn give_up(&self, pages: &[u64]) {
+        for run in runs(pages) {
+            // The mapping is shared, so a page that leaves it keeps its contents.
+            self.map.advise(run.start, run.end - run.start, libc::MADV_DONTNEED);
+        }
+        let (Some(first), Some(last)) = (pages.first(), pages.last()) else { return };
+        let (offset, len) =
+            ((first * PAGE) as libc::off_t, ((last + 1 - first) * PAGE) as libc::off_t);
+        // Pages in between stay as long as they are mapped.
+        // SAFETY: advice about an open file.
+        unsafe {
+            libc::posix_fadvise(self.file.as_raw_fd(), offset, len, libc::POSIX_FADV_DONTNEED)
+        };
+    }
+
+    /// Forgets which pages were found in memory: the kernel takes pages away and tells nobody.
+    pub fn forget(&self) {
+        let Some(words) = self.seen.0.get() else { return };
+        let used = (self.len_bytes / PAGE).div_ceil(64) as usize;
+        words.iter().take(used).for_each(|word| word.store(0, Ordering::Relaxed));
+    }
+
+    /// The pages of a range, as far as the file goes.
+    fn pages_of(&self, offset: u64, len_bytes: u64) -> Range<u64> {
+        offset / PAGE..offset.saturating_add(len_bytes).min(self.len_bytes).div_ceil(PAGE)
+    }
+
+    fn bit_of(&self, page: u64) -> (&AtomicU64, u64) {
+        let count = (self.map.bytes() as u64 / PAGE).div_ceil(64);
+        let words = self.seen.0.get_or_init(|| (0..count).map(|_| AtomicU64::new(0)).collect());
+        (&words[(page / 64) as usize], 1 << (page % 64))
+    }
+}
+
+/// The bytes of pages that follow one another.
+fn runs(pages: &[u64]) -> impl DoubleEndedIterator<Item = Range<u64>> {
+    let runs = pages.chunk_by(|page, next| page + 1 == *next);
+    runs.map(|run| run[0] * PAGE..(run[0] + run.len() as u64) * PAGE)
+}

@@ -1,0 +1,42 @@
+//! A descent that asks before it touches a node.
+
+use super::{HASH_BITS, Pointer, directory_word, index_in, leaf_words, tag_at};
+use crate::error::Result;
+use crate::heap::Offset;
+use crate::layout::pool::trie::{LEAF_LEN, directory_len};
+use crate::layout::pool::{OFFSET_BITS, OFFSET_MASK};
+use crate::persist::Mem;
+
+/// Goes from `root` towards `hash`, as far as `may_touch` allows each node, given with its length. Returns the entry
+/// that most likely has the key, without touching it.
+///
+/// # Errors
+/// As [`find`](super::find).
+pub(crate) fn reach(
+    mem: &Mem,
+    root: u64,
+    hash: u64,
+    mut may_touch: impl FnMut(Offset, usize) -> bool,
+) -> Result<Option<Offset>> {
+    let (mut word, mut depth, mut k) = (root, 0, 0);
+    loop {
+        match Pointer::of(word)? {
+            Pointer::Directory(directory, bits) if depth + bits <= HASH_BITS => {
+                if !may_touch(directory, directory_len(bits)) {
+                    return Ok(None);
+                }
+                word = mem.word(directory_word(directory, index_in(hash, depth, bits)).at)?;
+                (depth, k) = (depth + bits, bits);
+            }
+            Pointer::Leaf(leaf, local) => {
+                if !may_touch(leaf, LEAF_LEN) {
+                    return Ok(None);
+                }
+                let tag = tag_at(hash, depth - k + local);
+                let found = leaf_words(mem, leaf)?.find(|word| (word >> OFFSET_BITS) as u16 == tag);
+                return Ok(found.map(|word| word & OFFSET_MASK));
+            }
+            Pointer::Nothing | Pointer::Directory(..) => return Ok(None),
+        }
+    }
+}
