@@ -11,6 +11,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const MADV_POPULATE_READ: libc::c_int = 22;
+/// The kernel reads no more for one piece of advice than it would read ahead: 128 KiB on most disks.
+const RUN_PAGES_MAX: usize = 32;
 
 /// A bit for each page that was lately found in memory: it spares a system call. The bits are made at their first use.
 #[derive(Default)]
@@ -109,5 +111,6 @@ impl PageCache<'_> {
 /// The bytes of pages that follow one another.
 fn runs(pages: &[u64]) -> impl DoubleEndedIterator<Item = Range<u64>> {
     let runs = pages.chunk_by(|page, next| page + 1 == *next);
+    let runs = runs.flat_map(|run| run.chunks(RUN_PAGES_MAX));
     runs.map(|run| run[0] * PAGE..(run[0] + run.len() as u64) * PAGE)
 }
