@@ -1,12 +1,17 @@
 //! The node's periodic work, beside that for each shard: it counts, closes idle connections, and learns the users that
 //! its cluster has agreed on.
 
+use std::sync::Arc;
+
+use cairn_store::media::Medium;
+
 use super::Node;
 use crate::background::{eviction, expiry};
-use crate::ops::clock;
+use crate::ops::{clock, host as machine};
 use crate::routing::client::ShardClient;
 use crate::server::{acl, cron};
 use crate::shard::batch::Submission;
+use crate::shard::paging;
 
 /// Ticks of the house between two looks at what a start after a kill goes by: some ten seconds.
 const KEPT_TICKS: u64 = 100;
@@ -34,6 +39,9 @@ impl Node {
             shared.metrics.sample(clock::millis(now.duration_since(last)));
             shared.io_threads.keep_up(shared);
             last = now;
+            if tick % 10 == 1 {
+                self.review_paging().await;
+            }
             // Connections are accepted by this thread too, so it drives the replica for nobody else.
             shared.replica().stand_by().await;
             acl::follow(shared);
@@ -57,6 +65,21 @@ impl Node {
                 cron::sweep(shared, &self.stats, now);
             }
         }
+    }
+
+    /// Tells the replicas whether their pools fit in memory. Pools grow, and a container's limit may be changed.
+    async fn review_paging(&self) {
+        if self.shared.identity.medium != Medium::File.name() {
+            return;
+        }
+        let given = self.shared.config.get().page_cache_bytes;
+        let Some(memory_bytes) = given.or_else(machine::memory_bytes) else { return };
+        let mut replicas = Vec::new();
+        for router in self.shared.shards.here() {
+            router.replica().stand_by().await;
+            replicas.push(Arc::clone(router.replica()));
+        }
+        paging::review(&replicas, memory_bytes);
     }
 
     /// Has the users that the cluster agreed on stay what they are when its data are rolled back, and come from

@@ -11,6 +11,7 @@ use cairn_protocol::cluster::forward::{Ask, BACKUP, BROKEN, Commands, REMOVE, SE
 use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
 use cairn_protocol::cluster::several;
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
+use cairn_store::Db;
 use futures_util::future::join_all;
 use tokio::task::yield_now;
 
@@ -22,8 +23,10 @@ use crate::ops::entropy;
 use crate::ops::metrics::Shard as Stats;
 use crate::shard::batch::answer::{Answer, Part, split_ready};
 use crate::shard::batch::codec::Upto;
+use crate::shard::batch::replies::Sent;
 use crate::shard::batch::staged::{staged_in, with_staged};
 use crate::shard::batch::{Batch, Guard, Submission};
+use crate::shard::paging::Wanted;
 use crate::shard::pinned_read::PinnedRead;
 use crate::shard::replica::{Replica, Role};
 use crate::transport::refused;
@@ -212,10 +215,23 @@ impl Router {
         if !self.replica.takes_version(needed) {
             return Err(Again::Never("another node has yet to be upgraded".to_owned()));
         }
+        if self.replica.paging.is_on() && submission.batch().is_read_only() {
+            Box::pin(self.fetch_pages(&submission)).await;
+        }
         self.run_here(&submission, stats).await?;
         let may_number = || self.knows_of(from, KEEPS_DELIVERIES);
         let answer = submission.batch().answer(commands.is_alone, may_number, self.now());
         Ok(Some(answer))
+    }
+
+    /// Returns once the pages are in memory that another node's reads will need.
+    async fn fetch_pages(&self, submission: &Submission) {
+        let sent = submission.batch().sent();
+        let mut wanted = Wanted::of(&self.replica);
+        for op in sent.iter().flatten().map(Sent::operation) {
+            wanted.add(op.command.spec(), Db(op.db), op.argv());
+        }
+        wanted.fetch().await;
     }
 
     /// Whether a node has said that it knows a feature.

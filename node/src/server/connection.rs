@@ -6,7 +6,8 @@
 //!
 //! [`socket`] receives and sends. [`advance`] runs requests as far as nothing must be waited for; what it
 //! returns tells the loop here what to wait for: [`settle`] for writes, [`server_command`] for what the
-//! server answers in its turn, [`long`] and [`lent`] for long reads.
+//! server answers in its turn, [`long`] and [`lent`] for long reads. Before all that, [`cold`] fetches pages
+//! of a pool that is larger than memory.
 
 mod advance;
 mod ahead;
@@ -15,6 +16,7 @@ mod at_once;
 mod attention;
 mod backup;
 mod blocking;
+mod cold;
 mod direct;
 mod fan_out;
 mod lent;
@@ -299,6 +301,9 @@ impl Connection {
             if !frames.is_empty() {
                 frames.hide_prefixes(rest, prefix_len);
                 let requests = Requests { frames, input: rest };
+                if self.thread.shared.replica().paging.is_on() {
+                    Box::pin(self.fetch_pages(requests)).await;
+                }
                 self.run_requests(scratch, requests).await?;
                 // All of them together are mostly shorter than what is kept.
                 if decoded.as_ref().is_ok_and(|bytes| *bytes as u64 >= larger_than) {

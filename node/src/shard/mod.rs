@@ -5,7 +5,8 @@
 //! [`start`] makes a running replica of it. [`room`] and [`eviction`] see to it that no entry runs out of
 //! room, [`shares`] how much there is of that. [`host`] has all replicas of a node, whose [`threads`] commit the
 //! pools, look for damage and drive what nobody waits for. [`pinned_read`]
-//! answers long reads from a pinned root. [`waiters`] has clients wait for keys.
+//! answers long reads from a pinned root. [`waiters`] has clients wait for keys. [`paging`] fetches pages of
+//! pools that are larger than memory.
 
 pub(crate) mod backup;
 pub mod batch;
@@ -14,6 +15,7 @@ pub mod convert_standalone;
 pub mod eviction;
 pub mod host;
 pub(crate) mod message_throttle;
+pub mod paging;
 pub mod pinned_read;
 pub mod pool_device;
 pub mod pool_file;

@@ -75,6 +75,7 @@ pub use self::start::{ReplicaConfig, ReplicaParts};
 use super::backup::Backups;
 use super::batch::{Outcome, Submission};
 use super::message_throttle::MessageThrottle;
+use super::paging::Paging;
 use super::pool_file::PoolLocation;
 use super::snapshot_receive::Arriving;
 use super::waiters::{WaitEnd, Waiters};
@@ -128,6 +129,8 @@ pub struct Replica {
     pub(crate) refused_pool: MessageThrottle,
     /// The backup that is being taken of the pool.
     pub(crate) backups: Backups,
+    /// Whether the pool is larger than memory.
+    pub(crate) paging: Paging,
     stopped: AtomicBool,
     reason: OnceLock<GroupError>,
     on_stop: Box<dyn Fn(&GroupError) + Send + Sync>,

@@ -197,6 +197,8 @@ pub struct Settings {
     pub artifacts_cold: Vec<PathBuf>,
     /// Bytes; None until the composition root has asked the machine.
     pub memory: Option<u64>,
+    /// Memory for the pages of pools on a disk; None: all that the machine or the container has.
+    pub page_cache_bytes: Option<u64>,
     pub shards: usize,
     pub replicas: u16,
     pub zone: String,
@@ -312,6 +314,7 @@ impl Settings {
             artifacts_bytes: None,
             artifacts_cold: Vec::new(),
             memory: None,
+            page_cache_bytes: None,
             shards: 1,
             replicas: 3,
             zone: String::new(),

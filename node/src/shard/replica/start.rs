@@ -232,6 +232,7 @@ impl Replica {
             in_flight: Mutex::default(),
             retention: LogRetention::new(&executor),
             backups: Default::default(),
+            paging: Default::default(),
             executor,
             consensus: OnceLock::new(),
             alone: OnceLock::new(),

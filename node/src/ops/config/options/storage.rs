@@ -65,6 +65,23 @@ pub(super) const ROWS: &[OptionRow] = &[
         get: |s| s.memory.unwrap_or(0).to_string(),
     },
     OptionRow {
+        name: "page-cache",
+        config_name: "page-cache",
+        group: Group::Storage,
+        value_name: "BYTES",
+        default: "auto",
+        help: "Memory that the node can count on for a pool on a disk; it sets no limit. Once the pool \
+               takes more than three quarters of it, the pages that commands need are fetched \
+               together. `auto` is all RAM, or what the container or service may have",
+        change: Change::Live,
+        several: false,
+        set: |s, text| {
+            s.page_cache_bytes = or_auto(text, memory_value)?;
+            Ok(())
+        },
+        get: |s| s.page_cache_bytes.map_or_else(|| "auto".into(), |bytes| bytes.to_string()),
+    },
+    OptionRow {
         name: "maxmemory-policy",
         config_name: "maxmemory-policy",
         group: Group::Storage,

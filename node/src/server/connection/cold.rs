@@ -1,0 +1,54 @@
+//! Fetches the pages for a connection's requests, where the pools are larger than memory.
+
+use std::sync::Arc;
+
+use cairn_protocol::command::{CommandId, Spec, resolve};
+use cairn_protocol::resp::Argv;
+use cairn_store::Db;
+use futures_util::future::join_all;
+
+use super::{Connection, Requests};
+use crate::routing::target::{self, Target};
+use crate::shard::paging::Wanted;
+use crate::shard::replica::Replica;
+
+impl Connection {
+    /// Returns once the pages are in memory that these requests will need on this node.
+    pub(super) async fn fetch_pages(&mut self, requests: Requests<'_>) {
+        if !self.session.authenticated {
+            return;
+        }
+        self.follow_table();
+        let (db, mut all) = (self.session.db, Vec::<Wanted<'_>>::new());
+        for at in (0..requests.len()).filter(|&at| !requests.has_prefix(at)) {
+            let argv = requests.argv(at);
+            let Ok(spec) = resolve(argv) else { continue };
+            if spec.id == CommandId::Select {
+                break;
+            }
+            // A refusal that waited for the disk would tell that the key exists.
+            if self.session.is_restricted && self.session.user.check(spec, db, argv).is_err() {
+                continue;
+            }
+            let Some(replica) = self.executor_of(spec, argv) else { continue };
+            let place = all.iter().position(|wanted| wanted.is_of(replica)).unwrap_or_else(|| {
+                all.push(Wanted::of(replica));
+                all.len() - 1
+            });
+            all[place].add(spec, Db(db), argv);
+        }
+        join_all(all.into_iter().map(Wanted::fetch)).await;
+    }
+
+    /// The replica on this node that will execute a request, if one will.
+    fn executor_of(&self, spec: &'static Spec, argv: Argv<'_>) -> Option<&Arc<Replica>> {
+        let replica = match self.table() {
+            None => self.thread.shared.replica(),
+            Some(table) => match target::of(spec, self.session.db, argv) {
+                Ok(Target::Unit(unit)) => table.way(table.holder(unit))?.replica()?,
+                _ => return None,
+            },
+        };
+        (self.session.readonly || replica.leads()).then_some(replica)
+    }
+}

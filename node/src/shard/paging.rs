@@ -1,0 +1,152 @@
+//! Pools that are larger than memory: the pages that commands need are fetched before the commands run.
+//!
+//! A page fault reads one page, and its thread holds the engine's lock meanwhile. So the lookups of a batch first go as
+//! far as memory takes them. Another thread then reads all pages that they lack at once, and holds no lock. A few such
+//! rounds reach the values. The commands themselves run as ever, and fault in whatever was not foreseen.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_protocol::resp::Argv;
+use cairn_store::persist::Mem;
+use cairn_store::{Db, Lookup};
+use tokio::task::{spawn_blocking, yield_now};
+
+use super::replica::Replica;
+
+/// Keys and members that are looked for under one hold of the engine's lock.
+const NAMES_A_HOLD: usize = 128;
+/// A batch may fetch one name for so many bytes of memory. More would push its own first pages out.
+const MEMORY_A_NAME_BYTES: u64 = 64 << 10;
+/// Rounds for a batch: enough for the ways through two tries, a key's and a member's, of which nothing is in memory.
+const ROUNDS_MAX: usize = 16;
+
+/// Whether a node's pools fit in its memory, as a replica knows it.
+#[derive(Debug, Default)]
+pub struct Paging {
+    /// How many keys and members are fetched for a batch; 0 while the pools fit.
+    names_max: AtomicUsize,
+}
+
+impl Paging {
+    /// Whether the pools do not fit.
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.names_max.load(Ordering::Relaxed) > 0
+    }
+}
+
+/// Compares the pools of a node with its memory, and tells their replicas. To be called every second.
+pub fn review(replicas: &[Arc<Replica>], memory_bytes: u64) {
+    let pool_bytes = |replica: &Arc<Replica>| {
+        let engine = replica.read();
+        let mem = engine.store().mem_arc();
+        mem.media().page_cache().map_or(0, |cache| {
+            cache.forget();
+            engine.store().usage().extents_bytes
+        })
+    };
+    let pools_bytes: u64 = replicas.iter().map(pool_bytes).sum();
+    // The log, the connections and the kernel's page tables need memory too.
+    let is_on = pools_bytes > memory_bytes / 4 * 3;
+    if is_on && !replicas.iter().any(|replica| replica.paging.is_on()) {
+        tracing::info!(
+            "the data take {pools_bytes} bytes, and there are {memory_bytes} bytes of memory: \
+             commands will read from the disk"
+        );
+    }
+    let names_max = if is_on { (memory_bytes / MEMORY_A_NAME_BYTES).max(1) as usize } else { 0 };
+    replicas
+        .iter()
+        .for_each(|replica| replica.paging.names_max.store(names_max, Ordering::Relaxed));
+}
+
+/// The lookups that a batch of commands will make in one replica.
+pub struct Wanted<'a> {
+    replica: Arc<Replica>,
+    lookups: Vec<Lookup<'a>>,
+    names_left: usize,
+}
+
+impl<'a> Wanted<'a> {
+    /// None yet.
+    pub fn of(replica: &Arc<Replica>) -> Wanted<'a> {
+        let names_left = replica.paging.names_max.load(Ordering::Relaxed);
+        Wanted { replica: Arc::clone(replica), lookups: Vec::new(), names_left }
+    }
+
+    /// Whether these are the lookups in that replica.
+    pub fn is_of(&self, replica: &Arc<Replica>) -> bool {
+        Arc::ptr_eq(&self.replica, replica)
+    }
+
+    /// Adds those of a command, whose arity has been checked.
+    pub fn add(&mut self, spec: &'static Spec, db: Db, argv: Argv<'a>) {
+        if !matches!(spec.answered_by, AnsweredBy::Read | AnsweredBy::Write) {
+            return;
+        }
+        // Members belong to the first key.
+        let mut members = members_of(spec, argv).peekable();
+        for key in keys_of(spec, argv).filter_map(|position| argv.get(position)) {
+            while self.names_left > 0 {
+                let some: Vec<_> =
+                    members.by_ref().take(NAMES_A_HOLD.min(self.names_left)).collect();
+                self.names_left -= some.len().max(1);
+                self.lookups.push(Lookup { db, key, members: some });
+                if members.peek().is_none() {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Returns once their pages are in memory.
+    pub async fn fetch(mut self) {
+        for _ in 0..ROUNDS_MAX {
+            let Some((mem, missing)) = self.find_missing().await else { return };
+            let fetch = move || mem.media().page_cache().map(|cache| cache.fetch(missing));
+            if spawn_blocking(fetch).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// The pages that the lookups need next, if any. Lookups that lack nothing are dropped.
+    async fn find_missing(&mut self) -> Option<(Arc<Mem>, Vec<u64>)> {
+        let (mut missing, mut left) = (Vec::new(), std::mem::take(&mut self.lookups).into_iter());
+        while left.len() > 0 {
+            self.replica.stand_by().await;
+            self.probe_some(&mut left, &mut missing);
+            if left.len() > 0 {
+                yield_now().await;
+            }
+        }
+        (!missing.is_empty()).then(|| (self.replica.read().store().mem_arc(), missing))
+    }
+
+    fn probe_some(&mut self, left: &mut impl Iterator<Item = Lookup<'a>>, missing: &mut Vec<u64>) {
+        let (engine, mut names) = (self.replica.read(), 0);
+        while names < NAMES_A_HOLD
+            && let Some(mut lookup) = left.next()
+        {
+            names += lookup.members.len().max(1);
+            if !engine.store().view().note_missing(&mut lookup, missing) {
+                self.lookups.push(lookup);
+            }
+        }
+    }
+}
+
+/// The fields or members that a command names.
+fn members_of<'a>(spec: &Spec, argv: Argv<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let (first, step, count) = match spec.id {
+        CommandId::HMGet | CommandId::HDel | CommandId::SMIsMember | CommandId::ZMScore => {
+            (2, 1, usize::MAX)
+        }
+        CommandId::HSet | CommandId::HMSet => (2, 2, usize::MAX),
+        _ => (usize::from(spec.member), 1, usize::from(spec.member > 0)),
+    };
+    (first..argv.len()).step_by(step).take(count).filter_map(move |position| argv.get(position))
+}
