@@ -3,7 +3,7 @@
 //!
 //! Until the first pass is through, the store checks what earlier runs wrote whenever it meets it,
 //! so a damaged block is an error from the first read on. Later passes look for what the medium has
-//! lost since, at a fraction of the rate.
+//! lost since, at a fraction of the rate. A pool that is larger than memory is checked, but not warmed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,6 +14,7 @@ use cairn_engine::Engine;
 use cairn_protocol::ids::ShardId;
 use cairn_store::Store;
 use cairn_store::check::Scrubbed;
+use cairn_store::layout::pool::{RECORDS_PER_EXTENT_BYTES, extent_at, records_at};
 use cairn_store::persist::Mem;
 use parking_lot::{Condvar, Mutex, RwLockReadGuard};
 
@@ -175,12 +176,16 @@ impl Worker {
         self.stats.extents.store(extents, Ordering::Relaxed);
         let mut damaged = 0;
         for extent in 0..extents {
+            let borrowed = self.borrow_pages(&mem, extent);
             Store::warm_extent(&mem, extent);
             if slower > 1 {
                 // Not right after a start, when clients wait for what is still cold.
                 Store::enlarge_pages(&mem, extent);
             }
             let Some(found) = self.extent(&mem, extent) else { return true };
+            if let Some(cache) = mem.media().page_cache() {
+                borrowed.iter().for_each(|pages| cache.give_up(pages));
+            }
             damaged += found.damaged;
             if let Some(at) = found.first {
                 self.report(at, damaged);
@@ -207,6 +212,18 @@ impl Worker {
         }
         self.stats.passes.fetch_add(1, Ordering::Relaxed);
         true
+    }
+
+    /// Reads the pages of an extent and of its slab records that are not in memory, where the pool does not fit there.
+    /// They are to leave again once they are checked, or they would push out those that clients use.
+    fn borrow_pages(&self, mem: &Mem, extent: u64) -> [Vec<u64>; 2] {
+        let cache = mem.media().page_cache().filter(|_| self.replica.paging.is_on());
+        let Some(cache) = cache else { return Default::default() };
+        let parts =
+            [(records_at(extent), RECORDS_PER_EXTENT_BYTES), (extent_at(extent), EXTENT_BYTES)];
+        let missing = parts.map(|(offset, len_bytes)| cache.missing(offset, len_bytes));
+        cache.fetch(missing.concat());
+        missing
     }
 
     /// The engine, while its pool is the one in `mem`.
