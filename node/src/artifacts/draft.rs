@@ -14,7 +14,10 @@ use rustix::fs::{AtFlags, CWD, linkat};
 
 use super::shelf::{Entry, SEALED_MODE, Shelf, crc32_of, put_in_place};
 use super::tiers::create;
-use crate::ops::{clock, entropy};
+use crate::ops::entropy;
+
+/// The one place within the node's directory from which files are adopted. That directory is often a mount of its own.
+const INCOMING: &str = "incoming";
 
 /// An unfinished file, with its room. Both go when this is dropped.
 #[derive(Debug)]
@@ -75,7 +78,10 @@ impl Draft {
                 ));
             }
             () if before.nlink() != 1 => return Err(refuse("has another name, too")),
-            () if own_dirs.flat_map(fs::canonicalize).any(|dir| path.starts_with(dir)) => {
+            () if own_dirs
+                .flat_map(fs::canonicalize)
+                .any(|dir| path.starts_with(&dir) && !path.starts_with(dir.join(INCOMING))) =>
+            {
                 return Err(refuse("lies in one of the node's own directories"));
             }
             () => {}
@@ -90,7 +96,7 @@ impl Draft {
             );
             linked.map_err(|error| match io::Error::from(error) {
                 error if error.kind() == ErrorKind::CrossesDevices => {
-                    refuse("is on another file system than the node")
+                    refuse("is on another mount than the node's directory")
                 }
                 error => refuse(&format!("cannot be linked ({error})")),
             })
@@ -108,7 +114,7 @@ impl Draft {
         let sealed = draft.seal();
         drop(draft);
         // A refused file has one name again before its owner hears of it.
-        shelf.remove(&[], clock::now());
+        shelf.remove_abandoned();
         Ok((sealed?, Source { path, file, before }))
     }
 
@@ -190,12 +196,10 @@ impl Draft {
         let broken = |error: io::Error| failed(&self.path, &error);
         // The long part of the sync holds up nobody else.
         file.sync_data().map_err(broken)?;
-        let _arranging = self.shelf.arranging.lock();
-        self.shelf.remove_abandoned();
         let placed = put_in_place(file, &self.path, id);
         let mut index = self.shelf.index.lock();
         if let Err(error) = placed {
-            index.abandoned.push(self.path.with_file_name(id.to_string()));
+            index.abandon(self.path.with_file_name(id.to_string()));
             return Err(broken(error));
         }
         let tier = index.drafts.remove(&self.path).map_or(0, |(tier, _)| tier);
@@ -208,7 +212,7 @@ impl Drop for Draft {
     fn drop(&mut self) {
         let mut index = self.shelf.index.lock();
         if index.drafts.remove(&self.path).is_some() {
-            index.abandoned.push(std::mem::take(&mut self.path));
+            index.abandon(std::mem::take(&mut self.path));
         }
     }
 }
@@ -230,7 +234,7 @@ impl Source {
 
     /// Gives the file back as it was, since no key will have it.
     pub fn give_back(self, shelf: &Shelf, sealed: ArtifactId) {
-        shelf.remove(&[sealed], clock::now());
+        shelf.remove(&[sealed], None);
         // Its owner can do the same.
         let _ = self.file.set_permissions(self.before.permissions());
     }

@@ -21,6 +21,8 @@ const KEPT: Duration = Duration::from_secs(3);
 /// The pause after a fetch has failed.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
+/// The last time that the fetch of each artifact has failed.
+type Failures = HashMap<ArtifactId, Instant>;
 /// The nodes whose votes count, for each shard.
 type Groups = BTreeMap<ShardId, Vec<NodeId>>;
 
@@ -33,30 +35,46 @@ impl Artifacts {
     }
 
     async fn fetch_missing(self: &Arc<Self>) {
-        let mut failed: HashMap<ArtifactId, Instant> = HashMap::new();
+        let mut failed = HashMap::new();
         loop {
-            tokio::time::sleep(EVERY).await;
-            let Ok(Needs { mut artifacts, .. }) = self.needs(false).await else { continue };
-            artifacts.retain(|need| need.has_key && !need.is_held);
-            self.missing.store(artifacts.len() as u64, Ordering::Relaxed);
-            let mut before = std::mem::take(&mut failed);
-            for artifact in artifacts.into_iter().map(|need| need.artifact) {
-                let last = before.remove(&artifact.id);
-                if let Some(last) = last.filter(|last| last.elapsed() < AGAIN_AFTER) {
-                    failed.insert(artifact.id, last);
-                    continue;
-                }
-                match self.fetch(artifact, None).await {
-                    Ok(()) => drop(self.missing.fetch_sub(1, Ordering::Relaxed)),
-                    Err(why) => {
-                        if last.is_none() {
-                            tracing::warn!("an artifact is missing here: {}", reason(&why));
-                        }
-                        failed.insert(artifact.id, clock::now());
-                    }
-                }
+            let here = self.shards.here();
+            let replicas = here.iter().map(|router| router.replica());
+            let caught_up: HashSet<_> = replicas
+                .filter(|it| it.is_in_touch() && it.is_filled())
+                .map(|it| it.shard())
+                .collect();
+            let pause = if caught_up.len() < here.len() { EVERY / 10 } else { EVERY };
+            drop(here);
+            // A pool that cannot be searched is told of when files are to be removed.
+            if let Ok(needs) = self.needs(false).await {
+                failed = self.fetch_lacking(needs, failed).await;
             }
+            *self.filled.lock() = caught_up;
+            tokio::time::sleep(pause).await;
         }
+    }
+
+    /// Fetches the files that keys name, but for those that have failed a moment ago; returns when each has failed.
+    async fn fetch_lacking(self: &Arc<Self>, needs: Needs, before: Failures) -> Failures {
+        let lacking = needs.artifacts.iter().filter(|need| need.has_key && !need.is_held);
+        self.missing.store(lacking.clone().count() as u64, Ordering::Relaxed);
+        let mut failed = Failures::new();
+        for artifact in lacking.map(|need| need.artifact) {
+            let last = before.get(&artifact.id).copied();
+            if let Some(last) = last.filter(|last| last.elapsed() < AGAIN_AFTER) {
+                failed.insert(artifact.id, last);
+                continue;
+            }
+            let Err(why) = self.fetch(artifact, None).await else {
+                self.missing.fetch_sub(1, Ordering::Relaxed);
+                continue;
+            };
+            if last.is_none() {
+                tracing::warn!("an artifact is missing here: {}", reason(&why));
+            }
+            failed.insert(artifact.id, clock::now());
+        }
+        failed
     }
 
     async fn tidy(self: &Arc<Self>) {
@@ -89,7 +107,7 @@ impl Artifacts {
         }
         let shelf = Arc::clone(&self.shelf);
         aside(move || {
-            shelf.remove(&idle, since);
+            shelf.remove(&idle, Some(since));
             shelf.promote();
             Ok(())
         })
@@ -100,9 +118,16 @@ impl Artifacts {
     fn groups(&self) -> Groups {
         let first = self.shards.first().replica();
         let map = read_shard_map(&first.read().store().view());
-        let others =
-            map.into_iter().flat_map(|map| map.shards).map(|(shard, placed)| (shard, placed.nodes));
-        others.chain([(ShardId::FIRST, first.agreed_voters().into_iter().collect())]).collect()
+        // The map of a member that was made a lone node names its former peers.
+        let nodes =
+            |placed: Vec<NodeId>| if self.peers.is_some() { placed } else { vec![self.node()] };
+        let others = map
+            .into_iter()
+            .flat_map(|map| map.shards)
+            .map(|(shard, placed)| (shard, nodes(placed.nodes)));
+        others
+            .chain([(ShardId::FIRST, nodes(first.agreed_voters().into_iter().collect()))])
+            .collect()
     }
 }
 

@@ -12,6 +12,7 @@
 //! | file | job |
 //! |---|---|
 //! | [`shelf`] | the files of this node |
+//! | `cold` | the directories of the cold tiers |
 //! | `tiers` | room for a file, and its moves between the tiers |
 //! | `draft` | a file until it is sealed |
 //! | `needs` | the artifacts that this node's pools name |
@@ -21,6 +22,7 @@
 //! | `backup` | artifacts in a backup |
 
 mod backup;
+mod cold;
 mod draft;
 mod fetch;
 mod keeping;
@@ -29,17 +31,18 @@ mod peers;
 pub mod shelf;
 mod tiers;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use cairn_protocol::artifact::ArtifactId;
-use cairn_protocol::ids::NodeId;
+use cairn_protocol::ids::{NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::ops::metrics::Shard as Stats;
 use crate::routing::Shards;
+use crate::shard::replica::Replica;
 use crate::transport::SharedTransport;
 pub use backup::ArtifactsBackup;
 pub use draft::{Draft, Source};
@@ -60,6 +63,8 @@ pub struct Artifacts {
     borrowed: Mutex<Vec<std::sync::Weak<backup::Borrowed>>>,
     /// The artifacts that keys here name and whose files are not here.
     missing: AtomicU64,
+    /// The shards whose files were fetched once, as far as any node had them, after the replica had caught up.
+    filled: Mutex<HashSet<ShardId>>,
     /// Work for other nodes runs there, since it outlives their questions.
     runtime: OnceLock<Handle>,
 }
@@ -78,14 +83,31 @@ impl Artifacts {
         peers: Option<SharedTransport>,
         stats: Arc<Stats>,
     ) -> Arc<Artifacts> {
-        let (fetches, borrowed, missing, runtime) = Default::default();
+        let (fetches, borrowed, missing, filled, runtime) = Default::default();
         let (shelf, searches) = (Arc::new(shelf), Mutex::new(Searches::new(stats)));
-        Arc::new(Artifacts { shelf, shards, peers, searches, fetches, borrowed, missing, runtime })
+        Arc::new(Artifacts {
+            shelf,
+            shards,
+            peers,
+            searches,
+            fetches,
+            borrowed,
+            missing,
+            filled,
+            runtime,
+        })
     }
 
     /// How many artifacts this node should have and has not, as of a moment ago.
     pub fn missing(&self) -> u64 {
         self.missing.load(Ordering::Relaxed)
+    }
+
+    /// Whether a replica that has come, or come back, has yet to fetch its files. Nobody should stop another node then.
+    pub fn is_behind(&self, replica: &Replica) -> bool {
+        !replica.is_alone()
+            && !self.filled.lock().contains(&replica.shard())
+            && replica.read().store().has_artifacts()
     }
 
     fn node(&self) -> NodeId {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_protocol::artifact::ArtifactId;
 use cairn_protocol::cluster::artifacts::{Answer, Needs, PIECE_BYTES, Question};
 use cairn_protocol::cluster::forward::{ARTIFACTS, Ask};
-use cairn_protocol::cluster::message::Forwarded;
+use cairn_protocol::cluster::message::{Forwarded, RefusedCode};
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
 use futures_util::future::{join, join_all};
@@ -15,7 +15,7 @@ use futures_util::future::{join, join_all};
 use super::needs::PROVEN_WITHIN;
 use super::shelf::read_at;
 use super::{Artifacts, aside, reason};
-use crate::transport::{Call, Class};
+use crate::transport::{Call, CallError, Class};
 
 /// A node answers that a fetch is under way after this long.
 const FETCHED_WITHIN: Duration = Duration::from_secs(1);
@@ -32,8 +32,17 @@ impl Artifacts {
         };
         let request = Request::Forward(Ask::Artifacts(question.encode()).into());
         let call = Call { to, class: Class::Snapshot, shard: ShardId::FIRST, request, deadline };
-        let answer = match peers.call(call).await.map_err(|error| error.to_string())? {
-            Reply::Forward(Forwarded::Done { count, flags, payload }) if flags & ARTIFACTS != 0 => {
+        let reply = match peers.call(call).await {
+            // An older build that leads takes the question for broken commands.
+            Err(CallError::Refused { refused, .. }) if refused.code == RefusedCode::Malformed => {
+                None
+            }
+            reply => Some(reply.map_err(|error| error.to_string())?),
+        };
+        let answer = match reply {
+            Some(Reply::Forward(Forwarded::Done { count, flags, payload }))
+                if flags & ARTIFACTS != 0 =>
+            {
                 Answer::decode(count, payload)
                     .ok_or_else(|| format!("node {to} answers what makes no sense"))?
             }
@@ -93,7 +102,7 @@ impl Artifacts {
         .await
     }
 
-    /// Refuses while a node that is to leave has artifacts that others still have to fetch.
+    /// Refuses while a node that is to leave has artifacts that most of the staying replicas have yet to fetch.
     ///
     /// # Errors
     /// The reason why the node should stay for now.
@@ -103,11 +112,12 @@ impl Artifacts {
         if all.remove(&node).is_none() {
             return Ok(());
         }
-        let lacked = all
-            .values()
-            .flat_map(|needs| &needs.artifacts)
-            .filter(|need| need.has_key && !need.is_held);
-        for id in lacked.map(|need| need.artifact.id) {
+        let mut holders_ahead = BTreeMap::<ArtifactId, i32>::new();
+        for need in all.values().flat_map(|needs| &needs.artifacts).filter(|need| need.has_key) {
+            *holders_ahead.entry(need.artifact.id).or_default() +=
+                if need.is_held { 1 } else { -1 };
+        }
+        for (id, _) in holders_ahead.into_iter().filter(|(_, by)| *by <= 0) {
             let is_there = match node == self.node() {
                 true => self.shelf.hold(id),
                 false => matches!(

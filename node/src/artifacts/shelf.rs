@@ -14,12 +14,11 @@ use cairn_protocol::artifact::{Artifact, ArtifactId};
 use cairn_store::media::try_lock;
 use parking_lot::Mutex;
 
+use super::cold;
 use crate::ops::clock;
 
 /// The directory of the hot tier, in the node's own.
 pub const DIR: &str = "artifacts";
-/// A file beside it that lists the cold tiers, for tools that look at a stopped node.
-const COLD_NOTE: &str = "artifacts.cold";
 /// The ending of a file that is not whole yet.
 const UNFINISHED: &str = "draft";
 /// Readers under another user open their descriptor anew through /proc. The directory keeps all others out.
@@ -42,7 +41,22 @@ pub(super) struct Index {
     /// The tier and length of each unfinished file.
     pub(super) drafts: HashMap<PathBuf, (usize, u64)>,
     /// Files to be removed. That takes a while for a large one, so no connection does it.
-    pub(super) abandoned: Vec<PathBuf>,
+    abandoned: Vec<PathBuf>,
+    /// The bytes of drafts that their medium has yet to allocate.
+    pub(super) promised_bytes: u64,
+}
+
+impl Index {
+    /// Has a file removed soon. It loses its name at once, since the same artifact may be fetched again.
+    pub(super) fn abandon(&mut self, path: PathBuf) {
+        let nameless = unfinished_in(path.parent().unwrap_or(&path));
+        match fs::rename(&path, &nameless) {
+            Ok(()) => self.abandoned.push(nameless),
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            // A full disk may have no room for a name.
+            Err(_) => remove_file(&path),
+        }
+    }
 }
 
 /// The files and bytes of a tier.
@@ -67,45 +81,58 @@ pub struct Usage {
     pub hot_limit_bytes: u64,
 }
 
+/// The bounds of the hot tier, beside the size of its medium.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Bounds {
+    /// The most bytes of its files.
+    pub hot_limit_bytes: Option<u64>,
+    /// The bytes of its medium that the pools may come to take.
+    pub pools_bytes: u64,
+}
+
 /// All files of a node's artifacts.
 #[derive(Debug)]
 pub struct Shelf {
     /// The directory of each tier, the hot one first.
     pub(super) tiers: Vec<PathBuf>,
-    pub(super) hot_limit_bytes: Option<u64>,
+    pub(super) bounds: Bounds,
     pub(super) index: Mutex<Index>,
-    /// Held by the thread that makes room, moves or removes files. It is taken before the index.
+    /// Held by the thread that moves files between tiers, which takes long. It is taken before the other locks.
     pub(super) arranging: Mutex<()>,
-    /// Two nodes in one directory would remove each other's files.
+    /// Held from a look at the room until a draft has it. It is taken before the index.
+    pub(super) reserving: Mutex<()>,
+    /// A copy of the node's directory would remove the files of the original.
     _cold_locks: Vec<File>,
 }
 
 impl Shelf {
-    /// Lists the files of the node in `dir`.
+    /// Lists the files of the node in `dir`, and of its own directories below the `cold` ones.
     ///
     /// # Errors
     /// A directory cannot be used, and what to do.
-    pub fn open(
-        dir: &Path,
-        cold: &[PathBuf],
-        hot_limit_bytes: Option<u64>,
-    ) -> Result<Shelf, String> {
-        let cold_locks = cold.iter().map(|tier| claim(tier)).collect::<Result<_, _>>()?;
-        note_cold(dir, cold)?;
-        let tiers: Vec<PathBuf> = [dir.join(DIR)].into_iter().chain(cold.to_vec()).collect();
+    pub fn open(dir: &Path, cold: &[PathBuf], bounds: Bounds) -> Result<Shelf, String> {
+        let (cold, cold_locks): (Vec<_>, _) = cold::claim(dir, cold)?.into_iter().unzip();
+        let tiers: Vec<PathBuf> = [dir.join(DIR)].into_iter().chain(cold).collect();
         let mut index = Index::default();
         for (tier, path) in tiers.iter().enumerate() {
             let listed = list(path).map_err(|error| format!("{}: {error}", path.display()))?;
             for (path, id, len_bytes) in listed {
-                // A move that was interrupted leaves a file in two tiers.
-                match id.filter(|id| !index.files.contains_key(id)) {
-                    Some(id) => drop(index.files.insert(id, Entry::new(len_bytes, tier))),
-                    None => index.abandoned.push(path),
+                // A move that was interrupted leaves a file in two tiers. An operator's may leave one of them cut.
+                let is_best = |id: &ArtifactId| {
+                    index.files.get(id).is_none_or(|other| other.len_bytes < len_bytes)
+                };
+                match id
+                    .filter(is_best)
+                    .map(|id| (id, index.files.insert(id, Entry::new(len_bytes, tier))))
+                {
+                    Some((_, None)) => {}
+                    Some((id, Some(cut))) => index.abandon(tiers[cut.tier].join(id.to_string())),
+                    None => index.abandon(path),
                 }
             }
         }
-        let (index, arranging) = (Mutex::new(index), Mutex::default());
-        Ok(Shelf { tiers, hot_limit_bytes, index, arranging, _cold_locks: cold_locks })
+        let (index, arranging, reserving) = (Mutex::new(index), Mutex::default(), Mutex::default());
+        Ok(Shelf { tiers, bounds, index, arranging, reserving, _cold_locks: cold_locks })
     }
 
     pub(super) fn path(&self, tier: usize, id: ArtifactId) -> PathBuf {
@@ -193,35 +220,21 @@ impl Shelf {
         idle.collect()
     }
 
-    /// Removes those of these files that nobody has asked for since then.
-    pub(super) fn remove(&self, ids: &[ArtifactId], since: Instant) {
-        let _arranging = self.arranging.lock();
+    /// Removes these files, but for those that anybody has asked for `since` then.
+    pub(super) fn remove(&self, ids: &[ArtifactId], since: Option<Instant>) {
         for id in ids {
             let mut index = self.index.lock();
-            let Some(entry) = index.files.get(id).copied().filter(|entry| entry.wanted < since)
-            else {
-                continue;
-            };
+            let is_idle = |entry: &Entry| since.is_none_or(|since| entry.wanted < since);
+            let Some(entry) = index.files.get(id).copied().filter(is_idle) else { continue };
             index.files.remove(id);
-            index.abandoned.push(self.path(entry.tier, *id));
+            index.abandon(self.path(entry.tier, *id));
         }
         self.remove_abandoned();
     }
 
-    /// To be called while arranging: no file gets an abandoned one's name meanwhile.
     pub(super) fn remove_abandoned(&self) {
         let abandoned = std::mem::take(&mut self.index.lock().abandoned);
-        for path in abandoned {
-            match fs::remove_file(&path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => {
-                    tracing::warn!(
-                        "{} is not needed any more, and cannot be removed: {error}",
-                        path.display()
-                    );
-                }
-                _ => {}
-            }
-        }
+        abandoned.iter().for_each(|path| remove_file(path));
     }
 
     /// Whether there is no file at all.
@@ -242,7 +255,7 @@ impl Shelf {
         let draft_bytes = index.drafts.values().map(|(_, bytes)| bytes).sum();
         let mut usage = Usage {
             draft_bytes,
-            hot_limit_bytes: self.hot_limit_bytes.unwrap_or(0),
+            hot_limit_bytes: self.bounds.hot_limit_bytes.unwrap_or(0),
             ..Usage::default()
         };
         for entry in index.files.values() {
@@ -259,13 +272,19 @@ impl Entry {
     }
 }
 
+fn remove_file(path: &Path) {
+    if let Err(error) = fs::remove_file(path) {
+        tracing::warn!("{} is not needed any more, and cannot be removed: {error}", path.display());
+    }
+}
+
 /// The name of a new unfinished file in a tier.
 pub fn unfinished_in(tier: &Path) -> PathBuf {
     tier.join(ArtifactId(crate::ops::entropy::random_16()).to_string()).with_extension(UNFINISHED)
 }
 
 /// The files of a tier with their lengths; the unfinished ones have no id. Files with other names are not ours.
-fn list(tier: &Path) -> io::Result<Vec<(PathBuf, Option<ArtifactId>, u64)>> {
+pub(super) fn list(tier: &Path) -> io::Result<Vec<(PathBuf, Option<ArtifactId>, u64)>> {
     let entries = match fs::read_dir(tier) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -308,43 +327,9 @@ pub fn put_in_place(file: &File, from: &Path, id: ArtifactId) -> io::Result<()> 
     File::open(from.parent().unwrap_or(Path::new(".")))?.sync_all()
 }
 
-fn claim(tier: &Path) -> Result<File, String> {
-    let shown = tier.display();
-    let opened = make_tier(tier).and_then(|()| File::open(tier));
-    let dir =
-        opened.map_err(|error| format!("{shown}: {error}; choose another --artifacts-cold"))?;
-    try_lock(&dir).map_err(|_| {
-        format!("{shown} is in use: give each node and each tier a directory of its own")
-    })?;
-    Ok(dir)
-}
-
 /// The directories of all tiers of the stopped node in `dir`.
 pub fn tiers_of(dir: &Path) -> Vec<PathBuf> {
-    let note = fs::read_to_string(dir.join(COLD_NOTE)).unwrap_or_default();
-    [dir.join(DIR)].into_iter().chain(note.lines().map(PathBuf::from)).collect()
-}
-
-/// Notes the cold tiers. A former one that still has files is refused: its artifacts would be missing.
-fn note_cold(dir: &Path, cold: &[PathBuf]) -> Result<(), String> {
-    let failed = |error: io::Error| format!("{}: {error}", dir.join(COLD_NOTE).display());
-    let cold: Vec<PathBuf> =
-        cold.iter().map(fs::canonicalize).collect::<Result<_, _>>().map_err(failed)?;
-    let before = tiers_of(dir).split_off(1);
-    if before == cold {
-        return Ok(());
-    }
-    let has_files =
-        |tier: &&PathBuf| list(tier).is_ok_and(|files| files.iter().any(|(_, id, _)| id.is_some()));
-    if let Some(left) = before.iter().filter(|tier| !cold.contains(tier)).find(has_files) {
-        return Err(format!(
-            "{} has artifacts of this node: name it with --artifacts-cold, or move its files into {} first",
-            left.display(),
-            dir.join(DIR).display()
-        ));
-    }
-    let lines: String = cold.iter().map(|tier| format!("{}\n", tier.display())).collect();
-    fs::write(dir.join(COLD_NOTE), lines).map_err(failed)
+    [dir.join(DIR)].into_iter().chain(cold::noted(dir)).collect()
 }
 
 /// The checksum of all of a file.

@@ -15,10 +15,11 @@ use cairn_protocol::artifact::ArtifactId;
 use super::shelf::{Entry, Shelf, make_tier, put_in_place, unfinished_in};
 use crate::ops::host;
 use crate::ops::units::human_bytes;
+use crate::shard::shares::Shares;
 
 /// The most files of a node. The list of their ids has to fit into one message.
 const FILES_MAX: usize = 100_000;
-/// Artifacts leave an eighth of a medium to the pool and the log, and at most this.
+/// Artifacts leave an eighth of a medium to the log and to others, and at most this.
 const HEADROOM_BYTES: u64 = 256 << 20;
 
 /// Which files may move down to make room.
@@ -37,7 +38,6 @@ impl Shelf {
         is_there: bool,
         make: impl FnOnce(&Path) -> Result<(), String>,
     ) -> Result<PathBuf, String> {
-        let _arranging = self.arranging.lock();
         self.remove_abandoned();
         if self.index.lock().files.len() >= FILES_MAX {
             return Err(format!(
@@ -46,29 +46,60 @@ impl Shelf {
         }
         make_tier(&self.tiers[0])
             .map_err(|error| format!("ERR {}: {error}", self.tiers[0].display()))?;
-        let mut tiers = 0..if is_there { 1 } else { self.tiers.len() };
-        let tier = tiers.find(|tier| self.make_room(*tier, (len_bytes, is_there), GiveWay::Any));
-        let tier = tier.ok_or_else(|| self.no_room(len_bytes, is_there))?;
-        let path = unfinished_in(&self.tiers[tier]);
-        if let Err(why) = make(&path) {
-            self.index.lock().abandoned.push(path);
-            return Err(why);
+        let new = (len_bytes, is_there);
+        let path = self.take_room(0, new).or_else(|| {
+            let _arranging = self.arranging.lock();
+            let tiers = 0..if is_there { 1 } else { self.tiers.len() };
+            let mut roomy = tiers.filter(|tier| self.make_room(*tier, new, GiveWay::Any));
+            roomy.find_map(|tier| self.take_room(tier, new))
+        });
+        let path = path.ok_or_else(|| self.no_room(len_bytes, is_there))?;
+        let made = make(&path);
+        let mut index = self.index.lock();
+        index.promised_bytes -= len_bytes;
+        if made.is_err() {
+            index.drafts.remove(&path);
+            index.abandon(path.clone());
         }
-        self.index.lock().drafts.insert(path.clone(), (tier, len_bytes));
-        Ok(path)
+        made.map(|()| path)
+    }
+
+    /// Enters a draft into a tier that has room for it now.
+    fn take_room(&self, tier: usize, new: (u64, bool)) -> Option<PathBuf> {
+        let _reserving = self.reserving.lock();
+        if self.short_bytes(tier, new) > 0 {
+            return None;
+        }
+        let (path, mut index) = (unfinished_in(&self.tiers[tier]), self.index.lock());
+        index.promised_bytes = index.promised_bytes.checked_add(new.0)?;
+        index.drafts.insert(path.clone(), (tier, new.0));
+        Some(path)
+    }
+
+    /// The bytes that artifacts may still take of a tier's medium.
+    fn spare_bytes(&self, tier: usize) -> u64 {
+        let Ok(room) = host::room(&self.tiers[tier]) else { return 0 };
+        let shares =
+            self.tiers[0].parent().filter(|_| tier == 0).and_then(|dir| Shares::of(dir).ok());
+        let beside_pools = shares
+            .map_or(u64::MAX, |shares| shares.there_bytes.saturating_sub(self.bounds.pools_bytes));
+        let kept_bytes = HEADROOM_BYTES
+            .min(room.total_bytes / 8)
+            .saturating_add(self.index.lock().promised_bytes);
+        room.free_bytes.min(beside_pools).saturating_sub(kept_bytes)
     }
 
     fn no_room(&self, len_bytes: u64, is_there: bool) -> String {
-        let why = match self.hot_limit_bytes {
+        let why = match self.bounds.hot_limit_bytes {
             Some(limit) if is_there || self.over_limit_bytes(len_bytes) > 0 => format!(
                 "they may take {} here (--artifacts-size), and take {}",
                 human_bytes(limit),
                 human_bytes(self.taken_bytes(0))
             ),
             _ => format!(
-                "{} has {} to spare",
+                "{} has {} to spare beside the room of the pool (--memory)",
                 self.tiers[0].display(),
-                human_bytes(spare_bytes(&self.tiers[0]))
+                human_bytes(self.spare_bytes(0))
             ),
         };
         format!(
@@ -90,14 +121,14 @@ impl Shelf {
 
     /// The bytes by which the hot tier would pass its limit.
     fn over_limit_bytes(&self, len_bytes: u64) -> u64 {
-        self.hot_limit_bytes
+        self.bounds
+            .hot_limit_bytes
             .map_or(0, |limit| self.taken_bytes(0).saturating_add(len_bytes).saturating_sub(limit))
     }
 
     /// The bytes that must leave a tier before a file fits.
     fn short_bytes(&self, tier: usize, (len_bytes, is_there): (u64, bool)) -> u64 {
-        let of_medium =
-            if is_there { 0 } else { len_bytes.saturating_sub(spare_bytes(&self.tiers[tier])) };
+        let of_medium = if is_there { 0 } else { len_bytes.saturating_sub(self.spare_bytes(tier)) };
         of_medium.max(if tier == 0 { self.over_limit_bytes(len_bytes) } else { 0 })
     }
 
@@ -165,7 +196,8 @@ impl Shelf {
         let moves = copied.is_ok() && (tier < from || !self.has_readers(from, id));
         let entry = index.files.get_mut(&id).filter(|_| moves);
         let is_moved = entry.map(|entry| (entry.tier, entry.used[1]) = (tier, None)).is_some();
-        index.abandoned.extend([unfinished, if is_moved { old } else { new }]);
+        index.abandon(unfinished);
+        index.abandon(if is_moved { old } else { new });
         drop(index);
         self.remove_abandoned();
         is_moved
@@ -196,12 +228,6 @@ impl Shelf {
     }
 }
 
-/// The bytes that artifacts may still take of a medium.
-fn spare_bytes(tier: &Path) -> u64 {
-    host::room(tier)
-        .map_or(0, |room| room.free_bytes.saturating_sub(HEADROOM_BYTES.min(room.total_bytes / 8)))
-}
-
 /// Makes an empty file that only this node's user can open.
 pub(super) fn create(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
@@ -213,11 +239,15 @@ mod tests {
 
     use super::*;
     use crate::artifacts::Draft;
+    use crate::artifacts::shelf::Bounds;
 
     /// A shelf whose hot tier has room for two files of 100 bytes.
     fn shelf(dir: &Path, has_cold: bool) -> Arc<Shelf> {
         let cold: Vec<_> = has_cold.then(|| dir.join("cold")).into_iter().collect();
-        Arc::new(Shelf::open(dir, &cold, Some(200)).expect("a shelf"))
+        Arc::new(
+            Shelf::open(dir, &cold, Bounds { hot_limit_bytes: Some(200), pools_bytes: 0 })
+                .expect("a shelf"),
+        )
     }
 
     fn put(shelf: &Arc<Shelf>, byte: u8) -> Result<ArtifactId, String> {
@@ -281,21 +311,42 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let before = shelf(dir.path(), true);
         let ids = [1, 2, 3].map(|byte| put(&before, byte).expect("room"));
-        // A move and a draft that a kill has cut short, and a file of somebody else.
+        // Two moves and a draft that were cut short, and a file of somebody else.
+        std::fs::write(before.path(0, ids[0]), "cut").expect("a part");
         std::fs::copy(before.path(0, ids[2]), before.path(1, ids[2])).expect("a copy");
         std::fs::write(unfinished_in(&before.tiers[1]), "half").expect("a draft");
         std::fs::write(before.tiers[1].join("notes"), "mine").expect("a file");
         assert!(
-            Shelf::open(dir.path(), &before.tiers[1..], None)
-                .is_err_and(|why| why.contains("in use"))
+            Shelf::open(dir.path(), &[dir.path().join("cold")], Bounds::default())
+                .is_err_and(|why| why.contains("a copy of this node"))
         );
         let (cold, usage) = (before.tiers[1].clone(), before.usage());
         before.unlock_cold();
         assert!(
-            Shelf::open(dir.path(), &[], None).is_err_and(|why| why.contains("--artifacts-cold"))
+            Shelf::open(dir.path(), &[], Bounds::default())
+                .is_err_and(|why| why.contains("--artifacts-cold"))
         );
         let after = shelf(dir.path(), true);
-        after.remove(&[], crate::ops::clock::now());
+        after.remove_abandoned();
         assert_eq!((after.usage(), std::fs::read_dir(cold).expect("the tier").count()), (usage, 2));
+    }
+
+    #[test]
+    fn a_node_with_other_data_does_not_meet_the_cold_files() {
+        let (dir, other) =
+            (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another"));
+        let first = shelf(dir.path(), true);
+        (1..=3).for_each(|byte| assert!(put(&first, byte).is_ok()));
+        let second = Shelf::open(other.path(), &[dir.path().join("cold")], Bounds::default())
+            .expect("a shelf");
+        assert_eq!((first.usage().cold.files, second.usage().cold.files), (1, 0));
+    }
+
+    #[test]
+    fn the_room_of_the_pools_is_not_given_away() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let bounds = Bounds { hot_limit_bytes: None, pools_bytes: u64::MAX };
+        let shelf = Arc::new(Shelf::open(dir.path(), &[], bounds).expect("a shelf"));
+        assert!(put(&shelf, 1).is_err_and(|why| why.contains("--memory")));
     }
 }

@@ -7,6 +7,7 @@ use cairn_store::layout::pool::capacity_within;
 use cairn_store::media::{Medium, device_bytes, is_device};
 use cairn_store::{Store, limit_within, pool_bytes};
 
+use crate::artifacts::shelf::Bounds;
 use crate::ops::config::{MEMORY_MIN, Settings};
 use crate::ops::host as machine;
 use crate::shard::recovery;
@@ -83,17 +84,14 @@ pub(super) fn capacity_on_device(wanted: Option<u64>, device: &Path) -> Result<u
     }
 }
 
-/// `--artifacts-size`. A directory in memory may claim more than the machine or the container has, so there the
-/// default is the memory that the pool and the process leave.
-pub(super) fn artifacts_limit_bytes(
-    settings: &Settings,
-    medium: Medium,
-    capacity_bytes: u64,
-) -> Option<u64> {
-    let left = |ram: u64| (ram - ram / 8).saturating_sub(pool_bytes(capacity_bytes));
-    settings
-        .artifacts_bytes
-        .or_else(|| machine::memory_bytes().filter(|_| medium == Medium::Tmpfs).map(left))
+/// The bounds of the hot tier. A directory in memory may claim more than the machine or the container has, so there
+/// `--artifacts-size` is by default the memory that the pool and the process leave.
+pub(super) fn artifacts_bounds(settings: &Settings, medium: Medium, capacity_bytes: u64) -> Bounds {
+    let is_beside = !is_device(&recovery::pool_path(&settings.dir, ShardId::FIRST));
+    let pools_bytes = if is_beside { pool_bytes(capacity_bytes) } else { 0 };
+    let ram_bytes = machine::memory_bytes().filter(|_| medium == Medium::Tmpfs);
+    let left_bytes = ram_bytes.map(|ram| (ram - ram / 8).saturating_sub(pools_bytes));
+    Bounds { hot_limit_bytes: settings.artifacts_bytes.or(left_bytes), pools_bytes }
 }
 
 /// As many clients as there may be open files, and no more than asked for.

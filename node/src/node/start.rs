@@ -12,9 +12,7 @@ use cairn_store::media::{Dax, Medium};
 use tokio::task::JoinSet;
 
 use super::doors::{Doors, Listening};
-use super::means::{
-    affordable_clients, artifacts_limit_bytes, capacity_bytes, no_less_than_before,
-};
+use super::means::{affordable_clients, artifacts_bounds, capacity_bytes, no_less_than_before};
 use super::ready::{console_text, durability_on, medium_text, ready_line};
 use super::{Node, NotStarted};
 use crate::artifacts::Artifacts;
@@ -262,8 +260,8 @@ impl Base {
         peers: Option<&Peers>,
         stats: Arc<Stats>,
     ) -> Result<Arc<Artifacts>, String> {
-        let limit_bytes = artifacts_limit_bytes(settings, self.log_medium, self.capacity_bytes);
-        let shelf = Shelf::open(&settings.dir, &settings.artifacts_cold, limit_bytes)?;
+        let bounds = artifacts_bounds(settings, self.log_medium, self.capacity_bytes);
+        let shelf = Shelf::open(&settings.dir, &settings.artifacts_cold, bounds)?;
         Ok(Artifacts::new(
             shelf,
             self.shards.clone(),

@@ -5,6 +5,8 @@ use std::cell::RefCell;
 
 /// The most bytes that a thread keeps.
 const KEPT_BYTES_MAX: usize = 256 << 20;
+/// A client that sends less than this part of what it claims cannot hold a buffer.
+const ARRIVED_PART: usize = 16;
 
 /// The idle buffers of one thread, each with whether it came since the last look.
 #[derive(Debug, Default)]
@@ -21,8 +23,12 @@ impl LongBuffers {
         }
     }
 
-    /// The shortest buffer that has room for so many bytes, and for no more than twice as many.
-    pub(super) fn take(&self, len_bytes: usize) -> Option<Vec<u8>> {
+    /// The shortest buffer that has room for a request, and for no more than twice its bytes. None before a part of
+    /// the request has arrived.
+    pub(super) fn take(&self, arrived_bytes: usize, len_bytes: usize) -> Option<Vec<u8>> {
+        if arrived_bytes < len_bytes / ARRIVED_PART {
+            return None;
+        }
         let mut all = self.0.borrow_mut();
         let rooms = all.iter().map(|(buffer, _)| buffer.capacity()).zip(0..);
         let (_, at) =
@@ -46,7 +52,9 @@ mod tests {
         [400, 150, 120, KEPT_BYTES_MAX]
             .into_iter()
             .for_each(|room| buffers.keep(Vec::with_capacity(room)));
-        let take = |len_bytes| buffers.take(len_bytes).map(|buffer| buffer.capacity());
+        assert_eq!(buffers.take(5, 100), None);
+        let take =
+            |len_bytes| buffers.take(len_bytes / 16, len_bytes).map(|buffer| buffer.capacity());
         assert_eq!([take(100), take(160), take(KEPT_BYTES_MAX)], [Some(120), None, None]);
         buffers.drop_idle();
         assert_eq!(take(100), Some(150));

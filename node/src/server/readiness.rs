@@ -9,6 +9,7 @@ use super::Shared;
 use crate::ops::metrics::Shard as Stats;
 use crate::routing::client::ShardClient;
 use crate::shard::batch::{Submission, error_code};
+use crate::shard::replica::BEHIND;
 
 /// How long a read through the leader may take, as `cairn health` has it.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -16,9 +17,12 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// Why nobody should count on this node, as far as it knows by itself: for the first shard, or for another that
 /// it votes on. One that it is only being filled with has enough members without it.
 pub fn unready(shared: &Shared) -> Option<String> {
-    let others = shared.shards.here().into_iter().skip(1);
-    let mut others = others.filter(|shard| shard.replica().is_voter());
-    shared.replica().unready().or_else(|| others.find_map(|shard| shard.replica().unready()))
+    let here = shared.shards.here();
+    let others =
+        here.iter().skip(1).map(|shard| shard.replica()).filter(|replica| replica.is_voter());
+    [shared.replica()].into_iter().chain(others).find_map(|replica| {
+        replica.unready().or_else(|| shared.artifacts.is_behind(replica).then(|| BEHIND.to_owned()))
+    })
 }
 
 /// Why this node cannot do what clients ask of one; None when it can. `stats` are the calling thread's.

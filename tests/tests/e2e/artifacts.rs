@@ -12,7 +12,7 @@ use cairn_tests::cluster::{Cluster, await_spread, insist, open};
 use cairn_tests::http;
 use cairn_tests::local::Local;
 use cairn_tests::mount::Mounted;
-use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::node::{Node, NodeOptions, is_well};
 use cairn_tests::process::eventually;
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -344,6 +344,8 @@ fn a_majority_has_the_bytes_at_the_reply_and_damage_is_not_passed_on() {
     let (code, said) = check(cluster.options(0).dir());
     assert!(code == Some(4) && said.contains("other bytes than were sealed"), "{said}");
     cluster.up_all([0, 2]);
+    assert!(eventually(PATIENCE, || is_well(cluster.node(2).address(), &["--ready"])));
+    assert_eq!(cluster.node(2).info("artifacts_hot"), "1", "it is ready without the file");
     assert!(mapped(&mut Local::of(cluster.node(2)), "k").1 == content(7));
     fs::remove_file(&damaged).expect("removed");
     assert!(mapped(&mut Local::of(cluster.node(0)), "k").1 == content(7));

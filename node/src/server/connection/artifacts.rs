@@ -192,6 +192,10 @@ impl Connection {
         let (spec, start) = (CommandId::ArtifactStat.spec(), clock::now());
         let words = [spec.name.as_bytes(), key];
         loop {
+            // The leader checks the version only of batches that come from other nodes.
+            if self.replica().is_some_and(|replica| !replica.takes_version(spec.engine_version)) {
+                return Err(WireError::NotUpgraded(self.last_command.spec().name).into());
+            }
             let asked = self.ask(&self.current(), &fill).await.map_err(|Gone| Refusal::Gone)?;
             if !asked.is_elsewhere {
                 return match ValueDecoder::new(Limits::AUTHENTICATED).decode(&asked.reply) {

@@ -174,7 +174,7 @@ impl Socket {
         if input.capacity() - input.len() >= least {
             return;
         }
-        match self.thread.long_buffers.take(input.len() + claimed.max(least)) {
+        match self.thread.long_buffers.take(input.len(), input.len() + claimed.max(least)) {
             Some(mut idle) => {
                 idle.extend_from_slice(input);
                 *input = idle;

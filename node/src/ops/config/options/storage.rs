@@ -121,7 +121,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "BYTES",
         default: "auto",
-        help: "Room for artifacts in --dir, beside --memory. `auto` is the free space of the medium; under \
+        help: "Room for artifacts in --dir, beside --memory. `auto` is what the pool leaves of the medium; under \
                /dev/shm at most seven eighths of RAM less the pool",
         change: Change::AtStart,
         several: false,
@@ -138,7 +138,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "PATH",
         default: "",
         help: "Directories for the artifacts that were read longest ago when --dir has no room, the fastest \
-               first; with commas between them or given several times. No other node may use them",
+               first; with commas between them or given several times",
         change: Change::AtStart,
         several: true,
         set: |s, text| {

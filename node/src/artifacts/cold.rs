@@ -1,0 +1,91 @@
+//! The directories of a node's cold tiers.
+//!
+//! A node removes each file in its tiers that no key names. So it uses a directory of its own below each path that it
+//! is given, with a name that it draws and keeps in a note. A node with other data then never meets these files.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use cairn_store::media::try_lock;
+
+use super::shelf::{DIR, list, make_tier, unfinished_in};
+use crate::ops::entropy;
+
+/// The note in the node's directory: one line for each cold tier.
+const NOTE: &str = "artifacts.cold";
+/// The beginning of a node's own name.
+const OWN: &str = "cairn-artifacts-";
+
+/// The cold tiers that the node in `dir` had last.
+pub(super) fn noted(dir: &Path) -> Vec<PathBuf> {
+    fs::read_to_string(dir.join(NOTE)).unwrap_or_default().lines().map(PathBuf::from).collect()
+}
+
+/// Makes and locks the node's own directory below each of the `given` ones, and notes them.
+pub(super) fn claim(dir: &Path, given: &[PathBuf]) -> Result<Vec<(PathBuf, File)>, String> {
+    let before = noted(dir);
+    let own = before.first().and_then(|tier| tier.file_name()).map(PathBuf::from);
+    let own = own.unwrap_or_else(|| format!("{OWN}{:016x}", entropy::random_u64()).into());
+    let claimed: Vec<_> =
+        given.iter().map(|path| claim_one(path, &own)).collect::<Result<_, _>>()?;
+    let tiers: Vec<PathBuf> = claimed.iter().map(|(tier, _)| tier.clone()).collect();
+    let has_files =
+        |tier: &&PathBuf| list(tier).is_ok_and(|files| files.iter().any(|(_, id, _)| id.is_some()));
+    if let Some(left) = before.iter().filter(|tier| !tiers.contains(tier)).find(has_files) {
+        return Err(format!(
+            "{} has artifacts of this node: name the directory above it with --artifacts-cold, or move its files into \
+             {} first",
+            left.display(),
+            dir.join(DIR).display()
+        ));
+    }
+    if tiers != before {
+        write_note(dir, &tiers)
+            .map_err(|error| format!("{}: {error}", dir.join(NOTE).display()))?;
+    }
+    Ok(claimed)
+}
+
+fn claim_one(path: &Path, own: &Path) -> Result<(PathBuf, File), String> {
+    let made = make_tier(&path.join(own)).and_then(|()| {
+        let tier = fs::canonicalize(path.join(own))?;
+        let trial = unfinished_in(&tier);
+        // A full medium is no reason not to start.
+        match File::create_new(&trial) {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+            created => created.and_then(|_| fs::remove_file(&trial))?,
+        }
+        Ok((File::open(&tier)?, tier))
+    });
+    let (lock, tier) = made.map_err(|error| {
+        format!(
+            "cannot write in {}: {error}; choose another --artifacts-cold, or name it in ReadWritePaths= of the service",
+            path.display()
+        )
+    })?;
+    try_lock(&lock).map_err(|_| {
+        format!("{} is named twice, or a copy of this node uses it", tier.display())
+    })?;
+    let others = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
+    let is_left = |other: &PathBuf| {
+        other.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(OWN.as_bytes()))
+            && File::open(other).is_ok_and(|other| try_lock(&other).is_ok())
+    };
+    for other in others.filter(is_left) {
+        tracing::warn!(
+            "{} belongs to no running node: remove it if its node is gone for good",
+            other.display()
+        );
+    }
+    Ok((tier, lock))
+}
+
+fn write_note(dir: &Path, tiers: &[PathBuf]) -> io::Result<()> {
+    let new = dir.join(NOTE).with_extension("cold.new");
+    let mut file = File::create(&new)?;
+    tiers.iter().try_for_each(|tier| writeln!(file, "{}", tier.display()))?;
+    file.sync_all()?;
+    fs::rename(new, dir.join(NOTE))?;
+    File::open(dir)?.sync_all()
+}
