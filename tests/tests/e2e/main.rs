@@ -41,6 +41,7 @@ mod snapshots;
 mod soak;
 mod spread_backup;
 mod stop;
+mod tables;
 mod tls;
 mod tools;
 mod tracking;
