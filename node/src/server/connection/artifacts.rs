@@ -22,6 +22,7 @@ use crate::ops::clock;
 use crate::server::io_thread::Scratch;
 use crate::server::session::OwnDraft;
 use crate::shard::batch::Batch;
+use crate::shard::replica::Replica;
 
 /// The most bytes of one CAIRN.READ.
 const READ_BYTES_MAX: u64 = 64 << 20;
@@ -155,21 +156,20 @@ impl Connection {
         let (artifacts, db) = (Arc::clone(&self.thread.shared.artifacts), Db(self.session.db));
         // The file would go while this waits for a leader.
         let _reader = artifacts.shelf.reader(artifact.id, false);
+        let spec = CommandId::InternalArtifact.spec();
         let push = |step: ArtifactStep| {
             move |batch: &mut Batch| {
-                batch.push_encoded(CommandId::InternalArtifact.spec(), |out| {
-                    step.encode(out, db, key, &artifact)
-                });
+                batch.push_encoded(spec, |out| step.encode(out, db, key, &artifact));
             }
         };
         for _ in 0..SEAL_ATTEMPTS {
-            self.ask_about(key, push(ArtifactStep::Stage)).await?;
+            self.ask_about(spec, key, push(ArtifactStep::Stage)).await?;
             let way = self.current();
             self.socket
                 .attend(artifacts.replicate(artifact, &way))
                 .await
                 .map_err(|Gone| Refusal::Gone)??;
-            match self.ask_about(key, push(last)).await {
+            match self.ask_about(spec, key, push(last)).await {
                 Err(Refusal::Told(text)) if text == LOST_ARTIFACT => {}
                 reply => return Ok(reply? != Value::Null),
             }
@@ -182,18 +182,25 @@ impl Connection {
         let (spec, db) = (CommandId::InternalArtifactOf.spec(), self.session.db);
         let words = [spec.name.as_bytes(), key];
         let reply = self
-            .ask_about(key, |batch| batch.push_read(spec, db, Argv::from(&words), false))
+            .ask_about(spec, key, |batch| batch.push_read(spec, db, Argv::from(&words), false))
             .await?;
         Ok(reply.as_bytes().and_then(Artifact::decode))
     }
 
     /// Has the shard that has `key` by now execute one operation; its reply, unless that is an error.
-    async fn ask_about(&mut self, key: &[u8], fill: impl Fn(&mut Batch)) -> Result<Value, Refusal> {
+    async fn ask_about(
+        &mut self,
+        operation: &Spec,
+        key: &[u8],
+        fill: impl Fn(&mut Batch),
+    ) -> Result<Value, Refusal> {
         let (spec, start) = (CommandId::ArtifactStat.spec(), clock::now());
         let words = [spec.name.as_bytes(), key];
         loop {
             // The leader checks the version only of batches that come from other nodes.
-            if self.replica().is_some_and(|replica| !replica.takes_version(spec.engine_version)) {
+            let is_too_new =
+                |replica: &Arc<Replica>| !replica.takes_version(operation.engine_version);
+            if operation.is_write() && self.replica().is_some_and(is_too_new) {
                 return Err(WireError::NotUpgraded(self.last_command.spec().name).into());
             }
             let asked = self.ask(&self.current(), &fill).await.map_err(|Gone| Refusal::Gone)?;

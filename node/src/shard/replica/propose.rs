@@ -293,10 +293,12 @@ impl Replica {
         engine_version <= self.engine_version() || engine_version <= self.note_upgraded(false)
     }
 
-    /// Takes note of the newest engine that every member has. Where the memory limit is filled each of them had
-    /// version 2, so that one which is down now need not say it again.
+    /// Takes note of the newest engine that every member has. The pool shows what each of them had once, so that one
+    /// which is down now need not say it again.
     fn note_upgraded(&self, is_filled: bool) -> u16 {
-        let found = if self.others_know(ENGINE_3, || false) {
+        // The caller may be in a run of reads.
+        let had_third = || self.engine.read_recursive().store().needs_third_engine();
+        let found = if self.others_know(ENGINE_3, || false) || had_third() {
             3
         } else if is_filled
             || self.others_know(ENGINE_2, || false)

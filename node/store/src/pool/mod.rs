@@ -535,6 +535,12 @@ impl Store {
         self.heap.mem.set_now(self.heap.epoch);
     }
 
+    /// Whether the pool has held anything that only engine version 3 writes.
+    pub fn needs_third_engine(&self) -> bool {
+        use crate::layout::pool::{ARTIFACTS, DATABASES, DERIVED, JSON};
+        self.features & (DERIVED | JSON | DATABASES | ARTIFACTS) != 0
+    }
+
     /// Holds what is there now for a long read that needs no lock.
     pub fn pin(&mut self) -> Pin {
         if self.heap.alloc.epoch_events() > 0 {
