@@ -201,7 +201,10 @@ impl Scene {
         for at in there..there + count {
             self.clients().add(self.address(at));
             self.queues.iter().for_each(|queues| queues.add(self.address(at)));
-            self.watch.add(self.address(at));
+            // A cluster that is watched is judged by its map, and one with a single shard has none.
+            if !self.watch.is_idle() {
+                self.watch.add(self.address(at));
+            }
         }
     }
 
