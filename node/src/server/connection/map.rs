@@ -5,12 +5,14 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use cairn_engine::{At, has_passed};
+use cairn_protocol::WireError;
 use cairn_protocol::artifact::Artifact;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Value as Reply, Writer};
 use cairn_store::{Db, Record, Type, Value, View};
 
 use super::run::Right;
+use super::spread::on_the_move;
 use super::whole::Refusal;
 use super::{Connection, Gone};
 use crate::ops::{clock, entropy};
@@ -65,7 +67,7 @@ impl Connection {
             Look::Found(value) => value,
             Look::Artifact(artifact) => return self.open_artifact(artifact).await,
             Look::Missing => return Ok(None),
-            Look::Unknown => match self.read_whole(scratch, CommandId::Get.spec(), key).await? {
+            Look::Unknown => match self.get_anywhere(scratch, key).await? {
                 Reply::Bulk(bytes) => {
                     let source = Source::Fetched(entropy::random_u64());
                     let value = self.reserve(source, bytes.len() as u64)?;
@@ -81,6 +83,21 @@ impl Connection {
         };
         let file = value.open().map_err(|why| format!("ERR the value cannot be mapped: {why}"))?;
         Ok(Some((file, value.len_bytes)))
+    }
+
+    /// The reply to a GET, from the shard that has the key by now.
+    async fn get_anywhere(&mut self, scratch: &mut Scratch, key: &[u8]) -> Result<Reply, Refusal> {
+        let (spec, start) = (CommandId::Get.spec(), clock::now());
+        let words = [spec.name.as_bytes(), key];
+        loop {
+            let reply = self.read_whole(scratch, spec, key).await?;
+            if !matches!(&reply, Reply::Error(text) if *text == WireError::Elsewhere.text()) {
+                return Ok(reply);
+            }
+            if !self.goes_elsewhere(spec, Argv::from(&words), start).await {
+                return Err(on_the_move().into());
+            }
+        }
     }
 
     async fn open_artifact(&self, artifact: Artifact) -> Result<Option<(File, u64)>, Refusal> {
