@@ -102,7 +102,9 @@ impl Artifacts {
         for _ in 0..2 {
             if !idle.is_empty() {
                 let all = self.survey(true).await?;
-                idle = unneeded(idle, self.node(), &self.groups(), &all);
+                let this = Arc::clone(self);
+                let groups = aside(move || Ok(this.groups())).await?;
+                idle = unneeded(idle, self.node(), &groups, &all);
             }
         }
         let shelf = Arc::clone(&self.shelf);

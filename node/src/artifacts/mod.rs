@@ -107,7 +107,7 @@ impl Artifacts {
     pub fn is_behind(&self, replica: &Replica) -> bool {
         !replica.is_alone()
             && !self.filled.lock().contains(&replica.shard())
-            && replica.read().store().has_artifacts()
+            && replica.may_have_artifacts()
     }
 
     fn node(&self) -> NodeId {

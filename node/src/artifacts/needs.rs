@@ -56,11 +56,6 @@ impl Searches {
 }
 
 impl Artifacts {
-    /// Whether any pool here has ever named an artifact.
-    pub(super) fn are_named(&self) -> bool {
-        self.shards.here().iter().any(|router| router.replica().read().store().has_artifacts())
-    }
-
     /// All that this node needs. With `is_proven`, a shard is listed only if its replica has first applied all that
     /// was acknowledged.
     pub(super) async fn needs(self: &Arc<Self>, is_proven: bool) -> Result<Needs, String> {
@@ -80,7 +75,8 @@ impl Artifacts {
         let mut add = |artifact: Artifact, has_key| {
             all.entry(artifact.id).or_insert((artifact, false)).1 |= has_key
         };
-        if self.are_named() {
+        // This thread accepts connections too, so it never waits for an engine.
+        if here.iter().any(|router| router.replica().may_have_artifacts()) {
             let this = Arc::clone(self);
             let named = aside(move || this.references(&here)).await?;
             named.into_iter().for_each(|reference| add(reference.artifact, !reference.is_staged));

@@ -281,6 +281,11 @@ impl Replica {
         self.itself.upgrade().expect("it is in use")
     }
 
+    /// Whether the pool has ever named an artifact; true, too, while a writer has the engine. It never waits.
+    pub fn may_have_artifacts(&self) -> bool {
+        self.engine.try_read().is_none_or(|engine| engine.store().has_artifacts())
+    }
+
     /// Waits while an entry is being applied aside. For threads with more to do than to wait for the
     /// engine: what begins in between they do wait for.
     pub async fn stand_by(&self) {
