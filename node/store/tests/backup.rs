@@ -257,9 +257,9 @@ fn pools_of_another_backup_or_in_another_order_are_refused() {
 #[test]
 fn what_a_newer_build_wrote_is_refused_by_name_and_what_is_none_at_once() {
     let [mut bytes, _] = fixtures();
-    for (at, found) in [(header::VERSION, "format 3"), (header::INCOMPAT, "features 0x2")] {
+    for (at, found) in [(header::VERSION, "format 65"), (header::INCOMPAT, "features 0x40")] {
         let mut newer = bytes.clone();
-        newer[at] ^= 2;
+        newer[at] ^= 64;
         sign(&mut newer);
         let refused = read(&newer, None).expect_err("it is newer").to_string();
         assert!(refused.contains("cairn 0.1.0") && refused.contains(found), "{refused}");
