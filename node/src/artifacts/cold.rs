@@ -4,13 +4,13 @@
 //! is given, with a name that it draws and keeps in a note. A node with other data then never meets these files.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use cairn_store::media::try_lock;
 
 use super::shelf::{DIR, list, make_tier, unfinished_in};
-use crate::ops::entropy;
+use crate::ops::{durable, entropy};
 
 /// The note in the node's directory: one line for each cold tier.
 const NOTE: &str = "artifacts.cold";
@@ -18,13 +18,21 @@ const NOTE: &str = "artifacts.cold";
 const OWN: &str = "cairn-artifacts-";
 
 /// The cold tiers that the node in `dir` had last.
-pub(super) fn noted(dir: &Path) -> Vec<PathBuf> {
-    fs::read_to_string(dir.join(NOTE)).unwrap_or_default().lines().map(PathBuf::from).collect()
+pub(super) fn noted(dir: &Path) -> Result<Vec<PathBuf>, String> {
+    match fs::read_to_string(dir.join(NOTE)) {
+        Ok(note) => Ok(note.lines().map(PathBuf::from).collect()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(format!(
+            "cannot read {}: {error}; make it readable, or write the node's directories below --artifacts-cold into \
+             it, one a line",
+            dir.join(NOTE).display()
+        )),
+    }
 }
 
 /// Makes and locks the node's own directory below each of the `given` ones, and notes them.
 pub(super) fn claim(dir: &Path, given: &[PathBuf]) -> Result<Vec<(PathBuf, File)>, String> {
-    let before = noted(dir);
+    let before = noted(dir)?;
     let own = before.first().and_then(|tier| tier.file_name()).map(PathBuf::from);
     let own = own.unwrap_or_else(|| format!("{OWN}{:016x}", entropy::random_u64()).into());
     let claimed: Vec<_> =
@@ -41,7 +49,8 @@ pub(super) fn claim(dir: &Path, given: &[PathBuf]) -> Result<Vec<(PathBuf, File)
         ));
     }
     if tiers != before {
-        write_note(dir, &tiers)
+        let lines: Vec<_> = tiers.iter().map(|tier| format!("{}\n", tier.display())).collect();
+        durable::write(&dir.join(NOTE), &lines.concat())
             .map_err(|error| format!("{}: {error}", dir.join(NOTE).display()))?;
     }
     Ok(claimed)
@@ -79,13 +88,4 @@ fn claim_one(path: &Path, own: &Path) -> Result<(PathBuf, File), String> {
         );
     }
     Ok((tier, lock))
-}
-
-fn write_note(dir: &Path, tiers: &[PathBuf]) -> io::Result<()> {
-    let new = dir.join(NOTE).with_extension("cold.new");
-    let mut file = File::create(&new)?;
-    tiers.iter().try_for_each(|tier| writeln!(file, "{}", tier.display()))?;
-    file.sync_all()?;
-    fs::rename(new, dir.join(NOTE))?;
-    File::open(dir)?.sync_all()
 }

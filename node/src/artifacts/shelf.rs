@@ -328,8 +328,11 @@ pub fn put_in_place(file: &File, from: &Path, id: ArtifactId) -> io::Result<()> 
 }
 
 /// The directories of all tiers of the stopped node in `dir`.
-pub fn tiers_of(dir: &Path) -> Vec<PathBuf> {
-    [dir.join(DIR)].into_iter().chain(cold::noted(dir)).collect()
+///
+/// # Errors
+/// The note of its cold tiers cannot be read.
+pub fn tiers_of(dir: &Path) -> Result<Vec<PathBuf>, String> {
+    Ok([dir.join(DIR)].into_iter().chain(cold::noted(dir)?).collect())
 }
 
 /// The checksum of all of a file.

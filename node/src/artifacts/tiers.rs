@@ -343,6 +343,16 @@ mod tests {
     }
 
     #[test]
+    fn a_note_of_cold_tiers_that_cannot_be_read_is_not_written_over() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let note = dir.path().join("artifacts.cold");
+        std::fs::write(&note, b"\xff").expect("a damaged note");
+        let opened = Shelf::open(dir.path(), &[dir.path().join("cold")], Bounds::default());
+        assert!(opened.is_err_and(|why| why.contains("artifacts.cold")));
+        assert_eq!(std::fs::read(note).expect("the note"), b"\xff");
+    }
+
+    #[test]
     fn the_room_of_the_pools_is_not_given_away() {
         let dir = tempfile::tempdir().expect("a directory");
         let bounds = Bounds { hot_limit_bytes: None, pools_bytes: u64::MAX };

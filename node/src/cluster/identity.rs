@@ -5,14 +5,14 @@
 //! cluster that was born with it. A node that lost it is a new node.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use cairn_protocol::cluster::message::{Found, Member};
 use cairn_protocol::ids::{ClusterId, NodeId};
 use serde_json::{Value, json};
 
-use crate::ops::entropy;
+use crate::ops::{durable, entropy};
 
 /// Its name inside `--dir`.
 pub const FILE: &str = "node.json";
@@ -53,7 +53,7 @@ pub fn is_in(dir: &Path) -> bool {
 /// # Errors
 /// The file cannot be written.
 pub fn mark_unfinished(dir: &Path) -> io::Result<()> {
-    write_durably(&dir.join(FILE), UNFINISHED)
+    durable::write(&dir.join(FILE), UNFINISHED)
 }
 
 /// Whether a restore into `dir` has begun and did not come to its end.
@@ -173,19 +173,10 @@ impl IdentityFile {
     /// The file cannot be written.
     pub fn keep(&mut self, identity: Identity) -> Result<(), String> {
         let failed = |error| format!("cannot write {}: {error}", self.path.display());
-        write_durably(&self.path, &show(&identity)).map_err(failed)?;
+        durable::write(&self.path, &show(&identity)).map_err(failed)?;
         self.identity = identity;
         Ok(())
     }
-}
-
-fn write_durably(path: &Path, text: &str) -> io::Result<()> {
-    let beside = path.with_extension("json.new");
-    let mut file = File::create(&beside)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&beside, path)?;
-    File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
 }
 
 fn show(identity: &Identity) -> String {

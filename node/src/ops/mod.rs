@@ -9,6 +9,7 @@ pub mod cleanup;
 pub mod clock;
 pub mod config;
 pub mod counted;
+pub mod durable;
 pub mod entropy;
 pub mod host;
 pub mod lock_file;

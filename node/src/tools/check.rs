@@ -137,7 +137,11 @@ fn summary(report: &Report) -> String {
 
 /// Looks for the file of each artifact that a key names.
 fn check_artifacts(args: &CheckArgs, findings: &mut Findings) {
-    let (artifacts, tiers) = (std::mem::take(&mut findings.artifacts), tiers_of(&args.dir));
+    let artifacts = std::mem::take(&mut findings.artifacts);
+    let tiers = match tiers_of(&args.dir) {
+        Ok(tiers) => tiers,
+        Err(why) => return findings.problems.push(why),
+    };
     for (id, artifact) in &artifacts {
         let Some(path) =
             tiers.iter().map(|tier| tier.join(id.to_string())).find(|path| path.exists())
