@@ -2,11 +2,13 @@
 
 mod overflow;
 
+use crate::alloc::Alloc;
 use crate::btree::{Btree, chunk_len};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
 use crate::keyspace::View;
 use crate::layout::pool::{BIRTH_MASK, BLOCK_MAX, CHUNK_BYTES, HEADER, OFFSET_MASK, blob, kind};
+use crate::media::streaming;
 use crate::persist::Mem;
 use overflow::{Name, overflow_bytes};
 use std::ops::Range;
@@ -653,18 +655,25 @@ impl Writing {
     /// # Errors
     /// [`StoreError::Full`].
     pub fn write(&self, heap: &mut Heap, mut offset: u64, mut bytes: &[u8]) -> Result<()> {
-        let size = CHUNK_BYTES as u64;
+        let (size, is_long) = (CHUNK_BYTES as u64, bytes.len() >= streaming::FROM_BYTES);
         while !bytes.is_empty() {
             let (number, within) = (offset / size, (offset % size) as usize);
             let piece = (CHUNK_BYTES - within).min(bytes.len());
-            self.write_chunk(heap, number, within, &bytes[..piece])?;
+            self.write_chunk(heap, (number, within), &bytes[..piece], is_long)?;
             bytes = &bytes[piece..];
             offset += piece as u64;
         }
         Ok(())
     }
 
-    fn write_chunk(&self, heap: &mut Heap, number: u64, within: usize, bytes: &[u8]) -> Result<()> {
+    /// Writes into one chunk. `is_long` says that the bytes are part of a long write.
+    fn write_chunk(
+        &self,
+        heap: &mut Heap,
+        (number, within): (u64, usize),
+        bytes: &[u8],
+        is_long: bool,
+    ) -> Result<()> {
         heap.alloc.ensure()?;
         let old = Chunks::get(&heap.mem, heap.get(self.cell)?, &[number])?.map(|[chunk]| chunk);
         let old_len = match old {
@@ -685,8 +694,12 @@ impl Writing {
         };
         let len = HEADER + whole.len();
         let chunk = heap.make_sealed(kind::CHUNK, 0, whole.len() as u32, len)?;
-        heap.mem.store(chunk + HEADER as u64, whole)?;
-        heap.seal(chunk, len)?;
+        if is_long && len == Alloc::block_bytes(len) {
+            heap.mem.stream_body(chunk, whole)?;
+        } else {
+            heap.mem.store(chunk + HEADER as u64, whole)?;
+            heap.seal(chunk, len)?;
+        }
         Chunks::insert(heap, self.cell, &[number], &[chunk])?;
         if let Some(chunk) = old {
             heap.free(chunk, HEADER + old_len)?;

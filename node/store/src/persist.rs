@@ -9,7 +9,7 @@
 
 use crate::error::{Result, StoreError};
 use crate::layout::pool::{BIRTH_MASK, BLOCK_CRC, CLASS_BY_WORDS, CLASS_BYTES, HEADER};
-use crate::media::{Media, Medium};
+use crate::media::{Media, Medium, streaming};
 use std::panic::Location;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -239,6 +239,23 @@ impl Mem {
         self.store_half(offset + BLOCK_CRC as u64, 0)?;
         let crc = crc_at(offset, self.bytes(offset, len)?);
         self.store_half(offset + BLOCK_CRC as u64, crc)
+    }
+
+    /// Stores the whole body of a block that was just made, around the caches, and fills in its CRC.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] when the block leaves the pool.
+    pub(crate) fn stream_body(&self, offset: u64, body: &[u8]) -> Result<()> {
+        self.store_half(offset + BLOCK_CRC as u64, 0)?;
+        // The CRC is computed from the source, which is in the cache. The copy is not.
+        let mut crc =
+            crc32fast::Hasher::new_with_initial(crc_at(offset, self.bytes(offset, HEADER)?));
+        crc.update(body);
+        self.store_half(offset + BLOCK_CRC as u64, crc.finalize())?;
+        let at = self.check(offset + HEADER as u64, body.len())?;
+        // SAFETY: as for `store`.
+        unsafe { streaming::copy(body, at) };
+        Ok(())
     }
 
     /// Whether a block's CRC fits its bytes.

@@ -7,7 +7,7 @@
 use crate::layout::log as layout;
 use crate::media::lines::{self, Asked, WriteBack};
 use crate::media::map::{Map, Sharing};
-use crate::media::{allocate, uninterrupted};
+use crate::media::{allocate, streaming, uninterrupted};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -397,6 +397,7 @@ impl Mapping {
             let at = self.map.base().add(start);
             match word {
                 Some(word) => at.cast::<u64>().write_volatile(u64::from_ne_bytes(*word)),
+                None if bytes.len() >= streaming::FROM_BYTES => streaming::copy(bytes, at),
                 None => std::ptr::copy_nonoverlapping(bytes.as_ptr(), at, bytes.len()),
             }
             if let Some(write_back) = write_back {

@@ -5,11 +5,6 @@
 //! writes a line back and keeps it cached, `clflushopt` evicts it, `clflush` evicts it and waits
 //! for the one before. The first two are ordered by `sfence` alone, and only among what the *same
 //! thread* did: whoever writes lines back fences them.
-//!
-//! Stores are ordinary ones. Non-temporal stores would spare the write-back of what is copied once
-//! and not read again, but there is no such data: a block's checksum is computed over the block
-//! after it was copied, the log's records are checked by their readers, and a line that was stored
-//! around the cache would be fetched back from a memory several times slower than DRAM.
 
 /// Bytes of a cache line.
 pub(crate) const LINE: u64 = 64;

@@ -6,6 +6,7 @@
 //!
 //! * [`FileMedia`]: files. * [`DeviceMedia`]: devdax. * [`HeapMedia`], [`CrashMedia`]: for tests.
 //! * `map`: addresses and what is mapped there. * `lines`: cache lines and how to write them back.
+//! * `streaming`: long copies around the caches.
 //! * `calls`: system calls that signals interrupt. * [`PageCache`]: which pages of a file on a disk are in memory.
 
 mod cached;
@@ -19,6 +20,7 @@ pub(crate) mod lines;
 pub(crate) mod map;
 mod page_cache;
 mod sigbus;
+pub(crate) mod streaming;
 mod trace;
 mod writers;
 
