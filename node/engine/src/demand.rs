@@ -41,6 +41,8 @@ const BESIDE_BYTES: u64 = 96;
 const NUMBER_BYTES: u64 = 6 << 10;
 /// Bytes of an encoded operation for each argument, at the least.
 const ARGUMENT_BYTES: u64 = 4;
+/// A bit below this one stretches a string by less than [`SHORT_BYTES`].
+const NEAR_BITS: u64 = 8 * (SHORT_BYTES - (1 << 10));
 
 /// Operations of `bytes` encoded bytes, none of which [`is_wide`]: what they may take at most,
 /// whatever they are.
@@ -69,9 +71,12 @@ pub fn is_wide_with(spec: &Spec, argv: Argv<'_>) -> bool {
         Short if is_newer_trim(spec, argv) => true,
         Short | Lent | Long | Operations => false,
         Count => argv.len() > 2,
+        LastCount => argv.get(argv.len() - 1).and_then(parse_u64).is_some_and(|count| count > 1),
+        // More arguments name several fields.
+        Bits => argv.len() != 4 || parse_u64(&argv[2]).is_none_or(|bit| bit >= NEAR_BITS),
         Paths => !json_room::names_whole_documents(spec.id, argv),
-        Keys | LastCount | Ranks | Scores | Names | Area | Deliveries | Payload | Offset | Bits
-        | Expired | Documents => true,
+        Keys | Ranks | Scores | Names | Area | Deliveries | Payload | Offset | Expired
+        | Documents => true,
     };
     // One that rolls back writes all that it keeps.
     is_wide && spec.is_write() || spec.id == CommandId::SnapshotRollback

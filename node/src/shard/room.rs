@@ -41,15 +41,19 @@ pub(crate) struct Weighed {
     pub wanted: Option<Demand>,
 }
 
-/// What a batch may take at most, if it is known at a glance that there is as much; `before` is
-/// promised already.
-pub(crate) fn at_a_glance(engine: &Engine, batch: &Batch, before: Demand) -> Option<Demand> {
+/// What a batch may take at most, if that is known without a look at the data.
+pub(crate) fn at_most(engine: &Engine, batch: &Batch) -> Option<Demand> {
     let (bytes, ops) = (batch.write_bytes() as u64, batch.work().into());
-    let most = demand_at_most(bytes, ops).and(engine.demand_of_derived_at_most(bytes, ops));
+    (!batch.is_wide())
+        .then(|| demand_at_most(bytes, ops).and(engine.demand_of_derived_at_most(bytes, ops)))
+}
+
+/// The same, if it is known at a glance that there is as much; `before` is promised already.
+pub(crate) fn at_a_glance(engine: &Engine, batch: &Batch, before: Demand) -> Option<Demand> {
+    let most = at_most(engine, batch)?;
     let most = engine.store().demand_with_kept(most).and(engine.store().demand_at_a_glance());
     let room = before.and(most).and(Demand::of_any_size(most.bytes.saturating_mul(GLANCES - 1)));
-    let fits = || engine.store().has_plenty(&room, Spare::Deletes);
-    (!batch.is_wide() && fits()).then_some(most)
+    engine.store().has_plenty(&room, Spare::Deletes).then_some(most)
 }
 
 /// Holds operations against the room that is left, of which `before` is promised already. Those of a
@@ -169,7 +173,9 @@ pub(crate) fn fit(engine: &Engine, entry: &Entry<'_>) -> Result<(), Demand> {
     // What frees was admitted to the last room of a full disk, and finds no more by waiting.
     let is_last = engine.store().refuses_to_grow();
     let spare = if is_last { spare.min(Spare::AChange) } else { Spare::AChange };
-    if engine.store().room_left().takes(&sum, spare) { Ok(()) } else { Err(sum) }
+    let store = engine.store();
+    let fits = store.has_plenty(&sum, spare) || store.room_left().takes(&sum, spare);
+    if fits { Ok(()) } else { Err(sum) }
 }
 
 /// The operation that denies those of such numbers in the batch that follows it, in an entry that

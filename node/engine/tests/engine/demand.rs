@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use cairn_engine::{
-    At, Engine, encode_deny, encode_evict, encode_reclaim, encode_stage, spare_behind,
+    At, Engine, demand_at_most, encode_deny, encode_evict, encode_reclaim, encode_stage, is_wide,
+    spare_behind,
 };
 use cairn_protocol::command::{CommandId, resolve};
 use cairn_protocol::ids::{LogIndex, Term};
@@ -158,7 +159,10 @@ fn any_command(rng: &mut Rng, keys: u64, typical: u64) -> Vec<Vec<u8>> {
             (0..count).for_each(|_| words.extend(each(rng)));
             words
         };
-    match rng.below(36) {
+    match rng.below(39) {
+        36 => vec![w("SETBIT"), string, far, w("1")],
+        37 => vec![w("LMPOP"), w("2"), list, lists, w("LEFT")],
+        38 => vec![w("ZMPOP"), w("2"), zset, zsets, w("MIN"), w("COUNT"), w("1")],
         0..=4 => vec![w("SET"), string, long],
         5 => vec![w("SET"), string, long, w("PX"), far],
         6 => vec![w("APPEND"), string, short],
@@ -291,6 +295,11 @@ fn no_operation_takes_more_than_was_said() {
                     .collect::<Vec<_>>()
                     .join(" ")
             );
+            if !is_wide(&OpRef::decode(&op).expect("an operation")) {
+                let derived = node.engine.demand_of_derived_at_most(op.len() as u64, 1);
+                let most = demand_at_most(op.len() as u64, 1).and(derived).bytes;
+                assert!(taken <= most, "step {step} of seed {seed}: {taken} of {most} at a glance");
+            }
             if step % 20 == 0 {
                 node.commit();
             }

@@ -137,12 +137,20 @@ impl Replica {
         ahead: &Foreseen,
         ahead_bytes: u64,
     ) -> bool {
-        // Of the entry's other batches all is known where keys are evicted for them.
-        let others = ahead.need.saturating_sub(eviction::need(engine, batch)).max(ahead_bytes);
         let in_flight = self.in_flight.lock();
         let coming: u64 = in_flight.iter().map(|entry| entry.foreseen.need).sum();
         let going: u64 = in_flight.iter().map(|entry| entry.foreseen.freed).sum();
         let store = engine.store();
+        // Far from the limit no key has to be looked at: content never exceeds the blocks that it lies in.
+        let is_far = room::at_most(engine, batch).is_some_and(|most| {
+            let more = most.bytes.saturating_add(ahead.need.max(ahead_bytes));
+            store.overflow_bytes(store.limit_bytes(), more.saturating_add(coming)) == 0
+        });
+        if is_far {
+            return false;
+        }
+        // Of the entry's other batches all is known where keys are evicted for them.
+        let others = ahead.need.saturating_sub(eviction::need(engine, batch)).max(ahead_bytes);
         let is_full = |need: u64| {
             let more = need.saturating_add(others).saturating_add(coming);
             store.overflow_bytes(store.limit_bytes(), more) > going + ahead.freed
@@ -173,8 +181,13 @@ impl Replica {
         let in_flight = self.in_flight_demand().and(ahead.demand);
         let stage = demand_of_stage(batch);
         let in_flight = in_flight.and(engine.store().demand_of_snapshots()).and(stage);
-        let room = engine.store().room_left();
-        let weighed = room::weigh(engine, &batch.logged(), &room, in_flight, is_full);
+        let (writes, mut room) = (batch.logged(), engine.store().room_at_hand());
+        let mut weighed = room::weigh(engine, &writes, &room, in_flight, is_full);
+        // Only where free slabs are short is it worth a look at all the others.
+        if !weighed.denied.is_empty() {
+            room = engine.store().room_left();
+            weighed = room::weigh(engine, &writes, &room, in_flight, is_full);
+        }
         if weighed.denied.is_empty() {
             driver.patience.renew();
             return Admission::Fits(weighed.demand.and(stage));

@@ -138,6 +138,9 @@ impl RoomLeft {
 
     /// What is missing for `demand`, in bytes of slabs.
     pub fn short_bytes(&self, demand: &Demand, spare: Spare) -> u64 {
+        if self.slabs >= most_slabs(demand, spare, self.held) {
+            return 0;
+        }
         let lacks =
             |(class, room): (usize, &u64)| demand.classes & 1 << class != 0 && *room < demand.bytes;
         let lacking = self.by_class.iter().enumerate().filter(|&class| lacks(class)).count();
@@ -177,18 +180,23 @@ impl Alloc {
         self.slabs_at_hand() >= most_slabs(demand, spare, self.held_slabs)
     }
 
+    /// What there is room for in free slabs alone. That is known without a look at the others.
+    pub(crate) fn room_at_hand(&self) -> RoomLeft {
+        let (by_class, slabs_ever) = ([0; _], self.extents_allowed() * SLABS_PER_EXTENT);
+        RoomLeft { slabs: self.slabs_at_hand(), by_class, slabs_ever, held: self.held_slabs }
+    }
+
     /// What there is room for. In a large pool what the slabs in use have room for is left out.
     pub(crate) fn room_left(&self) -> RoomLeft {
-        let mut by_class = [0; CLASS_BYTES.len()];
+        let mut room = self.room_at_hand();
         if self.extents() <= EXTENTS_LOOKED_AT {
             for slab in self.extents.iter().flatten().flat_map(|extent| extent.iter()) {
                 if let Some((class, free)) = open_room(slab) {
-                    by_class[class] += free;
+                    room.by_class[class] += free;
                 }
             }
         }
-        let slabs_ever = self.extents_allowed() * SLABS_PER_EXTENT;
-        RoomLeft { slabs: self.slabs_at_hand(), by_class, slabs_ever, held: self.held_slabs }
+        room
     }
 
     /// Whether there are places for `count` more blocks of `len` bytes in slabs of their class.

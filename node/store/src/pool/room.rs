@@ -19,6 +19,11 @@ impl Store {
         self.heap.alloc.has_plenty(demand, spare)
     }
 
+    /// What there is room for at the least. Unlike [`room_left`](Self::room_left) it walks no slabs.
+    pub fn room_at_hand(&self) -> RoomLeft {
+        self.heap.alloc.room_at_hand()
+    }
+
     /// What there is room for.
     pub fn room_left(&self) -> RoomLeft {
         self.heap.alloc.room_left()
