@@ -5,8 +5,12 @@ use parking_lot::Mutex;
 
 use cairn_protocol::resp::Proto;
 
+use super::host;
 use super::random::Random;
 use super::thrown::Thrown;
+
+/// To go through so many bytes at once takes as long as thousands of instructions.
+pub(super) const NOTICED_BYTES: usize = 64 << 10;
 
 /// Shared by a machine and the functions in its Lua state. Its lock is never held while Lua runs.
 pub(super) struct Context {
@@ -16,9 +20,6 @@ pub(super) struct Context {
 }
 
 struct State {
-    /// Serves a [`Question`]; there while a script runs.
-    asker: Option<Function>,
-    question: Option<Question>,
     /// Why the script is being ended.
     ending: Option<String>,
     panicked: bool,
@@ -29,15 +30,6 @@ struct State {
     registered: Vec<Registered>,
     proto: Proto,
     random: Random,
-}
-
-/// What a function of ours wants of the host.
-pub(super) enum Question {
-    /// Whether the script may go on.
-    Check,
-    Log(i64, Vec<u8>),
-    /// Whether the user may execute this command.
-    Permits(Vec<Vec<u8>>),
 }
 
 /// What nobody caught, as the error handler found it.
@@ -59,8 +51,6 @@ pub(super) struct Registered {
 impl Context {
     pub(super) fn new(memory_limit_bytes: usize) -> Context {
         let state = State {
-            asker: None,
-            question: None,
             ending: None,
             panicked: false,
             failure: None,
@@ -72,48 +62,22 @@ impl Context {
         Context { state: Mutex::new(state), memory_limit_bytes }
     }
 
-    /// A script starts, or the code of a library: `asker` reaches its host.
-    pub(super) fn begin(&self, asker: Function, is_loading: bool) {
+    /// A script starts, or the code of a library.
+    pub(super) fn begin(&self, is_loading: bool) {
         let mut state = self.state.lock();
-        state.asker = Some(asker);
-        state.question = None;
         state.ending = None;
         state.failure = None;
         state.is_loading = is_loading;
         state.proto = Proto::Resp2;
     }
 
-    /// The script is over, and its host is gone.
-    pub(super) fn finish(&self) {
-        let asker = self.state.lock().asker.take();
-        drop(asker);
-    }
-
-    /// Asks the host.
-    pub(super) fn ask<R: mlua::FromLuaMulti>(&self, question: Question) -> mlua::Result<R> {
-        let asker = {
-            let mut state = self.state.lock();
-            state.question = Some(question);
-            state.asker.clone()
-        };
-        let asker = asker.ok_or(Thrown::End)?;
-        asker.call(()).map_err(|error| Thrown::of(&error).into())
-    }
-
-    /// The question that is asked, for whoever serves it.
-    pub(super) fn question(&self) -> Option<Question> {
-        self.state.lock().question.take()
-    }
-
     /// Has the host say whether the script may go on.
     pub(super) fn check(&self) -> mlua::Result<()> {
-        self.ask(Question::Check)
+        host::ask(|host| host.check())?.map_err(|why| self.end(why))
     }
 
-    /// As [`check`](Self::check), when `bytes` were gone through at once: that takes as long as
-    /// thousands of instructions.
+    /// As [`check`](Self::check), when `bytes` were gone through at once.
     pub(super) fn spent(&self, bytes: usize) -> mlua::Result<()> {
-        const NOTICED_BYTES: usize = 64 << 10;
         if bytes < NOTICED_BYTES { Ok(()) } else { self.check() }
     }
 

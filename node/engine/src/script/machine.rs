@@ -11,9 +11,9 @@ use mlua::{
     Function as LuaFunction, HookTriggers, Lua, LuaString, MultiValue, Table, Value, VmState,
 };
 
-use super::context::{Context, Question, Registered};
-use super::redis::Arguments;
-use super::reply::{Names, Replier, line, to_lua, without_end};
+use super::context::{Context, Registered};
+use super::host::{self, Buffers};
+use super::reply::{Names, Replier, line, without_end};
 use super::sandbox::{Sandbox, compile, message};
 use super::thrown::Thrown;
 use super::{Host, Library, Script, Sha, shebang};
@@ -30,8 +30,6 @@ const HEAVY_BYTES: usize = 4 << 20;
 const KEPT: usize = 1024;
 /// More keys and arguments are handed to Lua in tables: its stack has room for some 8000.
 const MOST_STRINGS: usize = 250;
-/// What a machine keeps of its buffers from one run to the next.
-const KEPT_BUFFER_BYTES: usize = 64 << 10;
 
 /// One Lua state, used again and again. Whatever a script does, the next finds it as new.
 ///
@@ -46,13 +44,6 @@ pub struct Machine {
     buffers: RefCell<Buffers>,
 }
 
-/// What a command's arguments and reply lie in.
-#[derive(Default)]
-struct Buffers {
-    arguments: Arguments,
-    reply: Vec<u8>,
-}
-
 /// What is run: a script, or a function of a library with keys and arguments of its own.
 #[derive(Clone, Copy)]
 enum Callee<'a> {
@@ -60,16 +51,6 @@ enum Callee<'a> {
     Function(&'a LuaFunction),
     /// A library's code, which registers its functions.
     Library(&'a LuaFunction),
-}
-
-impl<'a> Callee<'a> {
-    fn function(self) -> &'a LuaFunction {
-        match self {
-            Callee::Script(function) | Callee::Function(function) | Callee::Library(function) => {
-                function
-            }
-        }
-    }
 }
 
 impl std::fmt::Debug for Machine {
@@ -262,12 +243,12 @@ impl Machine {
         out: &mut Vec<u8>,
     ) {
         let start = out.len();
-        let run = AssertUnwindSafe(|| self.enter(host, callee, keys, args, proto, out));
+        let enter = || self.enter(callee, keys, args, proto, out);
+        let run = AssertUnwindSafe(|| host::lend(host, &mut self.buffers.borrow_mut(), enter));
         let ended = catch_unwind(run).unwrap_or_else(|_| {
             self.context.panicked();
             Err(Thrown::End.into())
         });
-        self.context.finish();
         let Err(error) = ended else { return };
         out.truncate(start);
         // What the error handler found, unless Lua could not call it.
@@ -290,62 +271,51 @@ impl Machine {
 
     fn enter(
         &self,
-        host: &mut dyn Host,
         callee: Callee<'_>,
         keys: Argv<'_>,
         args: Argv<'_>,
         proto: Proto,
         out: &mut Vec<u8>,
     ) -> mlua::Result<()> {
-        let Machine { lua, context, sandbox, .. } = self;
-        let host = RefCell::new(host);
-        lua.scope(|scope| {
-            let bytes = keys.total_bytes() + args.total_bytes();
-            let count = keys.len() + args.len();
-            let given = context.unlimited(lua, 2 * bytes + 128 * count + 4096, || {
-                let serve = |raise| {
-                    let (host, buffers) = (&host, &self.buffers);
-                    scope.create_function(move |lua, args: MultiValue| {
-                        let serve = || serve(lua, context, host, buffers, args, raise);
-                        catch_unwind(AssertUnwindSafe(serve)).unwrap_or_else(|_| {
-                            context.panicked();
-                            Err(Thrown::End.into())
-                        })
-                    })
-                };
-                let (call, pcall) = (serve(true)?, serve(false)?);
-                context.begin(pcall.clone(), matches!(callee, Callee::Library(_)));
-                let mut given = MultiValue::with_capacity(count + 4);
-                given.push_back(Value::Function(call));
-                given.push_back(Value::Function(pcall));
-                given.push_back(Value::Function(callee.function().clone()));
-                if count <= MOST_STRINGS {
-                    given.push_back(Value::Integer(keys.len() as i64));
-                    for string in keys.iter().chain(args.iter()) {
-                        given.push_back(Value::String(lua.create_string(string)?));
-                    }
-                } else {
-                    given.push_back(Value::Table(list(lua, keys)?));
-                    given.push_back(Value::Table(list(lua, args)?));
-                }
-                Ok(given)
-            })?;
-            let (ok, value): (bool, Value) = match callee {
-                Callee::Script(_) => sandbox.start_script.call(given)?,
-                Callee::Function(_) => self.in_library(|_| sandbox.start_function.call(given))?,
-                Callee::Library(code) => {
-                    sandbox.set_loading(true)?;
-                    let result = self.in_library(|_| sandbox.xpcall.call((code, &sandbox.handler)));
-                    sandbox.set_loading(false)?;
-                    result?
-                }
-            };
-            if !ok {
-                return Err(thrown(lua, &value)?);
+        let Machine { lua, context, sandbox, names, .. } = self;
+        context.begin(matches!(callee, Callee::Library(_)));
+        let (ok, value): (bool, Value) = match callee {
+            Callee::Script(script) => {
+                sandbox.start_script.call((script, self.given(keys, args)?))?
             }
-            let start = out.len();
-            let names = &self.names;
-            Replier { names, context, proto, out, start, unasked: 0 }.write(&value, 0)
+            Callee::Function(function) => {
+                let given = self.given(keys, args)?;
+                self.in_library(|_| sandbox.start_function.call((function, given)))?
+            }
+            Callee::Library(code) => {
+                sandbox.set_loading(true)?;
+                let result = self.in_library(|_| sandbox.xpcall.call((code, &sandbox.handler)));
+                sandbox.set_loading(false)?;
+                result?
+            }
+        };
+        if !ok {
+            return Err(thrown(lua, &value)?);
+        }
+        let start = out.len();
+        Replier { names, context, proto, out, start, unasked: 0 }.write(&value, 0)
+    }
+
+    /// Keys and arguments, as the prelude's starters take them.
+    fn given(&self, keys: Argv<'_>, args: Argv<'_>) -> mlua::Result<MultiValue> {
+        let lua = &self.lua;
+        let (bytes, count) = (keys.total_bytes() + args.total_bytes(), keys.len() + args.len());
+        self.context.unlimited(lua, 2 * bytes + 128 * count + 4096, || {
+            if count > MOST_STRINGS {
+                let lists = [list(lua, keys)?, list(lua, args)?];
+                return Ok(lists.into_iter().map(Value::Table).collect());
+            }
+            let mut given = MultiValue::with_capacity(count + 1);
+            given.push_back(Value::Integer(keys.len() as i64));
+            for string in keys.iter().chain(args.iter()) {
+                given.push_back(Value::String(lua.create_string(string)?));
+            }
+            Ok(given)
         })
     }
 
@@ -357,11 +327,7 @@ impl Machine {
             *self = Machine::new(self.context.memory_limit_bytes);
             return;
         }
-        let buffers = self.buffers.get_mut();
-        buffers.arguments.bytes.truncate(0);
-        buffers.arguments.bytes.shrink_to(KEPT_BUFFER_BYTES);
-        buffers.reply.truncate(0);
-        buffers.reply.shrink_to(KEPT_BUFFER_BYTES);
+        self.buffers.get_mut().trim();
         if self.lua.used_memory() > self.context.memory_limit_bytes / 2 {
             // An error leaves garbage for the next collection.
             let _ = self.lua.gc_collect();
@@ -399,58 +365,4 @@ fn watch(lua: &Lua, context: &Arc<Context>, instructions: u32) -> mlua::Result<(
         }
         Ok(VmState::Continue)
     })
-}
-
-/// `redis.call` and, unless errors are to be raised, `redis.pcall`; which also is how the machine's own
-/// functions reach the host.
-fn serve(
-    lua: &Lua,
-    context: &Context,
-    host: &RefCell<&mut dyn Host>,
-    buffers: &RefCell<Buffers>,
-    args: MultiValue,
-    raise: bool,
-) -> mlua::Result<Value> {
-    let mut host = host.borrow_mut();
-    if !raise && let Some(question) = context.question() {
-        return answer(context, &mut **host, question);
-    }
-    let Buffers { arguments, reply } = &mut *buffers.borrow_mut();
-    if let Err(error) = arguments.fill(&args) {
-        return if raise { Err(error) } else { Thrown::of(&error).into_value(lua) };
-    }
-    drop(args);
-    reply.clear();
-    // Most commands have few arguments.
-    let mut few = [&b""[..]; 8];
-    let many: Vec<&[u8]>;
-    let argv = if arguments.ends.len() <= few.len() {
-        few.iter_mut().zip(arguments.iter()).for_each(|(place, argument)| *place = argument);
-        &few[..arguments.ends.len()]
-    } else {
-        many = arguments.iter().collect();
-        &many
-    };
-    host.call(Argv::from(argv), context.proto(), reply);
-    // What follows may ask it whether to go on.
-    drop(host);
-    if raise && reply.first() == Some(&b'-') {
-        let text = reply.strip_suffix(b"\r\n").unwrap_or(reply);
-        let text = super::redis::error_text(text);
-        return Err(Thrown::Reply { text, by_command: true }.into());
-    }
-    context.spent(reply.len())?;
-    context.unlimited(lua, 16 * reply.len() + 1024, || to_lua(lua, reply))
-}
-
-fn answer(context: &Context, host: &mut dyn Host, question: Question) -> mlua::Result<Value> {
-    match question {
-        Question::Check => host.check().map_err(|why| context.end(why))?,
-        Question::Log(level, text) => host.log(level, &text),
-        Question::Permits(argv) => {
-            let argv: Vec<&[u8]> = argv.iter().map(Vec::as_slice).collect();
-            return Ok(host.permits(Argv::from(&argv[..])).map_or(Value::Nil, Value::Boolean));
-        }
-    }
-    Ok(Value::Nil)
 }

@@ -10,6 +10,7 @@
 
 mod bits;
 mod context;
+mod host;
 mod json;
 mod library;
 mod machine;

@@ -1,13 +1,14 @@
-//! The table `redis`, but for `call` and `pcall`, which come with each run's host.
+//! The table `redis`.
 
 use std::sync::Arc;
 
 use cairn_protocol::number::{IntText, push_f64_17_digits};
-use cairn_protocol::resp::Proto;
+use cairn_protocol::resp::{Argv, Proto};
 use mlua::{IntoLuaMulti, Lua, MultiValue, Table, Value};
 
 use super::Sha;
-use super::context::{Context, Question};
+use super::context::Context;
+use super::host;
 use super::library::register;
 use super::native::{Call, native, number, truncated};
 use super::thrown::Thrown;
@@ -45,6 +46,8 @@ pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> 
         redis.raw_set(name, native(lua, context, function)?)
     }
     let to = (&redis, lua, context);
+    put(to, "call", |call| host::command(call, true))?;
+    put(to, "pcall", |call| host::command(call, false))?;
     put(to, "sha1hex", sha1hex)?;
     put(to, "error_reply", error_reply)?;
     put(to, "status_reply", status_reply)?;
@@ -182,8 +185,8 @@ fn set_repl(call: &Call<'_>) -> mlua::Result<()> {
 fn acl_check_cmd(call: &Call<'_>) -> mlua::Result<bool> {
     let mut arguments = Arguments::default();
     arguments.fill(&call.args)?;
-    let argv = arguments.iter().map(<[u8]>::to_vec).collect();
-    let permitted: Option<bool> = call.context.ask(Question::Permits(argv))?;
+    let argv: Vec<&[u8]> = arguments.iter().collect();
+    let permitted = host::ask(|host| host.permits(Argv::from(&argv[..])))?;
     permitted.ok_or_else(|| refuse("Invalid command passed to redis.acl_check_cmd()"))
 }
 
@@ -206,5 +209,5 @@ fn log(call: &Call<'_>) -> mlua::Result<()> {
         text.extend_from_slice(&arg.as_bytes());
         call.context.room_for(text.len())?;
     }
-    call.context.ask(Question::Log(level, text))
+    host::ask(|host| host.log(level, &text))
 }

@@ -133,7 +133,7 @@ impl Builder<'_> {
         let (script_env, _) = self.env(&globals)?;
         let (function_env, function_env_metatable) = self.env(&function_globals)?;
         let handler = native(lua, self.context, handle)?;
-        let (start_script, start_function) = starters.call((&redis, &globals, &handler))?;
+        let (start_script, start_function) = starters.call((&globals, &handler))?;
         Ok(Sandbox {
             xpcall: original.raw_get("xpcall")?,
             handler,
