@@ -1,10 +1,12 @@
 //! Operations that are tried out before they are agreed on: those that a script asks for.
 //!
-//! A script is executed once, by the shard's leader, on a branch of the data that is taken back. The
+//! A script is executed once, by the shard's leader, on trial. The
 //! operations that changed something there are recorded, and are what the group agrees on: one
 //! operation like that of a transaction. Applied where the rehearsal began, with its time and its
 //! seed, they do and answer what they did and answered in it. So no replica runs scripts, and none
 //! need have the same interpreter.
+//!
+//! A leader that needs nobody's agreement may keep the trial, and then applies nothing a second time.
 
 mod calls;
 mod scripts;
@@ -52,6 +54,8 @@ pub struct Rehearsal {
     /// The version of the engine that all replicas have.
     engine_version: u16,
     effects: Effects,
+    /// Its operations would do nothing more if they were applied.
+    is_final: bool,
 }
 
 impl Rehearsal {
@@ -70,7 +74,26 @@ impl Rehearsal {
             },
             engine_version,
             effects: Effects::default(),
+            is_final: true,
         }
+    }
+
+    /// The same, which records its operations in a buffer that an earlier one has left.
+    #[must_use]
+    pub fn in_buffer(self, mut ops: Vec<u8>) -> Rehearsal {
+        ops.clear();
+        Rehearsal { ops, ..self }
+    }
+
+    /// Its buffer, for the next one.
+    pub fn into_buffer(self) -> Vec<u8> {
+        self.ops
+    }
+
+    /// Whether the trial has done all that applying its operations would do. Only then may it be
+    /// [kept](Engine::keep_trial).
+    pub fn is_final(&self) -> bool {
+        self.is_final
     }
 
     /// The same, whose scripts are told by `TIME` that it is so many microseconds since the Unix epoch.
@@ -100,11 +123,11 @@ impl Rehearsal {
         self.now_us
     }
 
-    /// Executes a command that the engine answers, whose arity has been checked, on the branch that
+    /// Executes a command that the engine answers, whose arity has been checked, in the trial that
     /// [`Engine::begin_trial`] has begun.
     ///
     /// # Errors
-    /// As [`Engine::apply`]; [`StoreError::Full`] among them: what the branch holds is of no use then.
+    /// As [`Engine::apply`]; [`StoreError::Full`] among them: what the trial has written is of no use then.
     pub fn execute(
         &mut self,
         engine: &mut Engine,
@@ -129,6 +152,7 @@ impl Rehearsal {
     /// The operations come to too much.
     pub(crate) fn publish(&mut self, spec: &'static Spec, argv: Argv<'_>) -> Result<(), Fatal> {
         self.encode(spec, Db(0), argv)?;
+        self.is_final = false;
         // It draws nothing, and has its turn all the same.
         self.draws.bits();
         Ok(())
@@ -188,6 +212,9 @@ impl Rehearsal {
         let at = At { seed: draws.bits(), ..self.at };
         // The entry will ask for this version if an operation does more with it.
         let version = std::mem::replace(&mut engine.version, self.engine_version);
+        // A panic may leave the operation half done.
+        let was_final = std::mem::replace(&mut self.is_final, false);
+        let progress = engine.store.trial_progress();
         let applied = engine.apply(&op, &at, w);
         engine.version = version;
         let effects = applied?;
@@ -196,10 +223,15 @@ impl Rehearsal {
         // What changes other than named keys may not count them, and that a consumer has asked for something is
         // kept without anybody being told.
         let spec = op.command.spec();
+        // On trial nobody acts on the limit of a database that has rules.
+        let may_have_rules = engine.store.view().may_have_block(Db(op.db));
+        self.is_final = was_final && spec.changes == ChangedKeys::Named && !may_have_rules;
         if changed || spec.changes != ChangedKeys::Named || spec.space == Space::Groups {
             self.draws = draws;
         } else {
             self.ops.truncate(start);
+            // A replay will not see it, although it may have given a value another encoding.
+            self.is_final &= engine.store.trial_progress() == progress;
         }
         self.effects += effects;
         Ok(())
@@ -207,31 +239,48 @@ impl Rehearsal {
 }
 
 impl Engine {
-    /// Begins a branch of the data: what is applied from here on, [`end_trial`](Self::end_trial) takes
+    /// Begins a trial: what is applied from here on, [`end_trial`](Self::end_trial) takes
     /// back. One that `may_pause` can be hidden from readers now and then.
     pub fn begin_trial(&mut self, may_pause: bool) {
         self.store.begin_trial(may_pause);
         self.enter_trial();
     }
 
-    /// Whether there is such a branch.
+    /// Whether a trial is under way.
     pub fn is_on_trial(&self) -> bool {
         self.store.is_on_trial()
     }
 
-    /// Shows readers the data as they were before the branch.
+    /// Shows readers the data as they were before the trial.
     pub fn pause_trial(&mut self) {
         self.store.pause_trial();
         self.leave_trial();
     }
 
-    /// Goes on with the branch.
+    /// Goes on with the trial.
     pub fn resume_trial(&mut self) {
         self.store.resume_trial();
         self.enter_trial();
     }
 
-    /// Takes the branch back; does nothing without one.
+    /// Whether the trial may be kept, if its rehearsals [are final](Rehearsal::is_final). A trial tells no watcher of
+    /// its changes, so it is kept only while there are none.
+    pub fn may_keep_trial(&self) -> bool {
+        // The two are exchanged during a trial.
+        let watches = &self.no_watches;
+        self.store.may_keep_trial() && !watches.is_attended() && !self.has_tried_indexes
+    }
+
+    /// Has the trial's writes count as those of an entry, which [`finish_entry`](Self::finish_entry) ends.
+    ///
+    /// # Panics
+    /// Unless it [may be kept](Self::may_keep_trial).
+    pub fn keep_trial(&mut self) {
+        self.store.keep_trial();
+        self.leave_trial();
+    }
+
+    /// Takes the trial back; does nothing without one.
     ///
     /// # Errors
     /// [`Fatal`] when the store is damaged: this replica must apply nothing more.

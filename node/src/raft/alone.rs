@@ -96,6 +96,22 @@ impl Alone {
         self.append(Agreed::Operations(operations));
     }
 
+    /// Whether an entry would be agreed as soon as it is appended, and be the next to be applied.
+    pub fn agrees_at_once(&self) -> bool {
+        self.log.is_in_memory() && self.applied() == self.last()
+    }
+
+    /// Appends operations that the caller has applied already, where it [agrees at once](Self::agrees_at_once). None
+    /// if the log does not take them; [`Alone::propose`] then says why.
+    pub fn agree_now(&self, operations: &[u8]) -> Option<LogId> {
+        let id = LogId::new(self.term, LogIndex(self.last().0 + 1));
+        self.log.append_now(id, operations).ok()?;
+        for reached in [&self.last, &self.durable, &self.applied] {
+            reached.store(id.index.0, Ordering::Release);
+        }
+        Some(id)
+    }
+
     fn append(self: &Arc<Self>, entry: Agreed) {
         let id = LogId::new(self.term, LogIndex(self.last().0 + 1));
         self.last.store(id.index.0, Ordering::Relaxed);

@@ -33,6 +33,8 @@ const NOT_PURGED: &str = "the log could not be purged";
 /// How many payload bytes of the newest entries are kept for those who read them next: who applies
 /// them, and followers that keep up.
 const RECENT_BYTES: usize = 4 << 20;
+/// How many entries at most. Their memory is used again soon then, while it is still in the processor's caches.
+const RECENT_ENTRIES: usize = 512;
 
 /// Told what the log could not do, and why: openraft ends itself over each such error.
 pub type OnError = Arc<dyn Fn(&str, &LogError) + Send + Sync>;
@@ -66,7 +68,9 @@ impl Recent {
         }
         self.bytes += payload_bytes(&entry);
         self.entries.push_back(entry);
-        while self.bytes > RECENT_BYTES && self.entries.len() > 1 {
+        while self.entries.len() > RECENT_ENTRIES
+            || self.bytes > RECENT_BYTES && self.entries.len() > 1
+        {
             let oldest = self.entries.pop_front();
             self.bytes -= oldest.as_ref().map_or(0, payload_bytes);
         }
@@ -172,6 +176,17 @@ impl LogStore {
             true => done(self.log.append_now(&[entry])),
             false => self.log.append(&[entry], Box::new(done)),
         }
+    }
+
+    /// Whether an entry is durable when it is appended, without any wait for a disk.
+    pub(super) fn is_in_memory(&self) -> bool {
+        self.log.is_immediate() && !self.log.is_lazy()
+    }
+
+    /// Appends operations to such a log. Only the caller is told of an error.
+    pub(super) fn append_now(&self, id: log::LogId, operations: &[u8]) -> log::Result<()> {
+        let (shard, term, index, kind) = (self.shard, id.term, id.index, EntryKind::Normal);
+        self.log.append_now(&[log::Entry { shard, term, index, kind, payload: &[operations] }])
     }
 
     /// Purges the log up to there.

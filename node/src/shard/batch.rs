@@ -29,7 +29,7 @@ use cairn_store::{Db, Key};
 use parking_lot::{Mutex, MutexGuard};
 
 pub use self::rehearsed::NoteRead;
-use self::rehearsed::{Known, Part};
+use self::rehearsed::{Part, Told};
 pub use self::replies::Ran;
 use self::staged::Ahead;
 use super::pinned_read::PinnedRead;
@@ -105,7 +105,7 @@ pub struct Batch {
     /// What its client sent, where scripts have been rehearsed, ...
     sent: Option<Part>,
     /// ... and what they answered.
-    known: Vec<Known>,
+    told: Told,
     rehearsal_nanos: u64,
     /// Who wants to know what they read.
     note_read: Option<NoteRead>,

@@ -26,6 +26,7 @@ mod epoch_pace;
 mod feed;
 mod filling;
 mod full_disk;
+mod keep;
 mod leadership;
 mod log_retention;
 pub mod long_entry;
@@ -201,7 +202,7 @@ impl Replica {
     /// replicas, or a simulation in its place.
     pub fn attend(self: &Arc<Self>) {
         self.executor.fire();
-        self.drive();
+        self.drive_briefly();
         self.look_after_consensus();
     }
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 use cairn_engine::Engine;
 use cairn_protocol::command::spec::Group as Family;
 use cairn_protocol::command::{Flags, Spec};
-use parking_lot::{RwLock, RwLockWriteGuard};
+use parking_lot::RwLockWriteGuard;
 
 use crate::ops::clock;
 use crate::ops::metrics::{Hold, Shard as Stats};
@@ -38,13 +38,12 @@ pub(crate) struct WriteGuard<'g> {
 }
 
 impl<'g> WriteGuard<'g> {
-    /// Takes the lock for an entry.
+    /// Begins an entry under the write lock.
     pub fn begin(
-        engine: &'g RwLock<Engine>,
+        engine: RwLockWriteGuard<'g, Engine>,
         half_applied: &'g AtomicBool,
         stats: &'g Stats,
     ) -> WriteGuard<'g> {
-        let engine = engine.write();
         half_applied.store(true, Ordering::Relaxed);
         let since = clock::now();
         WriteGuard { engine, half_applied, stats, since, short: 0, before: 0, lapped: since }

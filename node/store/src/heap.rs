@@ -5,9 +5,10 @@
 
 use crate::alloc::{Alloc, event};
 use crate::error::{Result, StoreError};
-use crate::layout::pool::{BIRTH_MASK, HEADER, OFFSET_BITS, OFFSET_MASK};
+use crate::layout::pool::{BIRTH_MASK, BLOCK_CRC, HEADER, OFFSET_BITS, OFFSET_MASK};
 use crate::persist::Mem;
 use crate::resume::Resume;
+use crate::undo::Undo;
 use std::sync::Arc;
 
 /// Offset of a block in the pool file; 0 is none.
@@ -88,13 +89,15 @@ pub struct Heap {
     pub(crate) left: Vec<u64>,
     /// Where the next process may go on, should this one end.
     pub(crate) resume: Option<Resume>,
+    /// What a trial in place has written over.
+    pub(crate) undo: Undo,
 }
 
 impl Heap {
     /// Blocks of a pool in epoch `epoch`.
     pub(crate) fn new(mem: Arc<Mem>, alloc: Alloc, epoch: u64) -> Heap {
-        let (kept, left) = (Vec::new(), Vec::new());
-        Heap { mem, alloc, epoch, keep_upto: 0, kept, shared_upto: 0, left, resume: None }
+        let (kept, left, undo) = (Vec::new(), Vec::new(), Undo::default());
+        Heap { mem, alloc, epoch, keep_upto: 0, kept, shared_upto: 0, left, resume: None, undo }
     }
 
     /// Makes a block of `len` bytes whose body is still to be written.
@@ -122,6 +125,10 @@ impl Heap {
     /// # Errors
     /// [`StoreError::Corrupt`] when it lies outside the pool.
     pub fn seal(&mut self, block: Offset, len: usize) -> Result<()> {
+        if self.undo.is_on {
+            // A collection's blob is sealed again after each change, so its old CRC has to come back with its bytes.
+            self.save(block + BLOCK_CRC as u64, 4)?;
+        }
         self.mem.seal_block(block, Alloc::block_bytes(len))
     }
 
@@ -137,12 +144,15 @@ impl Heap {
         Ok(block)
     }
 
-    /// Notes what is about to be written over, which may have been there at the last savepoint. Whoever writes
-    /// into a block that it has just made need not.
+    /// Notes what is about to be written over, which may have been there at the last savepoint or before a trial.
+    /// Whoever writes into a block that it has just made need not.
     #[inline]
     fn save(&mut self, at: Offset, len: usize) -> Result<()> {
+        if self.undo.is_on {
+            self.undo.save(&self.mem, at, len)?;
+        }
         match &mut self.resume {
-            Some(resume) if !self.alloc.is_trying => resume.save(&self.mem, at, len),
+            Some(resume) if !self.alloc.is_on_branch => resume.save(&self.mem, at, len),
             _ => Ok(()),
         }
     }

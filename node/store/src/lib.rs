@@ -42,6 +42,7 @@ mod ticks;
 pub mod transfer;
 mod trial;
 pub mod trie;
+mod undo;
 pub mod vectors;
 
 pub use alloc::room::{Demand, RoomLeft, Spare};

@@ -468,7 +468,7 @@ impl Store {
     /// Writes down what became of blocks since the last time.
     pub(crate) fn note_events(&mut self) {
         if let Some(resume) = &mut self.heap.resume
-            && !self.heap.alloc.is_trying
+            && !self.heap.alloc.is_on_branch
         {
             resume.note(self.heap.epoch, self.heap.alloc.events());
         }

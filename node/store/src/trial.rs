@@ -1,17 +1,18 @@
-//! A branch of the data that is taken back: whoever wants to know what writes would come to makes
-//! them, looks, and leaves no trace.
+//! Writes that can be taken back: the caller makes them, looks at the result, and leaves no trace. The work of
+//! taking them back is that of the writes, whatever the pool holds. There are two ways.
 //!
-//! A trial is a generation of its own. What was written before it, in the current epoch too, is older
-//! than the trial and so copied before it is changed, as for any reader that holds a root. Taking the
-//! trial back puts the root, the epoch and its list of events where they were, and frees what the
-//! trial's own list says was allocated: the work is that of the writes, whatever the pool holds.
+//! **In place.** The trial writes as any operation does, and the heap notes the bytes that it writes over. No place
+//! that it frees is used again before its end. Such a trial may also be kept.
 //!
-//! The allocator is shared by both. So nothing else may be written, sealed, evacuated or cut off
-//! until the trial is over: [`Store::seal`] and what runs in the background find nothing to do, and
-//! come again. Places of what died long ago may be handed out meanwhile; that is true either way.
+//! **On a branch.** The trial is a generation of its own. Everything else is older than the trial, and so is copied
+//! before it is changed. Such a trial may be paused: readers then see the data from before it, and may hold them. It
+//! also uses at once the places that it frees, so it suits a pool with little room.
 //!
-//! A trial that takes long may be paused: readers then see what was there before it, and may hold it.
+//! Either way the allocator is shared. So nothing else may be written, sealed, evacuated or cut off until the trial
+//! is over: [`Store::seal`] and the background work find nothing to do, and come again. Places of blocks that died
+//! long ago may be handed out meanwhile.
 
+use crate::alloc::room::{Demand, Spare};
 use crate::alloc::{Alloc, Leaked, event, slab_of};
 use crate::error::Result;
 use crate::heap::Offset;
@@ -20,7 +21,7 @@ use crate::pool::Store;
 
 /// A generation that is not the current one: what the trial began on, or a trial that is paused.
 #[derive(Debug)]
-struct Generation {
+pub(crate) struct Generation {
     root: u64,
     epoch: u64,
     kept: Vec<Offset>,
@@ -38,19 +39,45 @@ pub(crate) struct Counted {
     pub(crate) leaked: Leaked,
 }
 
+/// What the allocator had counted when a trial in place began.
+#[derive(Debug)]
+pub(crate) struct Mark {
+    /// How many events it had listed.
+    pub(crate) events: usize,
+    pub(crate) epoch_bytes: u64,
+    pub(crate) epoch_dead_bytes: u64,
+    pub(crate) live_bytes: u64,
+    pub(crate) kept_bytes: u64,
+    pub(crate) leaked: Leaked,
+}
+
 /// A trial that is under way.
 #[derive(Debug)]
-pub(crate) struct Trial {
-    /// The generation that is not the current one.
-    other: Generation,
-    is_paused: bool,
+pub(crate) enum Trial {
+    /// With the state from before it.
+    InPlace { root: u64, kept_count: usize, dropped_trees: u64, mark: Mark },
+    /// With the generation that is not the current one.
+    OnBranch { other: Generation, is_paused: bool },
 }
+
+/// The room that a trial in place must find. Scripts free less than that in the time that such a trial has.
+const IN_PLACE_BYTES: u64 = 16 << 20;
 
 impl Store {
     /// Begins a trial: all that is written from here on [`undo_trial`](Self::undo_trial) takes back.
     /// One that `may_pause` ends the generation that is there, so that readers may hold that.
     pub fn begin_trial(&mut self, may_pause: bool) {
         assert!(self.trial.is_none(), "a trial inside a trial");
+        if !may_pause && self.has_plenty(&Demand::of_any_size(IN_PLACE_BYTES), Spare::Deletes) {
+            self.heap.undo.is_on = true;
+            self.trial = Some(Trial::InPlace {
+                root: self.root,
+                kept_count: self.heap.kept.len(),
+                dropped_trees: self.dropped_trees,
+                mark: self.heap.alloc.mark(),
+            });
+            return;
+        }
         if may_pause && self.heap.alloc.epoch_events() > 0 {
             self.end_generation();
         }
@@ -60,8 +87,30 @@ impl Store {
             kept: Vec::new(),
             counted: self.heap.alloc.counted_anew(),
         };
-        self.trial = Some(Trial { other, is_paused: false });
+        self.trial = Some(Trial::OnBranch { other, is_paused: false });
         self.exchange_generations();
+    }
+
+    /// Whether the trial that is under way can be kept: it lies in place, and has left room for deletes.
+    pub fn may_keep_trial(&self) -> bool {
+        matches!(self.trial, Some(Trial::InPlace { .. }))
+            && self.has_plenty(&Demand::default(), Spare::Deletes)
+    }
+
+    /// A number that grows with each write of a trial in place.
+    pub fn trial_progress(&self) -> usize {
+        self.heap.undo.len_bytes() + self.heap.alloc.epoch_events()
+    }
+
+    /// Makes the trial's writes the beginning of an entry, which [`end_entry`](Self::end_entry) ends.
+    ///
+    /// # Panics
+    /// Unless the trial [may be kept](Self::may_keep_trial).
+    pub fn keep_trial(&mut self) {
+        assert!(matches!(self.trial.take(), Some(Trial::InPlace { .. })), "a branch never lasts");
+        self.heap.undo.end();
+        self.heap.alloc.unmark();
+        self.begin_entry();
     }
 
     /// Whether a trial is under way, be it paused.
@@ -71,14 +120,14 @@ impl Store {
 
     /// Shows readers what was there before the trial, until it is resumed. Nothing may be written.
     pub fn pause_trial(&mut self) {
-        if self.trial.as_ref().is_some_and(|trial| !trial.is_paused) {
+        if matches!(self.trial, Some(Trial::OnBranch { is_paused: false, .. })) {
             self.exchange_generations();
         }
     }
 
     /// Goes on with a paused trial.
     pub fn resume_trial(&mut self) {
-        if self.trial.as_ref().is_some_and(|trial| trial.is_paused) {
+        if matches!(self.trial, Some(Trial::OnBranch { is_paused: true, .. })) {
             self.exchange_generations();
         }
     }
@@ -90,20 +139,31 @@ impl Store {
     /// written to any more.
     pub fn undo_trial(&mut self) -> Result<()> {
         self.pause_trial();
-        let Some(Trial { other, .. }) = self.trial.take() else { return Ok(()) };
-        self.heap.alloc.undo(&other.counted.events)
+        match self.trial.take() {
+            None => Ok(()),
+            Some(Trial::OnBranch { other, .. }) => self.heap.alloc.undo(&other.counted.events),
+            Some(Trial::InPlace { root, kept_count, dropped_trees, mark }) => {
+                (self.root, self.dropped_trees) = (root, dropped_trees);
+                self.heap.kept.truncate(kept_count);
+                let put_back = self.heap.undo.put_back(&self.heap.mem);
+                self.heap.undo.end();
+                let events = self.heap.alloc.go_back_to(&mark);
+                self.heap.alloc.unmark();
+                put_back.and_then(|()| self.heap.alloc.undo(&events))
+            }
+        }
     }
 
     /// Puts the generation that is set aside in the place of the current one.
     fn exchange_generations(&mut self) {
-        let Some(Trial { other, is_paused }) = &mut self.trial else { return };
+        let Some(Trial::OnBranch { other, is_paused }) = &mut self.trial else { return };
         std::mem::swap(&mut self.root, &mut other.root);
         std::mem::swap(&mut self.heap.epoch, &mut other.epoch);
         std::mem::swap(&mut self.heap.kept, &mut other.kept);
         self.heap.alloc.exchange_counted(&mut other.counted);
         // The first exchange begins the trial.
         *is_paused = other.epoch > self.heap.epoch;
-        self.heap.alloc.is_trying = !*is_paused;
+        self.heap.alloc.is_on_branch = !*is_paused;
         self.heap.mem.set_now(self.heap.epoch);
     }
 }

@@ -1,14 +1,16 @@
 //! Scripts as their clients see them: on a lone node, in a cluster, among others, for ever.
 
 use std::net::SocketAddr;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_tests::cluster::{Cluster, insist};
-use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::peer::Peer;
 use cairn_tests::process::{assert_in_time, eventually};
 use cairn_tests::resp::{Conn, Reply};
+use cairn_tests::rng::{self, Rng};
 use cairn_tests::scratch::{Medium, Scratch};
 
 /// Deletes a lock that its holder still has: what every library's lock does.
@@ -58,6 +60,65 @@ fn scripts_are_there_after_a_crash_and_a_flush() {
         assert_eq!(gone, "NOSCRIPT No matching script. Please use EVAL.");
         node.stop();
     }
+}
+
+/// Each script adds to a string, a long list and a large hash. A lone node in memory writes these before it logs them.
+// Promise: consistency.md#scripts
+#[test]
+fn a_kill_among_scripts_leaves_each_whole_and_loses_none_that_was_answered() {
+    const ADD: &str = "local n = redis.call('incr', KEYS[1]) redis.call('rpush', 'list', n) \
+                       redis.call('hset', 'hash', n, string.rep('x', 100)) return n";
+    let seed = rng::seeds(1)[0];
+    println!("replay with CAIRN_SEED={seed}");
+    let (scratch, mut rng) = (Scratch::new(Medium::Memory), Rng::new(seed));
+    let mut node = start(&scratch);
+    for _ in 0..8 {
+        let mut conn = node.connect();
+        let adding = std::thread::spawn(move || {
+            let (requests, mut last) = (vec![vec!["EVAL", ADD, "1", "n"]; 8], 0);
+            while let Ok(replies) = conn.call_all(&requests) {
+                last = replies[7].int().expect("a number");
+            }
+            last
+        });
+        std::thread::sleep(Duration::from_millis(50 + rng.below(150)));
+        let options = node.kill9();
+        let answered = adding.join().expect("it ends with the node");
+        node = options.start();
+        let mut conn = node.connect();
+        let counts = [&["INCRBY", "n", "0"][..], &["LLEN", "list"], &["HLEN", "hash"]]
+            .map(|request| ask(&mut conn, request).int().expect("a number"));
+        assert!(counts == [counts[0]; 3] && counts[0] >= answered, "{counts:?} after {answered}");
+    }
+    node.stop();
+    let mut check = Command::new(binary());
+    let checked = check.args(["check", "--deep", "--dir"]).arg(scratch.path()).output();
+    assert!(checked.as_ref().is_ok_and(|checked| checked.status.success()), "{checked:?}");
+}
+
+#[test]
+fn what_scripts_change_reaches_clients_that_watch_listen_or_wait() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = start(&scratch);
+    let (mut conn, mut other) = (node.connect(), node.connect());
+    let push = ["EVAL", "return redis.call('rpush', KEYS[1], 'job')", "1", "queue"];
+    ask(&mut conn, &["SCRIPT", "LOAD", push[1]]);
+
+    other.queue(&["BLPOP", "queue", "0"]);
+    other.flush().expect("it is taken");
+    assert!(eventually(Duration::from_secs(10), || node.info("blocked_clients") == "1"));
+    ask(&mut conn, &push);
+    assert_eq!(other.receive().expect("the job comes").items()[1].text(), "job");
+
+    ask(&mut other, &["WATCH", "queue"]);
+    ask(&mut conn, &push);
+    ask(&mut other, &["MULTI"]);
+    assert!(ask(&mut other, &["EXEC"]).is_null());
+
+    ask(&mut conn, &["CONFIG", "SET", "notify-keyspace-events", "El"]);
+    ask(&mut other, &["SUBSCRIBE", "__keyevent@0__:rpush"]);
+    ask(&mut conn, &push);
+    assert_eq!(other.receive().expect("the event comes").items()[2].text(), "queue");
 }
 
 /// Has many clients count on one key by a script; returns the last number that each was told.

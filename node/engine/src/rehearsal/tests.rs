@@ -132,3 +132,25 @@ fn a_script_sees_what_the_version_of_its_entry_will_do() {
     let (replies, _) = rehearse(&mut Bench::new(), at, &commands);
     assert!(replies[2].contains("entries-read\r\n:1\r\n"), "{replies:?}");
 }
+
+#[test]
+fn a_trial_is_not_final_if_a_replay_would_leave_something_else() {
+    let absent: String = (0..200).map(|n| format!(" {n} absent:{n}")).collect();
+    for (command, is_final) in [
+        ("ZADD z 2 a", true),
+        ("SET k w NX", true),
+        ("SWAPDB 1 2", false),
+        // It changes no member, and the set gets another encoding.
+        (&format!("ZADD z XX{absent}"), false),
+    ] {
+        let mut bench = Bench::new();
+        bench.check(&[("ZADD z 1 a", ":1"), ("SET k v", "+OK")]);
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let (argv, mut w) = (Argv::from(&words[..]), Writer::suppressed());
+        let mut rehearsal = Rehearsal::new(At { now_ms: bench.now_ms(), seed: 1 }, ENGINE_VERSION);
+        bench.engine.begin_trial(false);
+        let spec = resolve(argv).expect("a command");
+        rehearsal.execute(&mut bench.engine, spec, Db(0), argv, &mut w).expect("a sound pool");
+        assert_eq!(rehearsal.is_final(), is_final, "{command}");
+    }
+}

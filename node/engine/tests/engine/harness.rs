@@ -89,17 +89,37 @@ impl Replica {
 
     /// Logs and applies one operation.
     pub fn propose(&mut self, encode: impl FnOnce(&mut Vec<u8>), seed: u64) -> Vec<u8> {
-        let mut entry = Vec::new();
-        let header =
-            EntryHeader { engine_version: ENGINE_VERSION, count: 1, now_ms: self.now_ms, seed };
-        encode_entry_header(&mut entry, &header);
-        encode(&mut entry);
+        let entry = self.entry(encode, seed);
         let mut reply = Vec::new();
         let mut w = Writer::new(&mut reply, self.proto);
         self.index += 1;
         self.effects = apply(&mut self.engine, &entry, self.index, &mut w);
         self.log.push(entry);
         reply
+    }
+
+    /// Logs the operation that a trial has come to, and keeps the trial in its place.
+    pub fn keep(&mut self, encode: impl FnOnce(&mut Vec<u8>), seed: u64) {
+        self.log.push(self.entry(encode, seed));
+        self.index += 1;
+        self.engine.keep_trial();
+        self.engine.finish_entry(Term(1), LogIndex(self.index), self.now_ms);
+    }
+
+    fn entry(&self, encode: impl FnOnce(&mut Vec<u8>), seed: u64) -> Vec<u8> {
+        let mut entry = Vec::new();
+        let header =
+            EntryHeader { engine_version: ENGINE_VERSION, count: 1, now_ms: self.now_ms, seed };
+        encode_entry_header(&mut entry, &header);
+        encode(&mut entry);
+        entry
+    }
+
+    /// Commits, and checks every block of the pool.
+    pub fn assert_sound(&mut self) {
+        self.commit();
+        let report = cairn_store::check::check(self.mem.clone(), true, &mut |_, _| {}).unwrap();
+        assert!(report.is_clean(), "{report:?}");
     }
 
     /// Makes what was applied durable; the log is purged up to there.

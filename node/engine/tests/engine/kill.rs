@@ -84,14 +84,14 @@ impl Process {
 
     /// Runs operations and takes them back, as a script does before it is proposed.
     fn try_out(&mut self, ops: &[Vec<u8>], now_ms: u64) {
-        self.engine.store_mut().begin_trial(false);
+        self.engine.begin_trial(false);
         let ops = ops.iter().map(|op| OpRef::decode(op).unwrap());
         // No script can take a snapshot.
         for op in ops.filter(|op| !op.command.spec().name.starts_with("cairn")) {
             let at = At { now_ms, seed: 0 };
             self.engine.apply(&op, &at, &mut Writer::suppressed()).unwrap();
         }
-        self.engine.store_mut().undo_trial().unwrap();
+        self.engine.end_trial().unwrap();
     }
 }
 
@@ -210,8 +210,9 @@ fn run(seed: u64) -> [u64; 2] {
         }
         now_ms += rng.below(2000);
         let ops = if index == 1 { vec![fill_limit.clone()] } else { any_entry(&mut rng, now_ms) };
-        if rng.one_in(15) {
-            process.try_out(&ops, now_ms);
+        if rng.one_in(4) {
+            // Other operations than those that follow: these would cover its traces.
+            process.try_out(&any_entry(&mut rng, now_ms), now_ms);
         }
         process.apply(index, &ops, now_ms);
         // It may have been to come later than this entry.

@@ -35,7 +35,7 @@ impl Batch {
         let Batch { steps, writes, reads, raw, replies, split, hand_overs, elsewhere, .. } = self;
         let (mut writes, mut reads, mut raw) =
             (writes.as_slice(), reads.as_slice(), raw.as_slice());
-        let mut known = self.known.iter();
+        let mut answers = self.told.answers();
         let (mut commands, mut number) = (self.commands.iter(), 0);
         let mut given = hand_overs.iter().peekable();
         while let Some(next) = given.next_if(|next| next.behind == 0) {
@@ -52,7 +52,7 @@ impl Batch {
                         let known = self.located.take();
                         Located::operation_at(engine, split_off(&mut writes, step.len), known)
                     }
-                    Source::Rehearsed if step.len == 0 => Located::Raw(&[]),
+                    Source::Rehearsed if step.len == 0 || self.told.is_kept => Located::Raw(&[]),
                     Source::Rehearsed => {
                         Located::operation(engine, split_off(&mut writes, step.len))
                     }
@@ -79,9 +79,9 @@ impl Batch {
                             sequence.pass();
                             has_gone = applied.elsewhere > 0;
                         }
-                        let known = known.next().expect("one for each such step");
+                        let answer = answers.next().expect("one for each such step");
                         let ends = split.as_mut();
-                        let told = known.answer(replies, ends, &mut commands, &mut self.failed);
+                        let told = answer.give(replies, ends, &mut commands, &mut self.failed);
                         self.effects += told;
                         if has_gone || told.elsewhere > 0 {
                             elsewhere.add(number - 1);

@@ -5,16 +5,21 @@
 //! is again what its client sent.
 
 use std::mem;
+use std::ops::Range;
 use std::sync::Arc;
 
-use cairn_engine::{Asks, At, Effects, Fatal, Rehearsal, Scripts, Stage, Staged, encode_exec};
+use cairn_engine::{
+    Asks, At, Effects, Engine, Fatal, Prefetch, Rehearsal, Scripts, Stage, Staged, WINDOW,
+    encode_exec,
+};
 use cairn_protocol::WireError;
+use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Db;
 
-use super::{Batch, Source, Step, error_code, split_off};
+use super::{Batch, KEEP_BYTES, Source, Step, error_code, split_off};
 use crate::ops::clock;
 
 /// Who executes scripts, and where.
@@ -39,18 +44,42 @@ impl std::fmt::Debug for NoteRead {
     }
 }
 
+/// What a batch's scripts have answered on trial.
+#[derive(Debug, Default)]
+pub(super) struct Told {
+    /// The replies of all steps, back to back.
+    replies: Vec<u8>,
+    /// Where the reply of each command ends.
+    ends: Vec<usize>,
+    steps: Vec<Known>,
+    /// The trial has done all that the batch does.
+    is_final: bool,
+    /// The trial was kept, so the batch's operations are not applied again.
+    pub(super) is_kept: bool,
+}
+
 /// What is known of a step before it is applied.
 #[derive(Debug)]
-pub(super) struct Known {
-    reply: Vec<u8>,
-    /// Where the replies of its commands begin, behind the first line of a transaction's...
+struct Known {
+    /// Where its reply begins...
+    start: usize,
+    /// ... and where those of its commands do, behind the first line of a transaction's.
     from: usize,
-    /// ... and where each of them ends.
-    ends: Vec<usize>,
+    /// Which of the ends are those of its commands.
+    ends: Range<usize>,
     /// EXEC is counted with them.
     counts_exec: bool,
     effects: Effects,
 }
+
+/// A step's part of what was told.
+pub(super) struct Answer<'t> {
+    told: &'t Told,
+    known: &'t Known,
+}
+
+/// Room for the operations of a usual script.
+const OPERATIONS_BYTES: usize = 512;
 
 /// What of a batch is exchanged for what a rehearsal made of it.
 #[derive(Debug, Default)]
@@ -73,6 +102,19 @@ impl Batch {
         self.note_read = note;
     }
 
+    /// Starts fetching the first key of each of its first scripts. One alone would gain nothing by that.
+    pub(crate) fn fetch_keys(&self, engine: &Engine) {
+        if self.write_count < 2 {
+            return;
+        }
+        let mut keys = Prefetch::default();
+        keys.extend(operations(&self.writes).flatten().take(WINDOW).filter_map(|op| {
+            let first = keys_of(op.command.spec(), op.argv()).next()?;
+            Some((Db(op.db), engine.hash(op.argv().get(first)?)))
+        }));
+        keys.fetch(engine);
+    }
+
     /// Rehearses it: all its writes are executed, and those of its scripts recorded. Its operations will
     /// draw from `at.seed` on. If the stage has ended a script, the batch is to be given back by
     /// [`Batch::unrehearse`].
@@ -81,10 +123,18 @@ impl Batch {
     /// As [`Rehearsal::execute`]; nothing has changed then.
     pub(crate) fn rehearse(&mut self, with: &mut Rehearsing<'_>, at: &At) -> Result<(), Fatal> {
         let start = clock::now();
-        let (mut made, mut known) = (Part::default(), Vec::new());
+        let mut made = Part {
+            steps: Vec::with_capacity(self.steps.len()),
+            writes: Vec::with_capacity(self.writes.len().min(KEEP_BYTES)),
+            ..Part::default()
+        };
+        let mut told = Told { is_final: true, ..mem::take(&mut self.told) };
+        let mut buffer = Vec::with_capacity(OPERATIONS_BYTES);
         let (mut writes, mut needed) = (&self.writes[..], self.engine_version);
         for step in &self.steps {
             if step.source != Source::Write {
+                // A read has to see the data between two writes.
+                told.is_final &= step.source == Source::Raw;
                 made.steps.push(*step);
                 continue;
             }
@@ -93,14 +143,16 @@ impl Batch {
             let at = At { seed: at.seed.wrapping_add(made.write_count.into()), ..*at };
             if !holds_scripts(&op) {
                 with.stage.apply(&op, &at)?;
+                told.is_final = false;
                 made.writes.extend_from_slice(bytes);
                 made.steps.push(*step);
                 made.write_count += 1;
                 continue;
             }
             let now_us = with.scripts.moment_us(at.now_ms, clock::wall_us());
-            let mut rehearsal = Rehearsal::new(at, with.engine_version).by_clock(now_us);
-            let told = self.tell(with, &mut rehearsal, &op)?;
+            let mut rehearsal =
+                Rehearsal::new(at, with.engine_version).by_clock(now_us).in_buffer(buffer);
+            self.tell(with, &mut rehearsal, &op, &mut told)?;
             let from = made.writes.len();
             let body = rehearsal.operations();
             if !body.is_empty() {
@@ -114,7 +166,8 @@ impl Batch {
             }
             let len = (made.writes.len() - from) as u32;
             made.steps.push(Step { source: Source::Rehearsed, len, ..*step });
-            known.push(told);
+            told.is_final &= rehearsal.is_final();
+            buffer = rehearsal.into_buffer();
         }
         mem::swap(&mut self.steps, &mut made.steps);
         mem::swap(&mut self.writes, &mut made.writes);
@@ -123,33 +176,47 @@ impl Batch {
         mem::swap(&mut self.staged, &mut made.staged);
         self.ahead = None;
         self.engine_version = needed;
-        self.known = known;
+        self.told = told;
         self.sent = Some(made);
         self.rehearsal_nanos = clock::nanos_since(start);
         Ok(())
     }
 
-    /// Executes a script, or a transaction with some; what its client will be told.
+    /// Whether its trial has done all that applying it would do.
+    pub(crate) fn is_final(&self) -> bool {
+        self.told.is_final
+    }
+
+    /// Takes note that its trial was kept: applying it only answers it.
+    pub(crate) fn note_kept(&mut self) {
+        self.told.is_kept = true;
+    }
+
+    /// Executes a script, or a transaction with some, and notes what its client will be told.
     fn tell(
         &self,
         with: &mut Rehearsing<'_>,
         rehearsal: &mut Rehearsal,
         op: &OpRef<'_>,
-    ) -> Result<Known, Fatal> {
-        let (mut reply, mut ends) = (Vec::new(), Vec::new());
+        told: &mut Told,
+    ) -> Result<(), Fatal> {
+        let Told { replies, ends, steps, .. } = told;
+        let (start, first) = (replies.len(), ends.len());
         let is_transaction = op.command == CommandId::InternalExec;
         let counts_exec = is_transaction && self.split.is_none();
         let body = op.argv().get(1).filter(|_| is_transaction).unwrap_or_default();
         let parts = || operations(body).flatten();
         if counts_exec {
-            Writer::new(&mut reply, self.proto).array(parts().count());
+            Writer::new(replies, self.proto).array(parts().count());
         }
-        let from = reply.len();
+        let from = replies.len();
         for part in parts().chain((!is_transaction).then_some(*op)) {
-            self.tell_one(with, rehearsal, &part, &mut reply)?;
-            ends.push(reply.len());
+            self.tell_one(with, rehearsal, &part, replies)?;
+            ends.push(replies.len());
         }
-        Ok(Known { reply, from, ends, counts_exec, effects: rehearsal.effects() })
+        let (ends, effects) = (first..ends.len(), rehearsal.effects());
+        steps.push(Known { start, from, ends, counts_exec, effects });
+        Ok(())
     }
 
     fn tell_one(
@@ -198,10 +265,7 @@ impl Batch {
 
     /// The last error that one of its scripts has answered, as its client would be told.
     pub(crate) fn last_error(&self) -> Option<String> {
-        let replies = self.known.iter().rev().flat_map(|known| {
-            let starts = std::iter::once(&known.from).chain(&known.ends);
-            starts.zip(&known.ends).map(|(from, to)| &known.reply[*from..*to])
-        });
+        let replies = self.told.answers().rev().flat_map(|answer| answer.of_commands());
         let errors = replies.filter_map(|reply| reply.strip_prefix(b"-")).last();
         errors.map(|text| String::from_utf8_lossy(text).trim_end().to_owned())
     }
@@ -212,7 +276,7 @@ impl Batch {
         (self.steps, self.writes) = (sent.steps, sent.writes);
         (self.write_count, self.inner_count) = (sent.write_count, sent.inner_count);
         (self.staged, self.ahead) = (sent.staged, None);
-        self.known.clear();
+        self.told.clear();
         self.rehearsal_nanos = 0;
     }
 
@@ -223,31 +287,59 @@ impl Batch {
     }
 }
 
-impl Known {
+impl Told {
+    /// The answer of each rehearsed step.
+    pub(super) fn answers(&self) -> impl DoubleEndedIterator<Item = Answer<'_>> {
+        self.steps.iter().map(|known| Answer { told: self, known })
+    }
+
+    /// Empties it for the batch's next use.
+    fn clear(&mut self) {
+        if self.replies.capacity() > KEEP_BYTES {
+            *self = Told::default();
+        }
+        self.replies.clear();
+        self.ends.clear();
+        self.steps.clear();
+        (self.is_final, self.is_kept) = (false, false);
+    }
+}
+
+impl<'t> Answer<'t> {
+    fn ends(&self) -> &'t [usize] {
+        &self.told.ends[self.known.ends.clone()]
+    }
+
+    /// The reply of each of the step's commands.
+    fn of_commands(&self) -> impl Iterator<Item = &'t [u8]> + use<'t> {
+        let (replies, ends) = (&self.told.replies, self.ends());
+        let starts = std::iter::once(&self.known.from).chain(ends);
+        starts.zip(ends).map(move |(from, to)| &replies[*from..*to])
+    }
+
     /// Answers a step whose operation has been applied.
-    pub(super) fn answer(
+    pub(super) fn give(
         &self,
         replies: &mut Vec<u8>,
         ends: Option<&mut Vec<usize>>,
         commands: &mut std::slice::Iter<'_, &'static Spec>,
         failed: &mut Vec<(&'static Spec, String)>,
     ) -> Effects {
-        let start = replies.len();
-        replies.extend_from_slice(&self.reply);
+        let Known { start, from, counts_exec, effects, .. } = *self.known;
         if let Some(ends) = ends {
-            ends.extend(self.ends.iter().map(|end| start + end));
+            ends.extend(self.ends().iter().map(|end| replies.len() + end - start));
         }
-        let starts = std::iter::once(&self.from).chain(&self.ends);
-        for (&from, &to) in starts.zip(&self.ends) {
-            let code = error_code(&self.reply[from..to]);
-            if let (Some(&spec), Some(code)) = (commands.next(), code) {
+        let end = self.ends().last().map_or(from, |end| *end);
+        replies.extend_from_slice(&self.told.replies[start..end]);
+        for reply in self.of_commands() {
+            if let (Some(&spec), Some(code)) = (commands.next(), error_code(reply)) {
                 failed.push((spec, code.into_owned()));
             }
         }
-        if self.counts_exec {
+        if counts_exec {
             commands.next();
         }
-        self.effects
+        effects
     }
 }
 

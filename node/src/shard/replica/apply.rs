@@ -14,7 +14,7 @@ use cairn_protocol::op::{EntryRef as Operations, OpRef};
 use cairn_protocol::resp::Writer;
 use cairn_store::log::LogId;
 use cairn_store::{Demand, Imported, StoreError};
-use parking_lot::RwLockReadGuard;
+use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
 use super::epoch_pace::EpochSize;
 use super::propose::InFlight;
@@ -163,7 +163,7 @@ impl Replica {
         bytes: usize,
     ) -> Result<(), GroupError> {
         let header = *operations.header();
-        let turn = WriteGuard::begin(&self.engine, &self.progress.is_halfway, &self.stats);
+        let turn = WriteGuard::begin(self.engine.write(), &self.progress.is_halfway, &self.stats);
         let each_bytes = bytes / header.count.max(1) as usize;
         let mut following = Following { turn, waiters: &self.waiters, next_for: None, each_bytes };
         let before = following.engine().store().epoch_dead_bytes();
@@ -229,10 +229,22 @@ impl Replica {
 
     /// Applies an entry that was proposed here, and answers it.
     pub(super) fn apply_own(&self, id: LogId, entry: &InFlight) -> Result<(), GroupError> {
+        let engine = self.engine.write();
+        let before = engine.store().epoch_dead_bytes();
+        self.apply_under(engine, id, entry, before)
+    }
+
+    /// The same under a lock that is held already. `before` is what had died in the epoch when the entry began.
+    pub(super) fn apply_under(
+        &self,
+        engine: RwLockWriteGuard<'_, Engine>,
+        id: LogId,
+        entry: &InFlight,
+        before: u64,
+    ) -> Result<(), GroupError> {
         let (mut bytes, mut ops) = (0, 0);
         let mut sequence = Sequence::new(entry.now_ms, entry.seed);
-        let mut turn = WriteGuard::begin(&self.engine, &self.progress.is_halfway, &self.stats);
-        let before = turn.engine().store().epoch_dead_bytes();
+        let mut turn = WriteGuard::begin(engine, &self.progress.is_halfway, &self.stats);
         turn.engine().begin_entry(entry.engine_version);
         let has_staged = entry.staged.map_or(Ok(true), |staged| turn.engine().has_staged(staged));
         let has_staged = has_staged.map_err(|damage| self.halted_at(id.index.0, &damage))?;

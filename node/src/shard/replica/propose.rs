@@ -128,12 +128,31 @@ impl Replica {
 
     /// Proposes and applies what there is, unless another thread is at it.
     pub fn drive(self: &Arc<Self>) {
+        self.drive_until(|| false);
+    }
+
+    /// The same for the replica's own thread, which leaves new batches to the connections that wait for them. Under load
+    /// it would never be done otherwise, and each batch would go from thread to thread and back.
+    pub(super) fn drive_briefly(self: &Arc<Self>) {
+        self.drive_until(|| {
+            // All are woken: the thread of one may be busy, and the client of another gone.
+            let wake_all = || self.queue.lock().iter().filter(|queued| queued.wake()).count();
+            !self.executor.has_ready() && wake_all() > 0
+        });
+    }
+
+    /// Drives until nothing is left, or until somebody else `goes_on` after a round.
+    fn drive_until(self: &Arc<Self>, goes_on: impl Fn() -> bool) {
         while self.has_work() {
             let Some(mut driver) = self.driver.try_lock() else { return };
             self.executor.within(|| self.propose_queued(&mut driver));
             self.executor.run();
             self.look();
             self.end_change();
+            drop(driver);
+            if goes_on() {
+                return;
+            }
         }
     }
 
@@ -553,6 +572,19 @@ impl Replica {
             entry.submissions.insert(last, long_entry::dropping(staged));
             entry.engine_version = entry.engine_version.max(LONG_OPERATIONS);
         }
+        let (payload, seed) = (self.payload_of(&mut entry, count), entry.seed);
+        self.in_flight.lock().push_back(entry);
+        if let Some(alone) = self.alone.get() {
+            alone.propose(Bytes::from(payload));
+        } else if let Some(consensus) = self.consensus.get() {
+            // What was found to hold does so in this term alone.
+            let replica: Weak<Replica> = Arc::downgrade(self);
+            consensus.propose(Bytes::from(payload), self.view.term(), replica, seed);
+        }
+    }
+
+    /// The bytes of an entry of `count` operations. They ask for the best engine that all members have.
+    pub(super) fn payload_of(&self, entry: &mut InFlight, count: u32) -> Vec<u8> {
         let (mut bytes, mut better_with) = (0, 0);
         for submission in &entry.submissions {
             let batch = submission.batch();
@@ -562,21 +594,14 @@ impl Replica {
         if better_with > entry.engine_version && self.have_all(better_with) {
             entry.engine_version = better_with;
         }
-        let InFlight { now_ms, engine_version, seed, ref submissions, .. } = entry;
+        let InFlight { now_ms, engine_version, seed, ref submissions, .. } = *entry;
         let header = EntryHeader { engine_version, count, now_ms, seed };
         let mut payload = Vec::with_capacity(ENTRY_HEADER_BYTES + bytes);
         encode_entry_header(&mut payload, &header);
         for submission in submissions {
             payload.extend_from_slice(&submission.batch().proposed());
         }
-        self.in_flight.lock().push_back(entry);
-        if let Some(alone) = self.alone.get() {
-            alone.propose(Bytes::from(payload));
-        } else if let Some(consensus) = self.consensus.get() {
-            // What was found to hold does so in this term alone.
-            let replica: Weak<Replica> = Arc::downgrade(self);
-            consensus.propose(Bytes::from(payload), self.view.term(), replica, seed);
-        }
+        payload
     }
 
     /// Takes an entry that will not be applied here.

@@ -1,8 +1,8 @@
-//! Scripts, before they are proposed: the leader executes them on a branch of the data that it takes
-//! back, and what they wrote is what the group agrees on (`cairn_engine::Rehearsal`).
+//! Scripts, before they are proposed: the leader executes them on trial, and what they wrote is what the group agrees
+//! on (`cairn_engine::Rehearsal`).
 //!
-//! A branch begins at what is applied, so scripts wait until nothing is in flight. All that wait then
-//! are rehearsed one after the other on one branch, and become one entry.
+//! A trial begins at what is applied, so scripts wait until nothing is in flight. All that wait then are rehearsed one
+//! after the other in one trial, and become one entry. The trial is taken back, unless it is [kept](super::keep).
 
 use std::iter;
 use std::sync::{Arc, OnceLock};
@@ -250,7 +250,20 @@ impl Replica {
         let at = At { now_ms: driver.now_ms, seed: driver.seeds.next_seed() };
         let entry = |submissions| InFlight::new(at.now_ms, at.seed, submissions);
         let mut engine = self.engine.write();
+        let dead_bytes = engine.store().epoch_dead_bytes();
         let TriedOut { submissions, stopped, fatal } = self.try_out(driver, &mut engine, at);
+        let mut tried = entry(submissions);
+        // A script that was cut off has left some of its writes in the trial.
+        let is_whole = stopped.is_none() && fatal.is_none();
+        if is_whole && let Some(id) = self.log_to_keep(&engine, &mut tried) {
+            driver.script_evictions = 0;
+            self.keep(engine, id, &tried, dead_bytes);
+            return Some((entry(Vec::new()), 0));
+        }
+        if let Err(damage) = engine.end_trial() {
+            self.halt(format!("{damage}; this shard serves no more writes"));
+        }
+        let submissions = tried.submissions;
         if submissions.is_empty() {
             return match (stopped, fatal) {
                 (Some(Stopped::Late), _) => {
@@ -294,7 +307,7 @@ impl Replica {
         Some((entry(submissions), 0))
     }
 
-    /// Executes scripts one after the other, on a branch that is gone when this returns.
+    /// Executes scripts one after the other, in a trial that the caller ends.
     fn try_out(&self, driver: &mut Driver, engine: &mut Engine, at: At) -> TriedOut {
         let mut scripts = self.scripts(engine);
         let (mut submissions, mut plain) = (Vec::new(), Vec::new());
@@ -320,6 +333,7 @@ impl Replica {
                 submission.finish();
                 continue;
             }
+            batch.fetch_keys(held.engine);
             let at = At { seed: at.seed.wrapping_add(written), ..at };
             let (databases, engine_version) = (Db::CLASSIC, self.engine_version());
             let mut with =
@@ -345,9 +359,6 @@ impl Replica {
         let stopped = held.stopped;
         // They come next, in the order in which they came.
         plain.into_iter().rev().for_each(|submission| driver.taken.push_front(submission));
-        if let Err(damage) = engine.end_trial() {
-            self.halt(format!("{damage}; this shard serves no more writes"));
-        }
         TriedOut { submissions, stopped, fatal }
     }
 
@@ -370,7 +381,8 @@ impl Replica {
 
     /// Answers what wrote nothing.
     fn answer_at_once(&self, submissions: &[Arc<Submission>], at: At) {
-        let mut turn = WriteGuard::begin(&self.engine, &self.progress.is_halfway, &self.stats);
+        let mut turn =
+            WriteGuard::begin(self.engine.write(), &self.progress.is_halfway, &self.stats);
         for submission in submissions {
             let mut batch = submission.batch();
             if let Err(fatal) = batch.apply(&mut turn, &mut Sequence::new(at.now_ms, at.seed)) {

@@ -73,7 +73,8 @@ fn no_epoch_ends_inside_an_entry() {
     let group = group(dir.path());
     let sealed = AtomicUsize::new(0);
     std::thread::scope(|scope| {
-        let mut turn = WriteGuard::begin(&group.engine, &group.progress.is_halfway, &group.stats);
+        let mut turn =
+            WriteGuard::begin(group.engine.write(), &group.progress.is_halfway, &group.stats);
         let committer_thread = scope.spawn(|| {
             group.seal();
             sealed.fetch_add(1, Ordering::SeqCst);
@@ -278,7 +279,7 @@ fn that_there_is_little_room_is_known_after_a_restart_too() {
 fn nothing_is_sealed_of_an_entry_that_failed_half_way() {
     let dir = tempfile::tempdir().expect("a directory");
     let group = group(dir.path());
-    drop(WriteGuard::begin(&group.engine, &group.progress.is_halfway, &group.stats));
+    drop(WriteGuard::begin(group.engine.write(), &group.progress.is_halfway, &group.stats));
     group.stop("damage".into());
     assert!(group.seal().is_none());
 }

@@ -17,7 +17,7 @@ use crate::layout::pool::{
 };
 use crate::persist::{Mem, prefetch};
 use crate::resume::{Savepoints, Slabs};
-use crate::trial::Counted;
+use crate::trial::{Counted, Mark};
 use medium::MediumRoom;
 use record::{Bits, Committed};
 use std::collections::{BTreeSet, VecDeque};
@@ -242,8 +242,10 @@ pub struct Alloc {
     freed: Option<Vec<u64>>,
     /// The savepoint that is lost when there is no more room for those.
     savepoints: Option<Arc<Savepoints>>,
-    /// What is written now will be taken back.
-    pub(crate) is_trying: bool,
+    /// During a trial in place: how many blocks were freed before it. Its undo takes the later ones off the list.
+    pub(crate) freed_before_trial: Option<usize>,
+    /// What is written now lies on a branch, and will be taken back.
+    pub(crate) is_on_branch: bool,
     /// Slabs as the last process left them, until they are loaded.
     pub(crate) resumed: Slabs,
 }
@@ -303,7 +305,8 @@ impl Alloc {
             leaked: Leaked::default(),
             freed: None,
             savepoints: None,
-            is_trying: false,
+            freed_before_trial: None,
+            is_on_branch: false,
             resumed: Slabs::new(),
         }
     }
@@ -467,8 +470,8 @@ impl Alloc {
     /// [`StoreError::Corrupt`] when there is no such block.
     pub fn free_now(&mut self, offset: u64, len: usize) -> Result<()> {
         let bytes = match &mut self.freed {
-            // Nobody goes back to what is only tried.
-            Some(freed) if !self.is_trying => {
+            // No savepoint sees the blocks of a branch.
+            Some(freed) if !self.is_on_branch => {
                 freed.push(offset);
                 Self::block_bytes(len) as u64
             }
@@ -493,7 +496,7 @@ impl Alloc {
 
     /// The same where there is no other room. Then nobody can go back to the last savepoint any more.
     fn release_freed_early(&mut self) -> bool {
-        if self.freed.as_ref().is_none_or(Vec::is_empty) {
+        if self.freed.as_ref().is_none_or(Vec::is_empty) || self.freed_before_trial.is_some() {
             return false;
         }
         self.savepoints.iter().for_each(|savepoints| savepoints.lose());
@@ -638,6 +641,33 @@ impl Alloc {
         std::mem::swap(&mut self.live_bytes, &mut other.live_bytes);
         std::mem::swap(&mut self.kept_bytes, &mut other.kept_bytes);
         std::mem::swap(&mut self.leaked, &mut other.leaked);
+    }
+
+    /// Begins a trial in place: until its end no place is used again that it frees. Returns what is counted now.
+    pub(crate) fn mark(&mut self) -> Mark {
+        self.freed_before_trial = Some(self.freed.get_or_insert_default().len());
+        let Alloc { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked, .. } = *self;
+        let events = self.events.len();
+        Mark { events, epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked }
+    }
+
+    /// Forgets what was counted, listed and freed since `mark`; returns the events since then.
+    pub(crate) fn go_back_to(&mut self, mark: &Mark) -> Vec<u64> {
+        if let (Some(freed), Some(before)) = (&mut self.freed, self.freed_before_trial) {
+            freed.truncate(before);
+        }
+        (self.epoch_bytes, self.epoch_dead_bytes) = (mark.epoch_bytes, mark.epoch_dead_bytes);
+        (self.live_bytes, self.kept_bytes) = (mark.live_bytes, mark.kept_bytes);
+        self.leaked = mark.leaked;
+        self.events.split_off(mark.events)
+    }
+
+    /// Ends a trial in place. Without savepoints no freed place has to wait any longer.
+    pub(crate) fn unmark(&mut self) {
+        self.freed_before_trial = None;
+        if self.savepoints.is_none() {
+            self.hold_freed(None);
+        }
     }
 
     /// Takes back that a block died.

@@ -109,7 +109,7 @@ impl Store {
 
     /// Puts a tree on the list.
     pub(crate) fn drop_tree(&mut self, pile: Pile, pointer: u64, what: u64) -> Result<()> {
-        self.dropped_trees += u64::from(!self.is_on_trial());
+        self.dropped_trees += u64::from(!self.heap.alloc.is_on_branch);
         self.push_tree(pile, pointer, what)
     }
 

@@ -12,9 +12,9 @@ pub fn try_out(
 ) -> Option<(Pin, Content)> {
     let may_pause = rng.below(3) == 0;
     store.begin_trial(may_pause);
-    // A trial begins a generation, and the end of the one before may settle what it left.
+    // A branch begins a generation, and the end of the one before may settle what it left.
     let before = store.usage();
-    let epoch = store.epoch();
+    let epoch = store.epoch().0 - u64::from(!store.may_keep_trial());
     let mut tried = model.clone();
     let mut held = None;
     for _ in 0..rng.below(40) {
@@ -32,7 +32,7 @@ pub fn try_out(
     }
     store.undo_trial().unwrap();
     let after = store.usage();
-    assert_eq!(store.epoch().0, epoch.0 - 1);
+    assert_eq!(store.epoch().0, epoch);
     assert_eq!((after.live_bytes, after.kept_bytes), (before.live_bytes, before.kept_bytes));
     // Places of what died long ago may have been made free.
     assert!(after.dead_bytes <= before.dead_bytes, "{before:?} {after:?}");
@@ -43,9 +43,19 @@ pub fn try_out(
 }
 
 #[test]
-fn what_was_tried_out_leaves_no_trace() {
+fn what_was_tried_out_in_place_leaves_no_trace() {
+    leaves_no_trace(CAPACITY, true);
+}
+
+#[test]
+fn what_was_tried_out_on_a_branch_leaves_no_trace() {
+    leaves_no_trace(16 << 20, false);
+}
+
+fn leaves_no_trace(capacity_bytes: u64, is_in_place: bool) {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+    let options = PoolOptions { capacity_bytes, ..OPTIONS };
+    let (mut store, mut committer, _) = Store::open(mem.clone(), &options).unwrap();
     let put = |store: &mut Store, name: &[u8], value: &[u8]| {
         store.put(Db(0), &store.key(name), TEXT, value).unwrap();
         store.epoch_load().0
@@ -58,6 +68,8 @@ fn what_was_tried_out_leaves_no_trace() {
     let used_bytes = store.usage().used_bytes;
     for round in 0..3 {
         store.begin_trial(false);
+        assert_eq!(store.may_keep_trial(), is_in_place);
+        put(&mut store, b"new", b"2");
         // Sizes of block that the pool has none of yet: their slabs go back, too.
         for len in [10, 300, 3000] {
             assert!(put(&mut store, b"old", &vec![round; len]) > 0, "it is copied");
@@ -68,6 +80,8 @@ fn what_was_tried_out_leaves_no_trace() {
         store.undo_trial().unwrap();
         assert_eq!((store.len(Db(0)), store.epoch_load().0), (2, events));
         assert_eq!(store.usage().used_bytes, used_bytes);
+        let new = store.get(Db(0), &store.key(b"new")).unwrap().unwrap();
+        assert_eq!(new.value().as_inline(), Some(&b"1"[..]));
         assert_eq!(put(&mut store, b"old", b"4"), events, "it is changed in place again");
     }
     // Nothing is on trial: that is no mistake.
@@ -86,7 +100,7 @@ fn trying_out_costs_what_is_written() {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
     let (mut store, _committer, _) = Store::open(mem, &OPTIONS).unwrap();
     let events = |store: &mut Store| {
-        store.begin_trial(false);
+        store.begin_trial(true);
         store.put(Db(0), &store.key(b"key:1"), TEXT, b"changed").unwrap();
         let events = store.epoch_load().0;
         store.undo_trial().unwrap();
