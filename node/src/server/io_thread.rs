@@ -30,6 +30,7 @@ use crate::ops::host;
 use crate::ops::metrics::Shard as Stats;
 use crate::routing::Way;
 use crate::shard::batch::Submission;
+use crate::transport::quic::take_shortcuts;
 
 /// Capacity above which a buffer does not stay with its set.
 const KEEP_BYTES: usize = 1 << 20;
@@ -260,6 +261,10 @@ impl IoThread {
         let work = move || {
             // The thread that starts this one waits for the answer.
             let _ = tell.send(host::this_thread());
+            if number == 0 {
+                // The other threads serve only under load, and may be left without connections.
+                take_shortcuts();
+            }
             LocalSet::new().block_on(&runtime, serve_all(receiver, Thread::new(number, shared)));
         };
         let handle = std::thread::Builder::new().name(format!("cairn-io-{number}")).spawn(work)?;

@@ -10,7 +10,7 @@ use cairn_protocol::cluster::envelope;
 use cairn_protocol::cluster::message::{Hello, Refused, RefusedCode};
 use cairn_protocol::ids::{NodeId, ShardId};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use quinn::{Connection, ConnectionError};
+use quinn::{Connection, ConnectionError, Endpoint};
 use tokio::time::{self, Instant};
 
 use super::{CallError, Class, Net, Question, Reply, Request, close_code, refused, tls};
@@ -57,6 +57,19 @@ pub(super) async fn dial(
     places: &[String],
     class: Option<Class>,
 ) -> Result<(Connection, Hello), DialError> {
+    let endpoint = class.map_or(&net.main, |class| net.lane(class)).endpoint();
+    dial_from(net, endpoint, to, places, class).await
+}
+
+/// The same from another endpoint, on its runtime. A node that stops has none.
+pub(super) async fn dial_from(
+    net: &Arc<Net>,
+    endpoint: Option<Endpoint>,
+    to: Option<NodeId>,
+    places: &[String],
+    class: Option<Class>,
+) -> Result<(Connection, Hello), DialError> {
+    let endpoint = endpoint.ok_or_else(|| DialError::Failed("this node stops".to_owned()))?;
     let mut failure = DialError::Failed("there is no address that this node can reach".to_owned());
     let mut found: FuturesUnordered<_> = places.iter().map(|place| resolve(net, place)).collect();
     let (mut waiting, mut tried) = (VecDeque::new(), Vec::new());
@@ -82,7 +95,7 @@ pub(super) async fn dial(
                     continue;
                 };
                 tried.push(socket);
-                connecting.push(connect(net, to, socket, class));
+                connecting.push(connect(net, &endpoint, to, socket));
                 next = Instant::now() + STAGGER;
             }
             else => return Err(failure),
@@ -123,17 +136,15 @@ async fn look_up(net: &Arc<Net>, name: &str) -> Result<Vec<SocketAddr>, DialErro
 
 async fn connect(
     net: &Net,
+    endpoint: &Endpoint,
     to: Option<NodeId>,
     socket: SocketAddr,
-    class: Option<Class>,
 ) -> Result<Connection, DialError> {
     if to.is_some() {
         // Where a peer is dialled it may dial from.
         net.gate.expect(socket.ip());
     }
     let name = to.map_or_else(|| tls::NAME_OF_ANY.to_owned(), tls::name_of);
-    let endpoint = class.map_or(&net.main, |class| net.lane(class)).endpoint();
-    let endpoint = endpoint.ok_or_else(|| DialError::Failed("this node stops".to_owned()))?;
     let client = net.client.lock().clone();
     let connecting = endpoint
         .connect_with(client, socket, &name)

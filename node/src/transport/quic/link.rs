@@ -261,6 +261,12 @@ impl Link {
         }
     }
 
+    /// How many connections it had before the one in use, if there is one.
+    pub fn generation(&self) -> Option<u64> {
+        let inner = self.inner.lock();
+        matches!(inner.state, State::Up(_)).then_some(inner.status.reconnects)
+    }
+
     /// The connection in use, if it leads to another address than `from`.
     pub fn elsewhere(&self, from: IpAddr) -> Option<Connection> {
         match &self.inner.lock().state {

@@ -16,6 +16,7 @@
 //! - `dial`: making a connection, the Hello of the one who makes it
 //! - `gate`: who may begin to make one to this node
 //! - `serve`: those that others make, and the requests that arrive on any
+//! - `shortcut`: short appends, which the thread that serves clients carries by itself
 //! - `beats`: one heartbeat for all groups
 
 mod beats;
@@ -24,6 +25,7 @@ mod gate;
 mod link;
 mod message;
 mod serve;
+mod shortcut;
 mod socket;
 mod udp;
 
@@ -53,6 +55,8 @@ use self::dial::DialError;
 use self::gate::Gate;
 use self::link::Link;
 use self::message::{Inbox, Outbox, ReadMessageError};
+pub use self::shortcut::take_shortcuts;
+use self::shortcut::{Shortcut, Shortcuts, Unanswered};
 use self::socket::Setup;
 use super::tls::{self, Identity, IdentityError};
 use super::{
@@ -247,6 +251,7 @@ struct Peer {
     /// How many calls it has answered.
     answers: AtomicU64,
     beats: Beats,
+    shortcut: Mutex<Shortcut>,
 }
 
 /// Who has connected to this node, peer or not yet.
@@ -258,6 +263,12 @@ struct Guest {
 impl Peer {
     fn node(&self) -> NodeId {
         self.links[0].key().0
+    }
+
+    /// Closes all ways to it for ever.
+    fn forget(&self) {
+        self.links.iter().for_each(|link| link.forget());
+        self.shortcut.lock().close();
     }
 
     /// Where it may be reached: where it says itself, then where others know it to be.
@@ -346,6 +357,7 @@ struct Net {
     certificate_days: Mutex<Option<u64>>,
     main: Lane,
     beat: Lane,
+    shortcuts: Shortcuts,
 }
 
 /// A runtime and the endpoint it drives.
@@ -470,10 +482,11 @@ impl QuicTransport {
             gate: Gate::default(),
             answering: AtomicUsize::new(0),
             is_closed: AtomicBool::new(false),
-            client: Mutex::new(setup.client),
+            client: Mutex::new(setup.client.clone()),
             certificate_days: Mutex::default(),
             main,
             beat,
+            shortcuts: Shortcuts::new(setup),
         });
         net.main.runtime.spawn(serve::accept(net.clone()));
         Ok(QuicTransport { net, threads: vec![main_thread, beat_thread] })
@@ -559,7 +572,8 @@ impl Net {
     /// Lets go of all connections, which hold the sockets.
     fn let_go(&self) {
         self.guests.lock().clear();
-        self.peers.lock().values().flat_map(|peer| &peer.links).for_each(|link| link.forget());
+        self.peers.lock().values().for_each(|peer| peer.forget());
+        self.shortcuts.close();
     }
 
     fn is_closed(&self) -> bool {
@@ -642,22 +656,35 @@ impl Net {
         let ticket = link.enter(&self.limits, question.len_bytes).ok_or(CallError::Full { to })?;
         let due = Instant::now() + deadline;
         let (net, asked) = (self.clone(), peer.clone());
-        let task = self.lane(class).runtime.spawn(async move {
-            let waited = time::timeout_at(due, link::connection(&net, &asked.links[class.index()]));
-            let connection = waited.await.unwrap_or_else(|_| {
+        let is_short =
+            question.kind == Kind::Append && question.len_bytes <= shortcut::APPEND_BYTES;
+        let shortcut = is_short.then(|| shortcut::to(self, peer)).flatten();
+        let on_shortcut = shortcut.as_ref().map(|_| Unanswered::new(peer));
+        let asking = async move {
+            let link = &asked.links[class.index()];
+            let waited = match shortcut {
+                Some(shortcut) => Ok(Ok(shortcut)),
+                None => time::timeout_at(due, link::connection(&net, link)).await,
+            };
+            let connection = waited.unwrap_or_else(|_| {
                 let why = format!("no connection within {} ms", deadline.as_millis());
                 Err(unreachable(to, why))
             })?;
             let answer = net.ask(&connection, to, question);
             let late = CallError::Timeout { to, after: deadline };
             link::by(due, &connection, &asked.answers, answer).await.unwrap_or(Err(late))
-        });
+        };
+        let task = match on_shortcut {
+            Some(_) => tokio::spawn(asking),
+            None => self.lane(class).runtime.spawn(asking),
+        };
         let _guard = AbortOnDrop(task.abort_handle());
         let stopped = |_| Err(CallError::Broken { to, why: "this node stops".to_owned() });
         let outcome = task.await.unwrap_or_else(stopped);
         ticket.finish(&outcome);
         if outcome.is_ok() {
             peer.answers.fetch_add(1, Ordering::Relaxed);
+            on_shortcut.into_iter().for_each(Unanswered::note_answered);
         }
         outcome.map(|(reply, _)| reply)
     }
@@ -785,6 +812,7 @@ impl Transport for QuicTransport {
                 links: Class::ALL.map(link),
                 answers: AtomicU64::new(0),
                 beats: Beats::default(),
+                shortcut: Mutex::default(),
             });
             serve::welcome_guests(&self.net, &peer);
             peer
@@ -802,7 +830,7 @@ impl Transport for QuicTransport {
     fn remove_peer(&self, node: NodeId) {
         let peer = self.net.peers.lock().remove(&node);
         if let Some(peer) = peer {
-            peer.links.iter().for_each(|link| link.forget());
+            peer.forget();
         }
         let mut guests = self.net.guests.lock();
         for class in Class::ALL {

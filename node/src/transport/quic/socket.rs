@@ -121,18 +121,20 @@ fn transport_config(limits: &Limits) -> TransportConfig {
 
 /// A UDP socket with buffers as large as the kernel allows.
 pub(super) fn bind(address: SocketAddr) -> Result<UdpSocket, NetError> {
-    open(address).map_err(|source| NetError::Bind { address, source })
+    let socket = open(address).map_err(|source| NetError::Bind { address, source })?;
+    enlarge_buffers(&socket);
+    Ok(socket.into())
 }
 
-fn open(address: SocketAddr) -> io::Result<UdpSocket> {
+/// A UDP socket with the usual buffers.
+pub(super) fn open(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
         socket.set_only_v6(false)?;
     }
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
-    enlarge_buffers(&socket);
-    Ok(socket.into())
+    Ok(socket)
 }
 
 /// Beyond the machine's limit where this process may do that, up to it otherwise.

@@ -277,6 +277,50 @@ fn the_handler_is_told_who_asks_by_the_certificate() {
 }
 
 #[test]
+fn short_appends_need_no_lane_and_follow_a_peer_that_starts_anew() {
+    let limits = Limits { pause_max: Duration::from_millis(50), ..Limits::default() };
+    let (a, b) =
+        (QuicTransport::start(Options { limits, ..options(1) }).expect("a transport"), start(2));
+    a.set_peer(NodeId(2), &address(&b));
+    b.serve(obliging());
+    let append = || {
+        let append =
+            AppendEntries { vote: Vote::default(), prev: None, commit: None, entries: vec![] };
+        a.call(Call { request: Request::Append(append), deadline: Duration::from_secs(1), ..ask() })
+    };
+    let peer = a.net.peer(NodeId(2)).expect("it was set");
+    let shortcut = || async {
+        let start = Instant::now();
+        loop {
+            let is_answered = append().await.is_ok();
+            match shortcut::to(&a.net, &peer).filter(|_| is_answered) {
+                Some(shortcut) => return shortcut,
+                None => assert!(start.elapsed() < DEADLINE, "late: there is no shortcut"),
+            }
+            time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    take_shortcuts();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime").block_on(async {
+        let first = shortcut().await;
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let (hold, held) = oneshot::channel();
+        a.net.main.runtime.spawn(async move { hold.send(()).map(|()| released.recv()) });
+        held.await.expect("the lane stands still");
+        assert!(time::timeout(DEADLINE, append()).await.is_ok_and(|reply| reply.is_ok()));
+        drop(release);
+
+        let listen = b.local_address();
+        drop(b);
+        let b = QuicTransport::start(Options { listen, ..options(2) }).expect("a transport");
+        b.serve(obliging());
+        assert_ne!(shortcut().await.stable_id(), first.stable_id());
+        assert!(append().await.is_ok());
+    });
+}
+
+#[test]
 fn both_sides_ask_over_the_connection_that_one_has_made() {
     let (a, b) = pair();
     a.serve(obliging());

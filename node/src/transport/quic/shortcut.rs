@@ -1,0 +1,123 @@
+//! Connections on which the thread that serves clients sends short appends, and reads their replies, by itself.
+//!
+//! By the lane such a write would go from thread to thread and back, and each of these steps takes longer than a short
+//! message does. A shortcut has no class, so its peer only answers on it, and any build takes it. It is used only
+//! while the link of the class is up, and the link is used whenever there is no shortcut.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quinn::{Connection, Endpoint};
+use tokio::time::{self, Instant};
+
+use super::socket::{self, Setup};
+use super::{Class, Net, Peer, close_code, dial};
+
+/// The longest append that takes a shortcut. The lane encrypts longer ones while clients are served.
+pub(super) const APPEND_BYTES: usize = 16 << 10;
+
+thread_local! {
+    static IS_OFFERED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Has the appends that this thread asks for take shortcuts, which its tokio runtime drives. For one thread of a node.
+pub fn take_shortcuts() {
+    IS_OFFERED.set(true);
+}
+
+/// The socket of a node's shortcuts, which is opened for the first of them.
+pub(super) struct Shortcuts {
+    setup: Setup,
+    endpoint: Mutex<Option<Endpoint>>,
+}
+
+impl Shortcuts {
+    pub(super) fn new(setup: Setup) -> Shortcuts {
+        Shortcuts { setup, endpoint: Mutex::default() }
+    }
+
+    fn endpoint(&self, net: &Net) -> Option<Endpoint> {
+        let mut endpoint = self.endpoint.lock();
+        if endpoint.is_none() && !net.is_closed() {
+            let socket = socket::open(SocketAddr::new(net.address.ip(), 0));
+            *endpoint = socket.and_then(|socket| self.setup.endpoint(socket.into(), false)).ok();
+        }
+        endpoint.clone()
+    }
+
+    /// Ends all shortcuts.
+    pub(super) fn close(&self) {
+        if let Some(endpoint) = self.endpoint.lock().take() {
+            endpoint.close(close_code::STOPPING, b"the node stops");
+        }
+    }
+}
+
+/// The shortcut to one peer.
+#[derive(Default)]
+pub(super) struct Shortcut {
+    /// With the link's generation at the time when it was made. A restart of the peer ends both.
+    open: Option<(Connection, u64)>,
+    /// No other is made before that.
+    dials_from: Option<Instant>,
+}
+
+impl Shortcut {
+    pub(super) fn close(&mut self) {
+        if let Some((connection, _)) = self.open.take() {
+            connection.close(close_code::DONE, b"");
+        }
+    }
+}
+
+/// A call on a shortcut. Unless it is answered, the shortcut is closed: its peer may be gone, or its thread held up.
+pub(super) struct Unanswered<'p>(Option<&'p Peer>);
+
+impl<'p> Unanswered<'p> {
+    pub(super) fn new(peer: &'p Peer) -> Unanswered<'p> {
+        Unanswered(Some(peer))
+    }
+
+    pub(super) fn note_answered(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        self.0.inspect(|peer| peer.shortcut.lock().close());
+    }
+}
+
+/// The shortcut to `peer`, if this thread takes shortcuts and there is one. Else one may be begun.
+pub(super) fn to(net: &Arc<Net>, peer: &Arc<Peer>) -> Option<Connection> {
+    if !IS_OFFERED.get() {
+        return None;
+    }
+    let generation = peer.links[Class::Replication.index()].generation()?;
+    let mut shortcut = peer.shortcut.lock();
+    match &shortcut.open {
+        Some((open, made_in)) if *made_in == generation && open.close_reason().is_none() => {
+            return Some(open.clone());
+        }
+        _ => shortcut.close(),
+    }
+    let now = Instant::now();
+    if shortcut.dials_from.is_none_or(|from| now >= from) {
+        shortcut.dials_from = Some(now + net.limits.connect_timeout + net.limits.pause_max);
+        tokio::spawn(make(Arc::clone(net), Arc::clone(peer), generation));
+    }
+    None
+}
+
+/// Nobody is told of a failure: the link carries the appends as before.
+async fn make(net: Arc<Net>, peer: Arc<Peer>, generation: u64) {
+    let places = peer.places();
+    let endpoint = net.shortcuts.endpoint(&net);
+    let dialled = dial::dial_from(&net, endpoint, Some(peer.node()), &places, None);
+    if let Ok(Ok((connection, _))) = time::timeout(net.limits.connect_timeout, dialled).await {
+        peer.shortcut.lock().open = Some((connection, generation));
+    }
+}
