@@ -18,7 +18,6 @@ pub(crate) mod responder;
 pub mod runtime;
 pub(crate) mod snapshot;
 pub mod state_machine;
-pub(crate) mod thrift;
 pub mod timeouts;
 pub mod types;
 pub mod vote;

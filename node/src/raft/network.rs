@@ -31,7 +31,6 @@ use super::messages::Unreadable;
 use super::quorum_check::QuorumCheck;
 use super::snapshot::send;
 use super::state_machine::{GroupSnapshot, SnapshotData};
-use super::thrift::{Sent, Thrift};
 use super::timeouts::Timeouts;
 use super::types::{RaftVote, TypeConfig};
 use crate::raft::messages;
@@ -61,7 +60,6 @@ pub struct Network {
     shard: ShardId,
     transport: SharedTransport,
     quorum: Arc<QuorumCheck>,
-    thrift: Arc<Thrift>,
     timeouts: Timeouts,
 }
 
@@ -72,10 +70,9 @@ impl Network {
         shard: ShardId,
         transport: SharedTransport,
         quorum: Arc<QuorumCheck>,
-        thrift: Arc<Thrift>,
         timeouts: Timeouts,
     ) -> Network {
-        Network { shard, transport, quorum, thrift, timeouts }
+        Network { shard, transport, quorum, timeouts }
     }
 
     fn client(&self, to: NodeId, node: &BasicNode, class: Class) -> Peer {
@@ -90,7 +87,6 @@ impl Network {
             limits: self.timeouts.append(),
             patience: self.timeouts.append().0,
             is_away: false,
-            thrift: Arc::clone(&self.thrift),
         }
     }
 }
@@ -126,7 +122,6 @@ pub struct Peer {
     patience: Duration,
     /// There was no way to the member the last time.
     is_away: bool,
-    thrift: Arc<Thrift>,
 }
 
 impl Peer {
@@ -158,16 +153,13 @@ impl Peer {
             true => self.limits.0,
             false => self.patience + Duration::from_micros(len_bytes as u64 / SLOWEST_LINK),
         };
-        let (start, sent) = (executor.now(), Sent::of(&append, len_bytes));
+        let start = executor.now();
         // The answer that makes a majority is one that clients wait for; a later one is no reason to wake a thread.
         let reply = runtime::without_hurry(self.lead(Request::Append(append), deadline));
         // The thread that carries the call, and keeps its deadline, may be held up by a client.
         let late = CallError::Timeout { to: self.to, after: deadline };
         let reply = runtime::within(2 * deadline, reply).await.unwrap_or(Err(late));
         let took = executor.now() - start;
-        if let (Ok(Reply::Append(AppendReply::Success)), Some(sent)) = (&reply, sent) {
-            self.thrift.note_answer(self.to, sent, start + took);
-        }
         self.is_away = matches!(reply, Err(CallError::Unreachable { .. }));
         match &reply {
             Ok(_) => self.patience = (took * 4).clamp(self.limits.0, self.limits.1),
@@ -263,16 +255,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         if self.class != Class::Replication {
             return stream_append_sequential(self, input, option);
         }
-        let (to, thrift) = (self.to, Arc::clone(&self.thrift));
-        let worth = unfold(input.fuse(), move |mut input| {
-            let rests_until = thrift.take_rest(to);
-            async move {
-                // openraft reads the entries of a request only when it is asked for the request.
-                if let Some(until) = rests_until {
-                    runtime::current().sleep_until(until).await;
-                }
-                worth_sending(&mut input).await.map(|request| (request, input))
-            }
+        let worth = unfold(input.fuse(), |mut input| async {
+            worth_sending(&mut input).await.map(|request| (request, input))
         });
         stream_append_sequential(self, Box::pin(worth), option)
     }

@@ -15,7 +15,6 @@ use crate::raft::lease::Lease;
 use crate::raft::runtime;
 use crate::raft::runtime::Instant;
 use crate::raft::state_machine::stand_by;
-use crate::raft::thrift::Thrift;
 use crate::shard::replica::Replica;
 
 /// For how long whoever said that it leads is believed to, by a member that has stopped.
@@ -44,8 +43,6 @@ pub(super) struct Leadership {
     unsendable: Mutex<Option<Instant>>,
     /// When another member was last asked to lead because this one's disk is full.
     pub(super) made_way: Mutex<Option<Instant>>,
-    /// Which followers rest while it leads.
-    pub(super) thrift: Arc<Thrift>,
 }
 
 impl Default for Role {
@@ -247,7 +244,6 @@ impl Replica {
             self.membership.named_for.store(membership, Ordering::Relaxed);
             let others = look.members().filter(|(node, _)| Some(*node) != own);
             others.for_each(|(node, address)| transport.set_peer(node, address));
-            self.leadership.thrift.begin(look);
             self.note_membership(look.will_vote(look.node()));
         }
         self.note_agreed(look);

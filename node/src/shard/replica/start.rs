@@ -157,9 +157,7 @@ impl Replica {
             replica.waiters.share();
             // It is set here alone.
             let _ = replica.transport.set(Arc::clone(&transport));
-            let (quorum, thrift) =
-                (Arc::clone(&replica.quorum), Arc::clone(&replica.leadership.thrift));
-            let network = Network::new(shard, transport, quorum, thrift, timeouts);
+            let network = Network::new(shard, transport, Arc::clone(&replica.quorum), timeouts);
             let machine = StateMachine::new(weak);
             let consensus = Consensus::start(node, timeouts, network, log, machine).await?;
             let [votes_alone, is_only] = consensus.is_by_itself(node).await;
