@@ -107,6 +107,8 @@ fn no_other_command_takes_an_artifact_for_its_own_type() {
             let mut words: Vec<&str> = spec.name.split('|').chain(["k"]).collect();
             words.resize(words.len().max(spec.arity.unsigned_abs().into()), other);
             conn.call(&words).unwrap_or_else(|error| panic!("{words:?}: {error}\n{}", node.log()));
+            // After `PEXPIRE k 1` the key could go between the next two commands.
+            ok(&mut conn, &["PERSIST", "k"]);
             if ok(&mut conn, &["TYPE", "k"]) == "artifact" {
                 assert_eq!(
                     read(&mut conn, "k").expect("readable").as_deref(),
