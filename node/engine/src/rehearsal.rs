@@ -1,10 +1,9 @@
 //! Operations that are tried out before they are agreed on: those that a script asks for.
 //!
-//! A script is executed once, by the shard's leader, on trial. The
-//! operations that changed something there are recorded, and are what the group agrees on: one
-//! operation like that of a transaction. Applied where the rehearsal began, with its time and its
-//! seed, they do and answer what they did and answered in it. So no replica runs scripts, and none
-//! need have the same interpreter.
+//! A script is executed once, by the shard's leader, on trial. The operations that changed something
+//! there are recorded, and are what the group agrees on: one operation like that of a transaction.
+//! Applied where the rehearsal began, with its time and its seed, they do and answer what they did and
+//! answered in it. So no replica runs scripts, and none need have the same interpreter.
 //!
 //! A leader that needs nobody's agreement may keep the trial, and then applies nothing a second time.
 
