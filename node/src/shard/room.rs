@@ -41,7 +41,7 @@ pub(crate) struct Weighed {
     pub wanted: Option<Demand>,
 }
 
-/// What a batch may take at most, if that is known without a look at the data.
+/// The most room that a batch may take, if that is known without a look at the data.
 pub(crate) fn at_most(engine: &Engine, batch: &Batch) -> Option<Demand> {
     let (bytes, ops) = (batch.write_bytes() as u64, batch.work().into());
     (!batch.is_wide())

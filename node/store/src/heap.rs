@@ -89,7 +89,7 @@ pub struct Heap {
     pub(crate) left: Vec<u64>,
     /// Where the next process may go on, should this one end.
     pub(crate) resume: Option<Resume>,
-    /// What a trial in place has written over.
+    /// The bytes that a trial in place has written over.
     pub(crate) undo: Undo,
 }
 
@@ -145,7 +145,7 @@ impl Heap {
     }
 
     /// Notes what is about to be written over, which may have been there at the last savepoint or before a trial.
-    /// Whoever writes into a block that it has just made need not.
+    /// A write into a block that was just made needs no note.
     #[inline]
     fn save(&mut self, at: Offset, len: usize) -> Result<()> {
         if self.undo.is_on {

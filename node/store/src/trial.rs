@@ -39,7 +39,7 @@ pub(crate) struct Counted {
     pub(crate) leaked: Leaked,
 }
 
-/// What the allocator had counted when a trial in place began.
+/// The allocator's counts at the beginning of a trial in place.
 #[derive(Debug)]
 pub(crate) struct Mark {
     /// How many events it had listed.

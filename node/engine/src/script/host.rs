@@ -14,10 +14,10 @@ use super::redis::{Arguments, error_text};
 use super::reply::to_lua;
 use super::thrown::Thrown;
 
-/// What a machine keeps of its buffers from one run to the next.
+/// The capacity that each buffer keeps from one run to the next.
 const KEPT_BUFFER_BYTES: usize = 64 << 10;
 
-/// What a command's arguments and reply lie in.
+/// The buffers for a command's arguments and its reply.
 #[derive(Default)]
 pub(super) struct Buffers {
     arguments: Arguments,
@@ -34,7 +34,7 @@ impl Buffers {
     }
 }
 
-/// What a run lends to its thread.
+/// The host and the buffers that a run lends to its thread.
 struct Lent<'a>(&'a mut dyn Host, &'a mut Buffers);
 
 impl<'a> ReborrowMut<'a> for Lent<'_> {

@@ -44,7 +44,7 @@ impl std::fmt::Debug for NoteRead {
     }
 }
 
-/// What a batch's scripts have answered on trial.
+/// The answers that a batch's scripts have given on trial.
 #[derive(Debug, Default)]
 pub(super) struct Told {
     /// The replies of all steps, back to back.

@@ -244,7 +244,7 @@ pub struct Alloc {
     savepoints: Option<Arc<Savepoints>>,
     /// During a trial in place: how many blocks were freed before it. Its undo takes the later ones off the list.
     pub(crate) freed_before_trial: Option<usize>,
-    /// What is written now lies on a branch, and will be taken back.
+    /// The current writes lie on a branch, and will be taken back.
     pub(crate) is_on_branch: bool,
     /// Slabs as the last process left them, until they are loaded.
     pub(crate) resumed: Slabs,

@@ -180,7 +180,7 @@ impl Alloc {
         self.slabs_at_hand() >= most_slabs(demand, spare, self.held_slabs)
     }
 
-    /// What there is room for in free slabs alone. That is known without a look at the others.
+    /// The room in free slabs alone. That is known without a look at the others.
     pub(crate) fn room_at_hand(&self) -> RoomLeft {
         let (by_class, slabs_ever) = ([0; _], self.extents_allowed() * SLABS_PER_EXTENT);
         RoomLeft { slabs: self.slabs_at_hand(), by_class, slabs_ever, held: self.held_slabs }

@@ -19,7 +19,7 @@ impl Store {
         self.heap.alloc.has_plenty(demand, spare)
     }
 
-    /// What there is room for at the least. Unlike [`room_left`](Self::room_left) it walks no slabs.
+    /// A lower bound of the room that is left. Unlike [`room_left`](Self::room_left) it walks no slabs.
     pub fn room_at_hand(&self) -> RoomLeft {
         self.heap.alloc.room_at_hand()
     }
