@@ -28,10 +28,9 @@ pub(crate) struct Generation {
     counted: Counted,
 }
 
-/// What the allocator counts and lists for one generation.
-#[derive(Debug)]
-pub(crate) struct Counted {
-    pub(crate) events: Vec<u64>,
+/// The allocator's numbers that a trial changes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Counts {
     pub(crate) epoch_bytes: u64,
     pub(crate) epoch_dead_bytes: u64,
     pub(crate) live_bytes: u64,
@@ -39,16 +38,19 @@ pub(crate) struct Counted {
     pub(crate) leaked: Leaked,
 }
 
-/// The allocator's counts at the beginning of a trial in place.
+/// The allocator's events and counts for one generation.
+#[derive(Debug)]
+pub(crate) struct Counted {
+    pub(crate) events: Vec<u64>,
+    pub(crate) counts: Counts,
+}
+
+/// The allocator's state at the beginning of a trial in place.
 #[derive(Debug)]
 pub(crate) struct Mark {
     /// How many events it had listed.
     pub(crate) events: usize,
-    pub(crate) epoch_bytes: u64,
-    pub(crate) epoch_dead_bytes: u64,
-    pub(crate) live_bytes: u64,
-    pub(crate) kept_bytes: u64,
-    pub(crate) leaked: Leaked,
+    pub(crate) counts: Counts,
 }
 
 /// A trial that is under way.
@@ -171,15 +173,8 @@ impl Store {
 impl Alloc {
     /// What is there, with nothing written yet.
     fn counted_anew(&self) -> Counted {
-        let usage = self.usage();
-        Counted {
-            events: Vec::new(),
-            epoch_bytes: 0,
-            epoch_dead_bytes: 0,
-            live_bytes: usage.live_bytes,
-            kept_bytes: usage.kept_bytes,
-            leaked: self.leaked,
-        }
+        let counts = Counts { epoch_bytes: 0, epoch_dead_bytes: 0, ..self.counts() };
+        Counted { events: Vec::new(), counts }
     }
 
     /// Frees what was allocated in `events`, which are not the current ones, and forgets what died in

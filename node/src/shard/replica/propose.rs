@@ -577,7 +577,7 @@ impl Replica {
         if let Some(alone) = self.alone.get() {
             alone.propose(Bytes::from(payload));
         } else if let Some(consensus) = self.consensus.get() {
-            // What was found to hold does so in this term alone.
+            // The checks that the entry has passed hold only in this term.
             let replica: Weak<Replica> = Arc::downgrade(self);
             consensus.propose(Bytes::from(payload), self.view.term(), replica, seed);
         }

@@ -17,7 +17,7 @@ use crate::layout::pool::{
 };
 use crate::persist::{Mem, prefetch};
 use crate::resume::{Savepoints, Slabs};
-use crate::trial::{Counted, Mark};
+use crate::trial::{Counted, Counts, Mark};
 use medium::MediumRoom;
 use record::{Bits, Committed};
 use std::collections::{BTreeSet, VecDeque};
@@ -633,22 +633,29 @@ impl Alloc {
         Some(&extent[(slab % SLABS_PER_EXTENT) as usize])
     }
 
+    /// The numbers that a trial changes.
+    pub(crate) fn counts(&self) -> Counts {
+        let Alloc { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked, .. } = *self;
+        Counts { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked }
+    }
+
+    fn set_counts(&mut self, counts: Counts) {
+        let Counts { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked } = counts;
+        (self.epoch_bytes, self.epoch_dead_bytes) = (epoch_bytes, epoch_dead_bytes);
+        (self.live_bytes, self.kept_bytes, self.leaked) = (live_bytes, kept_bytes, leaked);
+    }
+
     /// Exchanges what is counted and listed for the current generation.
     pub(crate) fn exchange_counted(&mut self, other: &mut Counted) {
         std::mem::swap(&mut self.events, &mut other.events);
-        std::mem::swap(&mut self.epoch_bytes, &mut other.epoch_bytes);
-        std::mem::swap(&mut self.epoch_dead_bytes, &mut other.epoch_dead_bytes);
-        std::mem::swap(&mut self.live_bytes, &mut other.live_bytes);
-        std::mem::swap(&mut self.kept_bytes, &mut other.kept_bytes);
-        std::mem::swap(&mut self.leaked, &mut other.leaked);
+        let counts = std::mem::replace(&mut other.counts, self.counts());
+        self.set_counts(counts);
     }
 
     /// Begins a trial in place: until its end no place is used again that it frees. Returns what is counted now.
     pub(crate) fn mark(&mut self) -> Mark {
         self.freed_before_trial = Some(self.freed.get_or_insert_default().len());
-        let Alloc { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked, .. } = *self;
-        let events = self.events.len();
-        Mark { events, epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked }
+        Mark { events: self.events.len(), counts: self.counts() }
     }
 
     /// Forgets what was counted, listed and freed since `mark`; returns the events since then.
@@ -656,9 +663,7 @@ impl Alloc {
         if let (Some(freed), Some(before)) = (&mut self.freed, self.freed_before_trial) {
             freed.truncate(before);
         }
-        (self.epoch_bytes, self.epoch_dead_bytes) = (mark.epoch_bytes, mark.epoch_dead_bytes);
-        (self.live_bytes, self.kept_bytes) = (mark.live_bytes, mark.kept_bytes);
-        self.leaked = mark.leaked;
+        self.set_counts(mark.counts);
         self.events.split_off(mark.events)
     }
 
