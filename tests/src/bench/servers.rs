@@ -116,10 +116,13 @@ impl Comparison {
             }
         }
         let own = median_of(&samples[0]);
-        let ratios = samples[1..]
-            .iter()
-            .map(|samples| median_of(samples))
-            .flat_map(|other| [own.per_second / other.per_second, other.cpu_us / own.cpu_us]);
+        // The machine's speed drifts, so only samples of the same round are compared.
+        let ratios = samples[1..].iter().flat_map(|other| {
+            let pairs = || samples[0].iter().zip(other);
+            let speeds = pairs().map(|(own, other)| own.per_second / other.per_second);
+            let costs = pairs().map(|(own, other)| other.cpu_us / own.cpu_us);
+            [median(speeds.collect()), median(costs.collect())]
+        });
         let numbers = [own.per_second / 1e3, own.cpu_us].into_iter().chain(ratios);
         let row: Vec<String> =
             [name.to_owned()].into_iter().chain(numbers.map(|it| format!("{it:.2}"))).collect();
