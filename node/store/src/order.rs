@@ -33,6 +33,11 @@ pub fn score_word(score: f64) -> u64 {
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
 
+/// The score of such a word; a zero has no sign.
+fn score_of_word(word: u64) -> f64 {
+    f64::from_bits(if word >> 63 == 1 { word & !(1 << 63) } else { !word })
+}
+
 /// A member.
 struct Member<'a> {
     word: u64,
@@ -143,6 +148,19 @@ pub fn walk<'a>(
     Order::walk(mem, root, from, reverse, &mut |key, _, _| visit(&Record::read(mem, key[1])?))
 }
 
+/// The same upwards, but `visit` gets only scores and the offsets of blobs, which are not read.
+///
+/// # Errors
+/// As [`walk`].
+pub(crate) fn walk_scores(
+    mem: &Mem,
+    root: Offset,
+    from: u64,
+    mut visit: impl FnMut(f64, Offset) -> Result<bool>,
+) -> Result<()> {
+    Order::walk(mem, root, from, false, &mut |&[word, at], _, _| visit(score_of_word(word), at))
+}
+
 /// Checks the tree, calling `block` with every node; returns the number of members.
 ///
 /// # Errors
@@ -180,6 +198,7 @@ mod tests {
             assert!(score_word(pair[0]) < score_word(pair[1]), "{pair:?}");
         }
         assert_eq!(score_word(-0.0), score_word(0.0));
+        assert_eq!(SCORES.map(|score| score_of_word(score_word(score))), SCORES);
     }
 
     fn member(heap: &mut Heap, name: &[u8], score: f64) -> Offset {

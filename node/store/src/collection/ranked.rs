@@ -5,6 +5,8 @@ use crate::blob::Record;
 use crate::error::{Result, StoreError};
 use crate::order::{self, Bound};
 use crate::pool::Store;
+use std::borrow::Cow;
+use std::ops::Range;
 
 /// What a member's entry takes in a node of the order two thirds full, and its share of the
 /// nodes above.
@@ -18,7 +20,7 @@ fn score_of(member: &Record<'_>) -> Result<f64> {
     }
 }
 
-impl Tree<'_> {
+impl<'a> Tree<'a> {
     /// The score of a member.
     ///
     /// # Errors
@@ -57,6 +59,29 @@ impl Tree<'_> {
     ) -> Result<()> {
         order::walk(self.mem(), self.roots.order, from_rank, reverse, &mut |member| {
             visit(&member.key()?, score_of(member)?)
+        })
+    }
+
+    /// Shows `choose` the scores of the members of these ranks, zeros without their sign. Only members for which it
+    /// has something are read, and shown to `visit` with that, until it says `false`.
+    ///
+    /// # Errors
+    /// As [`Tree::ranked`].
+    pub fn chosen<T>(
+        &self,
+        ranks: Range<u64>,
+        mut choose: impl FnMut(f64) -> Option<T>,
+        mut visit: impl FnMut(Cow<'a, [u8]>, f64, T) -> bool,
+    ) -> Result<()> {
+        let mut left = ranks.end.saturating_sub(ranks.start);
+        if left == 0 {
+            return Ok(());
+        }
+        order::walk_scores(self.mem(), self.roots.order, ranks.start, |score, at| {
+            left -= 1;
+            let Some(chosen) = choose(score) else { return Ok(left > 0) };
+            let member = Record::read(self.mem(), at)?;
+            Ok(visit(member.key()?, score_of(&member)?, chosen) && left > 0)
         })
     }
 }

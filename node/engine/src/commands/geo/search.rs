@@ -1,5 +1,6 @@
 //! Members in an area.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -10,7 +11,7 @@ use cairn_store::Store;
 use super::nearest::sort_first;
 use super::query::{Direction, Query};
 use super::{reply_distance, reply_position};
-use crate::data::geo::{Area, Position};
+use crate::data::geo::{Area, Position, Side};
 use crate::data::zset::{ScoreEnd, ScoreRange, ZSet, member_cost};
 use crate::failure::Outcome;
 use crate::keyspace::{ReadContext, WriteContext};
@@ -102,12 +103,17 @@ pub(crate) fn stored_at_most(
 }
 
 /// A member in the area.
-struct Found {
-    name: Vec<u8>,
+struct Found<'a> {
+    name: Cow<'a, [u8]>,
     score: f64,
-    /// From the centre.
+    /// From the centre; 0 unless the query needs it.
     metres: f64,
 }
+
+/// So many scores are judged in the time that one member is read and answered in.
+const SCORES_A_MEMBER: u64 = 4;
+/// Scores that are judged between two questions whether the search may go on under the lock.
+const STEP: u64 = 512;
 
 fn reply(
     cx: &mut ReadContext<'_>,
@@ -135,14 +141,14 @@ fn reply_or_store(
         cx.effects += source.effects;
         return Ok(());
     };
-    let score = |found: &Found| match query.stores_distances {
+    let score = |found: &Found<'_>| match query.stores_distances {
         true => found.metres / query.unit.metres,
         false => found.score,
     };
     let scores: Vec<f64> = found.iter().map(score).collect();
-    let read = source.effects;
+    let names = found.into_iter().map(|found| found.name.into_owned());
+    let (members, read): (Vec<_>, _) = (names.zip(scores).collect(), source.effects);
     cx.effects += read;
-    let members: Vec<_> = found.into_iter().map(|found| found.name).zip(scores).collect();
     let (key, count) = (cx.key(destination), members.len());
     cx.put_zset(&key, members)?;
     w.int(count as i64);
@@ -150,37 +156,40 @@ fn reply_or_store(
 }
 
 /// What lies in the area, in the order that was asked for.
-fn search(cx: &ReadContext<'_>, query: &Query<'_, '_>) -> Outcome<Vec<Found>> {
+fn search<'a>(cx: &ReadContext<'_>, query: &Query<'a, '_>) -> Outcome<Vec<Found<'a>>> {
     let Some(set) = &query.set else { return Ok(Vec::new()) };
     let spans = spans(set, &query.area)?;
-    if !query.any {
-        cx.may_take(count_of(&spans))?;
-    }
     let enough = query.count.filter(|_| query.any).unwrap_or(u64::MAX);
-    let (mut found, mut seen, window) = (Vec::new(), 0, query.area.window());
+    let needs_metres = query.order.is_some() || query.with.distance || query.stores_distances;
+    let (mut found, mut judged, window) = (Vec::new(), 0, query.area.window());
+    let choose = |score| {
+        let place = Position::of_score(score);
+        match window.side_of(place) {
+            Side::Outside => None,
+            Side::Inside if !needs_metres => Some(0.0),
+            _ => query.area.distance_m(place),
+        }
+    };
+    if !query.any {
+        cx.may_take(count_of(&spans) / SCORES_A_MEMBER)?;
+    }
     for span in spans {
-        if found.len() as u64 >= enough {
-            break;
-        }
-        let mut left = span.end - span.start;
-        if left == 0 {
-            continue;
-        }
-        set.walk(span.start, &mut |name, score| {
-            (left, seen) = (left - 1, seen + 1);
-            cx.may_take(seen)?;
-            let place = Position::of_score(score);
-            if window.has(place)
-                && let Some(metres) = query.area.distance_m(place)
-            {
-                found.push(Found { name: name.to_vec(), score, metres });
+        for from in span.clone().step_by(STEP as usize) {
+            if found.len() as u64 >= enough {
+                break;
             }
-            Ok(left > 0 && (found.len() as u64) < enough)
-        })?;
+            let step = from..span.end.min(from + STEP);
+            judged += step.end - step.start;
+            set.chosen(step, choose, |name, score, metres| {
+                found.push(Found { name, score, metres });
+                (found.len() as u64) < enough
+            })?;
+            cx.may_take(judged / SCORES_A_MEMBER + found.len() as u64)?;
+        }
     }
     let wanted = query.count.map_or(found.len(), |count| found.len().min(count as usize));
     if let Some(direction) = query.order {
-        sort_first(&mut found, wanted, &mut |a: &Found, b: &Found| {
+        sort_first(&mut found, wanted, &mut |a: &Found<'_>, b: &Found<'_>| {
             let order = a.metres.partial_cmp(&b.metres).unwrap_or(Ordering::Equal);
             if direction == Direction::Farthest { order.reverse() } else { order }
         });
@@ -203,7 +212,7 @@ fn count_of(spans: &[Range<u64>]) -> u64 {
     spans.iter().map(|span| span.end - span.start).sum()
 }
 
-fn reply_found(found: &[Found], query: &Query<'_, '_>, w: &mut Writer<'_>) {
+fn reply_found(found: &[Found<'_>], query: &Query<'_, '_>, w: &mut Writer<'_>) {
     w.array(found.len());
     for Found { name, score, metres } in found {
         match query.with.count() {

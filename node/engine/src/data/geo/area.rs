@@ -1,6 +1,7 @@
 //! What a search covers, and the few cells in which it must look.
 
 use super::cell::Bounds;
+use super::window::Window;
 use super::{Cell, EARTH_RADIUS_M, Position, degrees, radians};
 
 /// Half of the equator on Mercator's map: a search that reaches as far covers all.
@@ -97,16 +98,13 @@ impl Area {
         cells
     }
 
-    /// A rectangle of degrees that has all of the area, by which most places outside are told at little cost.
+    /// Tells of most places on which side of the area's edge they lie, without any trigonometry.
     pub(crate) fn window(&self) -> Window {
-        let Bounds { west, east, south, north } = self.bounds();
-        let half = (east - west) / 2.0;
-        // The bounds say nothing of longitudes if the area is wide, endless, or reaches over a pole.
-        let is_narrow = half.abs() < WINDOW_MAX && south > -90.0 && north < 90.0;
-        // A narrow area may still reach a tenth beyond its bounds, since they take sines for angles.
-        let (middle, reach) =
-            if is_narrow { (west + half, half.abs() * 1.1 + MARGIN) } else { (0.0, 360.0) };
-        Window { middle, reach, south: south - MARGIN, north: north + MARGIN }
+        let circle = match self.shape {
+            Shape::Circle { radius } => Some((self.centre, radius)),
+            _ => None,
+        };
+        Window::new(self.bounds(), circle)
     }
 
     /// The least rectangle of degrees around the area, or about that: nearer to the equator a degree is
@@ -163,31 +161,6 @@ impl Area {
     }
 }
 
-/// Degrees that rounding may come to, with much to spare.
-const MARGIN: f64 = 1e-6;
-/// Half of the widest window that leaves out longitudes, in degrees.
-const WINDOW_MAX: f64 = 34.0;
-
-/// A rectangle of degrees.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Window {
-    /// The meridian in its middle, and how far it reaches east and west of it.
-    middle: f64,
-    reach: f64,
-    south: f64,
-    north: f64,
-}
-
-impl Window {
-    /// Whether a place lies in it.
-    #[inline]
-    pub(crate) fn has(&self, place: Position) -> bool {
-        let beside = (place.longitude - self.middle).abs();
-        (self.south..=self.north).contains(&place.latitude)
-            && beside.min(360.0 - beside) <= self.reach
-    }
-}
-
 /// The least rectangle of degrees that has all these places.
 fn bounds_of(places: &[Position]) -> Bounds {
     let least = |of: fn(&Position) -> f64| places.iter().map(of).fold(f64::INFINITY, f64::min);
@@ -230,6 +203,7 @@ fn covers(cell: Cell, reach: &Bounds) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::geo::Side;
     use crate::seed::Draws;
 
     /// A number between -1 and 1.
@@ -266,7 +240,7 @@ mod tests {
                 continue;
             }
             found += 1;
-            assert!(area.window().has(place), "{area:?} {place:?}");
+            assert_ne!(area.window().side_of(place), Side::Outside, "{area:?} {place:?}");
             let cells = area.cells();
             assert!(cells.len() <= 9);
             let score = place.score();
@@ -291,9 +265,38 @@ mod tests {
             for _ in 0..10_000 {
                 let (area, place) = (Area { centre: anywhere(), shape: shape.clone() }, anywhere());
                 let is_outside = area.distance_m(place).is_none();
-                assert!(is_outside || area.window().has(place), "{area:?} {place:?}");
+                assert!(
+                    is_outside || area.window().side_of(place) != Side::Outside,
+                    "{area:?} {place:?}"
+                );
             }
         }
+    }
+
+    #[test]
+    fn the_window_of_a_circle_agrees_with_distances_up_to_its_very_edge() {
+        let (mut tried, mut told) = (0, 0);
+        for seed in 0..200_000 {
+            let mut draws = Draws::new(seed);
+            let (longitude, latitude) = (part(&mut draws) * 180.0, part(&mut draws) * 85.0);
+            let near = libm::pow(10.0, -3.0 + 5.0 * part(&mut draws));
+            let east = longitude + near * part(&mut draws);
+            let east = if east.abs() > 180.0 { east - 360.0 * east.signum() } else { east };
+            let Some(place) = Position::new(east, latitude + near * part(&mut draws)) else {
+                continue;
+            };
+            let centre = Position { longitude, latitude };
+            let off = part(&mut draws) * libm::pow(10.0, -(draws.below(14) as f64));
+            let radius = centre.distance_m(place) * (1.0 + off);
+            let area = Area { centre, shape: Shape::Circle { radius } };
+            let side = area.window().side_of(place);
+            let wrong = if area.distance_m(place).is_some() { Side::Outside } else { Side::Inside };
+            assert_ne!(side, wrong, "seed {seed}: {area:?} {place:?}");
+            if off.abs() > 0.05 && (1.0..100_000.0).contains(&radius) && latitude.abs() < 60.0 {
+                (tried, told) = (tried + 1, told + u32::from(side != Side::Unknown));
+            }
+        }
+        assert!(tried > 1000 && told == tried, "{told} of {tried} that lie off the edge");
     }
 
     #[test]

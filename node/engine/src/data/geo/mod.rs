@@ -8,9 +8,11 @@
 
 mod area;
 mod cell;
+mod window;
 
 pub(crate) use area::{Area, Shape};
 pub(crate) use cell::Cell;
+pub(crate) use window::Side;
 
 use std::f64::consts::PI;
 

@@ -10,6 +10,7 @@
 mod edit;
 mod range;
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -172,18 +173,9 @@ impl<'a> ZSet<'a> {
 
     /// Visits all members in their order, until `each` says `false`.
     pub(crate) fn for_each(&self, each: &mut dyn FnMut(&[u8], f64) -> Outcome<bool>) -> Outcome {
-        self.walk(0, each)
-    }
-
-    /// Visits members in their order, from a rank on, until `each` says `false`.
-    pub(crate) fn walk(
-        &self,
-        from: u64,
-        each: &mut dyn FnMut(&[u8], f64) -> Outcome<bool>,
-    ) -> Outcome {
         match self {
             ZSet::Packed(packed) => {
-                for pair in Pairs::of(packed).skip(from as usize) {
+                for pair in Pairs::of(packed) {
                     let (name, score) = pair?;
                     if !each(name, score)? {
                         break;
@@ -193,13 +185,33 @@ impl<'a> ZSet<'a> {
             }
             ZSet::Tree(tree) => {
                 let mut outcome = Ok(true);
-                tree.ranked(from, false, &mut |name, score| {
+                tree.ranked(0, false, &mut |name, score| {
                     outcome = each(name, score);
                     Ok(matches!(outcome, Ok(true)))
                 })?;
                 outcome.map(|_| ())
             }
         }
+    }
+
+    /// Visits those members of a span for whose score `choose` has something, until `each` says `false`.
+    pub(crate) fn chosen<T>(
+        &self,
+        span: Range<u64>,
+        mut choose: impl FnMut(f64) -> Option<T>,
+        mut each: impl FnMut(Cow<'a, [u8]>, f64, T) -> bool,
+    ) -> Outcome {
+        let packed = match self {
+            ZSet::Tree(tree) => return Ok(tree.chosen(span, choose, each)?),
+            ZSet::Packed(packed) => packed,
+        };
+        for pair in Pairs::of(packed).take(span.end as usize).skip(span.start as usize) {
+            let (name, score) = pair?;
+            if choose(score).is_some_and(|chosen| !each(Cow::Borrowed(name), score, chosen)) {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// One step of an iteration from `cursor`: looks at about `count` members, and returns where to

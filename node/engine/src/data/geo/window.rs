@@ -1,0 +1,104 @@
+//! On which side of an area's edge a place lies, as far as a few multiplications tell. Only places near the edge need
+//! their distance then.
+
+use super::cell::Bounds;
+use super::{EARTH_RADIUS_M, Position, radians};
+
+/// Degrees that rounding may come to, with much to spare.
+const MARGIN: f64 = 1e-6;
+/// The same in metres, for the radius of a circle.
+const MARGIN_M: f64 = 0.001;
+/// Half of the widest window that leaves out longitudes, in degrees.
+const WINDOW_MAX: f64 = 34.0;
+
+/// Where a place lies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Side {
+    Inside,
+    Outside,
+    /// Its distance decides.
+    Unknown,
+}
+
+/// A rectangle of degrees that has all of an area.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Window {
+    /// The meridian in its middle, and how far it reaches east and west of it.
+    middle: f64,
+    reach: f64,
+    south: f64,
+    north: f64,
+    circle: Option<Ellipses>,
+}
+
+/// Two ellipses around the centre of a circle: one lies inside of it, and the other one around it.
+///
+/// The haversine of a distance is `sin²(north / 2) + cos(one latitude) cos(the other) sin²(east / 2)`. Within a narrow
+/// window the cosine changes little, and a sine is nearly its angle. So that has a bound on either side.
+#[derive(Debug, Clone, Copy)]
+struct Ellipses {
+    latitude: f64,
+    inner: Ellipse,
+    outer: Ellipse,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Ellipse {
+    /// What a squared degree of longitude counts, beside one of latitude.
+    east_weight: f64,
+    /// The sum of both at its edge.
+    edge: f64,
+}
+
+impl Window {
+    /// The window of an area with these bounds. Centre and radius are given if it is a circle.
+    pub(super) fn new(bounds: Bounds, circle: Option<(Position, f64)>) -> Window {
+        let Bounds { west, east, south, north } = bounds;
+        let half = (east - west) / 2.0;
+        // The bounds say nothing of longitudes if the area is wide, endless, or reaches over a pole.
+        let is_narrow = half.abs() < WINDOW_MAX && south > -90.0 && north < 90.0;
+        // A narrow area may still reach a tenth beyond its bounds, since they take sines for angles.
+        let (middle, reach) =
+            if is_narrow { (west + half, half.abs() * 1.1 + MARGIN) } else { (0.0, 360.0) };
+        let (south, north) = (south - MARGIN, north + MARGIN);
+        let window = Window { middle, reach, south, north, circle: None };
+        let circle = circle.filter(|_| is_narrow);
+        Window { circle: circle.map(|(centre, radius)| window.ellipses(centre, radius)), ..window }
+    }
+
+    fn ellipses(&self, centre: Position, radius: f64) -> Ellipses {
+        let cos = |latitude: f64| libm::cos(radians(latitude));
+        let nearest_to_equator = self.south.max(0.0).min(self.north);
+        let farthest = self.south.abs().max(self.north.abs());
+        // Half of the greatest angle in the window, and the least that a sine is of such an angle.
+        let widest = radians(self.reach.max((self.north - self.south) / 2.0)) / 2.0;
+        let least = 1.0 - widest * widest / 6.0;
+        let ellipse = |latitude: f64, radius: f64, part: f64| {
+            let degrees = libm::sin(radius / EARTH_RADIUS_M / 2.0) / radians(0.5) / part;
+            Ellipse { east_weight: cos(centre.latitude) * cos(latitude), edge: degrees * degrees }
+        };
+        Ellipses {
+            latitude: centre.latitude,
+            inner: ellipse(nearest_to_equator, (radius - MARGIN_M).max(0.0), 1.0),
+            outer: ellipse(farthest, radius + MARGIN_M, least),
+        }
+    }
+
+    /// Where a place lies.
+    #[inline]
+    pub(crate) fn side_of(&self, place: Position) -> Side {
+        let beside = (place.longitude - self.middle).abs();
+        let east = beside.min(360.0 - beside);
+        if !(self.south..=self.north).contains(&place.latitude) || east > self.reach {
+            return Side::Outside;
+        }
+        let Some(Ellipses { latitude, inner, outer }) = self.circle else { return Side::Unknown };
+        let north = place.latitude - latitude;
+        let sum = |ellipse: Ellipse| north * north + ellipse.east_weight * east * east;
+        match () {
+            () if sum(inner) < inner.edge => Side::Inside,
+            () if sum(outer) > outer.edge => Side::Outside,
+            () => Side::Unknown,
+        }
+    }
+}
