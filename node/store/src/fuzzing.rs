@@ -242,7 +242,7 @@ fn read_all(view: &View<'_>) -> Result<()> {
                 match record.ty() {
                     Type::List => tree.elements(0, false, &mut |_| more())?,
                     Type::Stream => {
-                        tree.seek(&mut |element| Ok(element.cmp(b"member:3")))?;
+                        tree.seek(|element| Ok(element.cmp(b"member:3")))?;
                         tree.named_from(b"member:3", false, &mut |_, _| more())?;
                     }
                     Type::ZSet => tree.ranked(0, false, &mut |_, _| more())?,

@@ -174,7 +174,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     pub(crate) fn last_where(
         mem: &Mem,
         root: Offset,
-        reaches: &mut dyn FnMut(&[u64; V]) -> Result<bool>,
+        mut reaches: impl FnMut(&[u64; V]) -> Result<bool>,
     ) -> Result<Option<([u64; V], u64)>> {
         let (mut at, mut rank) = (root & OFFSET_MASK, 0u64);
         for _ in 0..LEVELS_MAX {
@@ -193,9 +193,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
                 }
             }
             let Some(index) = low.checked_sub(1) else { return Ok(None) };
-            for before in 0..index {
-                rank = rank.wrapping_add(Self::weight(mem, &node, before)?);
-            }
+            rank = rank.wrapping_add(Self::total(mem, &Node { count: index, ..node })?);
             if node.leaf {
                 return Ok(Some((Self::value(mem, &node, index)?, rank)));
             }

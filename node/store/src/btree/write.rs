@@ -213,16 +213,17 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         rank: u64,
         mut change: impl FnMut(&mut Heap, Cell, u64) -> Result<T>,
     ) -> Result<T> {
-        Self::update_at(heap, root, AtRank(rank), &mut change, 0)
+        Self::update_at(heap, root, AtRank(rank), &mut change, 0).map(|(done, _)| done)
     }
 
+    /// Also returns how much more the entry weighs, as a number that wraps around.
     fn update_at<T>(
         heap: &mut Heap,
         cell: Cell,
         mut way: AtRank,
         change: &mut Change<'_, T>,
         level: usize,
-    ) -> Result<T> {
+    ) -> Result<(T, u64)> {
         let at = heap.own_at(cell, NODE_LEN)?;
         let node = Self::node(&heap.mem, at)?;
         if node.leaf {
@@ -230,16 +231,19 @@ impl<const K: usize, const V: usize> Btree<K, V> {
             if !there {
                 return Err(StoreError::corrupt("a tree that ends before its weight", at));
             }
-            return change(heap, Cell { at: Self::word(&node, index, K) }, way.0);
+            let before = Self::weight(&heap.mem, &node, index)?;
+            let done = change(heap, Cell { at: Self::word(&node, index, K) }, way.0)?;
+            return Ok((done, Self::weight(&heap.mem, &node, index)?.wrapping_sub(before)));
         }
         if level > LEVELS_MAX {
             return Err(too_deep(at));
         }
         let index = Way::<K, V>::child(&mut way, &heap.mem, &node)?;
         let child_cell = Cell { at: Self::word(&node, index, K) };
-        let done = Self::update_at(heap, child_cell, way, change, level + 1)?;
-        Self::renew(heap, &node, index)?;
-        Ok(done)
+        let (done, more) = Self::update_at(heap, child_cell, way, change, level + 1)?;
+        let weight = Cell { at: Self::word(&node, index, K + 1) };
+        heap.set(weight, heap.get(weight)?.wrapping_add(more))?;
+        Ok((done, more))
     }
 
     /// Removes a key; returns its value. `root` is a cell of an owned block.

@@ -58,7 +58,7 @@ fn joined(name: &[u8], value: &[u8]) -> Vec<u8> {
 
 /// Where a name stands in a second list.
 fn seek_name(mem: &Mem, root: Offset, name: &[u8]) -> Result<Spot> {
-    list::seek_anywhere(mem, root, &mut |element| {
+    list::seek_anywhere(mem, root, |element| {
         let found = split(element).map(|(found, _)| found.cmp(name));
         found.ok_or_else(|| StoreError::corrupt("an element without a name", root))
     })
@@ -100,8 +100,8 @@ impl<'a> Tree<'a> {
     ///
     /// # Errors
     /// As [`Tree::words`]; what `judge` returns.
-    pub fn seek(&self, judge: &mut dyn FnMut(&'a [u8]) -> Result<Ordering>) -> Result<Sought> {
-        list::seek(self.mem(), self.roots.tree, judge)
+    pub fn seek(&self, judge: impl FnMut(&'a [u8]) -> Result<Ordering>) -> Result<Sought> {
+        Ok(list::seek(self.mem(), self.roots.tree, judge)?.sought)
     }
 
     /// What a stream has under a name.
@@ -109,12 +109,9 @@ impl<'a> Tree<'a> {
     /// # Errors
     /// As [`Tree::words`].
     pub fn named(&self, name: &[u8]) -> Result<Option<&'a [u8]>> {
-        let mut found = None;
-        self.named_from(name, false, &mut |there, value| {
-            found = (there == name).then_some(value);
-            Ok(false)
-        })?;
-        Ok(found)
+        let root = self.roots.order;
+        let found = seek_name(self.mem(), root, name)?.found(self.mem())?;
+        found.map(|element| Ok(named(element, root)?.1)).transpose()
     }
 
     /// How many names stand before this one, which need not be there: so the names between two can be counted.
@@ -136,18 +133,17 @@ impl<'a> Tree<'a> {
         reverse: bool,
         visit: &mut dyn FnMut(&'a [u8], &'a [u8]) -> Result<bool>,
     ) -> Result<()> {
-        let root = self.roots.order;
-        let Sought { mut place, .. } = seek_name(self.mem(), root, name)?.sought;
-        if reverse {
-            match place.checked_sub(1) {
-                Some(before) => place = before,
-                None => return Ok(()),
-            }
-        }
-        list::walk(self.mem(), root, place, reverse, &mut |element| {
+        let (mem, root) = (self.mem(), self.roots.order);
+        let spot = seek_name(mem, root, name)?;
+        let mut show = |element| {
             let (name, value) = named(element, root)?;
             visit(name, value)
-        })
+        };
+        match (reverse, spot.sought.place.checked_sub(1)) {
+            (false, _) => spot.walk(mem, root, &mut show),
+            (true, Some(before)) => list::walk(mem, root, before, true, &mut show),
+            (true, None) => Ok(()),
+        }
     }
 }
 
@@ -184,13 +180,25 @@ impl Edit<'_> {
     /// # Errors
     /// [`StoreError::Full`] or [`StoreError::TooLong`].
     pub fn put_named(&mut self, name: &[u8], value: &[u8]) -> Result<bool> {
+        self.write_named(name, value, true)
+    }
+
+    /// The same for a name that is new; the value of any other stays.
+    ///
+    /// # Errors
+    /// As [`Edit::put_named`].
+    pub fn add_named(&mut self, name: &[u8], value: &[u8]) -> Result<bool> {
+        self.write_named(name, value, false)
+    }
+
+    fn write_named(&mut self, name: &[u8], value: &[u8], replaces: bool) -> Result<bool> {
         assert!(value.len() <= layout::VALUE_MAX, "values under names are short");
         super::Store::check_name(name)?;
         let element = joined(name, value);
         let root = self.store.heap.get(self.order_cell())?;
         let spot = seek_name(&self.store.heap.mem, root, name)?;
         let Sought { place, is_there } = spot.sought;
-        if list::write_over(&mut self.store.heap, &spot, &element)? {
+        if is_there && !replaces || list::write_over(&mut self.store.heap, &spot, &element)? {
             return Ok(false);
         }
         self.with_element(Part::Beside, &element, |list, item| match is_there {

@@ -7,8 +7,13 @@ use crate::persist::Mem;
 use cairn_protocol::number::parse_i64;
 use std::ops::Range;
 
-/// Elements of a chunk at most: an empty one takes two bytes.
-pub(crate) const ELEMENTS_MAX: usize = layout::CAPACITY / 2;
+/// Bytes that an element in a blob takes in its chunk.
+const LONG_BYTES: usize = 8;
+
+/// Bytes that an element takes whose length is written in two.
+fn middle_bytes(len: [u8; 2]) -> usize {
+    usize::from(u16::from_le_bytes(len)) + 6
+}
 
 /// An element as a chunk holds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,6 +86,7 @@ pub fn listpack_len(element: &[u8]) -> u64 {
 /// Writes an element as chunks hold it, the same from either end.
 pub(crate) fn encode(mem: &Mem, item: Item<'_>, out: &mut Vec<u8>) -> Result<Sum> {
     let before = out.len();
+    out.reserve(LONG_BYTES + if let Item::Inline(bytes) = item { bytes.len() } else { 0 });
     match item {
         Item::Inline(bytes) if bytes.len() < layout::MIDDLE as usize => {
             out.push(bytes.len() as u8);
@@ -126,6 +132,7 @@ pub(crate) struct Chunk {
 
 impl Chunk {
     /// Reads the chunk that `pointer` points to; its tag says how many elements are there.
+    #[inline]
     pub fn read(mem: &Mem, pointer: u64) -> Result<Chunk> {
         let (at, count) = (pointer & OFFSET_MASK, pointer >> OFFSET_BITS);
         mem.verify(at, layout::LEN)?;
@@ -193,10 +200,13 @@ impl Chunk {
         heap.store(chunk + place, &blob.to_le_bytes()[..6])
     }
 
-    /// Writes an element in the place of one of the same length that begins at `from`, in an owned chunk.
-    pub fn write_over(&self, heap: &mut Heap, from: usize, element: &[u8]) -> Result<()> {
+    /// Writes an element in the place of one of the same length that begins at `from`; false if the chunk is not owned.
+    pub fn write_over(&self, heap: &mut Heap, from: usize, element: &[u8]) -> Result<bool> {
+        if !heap.stays(self.at)? {
+            return Ok(false);
+        }
         let rim = if element.len() < usize::from(layout::MIDDLE) { 1 } else { 3 };
-        heap.store(self.at + self.start + (from + rim) as u64, element)
+        heap.store(self.at + self.start + (from + rim) as u64, element).map(|()| true)
     }
 
     /// The elements as they are written.
@@ -204,36 +214,42 @@ impl Chunk {
         mem.bytes(self.at + self.start, self.sum.bytes as usize)
     }
 
+    #[cold]
     fn broken(&self) -> StoreError {
         StoreError::corrupt("elements of a list that do not add up", self.at)
     }
 
-    /// Where each element begins: they are looked for by halves then, and only those are read that decide.
-    pub fn starts<'s>(
-        &self,
-        bytes: &[u8],
-        starts: &'s mut [u16; ELEMENTS_MAX],
-    ) -> Result<&'s [u16]> {
-        let (mut at, mut count) = (0, 0);
-        while let Some(&mark) = bytes.get(at) {
-            *starts.get_mut(count).ok_or_else(|| self.broken())? = at as u16;
-            count += 1;
-            at += match mark {
-                layout::LONG => 8,
-                layout::MIDDLE => {
-                    let len = bytes.get(at + 1..at + 3).ok_or_else(|| self.broken())?;
-                    usize::from(u16::from_le_bytes([len[0], len[1]])) + 6
-                }
-                len => usize::from(len) + 2,
+    /// Where the element begins that stands `count` behind the one at `from`. Only lengths are read on the way.
+    #[inline]
+    pub fn skip(&self, bytes: &[u8], mut from: usize, count: u64) -> Result<usize> {
+        for _ in 0..count {
+            from += match bytes.get(from..) {
+                Some(&[len, ..]) if len < layout::MIDDLE => usize::from(len) + 2,
+                Some(&[layout::MIDDLE, low, high, ..]) => middle_bytes([low, high]),
+                Some(&[layout::LONG, ..]) => LONG_BYTES,
+                _ => return Err(self.broken()),
             };
         }
-        match at == bytes.len() && count as u64 == self.sum.count {
-            true => Ok(&starts[..count]),
-            false => Err(self.broken()),
+        if from <= bytes.len() { Ok(from) } else { Err(self.broken()) }
+    }
+
+    /// Where the last `count` elements begin.
+    #[inline]
+    fn skip_back(&self, mut bytes: &[u8], count: u64) -> Result<usize> {
+        for _ in 0..count {
+            let len = match *bytes {
+                [.., len] if len < layout::MIDDLE => usize::from(len) + 2,
+                [.., low, high, layout::MIDDLE] => middle_bytes([low, high]),
+                [.., layout::LONG] => LONG_BYTES,
+                _ => return Err(self.broken()),
+            };
+            bytes = &bytes[..bytes.len().checked_sub(len).ok_or_else(|| self.broken())?];
         }
+        Ok(bytes.len())
     }
 
     /// The element that begins at `from`, and where it ends.
+    #[inline]
     pub fn after<'a>(&self, bytes: &'a [u8], from: usize) -> Result<(Item<'a>, usize)> {
         let mark = *bytes.get(from).ok_or_else(|| self.broken())?;
         let (body, rim) = match mark {
@@ -288,10 +304,10 @@ impl Chunk {
     /// Where element `index` begins; the end when there are as many.
     pub fn position(&self, mem: &Mem, index: u64) -> Result<usize> {
         let bytes = self.bytes(mem)?;
-        if index <= self.sum.count / 2 {
-            return (0..index).try_fold(0, |at, _| Ok(self.after(bytes, at)?.1));
+        match index <= self.sum.count / 2 {
+            true => self.skip(bytes, 0, index),
+            false => self.skip_back(bytes, self.sum.count.saturating_sub(index)),
         }
-        (index..self.sum.count).try_fold(bytes.len(), |at, _| Ok(self.before(bytes, at)?.1))
     }
 
     /// What the elements in a range of bytes come to.

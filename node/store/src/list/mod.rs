@@ -5,12 +5,15 @@
 //! off, to be freed later.
 
 mod chunk;
+mod seek;
 
 #[cfg(test)]
 mod tests;
 
 pub use chunk::listpack_len;
 pub(crate) use chunk::{Chunk, Item, Sum};
+pub use seek::Sought;
+pub(crate) use seek::{Spot, seek, seek_anywhere, write_over};
 
 use crate::blob::{Record, Value};
 use crate::btree::{Btree, Side};
@@ -18,8 +21,7 @@ use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
 use crate::layout::pool::{OFFSET_MASK, list as layout};
 use crate::persist::Mem;
-use chunk::{ELEMENTS_MAX, encode};
-use std::cmp::Ordering;
+use chunk::encode;
 use std::ops::Range;
 
 /// Pointers to chunks, in order.
@@ -222,136 +224,6 @@ fn walk_chunk<'a>(
     Ok(true)
 }
 
-/// Where what is sought stands in a list, or would stand.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sought {
-    /// The place: that of the first element that does not stand before it.
-    pub place: u64,
-    /// Whether that element is it.
-    pub is_there: bool,
-}
-
-/// The same, with the chunk that was looked at last, and where in its bytes the element begins.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Spot {
-    pub sought: Sought,
-    pointer: u64,
-    from: usize,
-}
-
-/// An element's bytes, or those of its first chunk.
-fn head<'a>(mem: &'a Mem, item: Item<'a>) -> Result<&'a [u8]> {
-    match item {
-        Item::Inline(bytes) => Ok(bytes),
-        Item::Long(at) => Record::read(mem, at)?.value().head(),
-    }
-}
-
-/// Where an element stands in a list whose elements stand in some order. `judge` says how one of them
-/// stands to it. Nearly all are sought at the end, so that is looked at first.
-///
-/// # Errors
-/// [`StoreError::Corrupt`]; what `judge` returns.
-pub(crate) fn seek<'a>(
-    mem: &'a Mem,
-    root: Offset,
-    judge: &mut dyn FnMut(&'a [u8]) -> Result<Ordering>,
-) -> Result<Sought> {
-    let len = len(mem, root)?;
-    let sought = |place, is_there| Ok(Sought { place, is_there });
-    let last = match len.checked_sub(1) {
-        Some(last) => Sequence::select(mem, root, last)?,
-        None => None,
-    };
-    let Some((_, [pointer], within)) = last else { return sought(0, false) };
-    let chunk = Chunk::read(mem, pointer)?;
-    let bytes = chunk.bytes(mem)?;
-    match judge(head(mem, chunk.before(bytes, bytes.len())?.0)?)? {
-        Ordering::Less => return sought(len, false),
-        Ordering::Equal => return sought(len - 1, true),
-        Ordering::Greater => {}
-    }
-    let mut reaches = |&[pointer]: &[u64; 1]| {
-        let chunk = Chunk::read(mem, pointer)?;
-        let first = chunk.after(chunk.bytes(mem)?, 0)?.0;
-        Ok(judge(head(mem, first)?)?.is_le())
-    };
-    match reaches(&[pointer])? {
-        true => seek_in(mem, pointer, len - 1 - within, judge),
-        false => seek_anywhere(mem, root, judge),
-    }
-    .map(|spot| spot.sought)
-}
-
-/// The same for what is as likely to stand anywhere.
-///
-/// # Errors
-/// As [`seek`].
-pub(crate) fn seek_anywhere<'a>(
-    mem: &'a Mem,
-    root: Offset,
-    judge: &mut dyn FnMut(&'a [u8]) -> Result<Ordering>,
-) -> Result<Spot> {
-    let nowhere = Sought { place: 0, is_there: false };
-    if root & OFFSET_MASK == 0 {
-        return Ok(Spot { sought: nowhere, pointer: 0, from: 0 });
-    }
-    let found = Sequence::last_where(mem, root, &mut |&[pointer]: &[u64; 1]| {
-        let chunk = Chunk::read(mem, pointer)?;
-        let first = chunk.after(chunk.bytes(mem)?, 0)?.0;
-        Ok(judge(head(mem, first)?)?.is_le())
-    })?;
-    match found {
-        Some(([pointer], place)) => seek_in(mem, pointer, place, judge),
-        None => Ok(Spot { sought: nowhere, pointer: 0, from: 0 }),
-    }
-}
-
-/// The same within a chunk, whose first element stands at `place`.
-fn seek_in<'a>(
-    mem: &'a Mem,
-    pointer: u64,
-    place: u64,
-    judge: &mut dyn FnMut(&'a [u8]) -> Result<Ordering>,
-) -> Result<Spot> {
-    let spot = |place, is_there, from: u16| {
-        Ok(Spot { sought: Sought { place, is_there }, pointer, from: usize::from(from) })
-    };
-    let chunk = Chunk::read(mem, pointer)?;
-    let (bytes, mut starts) = (chunk.bytes(mem)?, [0; ELEMENTS_MAX]);
-    let starts = chunk.starts(bytes, &mut starts)?;
-    let (mut low, mut high) = (0, starts.len());
-    while low < high {
-        let middle = usize::midpoint(low, high);
-        let (item, _) = chunk.after(bytes, usize::from(starts[middle]))?;
-        match judge(head(mem, item)?)? {
-            Ordering::Less => low = middle + 1,
-            Ordering::Equal => return spot(place + middle as u64, true, starts[middle]),
-            Ordering::Greater => high = middle,
-        }
-    }
-    spot(place + low as u64, false, 0)
-}
-
-/// Writes an element over the one that was just found, where nothing but its own bytes changes by that: the chunk is
-/// this epoch's, and both elements count the same. False where it takes more.
-///
-/// # Errors
-/// [`StoreError::Corrupt`].
-pub(crate) fn write_over(heap: &mut Heap, spot: &Spot, element: &[u8]) -> Result<bool> {
-    if !spot.sought.is_there || !heap.stays(spot.pointer & OFFSET_MASK)? {
-        return Ok(false);
-    }
-    let chunk = Chunk::read(&heap.mem, spot.pointer)?;
-    let Item::Inline(old) = chunk.after(chunk.bytes(&heap.mem)?, spot.from)?.0 else {
-        return Ok(false);
-    };
-    if old.len() != element.len() || listpack_len(old) != listpack_len(element) {
-        return Ok(false);
-    }
-    chunk.write_over(heap, spot.from, element).map(|()| true)
-}
-
 /// What became of elements that were to go into a chunk.
 #[derive(PartialEq, Eq)]
 enum Put {
@@ -405,7 +277,7 @@ impl<'h> List<'h> {
 
     /// Inserts an element before element `index`, or at the end.
     pub fn insert(&mut self, index: u64, item: Item<'_>) -> Result<()> {
-        let mut new = Vec::with_capacity(64);
+        let mut new = Vec::new();
         let sum = encode(&self.heap.mem, item, &mut new)?;
         self.bytes += content_bytes(sum);
         if self.heap.get(self.root)? & OFFSET_MASK == 0 {
@@ -475,7 +347,7 @@ impl<'h> List<'h> {
     pub fn set(&mut self, index: u64, item: Item<'_>) -> Result<()> {
         let (chunk, within) = self.chunk_at(index)?;
         let mem = &self.heap.mem;
-        let mut new = Vec::with_capacity(64);
+        let mut new = Vec::new();
         let sum = encode(mem, item, &mut new)?;
         let from = chunk.position(mem, within)?;
         let (old, to) = chunk.after(chunk.bytes(mem)?, from)?;

@@ -112,7 +112,7 @@ pub fn edit(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec
 /// Looks for one entry and one name.
 fn look(tree: &Tree<'_>, kept: &Kept, rng: &mut Rng) -> Result<(), StoreError> {
     let number = rng.below(2 * kept.entries.len() as u64 + 3) as u32;
-    let found = tree.seek(&mut |entry| Ok(entry[..4].cmp(&number.to_be_bytes())))?;
+    let found = tree.seek(|entry| Ok(entry[..4].cmp(&number.to_be_bytes())))?;
     let place = kept.first_at_or_after(number);
     assert_eq!(found.place, place as u64);
     let there = kept.entries.get(place).is_some_and(|entry| entry[..4] == number.to_be_bytes());

@@ -99,6 +99,10 @@ impl Replies {
 
     /// Where the next one is written.
     fn next(&mut self) -> Writer<'_> {
+        if self.count == 0 && !self.is_suppressed {
+            // Else the first entry has the buffer grow five times.
+            self.bytes.reserve(256);
+        }
         self.count += 1;
         self.more()
     }

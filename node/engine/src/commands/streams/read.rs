@@ -344,7 +344,11 @@ impl Delivery {
         let Some(first) = ledger.group.last.next() else { return Ok(()) };
         let stream = ledger.edit.stream()?;
         let progress = Progress::of(&stream)?;
-        let (mut ids, from) = (Vec::new(), stream.seek(first)?.place);
+        let from = match progress.likely_place(&ledger.group) {
+            Some(last) if stream.id_at(last)? == Some(ledger.group.last) => last + 1,
+            _ => stream.seek(first)?.place,
+        };
+        let mut ids = Vec::new();
         stream.walk(from, self.count, false, &mut |value| {
             ids.push(entry::id_of(value.head()?)?);
             entry::reply_with(value, self.beside, &mut out.next()).map(|()| true)
@@ -357,17 +361,9 @@ impl Delivery {
         if self.no_ack || ids.is_empty() {
             return Ok(());
         }
-        // Some are pending already when the group was set back.
-        let last_pending = match ledger.group.pending {
-            0 => None,
-            _ => ledger.edit.groups()?.last_pending(ledger.group.number)?,
-        };
         let consumer = ledger.own().number;
         for id in ids {
-            let is_maybe_pending = last_pending.is_some_and(|last| id <= last);
-            let before = if is_maybe_pending { ledger.pending(id)? } else { None };
-            let pending = Pending { consumer, delivered_ms: self.now_ms, deliveries: 1 };
-            ledger.put(id, pending, before)?;
+            ledger.deliver(id, Pending { consumer, delivered_ms: self.now_ms, deliveries: 1 })?;
         }
         ledger.own().active_ms = Some(self.now_ms);
         Ok(())

@@ -18,7 +18,7 @@ pub(crate) struct Ledger<'x, 'e, 's> {
     pub(crate) edit: &'x mut StreamEdit<'e, 's>,
     name: &'x [u8],
     pub(crate) group: Group,
-    /// By number: entries that each consumer has more, or fewer.
+    /// By number: entries that each other consumer has more, or fewer.
     more: BTreeMap<u64, i64>,
     /// For whom all this is done.
     own: Option<(&'x [u8], Consumer)>,
@@ -35,7 +35,7 @@ impl<'x, 'e, 's> Ledger<'x, 'e, 's> {
     }
 
     /// Has the changes done for the consumer of that name, who asks at `now_ms`, and is made if there is
-    /// none; says whether it was.
+    /// none; says whether it was. It comes before any change.
     pub(crate) fn serve(&mut self, name: &'x [u8], now_ms: u64) -> Result<bool, Stop> {
         let known = self.edit.groups()?.consumer(self.group.number, name)?;
         let consumer = match known {
@@ -80,13 +80,36 @@ impl<'x, 'e, 's> Ledger<'x, 'e, 's> {
             Some(before) if before.consumer == pending.consumer => return Ok(()),
             Some(before) => {
                 self.edit.take(&of_consumer_name(number, before.consumer, id))?;
-                *self.more.entry(before.consumer).or_default() -= 1;
+                self.count(before.consumer, -1);
             }
             None => self.group.pending += 1,
         }
-        self.edit.put(&of_consumer_name(number, pending.consumer, id), &[])?;
-        *self.more.entry(pending.consumer).or_default() += 1;
+        self.assign(id, pending.consumer)
+    }
+
+    /// Takes note of the delivery of an entry that is new to the group. It is pending already if the group was set back.
+    pub(crate) fn deliver(&mut self, id: StreamId, pending: Pending) -> Result<(), Stop> {
+        if !self.edit.add(&pending_name(self.group.number, id), &pending.encode())? {
+            return self.put(id, pending, self.pending(id)?);
+        }
+        self.group.pending += 1;
+        self.assign(id, pending.consumer)
+    }
+
+    fn assign(&mut self, id: StreamId, consumer: u64) -> Result<(), Stop> {
+        self.edit.put(&of_consumer_name(self.group.number, consumer, id), &[])?;
+        self.count(consumer, 1);
         Ok(())
+    }
+
+    /// Counts an entry more, or fewer, for a consumer.
+    fn count(&mut self, consumer: u64, more: i64) {
+        match &mut self.own {
+            Some((_, own)) if own.number == consumer => {
+                own.pending = own.pending.saturating_add_signed(more);
+            }
+            _ => *self.more.entry(consumer).or_default() += more,
+        }
     }
 
     /// Forgets a delivery.
@@ -95,7 +118,7 @@ impl<'x, 'e, 's> Ledger<'x, 'e, 's> {
         self.edit.take(&pending_name(number, id))?;
         self.edit.take(&of_consumer_name(number, pending.consumer, id))?;
         self.group.pending = self.group.pending.saturating_sub(1);
-        *self.more.entry(pending.consumer).or_default() -= 1;
+        self.count(pending.consumer, -1);
         Ok(())
     }
 
@@ -123,9 +146,7 @@ impl<'x, 'e, 's> Ledger<'x, 'e, 's> {
     /// Writes what the group and its consumers have come to.
     pub(crate) fn close(mut self) -> Result<(), Stop> {
         let number = self.group.number;
-        if let Some((name, mut consumer)) = self.own {
-            let more = self.more.remove(&consumer.number).unwrap_or(0);
-            consumer.pending = consumer.pending.saturating_add_signed(more);
+        if let Some((name, consumer)) = self.own {
             self.edit.put(&consumer_name(number, name), &consumer.encode())?;
         }
         let more = self.more.remove(&NOBODY).unwrap_or(0);

@@ -123,7 +123,7 @@ impl<'a> Stream<'a> {
     /// Where the entry of that id stands, or the first behind it.
     pub(crate) fn seek(&self, id: StreamId) -> cairn_store::Result<Sought> {
         match self {
-            Stream::Tree(tree) => tree.seek(&mut |entry| Ok(entry::id_of(entry)?.cmp(&id))),
+            Stream::Tree(tree) => tree.seek(|entry| Ok(entry::id_of(entry)?.cmp(&id))),
             Stream::Packed(packed) => {
                 let mut place = 0;
                 for entry in packed.iter().skip(1) {
@@ -173,12 +173,11 @@ impl<'a> Stream<'a> {
 
     /// The id of the entry at a place; `None` behind the last.
     pub(crate) fn id_at(&self, place: u64) -> cairn_store::Result<Option<StreamId>> {
-        let mut found = None;
-        self.walk(place, 1, false, &mut |entry| {
-            found = Some(entry::id_of(entry.head()?)?);
-            Ok(false)
-        })?;
-        Ok(found)
+        let head = match self {
+            Stream::Tree(tree) => tree.element(place)?.map(|entry| entry.head()).transpose()?,
+            Stream::Packed(packed) => packed.iter().skip(1).nth(place as usize).transpose()?,
+        };
+        head.map(entry::id_of).transpose()
     }
 }
 
@@ -255,6 +254,14 @@ impl StreamEdit<'_, '_> {
         match self {
             StreamEdit::Packed(_) => Err(Stop::Outgrown),
             StreamEdit::Tree(edit) => Ok(edit.put_named(name, value)?),
+        }
+    }
+
+    /// The same, unless something is there already.
+    pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) -> Result<bool, Stop> {
+        match self {
+            StreamEdit::Packed(_) => Err(Stop::Outgrown),
+            StreamEdit::Tree(edit) => Ok(edit.add_named(name, value)?),
         }
     }
 

@@ -76,6 +76,12 @@ impl Progress {
         }
     }
 
+    /// The place of the last entry that a group has read, if its count is right and no later entry was deleted.
+    pub(crate) fn likely_place(&self, group: &Group) -> Option<u64> {
+        let unread = self.totals.added.checked_sub(group.entries_read?)?;
+        self.len.checked_sub(unread)?.checked_sub(1)
+    }
+
     /// How many entries a group has still to read; `None` when that cannot be told.
     pub(crate) fn lag(&self, group: &Group) -> Option<i64> {
         let read = match group.entries_read {

@@ -36,7 +36,7 @@ pub(crate) fn split(element: &[u8]) -> Option<(usize, Number, &[u8])> {
 
 /// Where the element stands that begins so, or would stand.
 pub(crate) fn seek(tree: &Tree<'_>, head: &[u8]) -> cairn_store::Result<Sought> {
-    tree.seek(&mut |element| Ok(element[..HEAD_BYTES.min(element.len())].cmp(head)))
+    tree.seek(|element| Ok(element[..HEAD_BYTES.min(element.len())].cmp(head)))
 }
 
 /// Finds the elements of one field for documents in ascending order.
