@@ -613,6 +613,25 @@ pub(crate) fn overwrite(
     heap.seal(at, blob_len(key_len, value.len(), deadline, 0))
 }
 
+/// Writes bytes over a part of a value, if that lies beside its key in an owned blob; else false.
+///
+/// # Errors
+/// [`StoreError::Corrupt`] when it lies outside the pool.
+pub(crate) fn patch(
+    heap: &mut Heap,
+    record: &Record<'_>,
+    offset: u64,
+    bytes: &[u8],
+) -> Result<bool> {
+    if record.is_nested() || !heap.stays(record.at)? {
+        return Ok(false);
+    }
+    let (len, value_len) = (record.len(), record.value.len());
+    debug_assert!(offset + bytes.len() as u64 <= value_len, "the value keeps its length");
+    heap.store(record.at + len as u64 - value_len + offset, bytes)?;
+    heap.seal(record.at, len).map(|()| true)
+}
+
 /// Whether the blob at `at` has this key, reading no more than it must.
 ///
 /// # Errors

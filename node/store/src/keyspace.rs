@@ -1000,6 +1000,11 @@ impl Store {
         let end = offset.saturating_add(bytes.len() as u64);
         let len = old_len.max(end);
         self.check_lengths(key, len)?;
+        if let Some(record) = old.filter(|record| record.meta == meta && len == old_len)
+            && blob::patch(&mut self.heap, &record, offset, bytes)?
+        {
+            return Ok(len);
+        }
         match old.map(|record| record.value()) {
             Some(Value::Chunked(chunks)) => {
                 self.write_in_tree(db, key, meta, chunks.tree, len, offset, bytes)?;

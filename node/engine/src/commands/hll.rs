@@ -4,7 +4,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Key, Meta, Store, Type};
 
-use crate::data::hyperloglog::{self, REGISTERS, Run, Sketch};
+use crate::data::hyperloglog::{self, DENSE_BYTES, Patch, REGISTERS, Run, Sketch};
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
 
@@ -23,6 +23,12 @@ struct Stored {
 /// PFADD key [element ...]
 pub(super) fn pfadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let key = cx.key(&argv[1]);
+    if argv.len() == 3
+        && let Some(is_changed) = add_in_place(cx, &key, &argv[2])?
+    {
+        w.int(is_changed.into());
+        return Ok(());
+    }
     let is_changed = change(cx, &key, |sketch, is_new| {
         if is_new {
             sketch.forget_count();
@@ -31,6 +37,22 @@ pub(super) fn pfadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     })?;
     w.int(is_changed.into());
     Ok(())
+}
+
+/// Adds an element without copying the 12 KiB of a dense sketch; says whether it changed. None when that takes more.
+fn add_in_place(cx: &mut WriteContext<'_>, key: &Key<'_>, element: &[u8]) -> Outcome<Option<bool>> {
+    let found = cx.find(key, |record| {
+        let is_plain = record.encoding() == Encoding::Raw
+            && record.value().as_inline().is_some_and(|bytes| bytes.len() == DENSE_BYTES);
+        let patch = if is_plain { Sketch::of(record)?.patch_for(element) } else { None };
+        Ok(patch.map(|patch| (patch, record.bytes())))
+    })?;
+    let Some((patch, old_bytes)) = found.flatten() else { return Ok(None) };
+    let Patch::At(offset, bytes) = patch else { return Ok(Some(false)) };
+    // A full memory must refuse it on every replica, also on one of a build that writes the sketch anew.
+    cx.reserve(Store::cost(key.bytes.len(), DENSE_BYTES as u64).saturating_sub(old_bytes))?;
+    cx.edit_string(key, |string| string.write_at(offset, &bytes))?;
+    Ok(Some(true))
 }
 
 /// PFCOUNT key [key ...]
@@ -313,5 +335,18 @@ mod tests {
         assert!(bench.run(&[b"PFDEBUG", b"GETREG", b"k"]).starts_with(b"*16384\r\n:0\r\n"));
         assert!(bench.defers(&format!("PFCOUNT{}", " k".repeat(100))));
         assert!(!bench.defers("PFCOUNT k k"));
+    }
+
+    #[test]
+    fn one_element_at_a_time_leaves_the_same_string_as_several() {
+        let mut bench = Bench::new();
+        for n in 0..6000 {
+            let element = n.to_string();
+            let element = element.as_bytes();
+            let alone = bench.run(&[b"PFADD", b"alone", element]);
+            assert_eq!(alone, bench.run(&[b"PFADD", b"twice", element, element]), "{n}");
+        }
+        bench.check(&[("PFDEBUG ENCODING alone", "+dense")]);
+        assert!(bench.run(&[b"GET", b"alone"]) == bench.run(&[b"GET", b"twice"]));
     }
 }

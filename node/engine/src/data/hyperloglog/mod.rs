@@ -17,7 +17,7 @@ mod sparse;
 
 use std::borrow::Cow;
 
-use cairn_store::Record;
+use cairn_store::{Record, Value};
 
 pub(crate) use self::check::check;
 use self::estimate::Histogram;
@@ -50,6 +50,15 @@ pub(crate) type Registers = [u8; REGISTERS];
 #[derive(Debug, Clone)]
 pub(crate) struct Sketch<'a>(Cow<'a, [u8]>);
 
+/// A change of one register, told without a copy of the sketch.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Patch {
+    /// The register holds enough.
+    Nothing,
+    /// These bytes go to this offset of the string.
+    At(u64, [u8; 3]),
+}
+
 impl Sketch<'static> {
     /// A sketch of nothing.
     pub(crate) fn new() -> Sketch<'static> {
@@ -67,11 +76,17 @@ impl<'a> Sketch<'a> {
         string::require(record)?;
         // Of a longer string no more is read than shows what it is not.
         let len = record.value().len();
-        let mut header = Vec::with_capacity(HEADER_BYTES);
-        record.value().read(0..HEADER_BYTES as u64, |piece| header.extend_from_slice(piece))?;
+        let header = match record.value() {
+            Value::Inline(bytes) => Cow::Borrowed(bytes),
+            value => {
+                let mut header = Vec::new();
+                value.read(0..HEADER_BYTES as u64, |piece| header.extend_from_slice(piece))?;
+                Cow::Owned(header)
+            }
+        };
         let is_one = match *header {
             [b'H', b'Y', b'L', b'L', DENSE, ..] => len == DENSE_BYTES as u64,
-            [b'H', b'Y', b'L', b'L', SPARSE, ..] => header.len() == HEADER_BYTES,
+            [b'H', b'Y', b'L', b'L', SPARSE, ..] => header.len() >= HEADER_BYTES,
             _ => false,
         };
         if !is_one {
@@ -130,6 +145,19 @@ impl<'a> Sketch<'a> {
     pub(crate) fn add(&mut self, element: &[u8]) -> bool {
         let (index, rank) = place(element);
         self.raise(index, rank)
+    }
+
+    /// The change that an element brings to a dense sketch whose count is stale already. None for other sketches.
+    pub(crate) fn patch_for(&self, element: &[u8]) -> Option<Patch> {
+        if !self.is_dense() || self.0[STALE_AT] & STALE == 0 {
+            return None;
+        }
+        let (index, rank) = place(element);
+        if dense(&self.0, index) >= rank {
+            return Some(Patch::Nothing);
+        }
+        let (at, shift) = group(index);
+        Some(Patch::At(at as u64, with_register(*self.0[at..].first_chunk()?, shift, rank)))
     }
 
     /// Has a register hold `value` at least; says whether it held less.
@@ -216,10 +244,15 @@ fn dense(bytes: &[u8], index: usize) -> u8 {
 
 fn set_dense(bytes: &mut [u8], index: usize, value: u8) {
     let (at, shift) = group(index);
-    if let Some([a, b, c]) = bytes.get_mut(at..).and_then(|rest| rest.first_chunk_mut()) {
-        let four = u32::from_le_bytes([*a, *b, *c, 0]) & !(0x3f << shift);
-        [*a, *b, *c, _] = (four | u32::from(value) << shift).to_le_bytes();
+    if let Some(three) = bytes.get_mut(at..).and_then(|rest| rest.first_chunk_mut()) {
+        *three = with_register(*three, shift, value);
     }
+}
+
+fn with_register([a, b, c]: [u8; 3], shift: usize, value: u8) -> [u8; 3] {
+    let four = u32::from_le_bytes([a, b, c, 0]) & !(0x3f << shift);
+    let [a, b, c, _] = (four | u32::from(value) << shift).to_le_bytes();
+    [a, b, c]
 }
 
 /// The register of an element, and what that must hold at least.
