@@ -56,6 +56,13 @@ const OPS_ON_FILES: u64 = 200_000;
 const COMMITS_PER_EPOCH: u32 = 8;
 const EPOCH_ON_FILES: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_millis(1000));
+/// While writers are busy it goes on, up to so many times that commit and so long. Each epoch has most pages of a pool
+/// written again, and the log's writes wait behind them.
+const COMMITS_PER_BUSY_EPOCH: u32 = 32;
+const BUSY_EPOCH_ON_FILES: Duration = Duration::from_secs(5);
+/// Writers are busy if they apply so many operations between two looks.
+const BUSY_OPS: u64 = 100;
+const BUSY_LOOK: Duration = Duration::from_millis(100);
 const EPOCH_ON_MEMORY: Duration = Duration::from_millis(100);
 /// The same where a restart goes on where the process ended.
 const RESUMABLE_EPOCH: Duration = Duration::from_millis(500);
@@ -99,6 +106,12 @@ impl Pace {
             Every::Fixed(every) => every,
             Every::ByCost => (commit * COMMITS_PER_EPOCH).clamp(EPOCH_ON_FILES.0, EPOCH_ON_FILES.1),
         }
+    }
+
+    /// Whether an epoch goes on beyond its time: it has lasted so long, and writers have just applied `ops`.
+    fn goes_on(self, commit: Duration, lasted: Duration, ops: u64) -> bool {
+        let longest = (commit * COMMITS_PER_BUSY_EPOCH).min(BUSY_EPOCH_ON_FILES);
+        self.every == Every::ByCost && ops >= BUSY_OPS && lasted < longest
     }
 
     /// How much an epoch may hold while the pool has `pool_bytes`. The larger the pool, the more pages a
@@ -304,6 +317,8 @@ struct Worker {
     is_asked: Arc<AtomicBool>,
     /// When it ends otherwise.
     until: Instant,
+    /// When it began, and the operations that had been applied at the last look at it.
+    since: (Instant, u64),
     /// Slices of evacuation since the last commit.
     slices: u32,
     pass: Evacuation,
@@ -374,6 +389,7 @@ impl Worker {
             pace,
             is_asked,
             until: clock::now(),
+            since: (clock::now(), 0),
             slices: 0,
             pass: Evacuation::default(),
             churns_until: clock::now(),
@@ -400,9 +416,24 @@ impl Worker {
 
     /// How long an epoch lasts that nothing ends sooner.
     fn every(&self) -> Duration {
-        let commit_us = self.commits.stats.last_us.load(Ordering::Relaxed);
         let is_resumable = self.replica.read().store().is_resumable();
-        self.pace.every(Duration::from_micros(commit_us), is_resumable)
+        self.pace.every(self.last_commit(), is_resumable)
+    }
+
+    fn last_commit(&self) -> Duration {
+        Duration::from_micros(self.commits.stats.last_us.load(Ordering::Relaxed))
+    }
+
+    /// How much of the epoch's time is left. Busy writers get more.
+    fn rest(&mut self) -> Duration {
+        let (now, applied) = (clock::now(), self.replica.applied_ops());
+        if now >= self.until {
+            let ops = applied - std::mem::replace(&mut self.since.1, applied);
+            if self.pace.goes_on(self.last_commit(), now - self.since.0, ops) {
+                self.until = now + BUSY_LOOK;
+            }
+        }
+        self.until.saturating_duration_since(now)
     }
 
     /// Evacuates some, and commits if the time or the word has come; returns for how long there is nothing
@@ -415,11 +446,12 @@ impl Worker {
         if has_more && self.slices < EVACUATION_SLICES {
             return Ok(Duration::ZERO);
         }
-        let rest = self.until.saturating_duration_since(clock::now());
+        let rest = self.rest();
         if self.is_asked.swap(false, Ordering::AcqRel) || rest.is_zero() {
             self.slices = 0;
             let worked = self.work();
             self.or_stop(worked)?;
+            self.since = (clock::now(), self.replica.applied_ops());
             self.until = clock::now() + self.every();
             return Ok(if has_more { Duration::ZERO } else { self.every() });
         }
@@ -660,6 +692,19 @@ mod tests {
         };
         assert_eq!(every(memory), [100; 4]);
         assert_eq!(every(file), [100, 160, 640, 1000]);
+    }
+
+    #[test]
+    fn an_epoch_on_files_goes_on_while_writers_are_busy() {
+        let ms = Duration::from_millis;
+        let file = Pace::new(false, None, None);
+        assert!(file.goes_on(ms(100), ms(3000), BUSY_OPS));
+        assert!(!file.goes_on(ms(100), ms(3000), BUSY_OPS - 1), "the writers have ceased");
+        assert!(!file.goes_on(ms(2), ms(100), BUSY_OPS), "commits are cheap");
+        assert!(!file.goes_on(ms(900), BUSY_EPOCH_ON_FILES, BUSY_OPS));
+        for other in [Pace::new(true, None, None), Pace::new(false, Some(100), None)] {
+            assert!(!other.goes_on(ms(100), ms(3000), BUSY_OPS));
+        }
     }
 
     #[test]

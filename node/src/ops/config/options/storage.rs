@@ -178,7 +178,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "auto",
         help: "Milliseconds between commits of the pool in the background, which bound what a \
                restart of the machine replays. `auto` is 500 on memory, and on files eight times what \
-               the commit before took, 100 at least and 1000 at most",
+               the commit before took, 100 at least and 1000 at most; up to 5000 while clients keep writing",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
