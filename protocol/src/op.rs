@@ -82,6 +82,18 @@ pub fn encode_op(out: &mut Vec<u8>, command: CommandId, db: u64, argv: Argv<'_>)
     encode(out, command, db, argv, &[]);
 }
 
+/// Appends all of an operation but the bytes of its last argument. Those make it whole wherever they follow.
+///
+/// # Panics
+/// As [`encode_op`].
+pub fn encode_op_head(out: &mut Vec<u8>, command: CommandId, db: u64, argv: Argv<'_>) {
+    let (start, before) = (out.len(), argv.up_to(argv.len().saturating_sub(1)));
+    push_header(out, command, db, argv.len(), 0);
+    let len = out.len() - start + argv.len() * 4 + push_ends(out, argv);
+    before.iter().for_each(|arg| out.extend_from_slice(arg));
+    set_len(&mut out[start..], len);
+}
+
 /// Appends one operation, some of whose arguments were staged: `staged` holds the position and the
 /// stage id of each, by rising position; what `argv` holds there is ignored.
 ///
@@ -99,35 +111,52 @@ pub fn encode_op_staged(
 
 fn encode(out: &mut Vec<u8>, command: CommandId, db: u64, argv: Argv<'_>, staged: &[(usize, u64)]) {
     let start = out.len();
-    let (byte, named) = match db {
-        ..database::CLASSIC => (db as u8, 0),
-        database::STAGE => (STAGE_BYTE, 0),
-        _ => (0, FLAG_DATABASE),
-    };
-    let [low, high] = command.number().to_le_bytes();
-    let flags = named | if staged.is_empty() { 0 } else { FLAG_STAGED };
-    out.extend_from_slice(&[0, 0, 0, 0, low, high, byte, flags]);
-    out.extend_from_slice(&(argv.len() as u32).to_le_bytes());
-    if named != 0 {
-        out.extend_from_slice(&db.to_le_bytes());
-    }
+    push_header(out, command, db, argv.len(), if staged.is_empty() { 0 } else { FLAG_STAGED });
     if staged.is_empty() {
         push_args(out, argv);
     } else {
         push_args_staged(out, argv, staged);
     }
     let len = out.len() - start;
-    assert!(len <= OP_BYTES_MAX, "an operation of {len} bytes must be staged");
-    out[start..start + 4].copy_from_slice(&(len as u32).to_le_bytes());
+    set_len(&mut out[start..], len);
 }
 
-/// The table of ends, then the bytes.
-fn push_args(out: &mut Vec<u8>, argv: Argv<'_>) {
+/// All that stands before the table of ends, with a length of 0.
+#[inline]
+fn push_header(out: &mut Vec<u8>, command: CommandId, db: u64, argc: usize, flags: u8) {
+    let (byte, named) = match db {
+        ..database::CLASSIC => (db as u8, 0),
+        database::STAGE => (STAGE_BYTE, 0),
+        _ => (0, FLAG_DATABASE),
+    };
+    let [low, high] = command.number().to_le_bytes();
+    out.extend_from_slice(&[0, 0, 0, 0, low, high, byte, named | flags]);
+    out.extend_from_slice(&(argc as u32).to_le_bytes());
+    if named != 0 {
+        out.extend_from_slice(&db.to_le_bytes());
+    }
+}
+
+#[inline]
+fn set_len(op: &mut [u8], len: usize) {
+    assert!(len <= OP_BYTES_MAX, "an operation of {len} bytes must be staged");
+    op[..4].copy_from_slice(&(len as u32).to_le_bytes());
+}
+
+/// The table of ends; returns the last.
+#[inline]
+fn push_ends(out: &mut Vec<u8>, argv: Argv<'_>) -> usize {
     let mut end = 0;
     for arg in argv.iter() {
         end += arg.len();
         out.extend_from_slice(&(end as u32).to_le_bytes());
     }
+    end
+}
+
+/// The table of ends, then the bytes.
+fn push_args(out: &mut Vec<u8>, argv: Argv<'_>) {
+    let end = push_ends(out, argv);
     out.reserve(end);
     argv.iter().for_each(|arg| out.extend_from_slice(arg));
 }
@@ -542,5 +571,16 @@ mod tests {
         assert_eq!(broken(43, 0xff), OpError::Damaged { offset: 40 }, "argc beyond the operation");
         assert_eq!(broken(44, 200), OpError::Damaged { offset: 48 }, "ends that fall");
         assert_eq!(broken(32, 0), OpError::Damaged { offset: 32 });
+    }
+
+    #[test]
+    fn a_head_and_the_last_argument_are_the_operation() {
+        let words = [&b"SET"[..], b"key", b"a value"];
+        for db in [0, database::STAGE, 1000] {
+            let (mut whole, mut parts) = (vec![7], vec![7]);
+            encode_op(&mut whole, CommandId::Set, db, Argv::from(&words));
+            encode_op_head(&mut parts, CommandId::Set, db, Argv::from(&words));
+            assert_eq!([&parts[..], words[2]].concat(), whole);
+        }
     }
 }

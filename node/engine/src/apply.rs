@@ -13,6 +13,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::Run;
 use cairn_store::{Db, Key, Store, StoreError};
 
+use crate::commands::internal::Piece;
 use crate::commands::{Handler, handler, internal};
 use crate::data::limits::Limits;
 use crate::data::string;
@@ -253,25 +254,10 @@ impl Engine {
         }
         let is_executed = !is_elsewhere && refusal.is_none() && !is_denied;
         let (start, evicts) = (w.position(), self.evicts.load(Ordering::Relaxed));
-        let mut cx = WriteContext {
-            now_ms,
-            has_unit: !may_have_block || self.has(db, b""),
-            is_arriving: self.puts.is_some(),
-            store: Door::new(&mut self.store, &self.derived),
-            recency: &self.recency,
-            watches: &self.watches,
-            command: op.command,
-            named: None,
-            limits: &mut self.limits,
-            room: &mut self.room,
-            denied: &mut self.denied,
-            version: self.version,
-            db,
-            seed: at.seed,
-            staged: (op.has_staged() && spec.space.adopts_values()).then_some(*op),
-            hashed: key,
-            effects: Effects::default(),
-        };
+        let has_unit = !may_have_block || self.has(db, b"");
+        let mut cx = self.context(op.command, db, At { now_ms, ..*at });
+        (cx.has_unit, cx.hashed) = (has_unit, key);
+        cx.staged = (op.has_staged() && spec.space.adopts_values()).then_some(*op);
         let outcome = if is_elsewhere {
             drop_stages(&mut cx, op).and(Err(WireError::Elsewhere.into()))
         } else if let Some(refusal) = refusal {
@@ -307,6 +293,50 @@ impl Engine {
                 w.error(&error);
                 Ok(effects)
             }
+        }
+    }
+
+    /// Executes the operation of a piece as the only one of its entry. The bytes go into the pool from where they lie.
+    ///
+    /// # Errors
+    /// As [`apply`](Self::apply).
+    pub fn apply_piece(
+        &mut self,
+        piece: Piece<'_>,
+        at: At,
+        w: &mut Writer<'_>,
+    ) -> Result<(), Fatal> {
+        let command = CommandId::InternalStage;
+        self.store.begin_entry();
+        self.store.set_agreed(true);
+        let mut cx = self.context(command, Db::STAGE, at);
+        let staged = piece.with_argv(|argv| internal::stage(&mut cx, argv, w));
+        self.store.set_agreed(false);
+        let answered = staged.or_else(|failure| write_error(failure).map(|error| w.error(&error)));
+        answered.map_err(|source| Fatal { command: command.spec().name, source })
+    }
+
+    /// The context of a write without staged arguments, in a database that the shard has.
+    #[inline]
+    fn context(&mut self, command: CommandId, db: Db, at: At) -> WriteContext<'_> {
+        WriteContext {
+            now_ms: at.now_ms,
+            has_unit: true,
+            is_arriving: self.puts.is_some(),
+            store: Door::new(&mut self.store, &self.derived),
+            recency: &self.recency,
+            watches: &self.watches,
+            command,
+            named: None,
+            limits: &mut self.limits,
+            room: &mut self.room,
+            denied: &mut self.denied,
+            version: self.version,
+            db,
+            seed: at.seed,
+            staged: None,
+            hashed: None,
+            effects: Effects::default(),
         }
     }
 

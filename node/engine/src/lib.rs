@@ -61,7 +61,7 @@ pub use census::Census;
 pub use commands::artifacts::{ArtifactStep, LOST_ARTIFACT};
 pub use commands::databases::internal::DatabaseChange;
 pub use commands::internal::{
-    LOST_STAGE, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict,
+    LOST_STAGE, Piece, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict,
     encode_expire, encode_expire_fields, encode_fill_limit, encode_limits, encode_memory,
     encode_reclaim, encode_stage,
 };

@@ -15,9 +15,11 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
 
 use super::log_store::LogStore;
+use super::quick_disk::QuickDisk;
 use super::runtime;
 use super::state_machine::{Agreed, Applier, stand_by};
 use super::types::RaftVote;
+use crate::ops::clock;
 
 /// Leads a group of one. What is proposed goes into the log, and once it is durable there, to the engine.
 pub struct Alone {
@@ -25,6 +27,7 @@ pub struct Alone {
     group: Weak<dyn Applier>,
     node: NodeId,
     term: Term,
+    disk: QuickDisk,
     /// Appended and not applied yet, in order.
     appended: Mutex<VecDeque<(LogId, Agreed)>>,
     last: AtomicU64,
@@ -67,6 +70,7 @@ impl Alone {
             group,
             node,
             term,
+            disk: QuickDisk::default(),
             appended: Mutex::default(),
             last: AtomicU64::new(last.index.0),
             durable: AtomicU64::new(last.index.0),
@@ -78,7 +82,7 @@ impl Alone {
         // The task must not keep alive what would wake it.
         drop(runtime::current().spawn(apply_all(Arc::downgrade(&alone))));
         // Each term has an entry, and by that all know it.
-        alone.append(Agreed::Nothing);
+        alone.append(Agreed::Nothing, false);
         poll_fn(|cx| {
             alone.starter.register(cx.waker());
             match alone.has_ended.load(Ordering::Acquire) {
@@ -91,9 +95,16 @@ impl Alone {
         Ok(alone)
     }
 
-    /// Has operations applied as soon as they are durable. One caller at a time.
-    pub fn propose(self: &Arc<Self>, operations: Bytes) {
-        self.append(Agreed::Operations(operations));
+    /// Has operations applied as soon as they are durable. One caller at a time. A caller that `may_wait` writes them
+    /// by itself if the disk is [quick](QuickDisk).
+    pub fn propose(self: &Arc<Self>, operations: Bytes, may_wait: bool) {
+        self.append(Agreed::Operations(operations), may_wait && self.disk.may_be_waited_for());
+    }
+
+    /// Takes note that a client reads, which should not have to wait for a disk.
+    #[inline]
+    pub fn note_read(&self) {
+        self.disk.note_read();
     }
 
     /// Whether an entry would be agreed as soon as it is appended, and be the next to be applied.
@@ -101,9 +112,9 @@ impl Alone {
         self.log.is_in_memory() && self.applied() == self.last()
     }
 
-    /// Appends operations that the caller has applied already, where it [agrees at once](Self::agrees_at_once). None
-    /// if the log does not take them; [`Alone::propose`] then says why.
-    pub fn agree_now(&self, operations: &[u8]) -> Option<LogId> {
+    /// Appends operations, in parts, that the caller applies by itself, where it [agrees at once](Self::agrees_at_once).
+    /// None if the log does not take them; [`Alone::propose`] then says why.
+    pub fn agree_now(&self, operations: &[&[u8]]) -> Option<LogId> {
         let id = LogId::new(self.term, LogIndex(self.last().0 + 1));
         self.log.append_now(id, operations).ok()?;
         for reached in [&self.last, &self.durable, &self.applied] {
@@ -112,19 +123,21 @@ impl Alone {
         Some(id)
     }
 
-    fn append(self: &Arc<Self>, entry: Agreed) {
+    fn append(self: &Arc<Self>, entry: Agreed, waits: bool) {
         let id = LogId::new(self.term, LogIndex(self.last().0 + 1));
         self.last.store(id.index.0, Ordering::Relaxed);
-        let this = Arc::downgrade(self);
+        let (this, start) = (Arc::downgrade(self), (!self.log.is_immediate()).then(clock::now));
         let done = move |is_durable| {
             if let Some(this) = this.upgrade() {
+                start.inspect(|start| this.disk.note_write(clock::now() - *start));
                 this.note_appended(id, is_durable);
             }
         };
-        match &entry {
-            Agreed::Operations(bytes) => self.log.append_one(id, EntryKind::Normal, bytes, done),
-            _ => self.log.append_one(id, EntryKind::Blank, &[], done),
-        }
+        let (kind, payload) = match &entry {
+            Agreed::Operations(bytes) => (EntryKind::Normal, &bytes[..]),
+            _ => (EntryKind::Blank, &[][..]),
+        };
+        self.log.append_one((id, kind, &[payload]), waits, done);
         self.appended.lock().push_back((id, entry));
         if self.is_durable(id) {
             // It was so before the applier could find it.

@@ -39,6 +39,9 @@ const RECENT_ENTRIES: usize = 512;
 /// Told what the log could not do, and why: openraft ends itself over each such error.
 pub type OnError = Arc<dyn Fn(&str, &LogError) + Send + Sync>;
 
+/// An entry of a group of one, with its payload in parts.
+type OwnEntry<'p> = (log::LogId, EntryKind, &'p [&'p [u8]]);
+
 /// One shard's part of the log. Clones are the same part, and are its readers.
 #[derive(Clone)]
 pub struct LogStore {
@@ -154,39 +157,49 @@ impl LogStore {
         })
     }
 
-    /// Appends an entry that no other member is sent; `done` is told whether it is durable.
+    fn entry<'p>(&self, (id, kind, payload): OwnEntry<'p>) -> [log::Entry<'p>; 1] {
+        [log::Entry { shard: self.shard, term: id.term, index: id.index, kind, payload }]
+    }
+
+    /// Appends an entry that no other member is sent; `done` is told whether it is durable. A caller that `waits`
+    /// writes it to a disk by itself, unless the log's thread is at work.
     pub(super) fn append_one(
         &self,
-        id: log::LogId,
-        kind: EntryKind,
-        payload: &[u8],
+        entry: OwnEntry<'_>,
+        waits: bool,
         done: impl FnOnce(bool) + Send + 'static,
     ) {
-        let payload = [payload];
-        let (shard, term, index) = (self.shard, id.term, id.index);
-        let entry = log::Entry { shard, term, index, kind, payload: &payload };
-        let on_error = Arc::clone(&self.on_error);
+        let (on_error, index, entry) =
+            (Arc::clone(&self.on_error), entry.0.index, self.entry(entry));
         let done = move |outcome: log::Result<()>| {
             if let Err(error) = &outcome {
                 on_error(&not_durable(index), error);
             }
             done(outcome.is_ok());
         };
-        match self.log.is_immediate() {
-            true => done(self.log.append_now(&[entry])),
-            false => self.log.append(&[entry], Box::new(done)),
+        let appended = match self.log.is_immediate() {
+            true => Some(self.log.append_now(&entry)),
+            false => waits.then(|| self.log.append_if_idle(&entry)).flatten(),
+        };
+        match appended {
+            Some(outcome) => done(outcome),
+            None => self.log.append(&entry, Box::new(done)),
         }
     }
 
-    /// Whether an entry is durable when it is appended, without any wait for a disk.
+    /// Whether an entry counts as durable when it is appended.
+    pub(super) fn is_immediate(&self) -> bool {
+        self.log.is_immediate()
+    }
+
+    /// Whether it is so without any wait for a disk.
     pub(super) fn is_in_memory(&self) -> bool {
         self.log.is_immediate() && !self.log.is_lazy()
     }
 
     /// Appends operations to such a log. Only the caller is told of an error.
-    pub(super) fn append_now(&self, id: log::LogId, operations: &[u8]) -> log::Result<()> {
-        let (shard, term, index, kind) = (self.shard, id.term, id.index, EntryKind::Normal);
-        self.log.append_now(&[log::Entry { shard, term, index, kind, payload: &[operations] }])
+    pub(super) fn append_now(&self, id: log::LogId, operations: &[&[u8]]) -> log::Result<()> {
+        self.log.append_now(&self.entry((id, EntryKind::Normal, operations)))
     }
 
     /// Purges the log up to there.

@@ -9,18 +9,19 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairn_engine::{LONG_OPERATIONS, encode_drop_stages, encode_stage};
+use cairn_engine::{LONG_OPERATIONS, Piece, encode_drop_stages, encode_stage};
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations};
-use cairn_protocol::resp::{Argv, Proto};
+use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::layout::pool::CHUNK_BYTES;
 use cairn_store::layout::pool::blob::KEY_MAX;
 use tokio::task::yield_now;
 
 use super::client::ShardClient;
 use crate::ops::entropy;
+use crate::shard::batch::Batch;
 use crate::shard::replica::Replica;
 use crate::shard::replica::long_entry::RECORD_BYTES;
 
@@ -30,7 +31,7 @@ const STAGE_FROM_BYTES: usize = 1 << 20;
 const PIECE_BYTES: usize = 1 << 20;
 const PIECES_AT_ONCE: usize = 4;
 /// The same on a lone node in memory, which does all the work in the client's thread: its other clients wait for one
-/// piece, and the copies of a piece stay in the processor's cache. It fills whole chunks of the pool.
+/// piece, and a piece stays in the processor's cache from its first copy to its second. It fills whole chunks of the pool.
 const PIECE_BYTES_IN_PLACE: usize = 15 * CHUNK_BYTES;
 /// Bytes of an operation beside its piece, at most.
 const HEAD_BYTES: usize = 64;
@@ -220,40 +221,41 @@ fn longest(spec: &'static Spec, argv: Argv<'_>, least: usize) -> Vec<usize> {
 }
 
 async fn stage(way: &mut ShardClient<'_>, id: u64, arg: &[u8]) -> Result<(), WireError> {
-    let mut offset = 0;
-    let is_in_place =
-        way.local().is_some_and(|replica| replica.is_alone() && replica.log().is_immediate());
+    let in_place = way.local().filter(|replica| replica.is_alone() && replica.log().is_immediate());
     let bytes_at_once =
-        if is_in_place { PIECE_BYTES_IN_PLACE } else { PIECE_BYTES * PIECES_AT_ONCE };
-    for pieces in arg.chunks(bytes_at_once) {
-        {
-            let mut batch = way.batch();
-            for piece in pieces.chunks(PIECE_BYTES) {
-                let spec = CommandId::InternalStage.spec();
-                batch.push_encoded(spec, |out| {
-                    // Room for all pieces at once: growing would copy those before.
-                    out.reserve(
-                        (pieces.len() + PIECES_AT_ONCE * HEAD_BYTES).saturating_sub(out.len()),
-                    );
-                    encode_stage(out, id, offset as u64, piece);
-                });
-                offset += piece.len();
+        if in_place.is_some() { PIECE_BYTES_IN_PLACE } else { PIECE_BYTES * PIECES_AT_ONCE };
+    let mut replies = Vec::new();
+    for (bytes, offset) in arg.chunks(bytes_at_once).zip((0..).step_by(bytes_at_once)) {
+        let piece = Piece { id, offset, bytes };
+        replies.clear();
+        let mut w = Writer::new(&mut replies, Proto::Resp2);
+        if !in_place.is_some_and(|replica| replica.stage_at_once(piece, &mut w)) {
+            push_pieces(&mut way.batch(), piece);
+            way.run().await;
+            if way.is_lost() {
+                // That is for whoever has the way to say: no further piece would get anywhere.
+                break;
             }
+            way.batch().take_replies(&mut replies);
         }
-        way.run().await;
-        if way.is_lost() {
-            // That is for whoever has the way to say: no further piece would get anywhere.
-            break;
-        }
-        let mut replies = Vec::new();
-        way.batch().take_replies(&mut replies);
         first_error(&replies)?;
-        if is_in_place {
+        if in_place.is_some() {
             // Nothing has waited, so the thread has not looked at its other sockets.
             yield_now().await;
         }
     }
     Ok(())
+}
+
+/// Adds the operations that stage these bytes to an empty batch.
+fn push_pieces(batch: &mut Batch, Piece { id, offset, bytes }: Piece<'_>) {
+    for (piece, offset) in bytes.chunks(PIECE_BYTES).zip((offset..).step_by(PIECE_BYTES)) {
+        batch.push_encoded(CommandId::InternalStage.spec(), |out| {
+            // Room for all pieces at once: growing would copy those before.
+            out.reserve((bytes.len() + PIECES_AT_ONCE * HEAD_BYTES).saturating_sub(out.len()));
+            encode_stage(out, id, offset, piece);
+        });
+    }
 }
 
 /// Drops stages that no operation will name.

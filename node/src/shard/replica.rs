@@ -11,7 +11,7 @@
 //!
 //! [`start`] starts a replica, [`propose`] makes entries of what is submitted, [`admission`] sees to it
 //! that they find room, [`rehearse`] executes scripts before that, and [`long_script`] those that take
-//! long, [`apply`] does what was agreed on, [`leadership`] knows who leads,
+//! long, [`piece`] stages long arguments without a submission, [`apply`] does what was agreed on, [`leadership`] knows who leads,
 //! [`peer_requests`] answers the other members, [`members`] knows who they are, [`change`] changes that,
 //! [`upkeep`] is about the pool, [`full_disk`] about a medium without room. What these keep has types of
 //! its own: [`epoch_pace`] for commits, [`pool_room`] for room, [`log_retention`] for old entries.
@@ -33,6 +33,7 @@ pub mod long_entry;
 mod long_script;
 mod members;
 mod peer_requests;
+mod piece;
 mod pool_room;
 mod progress;
 pub(crate) mod propose;
@@ -214,6 +215,12 @@ impl Replica {
     /// The engine for reading. Held for a bounded run of reads and never across an await.
     pub fn read(&self) -> RwLockReadGuard<'_, Engine> {
         self.engine.read()
+    }
+
+    /// Takes note that a client reads. On a disk a lone node then leaves all waiting to the log's thread.
+    #[inline]
+    pub fn note_read(&self) {
+        self.alone.get().inspect(|alone| alone.note_read());
     }
 
     /// The shard's number.

@@ -50,7 +50,11 @@ pub(crate) fn at_most(engine: &Engine, batch: &Batch) -> Option<Demand> {
 
 /// The same, if it is known at a glance that there is as much; `before` is promised already.
 pub(crate) fn at_a_glance(engine: &Engine, batch: &Batch, before: Demand) -> Option<Demand> {
-    let most = at_most(engine, batch)?;
+    with_plenty(engine, at_most(engine, batch)?, before)
+}
+
+/// The same for operations that take no more than `most` by themselves.
+pub(crate) fn with_plenty(engine: &Engine, most: Demand, before: Demand) -> Option<Demand> {
     let most = engine.store().demand_with_kept(most).and(engine.store().demand_at_a_glance());
     let room = before.and(most).and(Demand::of_any_size(most.bytes.saturating_mul(GLANCES - 1)));
     engine.store().has_plenty(&room, Spare::Deletes).then_some(most)

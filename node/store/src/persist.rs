@@ -247,15 +247,12 @@ impl Mem {
     /// [`StoreError::Corrupt`] when the block leaves the pool.
     pub(crate) fn stream_body(&self, offset: u64, body: &[u8]) -> Result<()> {
         self.store_half(offset + BLOCK_CRC as u64, 0)?;
-        // The CRC is computed from the source, which is in the cache. The copy is not.
         let mut crc =
             crc32fast::Hasher::new_with_initial(crc_at(offset, self.bytes(offset, HEADER)?));
-        crc.update(body);
-        self.store_half(offset + BLOCK_CRC as u64, crc.finalize())?;
         let at = self.check(offset + HEADER as u64, body.len())?;
         // SAFETY: as for `store`.
-        unsafe { streaming::copy(body, at) };
-        Ok(())
+        unsafe { streaming::copy_summed(body, at, &mut crc) };
+        self.store_half(offset + BLOCK_CRC as u64, crc.finalize())
     }
 
     /// Whether a block's CRC fits its bytes.

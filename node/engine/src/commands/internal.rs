@@ -9,7 +9,7 @@
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::{IntText, parse_u64};
-use cairn_protocol::op::{OpRef, encode_op};
+use cairn_protocol::op::{OpRef, encode_op, encode_op_head};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Store, Type};
 
@@ -19,14 +19,36 @@ use crate::failure::{Failure, Outcome};
 use crate::keyspace::{RECORD, WriteContext};
 use crate::long::LONG_OPERATIONS;
 
-/// Appends the operation that stages `bytes` at `offset` of the argument `id`.
+/// A part of an argument that is staged.
 ///
 /// Offset 0 starts the argument anew; any other must be its length so far. The reply is its length
 /// afterwards, or an error when the piece does not fit or there is no room.
+#[derive(Debug, Clone, Copy)]
+pub struct Piece<'a> {
+    /// The argument's stage.
+    pub id: u64,
+    /// Where the bytes stand in the argument.
+    pub offset: u64,
+    /// The bytes.
+    pub bytes: &'a [u8],
+}
+
+impl Piece<'_> {
+    /// Appends all of its operation but its bytes.
+    pub fn encode_head(&self, out: &mut Vec<u8>) {
+        self.with_argv(|argv| encode_op_head(out, CommandId::InternalStage, Db::STAGE.0, argv));
+    }
+
+    pub(crate) fn with_argv<T>(&self, f: impl FnOnce(Argv<'_>) -> T) -> T {
+        let (id, offset) = (self.id.to_le_bytes(), self.offset.to_le_bytes());
+        f(Argv::from(&[&b"_stage"[..], &id, &offset, self.bytes]))
+    }
+}
+
+/// Appends the whole operation of a [`Piece`].
 pub fn encode_stage(out: &mut Vec<u8>, id: u64, offset: u64, bytes: &[u8]) {
-    let (id, offset) = (id.to_le_bytes(), offset.to_le_bytes());
-    let argv = [&b"_stage"[..], &id, &offset, bytes];
-    encode_op(out, CommandId::InternalStage, Db::STAGE.0, Argv::from(&argv));
+    Piece { id, offset, bytes }.encode_head(out);
+    out.extend_from_slice(bytes);
 }
 
 /// Appends the operation that drops the staged arguments with `ids`, which no command will name. The reply
@@ -225,7 +247,7 @@ pub(super) fn limits(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 }
 
 /// _STAGE id offset bytes
-pub(super) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+pub(crate) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (offset, bytes) = (number(&argv[2])?, &argv[3]);
     let key = cx.key(&argv[1]);
     let staged = cx.store.get(Db::STAGE, &key)?.map(|r| (r.value().len(), r.bytes()));

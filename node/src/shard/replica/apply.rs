@@ -179,7 +179,7 @@ impl Replica {
 
     /// Ends an entry of so many operations and bytes. `before` is what had died in the epoch when it
     /// began.
-    fn finish(
+    pub(super) fn finish(
         &self,
         mut turn: WriteGuard<'_>,
         id: LogId,
@@ -206,7 +206,7 @@ impl Replica {
 
     /// Halts, because an operation of entry `index` failed; ends the node if all that it lacked was room
     /// on a disk: whatever starts it again finds the entry in the log.
-    fn failed_at(&self, index: u64, fatal: &Fatal) -> GroupError {
+    pub(super) fn failed_at(&self, index: u64, fatal: &Fatal) -> GroupError {
         if !fatal.source.is_no_room() {
             return self.halted_at(index, fatal);
         }

@@ -103,6 +103,11 @@ impl EpochPace {
         }
     }
 
+    /// Whether a sealed epoch is being made durable.
+    pub(super) fn is_committing(&self) -> bool {
+        self.is_committing.load(Ordering::Relaxed)
+    }
+
     /// The commit is over.
     pub(super) fn note_committed(&self) {
         self.is_committing.store(false, Ordering::SeqCst);

@@ -28,7 +28,7 @@ impl Replica {
         }
         // A replay must do what the trial did.
         entry.engine_version = self.engine_version();
-        (count > 0).then(|| alone.agree_now(&self.payload_of(entry, count)))?
+        (count > 0).then(|| alone.agree_now(&[&self.payload_of(entry, count)]))?
     }
 
     /// Has the trial count as that entry, and answers it. `dead_bytes` had died in the epoch before the trial.

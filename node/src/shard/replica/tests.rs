@@ -3,10 +3,10 @@
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use cairn_engine::{ENGINE_VERSION, Eviction, EvictionPolicy};
+use cairn_engine::{ENGINE_VERSION, Eviction, EvictionPolicy, Piece};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{EntryHeader, EntryRef, encode_entry_header, encode_op};
-use cairn_protocol::resp::{Argv, Proto};
+use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::log::LogId;
 use cairn_store::{Db, Demand};
 
@@ -335,4 +335,34 @@ fn a_client_that_is_gone_before_its_first_try_takes_nothing() {
     group.submit(&push);
     start::block_on(push.wait(&group));
     assert!(group.read().holds(Db(0), b"l", 0).is_some(), "the element is gone with its client");
+}
+
+#[test]
+fn pieces_that_are_staged_at_once_are_in_the_log_as_any_others() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir_in("/dev/shm").expect("a directory"));
+    let (own, other) = (group(dirs[0].path()), group(dirs[1].path()));
+    let value: Vec<u8> = (0..500_003u32).map(|at| (at % 251) as u8).collect();
+    let stage = |offset: usize, bytes: &[u8]| {
+        let (piece, mut reply) = (Piece { id: 7, offset: offset as u64, bytes }, Vec::new());
+        own.stage_at_once(piece, &mut Writer::new(&mut reply, Proto::Resp2)).then_some(reply)
+    };
+    let first = LogIndex(own.applied().0 + 1);
+    assert_eq!(stage(0, &value[..300_001]).expect("there is room"), b":300001\r\n");
+    assert!(stage(5, &value[5..]).expect("it is logged").starts_with(b"-TRYAGAIN"));
+    assert_eq!(stage(300_001, &value[300_001..]).expect("there is room"), b":500003\r\n");
+    own.engine.write().store_mut().set_limit_bytes(1 << 20);
+    assert_eq!(stage(500_003, &value), None, "the ordinary way evicts, or refuses");
+    let entries = own.log.read(ShardId::FIRST, first..LogIndex(own.applied().0 + 1), usize::MAX);
+    let entries = entries.expect("they are whole");
+    assert_eq!(entries.len(), 3);
+    for entry in entries {
+        let operations = EntryRef::decode(&entry.payload).expect("an entry");
+        let id = LogId::new(entry.term, entry.index);
+        other.apply_foreign(id, &operations, entry.payload.len()).expect("applies");
+    }
+    for replica in [own, other] {
+        let (engine, id) = (replica.read(), 7u64.to_le_bytes());
+        let staged = engine.store().get(Db::STAGE, &engine.hash(&id)).expect("sound");
+        assert!(staged.expect("it is there").value().to_vec().expect("sound") == value);
+    }
 }

@@ -8,6 +8,7 @@ use crate::layout::log as layout;
 use crate::media::lines::{self, Asked, WriteBack};
 use crate::media::map::{Map, Sharing};
 use crate::media::{allocate, streaming, uninterrupted};
+use crc32fast::Hasher;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -69,6 +70,14 @@ pub trait LogFile: Send + Sync {
     /// # Errors
     /// The system's.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// The same, and adds them to `crc`.
+    ///
+    /// # Errors
+    /// The system's.
+    fn write_summed(&self, offset: u64, bytes: &[u8], crc: &mut Hasher) -> io::Result<()> {
+        crc.update(bytes);
+        self.write_at(offset, bytes)
+    }
     /// Returns once everything that this thread wrote before is durable. It promises nothing of what
     /// others wrote, an earlier process among them.
     ///
@@ -309,6 +318,10 @@ impl LogFile for MappedFile {
         self.mapping(false)?.write(offset, bytes, self.write_back)
     }
 
+    fn write_summed(&self, offset: u64, bytes: &[u8], crc: &mut Hasher) -> io::Result<()> {
+        self.mapping(false)?.write_summed(offset, bytes, self.write_back, crc)
+    }
+
     fn persist(&self) -> io::Result<()> {
         if self.write_back.is_some() {
             lines::fence();
@@ -397,9 +410,31 @@ impl Mapping {
             let at = self.map.base().add(start);
             match word {
                 Some(word) => at.cast::<u64>().write_volatile(u64::from_ne_bytes(*word)),
-                None if bytes.len() >= streaming::FROM_BYTES => streaming::copy(bytes, at),
                 None => std::ptr::copy_nonoverlapping(bytes.as_ptr(), at, bytes.len()),
             }
+            if let Some(write_back) = write_back {
+                write_back.write_back(at, bytes.len());
+            }
+        }
+        Ok(())
+    }
+
+    fn write_summed(
+        &self,
+        offset: u64,
+        bytes: &[u8],
+        write_back: Option<WriteBack>,
+        crc: &mut Hasher,
+    ) -> io::Result<()> {
+        if bytes.len() < streaming::FROM_BYTES {
+            crc.update(bytes);
+            return self.write(offset, bytes, write_back);
+        }
+        let start = self.offset(offset, bytes.len())?;
+        // SAFETY: as in `write`.
+        unsafe {
+            let at = self.map.base().add(start);
+            streaming::copy_summed(bytes, at, crc);
             if let Some(write_back) = write_back {
                 write_back.write_back(at, bytes.len());
             }

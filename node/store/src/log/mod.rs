@@ -382,8 +382,30 @@ impl Log {
             return Err(LogError::NotImmediate);
         }
         let mut state = self.inner.state.lock();
-        state.append(entries)?;
+        match entries {
+            // On a file each part would be a system call.
+            [entry] if !self.is_lazy() && state.is_long(entry) => {
+                state.make_room_for(entry)?;
+                self.inner.drain(&mut state)?;
+                state.append_ahead(entry)?;
+            }
+            _ => state.append(entries)?,
+        }
         self.inner.drain(&mut state)
+    }
+
+    /// Appends `entries` in the place of the log's thread, if that has nothing to do: they are durable when it
+    /// returns. All other users of the log wait meanwhile. None when nothing was appended.
+    ///
+    /// # Errors
+    /// As [`append`](Self::append).
+    pub fn append_if_idle(&self, entries: &[Entry<'_>]) -> Option<Result<()>> {
+        let mut state = self.inner.state.lock();
+        let is_idle =
+            state.queue.is_empty() && state.inflight.is_none() && state.inherited.is_none();
+        // To make a segment takes far longer than a write.
+        (is_idle && !self.inner.by_hand && !self.is_short())
+            .then(|| state.append(entries).and_then(|()| self.inner.drain(&mut state)))
     }
 
     /// Saves a shard's vote, at most [`MAX_VOTE_BYTES`](layout::MAX_VOTE_BYTES) long. Synced at

@@ -6,6 +6,9 @@
 //! entries can be read from it before they are written; only what its records must know of their
 //! batch is filled in when it is closed.
 //!
+//! In memory a long payload does not pass through a chunk. It is written ahead, straight to its place, and
+//! its chunk is only the record's header.
+//!
 //! What a crash leaves, step by step:
 //! * while a chunk is written: any of its sectors; the batch is cut whole at the next open.
 //! * while a segment is opened: the file's old header, the new one with or without its marks, or
@@ -87,6 +90,8 @@ pub(crate) struct Chunk {
     /// Offset of `buf` in the segment.
     pub base: u32,
     pub buf: Vec<u8>,
+    /// Bytes behind `buf` that were written ahead.
+    ahead_bytes: u32,
     /// The segment's header is to be made, in front of the marks.
     opening: Option<Box<Opening>>,
     /// Is to be durable once written; set for all where the medium is synced at once.
@@ -113,7 +118,7 @@ struct Opening {
 
 impl Chunk {
     pub(crate) fn end(&self) -> u32 {
-        self.base + self.buf.len() as u32
+        self.base + self.buf.len() as u32 + self.ahead_bytes
     }
 
     /// Bytes of a record in it, if it lies there.
@@ -329,12 +334,52 @@ impl State {
         for entry in entries {
             let (kind, id) = (entry.kind.code(), entry.log_id());
             let loc = self.record(entry.shard, kind, 0, id, entry.payload);
-            if entry.kind == EntryKind::Membership {
-                self.sync_next();
-            }
-            self.hold(loc);
-            self.shards.entry(entry.shard).or_default().push(id, loc);
+            self.note_entry(entry, loc);
         }
+        Ok(())
+    }
+
+    fn note_entry(&mut self, entry: &Entry<'_>, loc: Loc) {
+        if entry.kind == EntryKind::Membership {
+            self.sync_next();
+        }
+        self.hold(loc);
+        self.shards.entry(entry.shard).or_default().push(entry.log_id(), loc);
+    }
+
+    /// Whether a payload is so long that it is worth a write of its own: 32 KiB in segments of the usual length.
+    pub(crate) fn is_long(&self, entry: &Entry<'_>) -> bool {
+        entry.payload_len() >= (self.fixed.segment_bytes as usize / 512).max(128)
+    }
+
+    /// Checks an entry for [`State::append_ahead`], and opens another segment if it needs one.
+    pub(crate) fn make_room_for(&mut self, entry: &Entry<'_>) -> Result<()> {
+        self.usable()?;
+        self.admit(std::slice::from_ref(entry))?;
+        self.make_room(entry.payload_len());
+        Ok(())
+    }
+
+    /// Takes such an entry once the queue is empty: writes its payload, and queues its header as a chunk. That chunk
+    /// must be written before anything else is recorded. An error ends the log.
+    pub(crate) fn append_ahead(&mut self, entry: &Entry<'_>) -> Result<()> {
+        debug_assert!(self.queue.is_empty(), "the segment may not be open yet");
+        let ((seq, offset), len) = (self.head, entry.payload_len());
+        let chunk = self.open_chunk();
+        let payload_crc = match write_ahead(chunk, entry.payload) {
+            Ok(crc) => crc,
+            Err(e) => {
+                self.fail(&e);
+                return Err(e);
+            }
+        };
+        let (generation, kind) = (chunk.segment.generation, entry.kind.code());
+        let record = blank(generation, entry.shard, kind, 0, entry.log_id());
+        let record = Record { payload_crc, payload_len: len as u32, ..record };
+        chunk.buf.extend_from_slice(&record.encode());
+        chunk.ahead_bytes = (record.bytes() - layout::RECORD_BYTES) as u32;
+        self.head.1 = chunk.end();
+        self.note_entry(entry, Loc { seq, offset, len: len as u32 });
         Ok(())
     }
 
@@ -491,7 +536,8 @@ impl State {
             let segment = Arc::clone(&newest.segment);
             let buf = std::mem::take(&mut self.buf);
             let (opening, dones) = (None, Dones::default());
-            self.queue.push_back(Chunk { segment, base, buf, opening, sync: false, dones });
+            let chunk = Chunk { segment, base, buf, ahead_bytes: 0, opening, sync: false, dones };
+            self.queue.push_back(chunk);
         }
         let last = self.queue.len() - 1;
         &mut self.queue[last]
@@ -529,7 +575,8 @@ impl State {
         self.segments.push_back(Live::new(Arc::clone(&segment)));
         self.head = (seq, buf.len() as u32);
         let opening = Some(Box::new(Opening { header, before }));
-        let chunk = Chunk { segment, base: 0, buf, opening, sync: true, dones: Dones::default() };
+        let dones = Dones::default();
+        let chunk = Chunk { segment, base: 0, buf, ahead_bytes: 0, opening, sync: true, dones };
         self.queue.push_back(chunk);
         self.retire();
     }
@@ -705,6 +752,22 @@ fn put(buf: &mut Vec<u8>, mut record: Record, len: usize, payload: &[&[u8]]) {
     record.payload_len = len as u32;
     buf[start..body].copy_from_slice(&record.encode());
     buf.resize(buf.len().next_multiple_of(layout::ALIGN), 0);
+}
+
+/// Writes the payload of the only record of an empty chunk, and the zeros behind it; returns its checksum.
+fn write_ahead(chunk: &Chunk, payload: &[&[u8]]) -> Result<u32> {
+    let (file, mut crc) = (chunk.segment.log_file()?, crc32fast::Hasher::new());
+    let failed = |e: io::Error| io_error("writing", chunk, &e);
+    let mut at = u64::from(chunk.base) + layout::RECORD_BYTES as u64;
+    for part in payload.iter().filter(|part| !part.is_empty()) {
+        file.write_summed(at, part, &mut crc).map_err(failed)?;
+        at += part.len() as u64;
+    }
+    let zeros = (at.next_multiple_of(layout::ALIGN as u64) - at) as usize;
+    if zeros > 0 {
+        file.write_at(at, &[0; layout::ALIGN][..zeros]).map_err(failed)?;
+    }
+    Ok(crc.finalize())
 }
 
 /// Writes a closed chunk, and returns once it is as durable as it has to be.

@@ -390,3 +390,39 @@ fn check_tail(log: &Log, shard: ShardId, range: Range<u64>) {
         assert!(entry.payload[8..].iter().all(|b| *b == shard.0 as u8));
     }
 }
+
+#[test]
+fn writes_to_a_disk_are_in_the_log_in_order_whoever_waits_for_them() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let options = LogOptions::new(dir.path(), LogKind::File);
+    let (log, _) = Log::open(&options).expect("opens");
+    let (tell, told) = std::sync::mpsc::channel();
+    let (mut by_caller, shard) = (0, ShardId(0));
+    for index in 1..=200u64 {
+        let bytes = index.to_le_bytes();
+        let (term, kind, payload) = (Term(1), EntryKind::Normal, &[&bytes[..]]);
+        let entry = [Entry { shard, term, index: LogIndex(index), kind, payload }];
+        if index % 4 == 0 {
+            log.flush().expect("durable");
+            // The caller writes only while a spare segment lies ready.
+            assert!(log.inner.spares.has_one());
+        }
+        match (index % 4 != 2).then(|| log.append_if_idle(&entry)).flatten() {
+            Some(outcome) => {
+                outcome.expect("durable");
+                assert!(!log.has_queued(), "it has overtaken entry {}", index - 1);
+                by_caller += 1;
+            }
+            None => {
+                let tell = tell.clone();
+                log.append(&entry, Box::new(move |outcome| drop(tell.send(outcome))));
+            }
+        }
+    }
+    drop((log, tell));
+    assert_eq!(told.iter().flatten().count(), 200 - by_caller);
+    assert!(by_caller > 0);
+    let (log, _) = Log::open(&options).expect("opens again");
+    let entries = log.read(shard, LogIndex(1)..LogIndex(201), usize::MAX).expect("all are there");
+    assert!(entries.iter().all(|entry| entry.payload == entry.index.0.to_le_bytes()));
+}
