@@ -44,7 +44,7 @@ struct Ellipses {
 
 #[derive(Debug, Clone, Copy)]
 struct Ellipse {
-    /// What a squared degree of longitude counts, beside one of latitude.
+    /// The weight of a squared degree of longitude, where one of latitude has 1.
     east_weight: f64,
     /// The sum of both at its edge.
     edge: f64,
