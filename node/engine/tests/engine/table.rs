@@ -130,7 +130,8 @@ fn reads_are_put_off_whose_effort_grows_with_their_keys() {
         run(&["RPUSH", "list:0", &number]);
         run(&["HSET", "hash:0", &member, "v"]);
         run(&["SADD", "set:0", &member]);
-        run(&["ZADD", "zset:0", &number, &member]);
+        // A search for places judges several scores in the time of one member.
+        run(&["ZADD", "zset:0", &number, &member, &number, &format!("other:{n}")]);
         run(&["XADD", "stream:0", "*", "field", &member]);
         run(&["XGROUP", "CREATE", "stream:0", &member, "0"]);
         run(&["XGROUP", "CREATECONSUMER", "stream:0", "group:0", &member]);
