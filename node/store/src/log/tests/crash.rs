@@ -44,7 +44,8 @@ fn script(rig: &mut Rig) {
         if round % 2 == 1 {
             rig.log.relocate(1000).expect("relocates");
         }
-        append(rig, B, term, 4 + round..5 + round, 30);
+        // Every other one is long, and is written ahead in memory.
+        append(rig, B, term, 4 + round..5 + round, if round % 2 == 0 { 30 } else { 203 });
     }
     rig.settle();
     rig.purge(B, id(9, 30));

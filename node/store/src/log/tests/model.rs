@@ -156,7 +156,11 @@ impl Rig {
             model.entry(entry.shard).or_default().append(entry);
             self.note(model.clone());
         }
-        self.log.append(entries, self.done(false));
+        // A node appends so too, and only then is a long payload written ahead of its header.
+        match self.log.is_immediate() {
+            true => self.done(false)(self.log.append_now(entries)),
+            false => self.log.append(entries, self.done(false)),
+        }
     }
 
     pub fn vote(&mut self, shard: ShardId, vote: &[u8]) {
