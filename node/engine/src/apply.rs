@@ -34,8 +34,12 @@ use crate::watch::Watches;
 /// 2 knows the operations that set the shard's clock, and that have the memory limit admit content up to
 /// itself. 3 leaves users as they are when the data are rolled back ([`KEEPS_USERS`](crate::KEEPS_USERS)), takes
 /// operations that are too long for a record of the log ([`LONG_OPERATIONS`](crate::LONG_OPERATIONS)), has no
-/// group of a stream count as having read more than was added, and numbers the fields of small hashes.
-pub const ENGINE_VERSION: u16 = 3;
+/// group of a stream count as having read more than was added, and numbers the fields of small hashes. 4 is
+/// [`FOURTH_ENGINE`].
+pub const ENGINE_VERSION: u16 = FOURTH_ENGINE;
+/// The version that begins with a switch in the log ([`encode_upgrade`](crate::encode_upgrade)). Every entry after the
+/// switch follows its rules, and every entry before it replays as it did. `pool-format.md` lists those rules.
+pub const FOURTH_ENGINE: u16 = 4;
 /// What every entry needs that has nothing newer in it, so that older builds apply it too.
 pub const ENGINE_VERSION_USUAL: u16 = 1;
 
@@ -63,7 +67,7 @@ pub struct Engine {
     pub(crate) is_deaf: bool,
     limits: Limits,
     pub(crate) room: Room,
-    /// The engine version that the entry needs which is being applied.
+    /// The engine version that the entry names which is being applied; [`Engine::rules`] is the one that counts.
     pub(crate) version: u16,
     /// The number in its entry of the operation that comes next.
     pub(crate) number: u32,
@@ -164,6 +168,12 @@ impl Engine {
     /// Says which version the entry needs whose operations come next. Without this it is the usual one.
     pub fn begin_entry(&mut self, engine_version: u16) {
         self.version = engine_version;
+    }
+
+    /// The engine version by whose rules the next operation is executed.
+    #[inline]
+    pub(crate) fn rules(&self) -> u16 {
+        if self.store.has_fourth_engine() { FOURTH_ENGINE } else { self.version }
     }
 
     /// Executes one replicated operation and writes its reply into `w`.
@@ -319,6 +329,7 @@ impl Engine {
     /// The context of a write without staged arguments, in a database that the shard has.
     #[inline]
     fn context(&mut self, command: CommandId, db: Db, at: At) -> WriteContext<'_> {
+        let version = self.rules();
         WriteContext {
             now_ms: at.now_ms,
             has_unit: true,
@@ -331,7 +342,7 @@ impl Engine {
             limits: &mut self.limits,
             room: &mut self.room,
             denied: &mut self.denied,
-            version: self.version,
+            version,
             db,
             seed: at.seed,
             staged: None,

@@ -55,7 +55,7 @@ mod units;
 mod unread;
 mod watch;
 
-pub use apply::{At, ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine};
+pub use apply::{At, ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine, FOURTH_ENGINE};
 pub use awaited::Place;
 pub use census::Census;
 pub use commands::artifacts::{ArtifactStep, LOST_ARTIFACT};
@@ -63,7 +63,7 @@ pub use commands::databases::internal::DatabaseChange;
 pub use commands::internal::{
     LOST_STAGE, Piece, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict,
     encode_expire, encode_expire_fields, encode_fill_limit, encode_limits, encode_memory,
-    encode_reclaim, encode_stage,
+    encode_reclaim, encode_stage, encode_upgrade,
 };
 pub use commands::keys::type_name;
 pub use commands::object::encoding_name;

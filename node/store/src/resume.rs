@@ -455,7 +455,11 @@ impl Store {
         let Some(resume) = &mut self.heap.resume else { return };
         if self.features & !layout::FEATURES != 0 {
             // Before an older build could go on from here.
-            resume.file().set(header::VERSION, layout::VERSION_WITH_MORE);
+            let version = match self.features & crate::layout::pool::FOURTH_ENGINE {
+                0 => layout::VERSION_WITH_MORE,
+                _ => layout::VERSION_WITH_FOURTH_ENGINE,
+            };
+            resume.file().set(header::VERSION, version);
         }
         resume.set_savepoint(&self.heap.mem, words, &self.membership);
         if !self.heap.kept.is_empty() {
@@ -564,7 +568,7 @@ impl Store {
         let mark = self.heap.mem.word(layout::MARK_AT).ok()?;
         let sequence = file.get(header::SEQUENCE);
         let fits = file.get(header::MAGIC) == layout::MAGIC
-            && (layout::VERSION..=layout::VERSION_WITH_MORE)
+            && (layout::VERSION..=layout::VERSION_WITH_FOURTH_ENGINE)
                 .contains(&file.get(header::VERSION))
             && file.bytes(header::UUID, 16) == self.uuid()
             && file.bytes(header::BOOT_ID, 16) == boot_id

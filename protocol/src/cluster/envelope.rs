@@ -34,11 +34,13 @@ pub const VERSION: u16 = 1;
 /// The features that this build knows, a bit each. A sender sets those without which the message
 /// would be misread, and only towards peers whose Hello names them.
 pub const FEATURES: u64 =
-    ENGINE_2 | TELLS_CLIENT_ADDRESS | CARRIES_MESSAGES | KEEPS_DELIVERIES | ENGINE_3;
+    ENGINE_2 | TELLS_CLIENT_ADDRESS | CARRIES_MESSAGES | KEEPS_DELIVERIES | ENGINE_3 | ENGINE_4;
 /// The engine applies entries of version 2. A leader proposes none before every member says so.
 pub const ENGINE_2: u64 = 1;
 /// The same of version 3.
 pub const ENGINE_3: u64 = 64;
+/// The same of version 4.
+pub const ENGINE_4: u64 = 128;
 /// A Hello may say behind the peers' address, with a blank between them, where clients reach the
 /// speaker.
 pub const TELLS_CLIENT_ADDRESS: u64 = 2;

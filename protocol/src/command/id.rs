@@ -1070,6 +1070,8 @@ command_ids! {
     InternalArtifact = 65299,
     /// Answers the description of a key's artifact: key
     InternalArtifactOf = 65300,
+    /// Has all later entries follow the rules of engine version 4
+    InternalUpgrade = 65301,
 }
 
 impl CommandId {

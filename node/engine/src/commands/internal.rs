@@ -135,6 +135,12 @@ pub fn encode_fill_limit(out: &mut Vec<u8>) {
     encode_op(out, CommandId::InternalFillLimit, 0, Argv::from(&[&b"_filllimit"[..]]));
 }
 
+/// Appends the operation after which all entries follow the rules of [`FOURTH_ENGINE`](crate::FOURTH_ENGINE),
+/// whatever version they name. The reply is OK.
+pub fn encode_upgrade(out: &mut Vec<u8>) {
+    encode_op(out, CommandId::InternalUpgrade, 0, Argv::from(&[&b"_upgrade"[..]]));
+}
+
 /// Appends the operation that deletes the keys `names` of `db` to make room, with `only_expiring`
 /// those of them that still have a deadline. The reply, and
 /// [`Effects::evicted`](crate::Effects::evicted), count them.
@@ -211,6 +217,13 @@ pub(super) fn memory(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 /// _FILLLIMIT
 pub(super) fn fill_limit(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     cx.store.fill_limit();
+    w.ok();
+    Ok(())
+}
+
+/// _UPGRADE
+pub(super) fn upgrade(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    cx.store.begin_fourth_engine();
     w.ok();
     Ok(())
 }

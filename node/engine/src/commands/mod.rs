@@ -389,6 +389,7 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::InternalDeny => Write(internal::deny),
         Id::InternalClock => Write(internal::clock),
         Id::InternalFillLimit => Write(internal::fill_limit),
+        Id::InternalUpgrade => Write(internal::upgrade),
         Id::InternalExpireFields => Write(internal::expire_fields),
         Id::InternalLong => Write(internal::long),
         Id::InternalSearch => Read(crate::search::inquiry::answer_part),

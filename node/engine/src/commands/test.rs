@@ -28,6 +28,13 @@ pub(crate) struct Bench {
 impl Bench {
     pub(crate) fn new() -> Bench {
         let mut bench = Bench::beside_older_builds();
+        bench.engine.store_mut().begin_fourth_engine();
+        bench
+    }
+
+    /// An engine that follows the version which an entry names, as all do before the switch to the fourth.
+    pub(crate) fn before_the_switch() -> Bench {
+        let mut bench = Bench::beside_older_builds();
         bench.engine.store_mut().fill_limit();
         bench
     }

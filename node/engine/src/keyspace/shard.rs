@@ -44,6 +44,11 @@ impl Door<'_> {
         self.inner.fill_limit();
     }
 
+    /// Has later entries follow the rules of engine version 4.
+    pub(crate) fn begin_fourth_engine(&mut self) {
+        self.inner.begin_fourth_engine();
+    }
+
     /// Keeps a setting that all replicas share; None: what it is where nobody sets it.
     pub(crate) fn set_setting(&mut self, number: usize, value: Option<u64>) -> Result<()> {
         self.inner.set_setting(number, value)

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_engine::{
-    At, ENGINE_VERSION, Effects, Engine, Executes, Fatal, apply_entry, encode_fill_limit,
+    At, ENGINE_VERSION, Effects, Engine, Executes, Fatal, apply_entry, encode_upgrade,
 };
 use cairn_protocol::command::{AnsweredBy, resolve};
 use cairn_protocol::ids::{LogIndex, Term};
@@ -58,7 +58,7 @@ impl Replica {
             log: Vec::new(),
         };
         // As whoever leads does first.
-        replica.propose(encode_fill_limit, 0);
+        replica.propose(encode_upgrade, 0);
         replica
     }
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_engine::{
-    ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine, Eviction, LONG_OPERATIONS, Staged, encode_clock,
-    encode_fill_limit,
+    ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine, Eviction, FOURTH_ENGINE, LONG_OPERATIONS, Staged,
+    encode_clock, encode_fill_limit, encode_upgrade,
 };
-use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3};
+use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3, ENGINE_4};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{ENTRY_HEADER_BYTES, EntryHeader, encode_entry_header};
 use cairn_store::Spare;
@@ -42,7 +42,7 @@ const AHEAD_MS: u64 = 2000;
 /// For so long a member that has not said yet what it knows is waited for before the clock is set back.
 pub(crate) const UNHEARD: Duration = Duration::from_secs(60);
 
-/// How often it is asked whether every member knows how to fill the memory limit, until all do.
+/// How often it is asked whether every member has the newest engine, until all do.
 pub(crate) const ASKED: Duration = Duration::from_secs(1);
 
 /// Whether a shard's clock is to be set back.
@@ -90,8 +90,8 @@ pub(super) struct Driver {
     pub(super) now_ms: u64,
     /// Since when the shard's clock is ahead, while some member may not know how to set it back.
     pub(super) ahead_since: Option<Instant>,
-    /// From when on to ask (again) whether content may come to all of the memory limit; None once it may.
-    pub(super) limit_due: Option<Instant>,
+    /// From when on to ask (again) whether all members have the newest engine; None after the switch to it.
+    pub(super) upgrade_due: Option<Instant>,
     pub(super) seeds: Seeds,
     /// What was taken from the queue and has no entry yet.
     pub(super) taken: VecDeque<Arc<Submission>>,
@@ -233,7 +233,7 @@ impl Replica {
                 return self.await_segment(driver, &refusal);
             }
             driver.now_ms = self.next_ms(driver);
-            self.fill_limit(driver);
+            self.upgrade(driver);
             let Some((entry, count)) = self.stamp(driver) else {
                 return self.wait_for_room(driver);
             };
@@ -286,7 +286,7 @@ impl Replica {
         submission.batch().push_encoded(command.spec(), encode);
         let entry = InFlight {
             now_ms: driver.now_ms,
-            engine_version: 2,
+            engine_version: command.spec().engine_version.max(2),
             seed: driver.seeds.next_seed(),
             submissions: vec![submission],
             foreseen: Foreseen::default(),
@@ -312,20 +312,24 @@ impl Replica {
 
     /// Whether every member is known to have that engine.
     fn have_all(&self, engine_version: u16) -> bool {
-        engine_version <= self.engine_version() || engine_version <= self.note_upgraded(false)
+        engine_version <= self.engine_version() || engine_version <= self.note_upgraded()
     }
 
     /// Takes note of the newest engine that every member has. The pool shows what each of them had once, so that one
     /// which is down now need not say it again.
-    fn note_upgraded(&self, is_filled: bool) -> u16 {
+    fn note_upgraded(&self) -> u16 {
         // The caller may be in a run of reads.
-        let had_third = || self.engine.read_recursive().store().needs_third_engine();
-        let found = if self.others_know(ENGINE_3, || false) || had_third() {
+        let engine = self.engine.read_recursive();
+        let store = engine.store();
+        let (has_fourth, had_third, is_filled) =
+            (store.has_fourth_engine(), store.needs_third_engine(), store.fills_limit());
+        drop(engine);
+        // The fourth counts only from its switch on.
+        let found = if has_fourth {
+            FOURTH_ENGINE
+        } else if had_third || self.others_know(ENGINE_3, || false) {
             3
-        } else if is_filled
-            || self.others_know(ENGINE_2, || false)
-            || self.engine.read().store().fills_limit()
-        {
+        } else if is_filled || self.others_know(ENGINE_2, || false) {
             2
         } else {
             ENGINE_VERSION_USUAL
@@ -333,18 +337,22 @@ impl Replica {
         self.common_version.fetch_max(found, Ordering::Relaxed).max(found)
     }
 
-    /// Has content come to all of the memory limit from the next entry on, once every member knows how to:
-    /// one that does not would stop there. Until then all of them keep the same part of it back.
-    fn fill_limit(self: &Arc<Self>, driver: &mut Driver) {
-        let Some(due) = driver.limit_due else { return };
+    /// Logs the switch to the newest rules that every member knows: a member that does not would stop there.
+    fn upgrade(self: &Arc<Self>, driver: &mut Driver) {
+        let Some(due) = driver.upgrade_due else { return };
         let now = self.executor.now();
         if now < due {
             return;
         }
-        let is_filled = self.engine.read().store().fills_limit();
-        driver.limit_due = (!is_filled).then_some(now + ASKED);
-        // One that was never heard of is waited for: it may be of an older build.
-        if self.note_upgraded(is_filled) >= 2 && !is_filled && self.leads() {
+        let common = self.note_upgraded();
+        driver.upgrade_due = (common < FOURTH_ENGINE).then_some(now + ASKED);
+        if common == FOURTH_ENGINE || !self.leads() {
+            return;
+        }
+        // A member that was never heard of is waited for: it may be of an older build.
+        if self.others_know(ENGINE_4, || false) {
+            self.propose_newer(driver, CommandId::InternalUpgrade, encode_upgrade);
+        } else if common >= 2 && !self.engine.read().store().fills_limit() {
             self.propose_newer(driver, CommandId::InternalFillLimit, encode_fill_limit);
         }
     }

@@ -204,11 +204,11 @@ impl Replica {
         let ReplicaParts { shard, node, engine, location, log, executor, .. } = parts;
         let (taken, patience) = (VecDeque::new(), Patience::default());
         let (now_ms, ahead_since) = (0, None);
-        let (limit_due, seeds) = (Some(executor.now()), executor.seeds());
+        let (upgrade_due, seeds) = (Some(executor.now()), executor.seeds());
         let driver = Driver {
             now_ms,
             ahead_since,
-            limit_due,
+            upgrade_due,
             seeds,
             taken,
             patience,

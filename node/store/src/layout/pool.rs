@@ -47,7 +47,8 @@ pub const INCOMPAT: u32 = FILLS_LIMIT
     | JSON
     | NUMBERED_FIELDS
     | DATABASES
-    | ARTIFACTS;
+    | ARTIFACTS
+    | FOURTH_ENGINE;
 /// That of them which a pool gets when its group's memory limit admits content up to itself: an older
 /// build would refuse writes that the other replicas take.
 pub const FILLS_LIMIT: u32 = 1;
@@ -73,6 +74,8 @@ pub const NUMBERED_FIELDS: u32 = 512;
 pub const DATABASES: u32 = 1024;
 /// The pool has named an artifact, whose key an older build would take for damage.
 pub const ARTIFACTS: u32 = 2048;
+/// Entries follow the rules of engine version 4, so an older build would apply them otherwise.
+pub const FOURTH_ENGINE: u32 = 4096;
 /// Features without which a build may only read the pool.
 pub const RO_COMPAT: u32 = 0;
 

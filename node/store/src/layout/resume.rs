@@ -22,6 +22,8 @@ pub const MAGIC: u64 = u64::from_ne_bytes(*b"cairnrsm");
 pub const VERSION: u64 = 2;
 /// The version where the pool makes use of more than [`FEATURES`]: its superblocks may not say so yet.
 pub const VERSION_WITH_MORE: u64 = 3;
+/// The version from the switch to the fourth engine on, for the same reason.
+pub const VERSION_WITH_FOURTH_ENGINE: u64 = 4;
 /// The features that a build knows if it knows only the first version.
 pub const FEATURES: u32 = FILLS_LIMIT | STREAMS | OVERFLOWING_KEYS | FIELD_DEADLINES | SPREAD;
 

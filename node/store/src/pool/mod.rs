@@ -541,6 +541,18 @@ impl Store {
         self.features & (DERIVED | JSON | DATABASES | ARTIFACTS) != 0
     }
 
+    /// Whether entries follow the rules of engine version 4.
+    #[inline]
+    pub fn has_fourth_engine(&self) -> bool {
+        self.features & crate::layout::pool::FOURTH_ENGINE != 0
+    }
+
+    /// Has entries follow those rules from here on, which include [`Store::fill_limit`].
+    pub fn begin_fourth_engine(&mut self) {
+        self.fill_limit();
+        self.features |= crate::layout::pool::FOURTH_ENGINE;
+    }
+
     /// Holds what is there now for a long read that needs no lock.
     pub fn pin(&mut self) -> Pin {
         if self.heap.alloc.epoch_events() > 0 {

@@ -72,4 +72,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .for_client()
         .engine_version(3),
+    Spec::write(Id::InternalUpgrade, "_upgrade", 1, Space::Root, Effort::Short, Shards::One)
+        .changes(ChangedKeys::Nothing)
+        .engine_version(4),
 ];
