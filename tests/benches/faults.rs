@@ -3,21 +3,28 @@
 //! `cairn_tests::rig` says what is done and checked; this does all of it and prints a table.
 //!
 //! `cargo bench -p cairn-tests --bench faults -- [--only NAME] [--rounds N] [--seed N] [--list]`:
-//! `--only` takes a part of a name, such as `kills` or `partitions/ring`. Needs root and `ip`.
+//! `--only` takes a part of a name, such as `kills` or `partitions/ring`. All but `tenants` need root and `ip`.
+//! `--documents N` says how large the databases of `tenants` are.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
-use cairn_tests::rig::faults::{Fault, all, distribution};
+use cairn_tests::rig::faults::{all, distribution};
 use cairn_tests::rig::namespaces::Namespaces;
 use cairn_tests::rig::scene::Report;
+use cairn_tests::rig::tenants::{self, Plan};
 use cairn_tests::rng::seeds;
+
+/// The name of the rig that holds indexes, databases and artifacts against a model, and its usual rounds.
+const TENANTS: &str = "tenants/against a model";
+const TENANTS_ROUNDS: u64 = 100;
 
 /// What is asked for.
 struct Wanted {
     only: String,
     rounds: Option<u64>,
     seed: u64,
+    documents: u64,
 }
 
 /// What became of a fault.
@@ -29,7 +36,8 @@ struct Row {
 }
 
 fn main() {
-    let mut wanted = Wanted { only: String::new(), rounds: None, seed: seeds(1)[0] };
+    let mut wanted =
+        Wanted { only: String::new(), rounds: None, seed: seeds(1)[0], documents: 1000 };
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         let mut value = || args.next().unwrap_or_else(|| panic!("{arg} needs a value"));
@@ -37,21 +45,36 @@ fn main() {
             "--only" => wanted.only = value(),
             "--rounds" => wanted.rounds = Some(value().parse().expect("--rounds takes a number")),
             "--seed" => wanted.seed = value().parse().expect("--seed takes a number"),
-            "--list" => return all().for_each(|fault| println!("{}", fault.full_name())),
+            "--documents" => {
+                wanted.documents = value().parse().expect("--documents takes a number")
+            }
+            "--list" => {
+                all().for_each(|fault| println!("{}", fault.full_name()));
+                return println!("{TENANTS}");
+            }
             // Cargo's own.
             "--bench" => {}
-            other => panic!("{other}: --only, --rounds, --seed and --list are known"),
+            other => panic!("{other}: --only, --rounds, --seed, --documents and --list are known"),
         }
     }
-    if let Err(reason) = Namespaces::new(1) {
-        eprintln!("skipped: no network namespaces can be made here: {reason}");
-        return;
+    let faults: Vec<_> = all().filter(|fault| fault.full_name().contains(&wanted.only)).collect();
+    let has_tenants = TENANTS.contains(&wanted.only);
+    assert!(has_tenants || !faults.is_empty(), "{} is the name of no fault", wanted.only);
+    let Wanted { seed, documents, .. } = wanted;
+    println!("seed {seed} (--seed {seed} repeats its choices)");
+    let mut rows = Vec::new();
+    for fault in faults {
+        let (name, rounds) = (fault.full_name(), wanted.rounds.unwrap_or(fault.rounds));
+        match has_namespaces().and_then(|()| (fault.available)()) {
+            Ok(()) => rows.push(run(name, rounds, || fault.run(seed, rounds))),
+            Err(reason) => eprintln!("{name} skipped: {reason}"),
+        }
     }
-    println!("seed {} (--seed {} repeats its choices)", wanted.seed, wanted.seed);
-    let chosen = all().filter(|fault| fault.full_name().contains(&wanted.only));
-    let rows: Vec<Row> = chosen.filter_map(|fault| run(fault, &wanted)).collect();
+    if has_tenants {
+        let plan = Plan { seed, rounds: wanted.rounds.unwrap_or(TENANTS_ROUNDS), documents };
+        rows.push(run(TENANTS.to_owned(), plan.rounds, || tenants::run(plan)));
+    }
     print_table(&rows);
-    assert!(!rows.is_empty(), "{} is the name of no fault", wanted.only);
     let failed = rows.iter().filter(|row| row.result.is_err()).count();
     if failed > 0 {
         eprintln!("{failed} of {} failed; seed {}", rows.len(), wanted.seed);
@@ -59,16 +82,14 @@ fn main() {
     }
 }
 
-/// None: it cannot be done here, and why has been said.
-fn run(fault: &Fault, wanted: &Wanted) -> Option<Row> {
-    let name = fault.full_name();
-    if let Err(reason) = (fault.available)() {
-        eprintln!("{name} skipped: {reason}");
-        return None;
-    }
-    let rounds = wanted.rounds.unwrap_or(fault.rounds);
+fn has_namespaces() -> Result<(), String> {
+    let made = Namespaces::new(1).map(drop);
+    made.map_err(|reason| format!("no network namespaces can be made here: {reason}"))
+}
+
+fn run(name: String, rounds: u64, all_rounds: impl FnOnce() -> Result<Report, String>) -> Row {
     let start = Instant::now();
-    let result = catch_unwind(AssertUnwindSafe(|| fault.run(wanted.seed, rounds)));
+    let result = catch_unwind(AssertUnwindSafe(all_rounds));
     let result = result.unwrap_or_else(|panic| Err(text_of(panic.as_ref())));
     let row = Row { name, rounds, took: start.elapsed(), result };
     println!("{}", line(&row));
@@ -82,7 +103,7 @@ fn run(fault: &Fault, wanted: &Wanted) -> Option<Row> {
         }
         Err(why) => println!("--- {}: {why}", row.name),
     }
-    Some(row)
+    row
 }
 
 /// The longest of many.

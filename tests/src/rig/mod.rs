@@ -6,6 +6,8 @@
 //! judges: every history linearizable, nothing acknowledged lost, nothing acknowledged by a minority,
 //! all replicas alike in the end. Where the data are spread, [`map_watch`] sees to it that each slot has one
 //! owner at every epoch, and [`spread`] says what the pools must hold.
+//!
+//! [`tenants`] is a rig of its own, on loopback: it holds indexes, databases and artifacts against a model.
 
 pub mod clients;
 pub mod faults;
@@ -15,3 +17,4 @@ pub mod namespaces;
 pub mod scene;
 pub mod spread;
 pub mod switch;
+pub mod tenants;

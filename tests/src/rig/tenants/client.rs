@@ -1,0 +1,148 @@
+//! A client that goes from node to node, and tells an answer from an unknown outcome.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::PATIENCE;
+use crate::resp::{Conn, Reply};
+use crate::rng::Rng;
+
+/// The errors that the manual allows while nodes are down or keys move.
+const PASSING: [&str; 5] =
+    ["CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS", "LOADING", "ERR no node that answers has the file"];
+/// Between two attempts.
+const PAUSE: Duration = Duration::from_millis(30);
+
+/// The words of a command.
+pub(super) type Request = Vec<Vec<u8>>;
+/// Where the nodes listen. A node that is replaced gets another address.
+pub(super) type Addresses = Arc<Mutex<Vec<SocketAddr>>>;
+
+pub(super) fn request(words: &[&str]) -> Request {
+    words.iter().map(|word| word.as_bytes().to_vec()).collect()
+}
+
+/// What became of some commands.
+pub(super) enum Outcome {
+    /// All were executed, with these replies.
+    Done(Vec<Reply>),
+    /// One got this error, which is not a passing one.
+    Refused(String),
+    /// Any of them may have been executed; the reason.
+    Unknown(String),
+}
+
+pub(super) struct Client {
+    addresses: Addresses,
+    rng: Rng,
+    /// The connection, and the database that it has selected.
+    conn: Option<(Conn, u64)>,
+}
+
+impl Client {
+    pub(super) fn new(addresses: Addresses, seed: u64) -> Client {
+        Client { addresses, rng: Rng::new(seed), conn: None }
+    }
+
+    /// A client for each node, which asks no other.
+    pub(super) fn of_each_node(&self) -> Vec<(SocketAddr, Client)> {
+        let only = |address| Client::new(Arc::new(Mutex::new(vec![address])), 0);
+        self.addresses.lock().iter().map(|address| (*address, only(*address))).collect()
+    }
+
+    /// Has the next commands go to any node.
+    pub(super) fn wander(&mut self) {
+        self.conn = None;
+    }
+
+    /// Sends commands once.
+    ///
+    /// # Errors
+    /// No node can be reached, or the node neither answers nor closes the connection.
+    pub(super) fn send(&mut self, db: u64, requests: &[Request]) -> Result<Outcome, String> {
+        let mut conn = self.connection(db)?;
+        let outcome = outcome_of(conn.call_all(requests))?;
+        self.conn = matches!(outcome, Outcome::Done(_)).then_some((conn, db));
+        Ok(outcome)
+    }
+
+    /// Sends commands that do no harm twice, until they are answered.
+    ///
+    /// # Errors
+    /// One is refused, or they stay without an answer.
+    pub(super) fn insist(&mut self, db: u64, requests: &[Request]) -> Result<Vec<Reply>, String> {
+        let start = Instant::now();
+        let why = loop {
+            match self.send(db, requests) {
+                Ok(Outcome::Done(replies)) => return Ok(replies),
+                Ok(Outcome::Unknown(_)) if start.elapsed() < PATIENCE => std::thread::sleep(PAUSE),
+                Ok(Outcome::Unknown(why)) => break format!("for {PATIENCE:?}: {why}"),
+                Ok(Outcome::Refused(why)) | Err(why) => break why,
+            }
+        };
+        let first = String::from_utf8_lossy(&requests[0].join(&b' ')).into_owned();
+        Err(format!("{first} in database {db}: {why}"))
+    }
+
+    /// The same for one command.
+    pub(super) fn ask(&mut self, db: u64, words: &[&str]) -> Result<Reply, String> {
+        Ok(self.insist(db, &[request(words)])?.remove(0))
+    }
+
+    /// A connection that has selected the database.
+    fn connection(&mut self, db: u64) -> Result<Conn, String> {
+        let start = Instant::now();
+        loop {
+            let opened = match self.conn.take() {
+                Some((conn, selected)) if selected == db => return Ok(conn),
+                Some((conn, _)) => Ok(conn),
+                None => {
+                    let address = *self.rng.pick(&self.addresses.lock());
+                    Conn::open_within(address, PATIENCE)
+                }
+            };
+            let select = [request(&["SELECT", &db.to_string()])];
+            let why = match opened {
+                Ok(mut conn) => match outcome_of(conn.call_all(&select))? {
+                    Outcome::Done(_) => return Ok(conn),
+                    Outcome::Refused(why) => return Err(format!("SELECT {db}: {why}")),
+                    Outcome::Unknown(why) => why,
+                },
+                Err(error) => error.to_string(),
+            };
+            if start.elapsed() > PATIENCE {
+                return Err(format!("no node takes a client: {why}"));
+            }
+            std::thread::sleep(PAUSE);
+        }
+    }
+}
+
+fn outcome_of(replies: io::Result<Vec<Reply>>) -> Result<Outcome, String> {
+    match replies {
+        Ok(replies) => Ok(match first_error(&replies) {
+            None => Outcome::Done(replies),
+            Some(why) if PASSING.iter().any(|code| why.starts_with(code)) => Outcome::Unknown(why),
+            Some(why) => Outcome::Refused(why),
+        }),
+        Err(error) => match error.kind() {
+            ErrorKind::WouldBlock | ErrorKind::TimedOut => {
+                Err(format!("no answer within {PATIENCE:?}"))
+            }
+            ErrorKind::InvalidData => Err(error.to_string()),
+            _ => Ok(Outcome::Unknown(error.to_string())),
+        },
+    }
+}
+
+/// The first error among replies and their elements.
+fn first_error(replies: &[Reply]) -> Option<String> {
+    replies.iter().find_map(|reply| match reply.is_error() {
+        true => Some(reply.text()),
+        false => first_error(reply.items()),
+    })
+}

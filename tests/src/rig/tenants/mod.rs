@@ -1,0 +1,148 @@
+//! Indexes, databases and artifacts against a model, while keys and replicas move and nodes fail.
+//!
+//! Each tenant is the only client of one family of databases, so it knows what the family must hold. A round changes
+//! the cluster and hits its nodes while the tenants work. Then the cluster must heal by itself, and each tenant
+//! reads all that it has. The nodes run on loopback, so any user can run this.
+//!
+//! | file | question |
+//! |---|---|
+//! | `model` | What does a family hold? |
+//! | `steps` | What does a tenant do next, and what does that change? |
+//! | `client` | Was a command answered, or is its outcome unknown? |
+//! | `audit` | What does the cluster say that it holds, and do the indexes agree? |
+//! | `tenant` | How does the model follow a command whose outcome is unknown? |
+//! | `nodes` | Is the cluster whole, and is what the nodes leave sound? |
+//! | `upsets` | What is done to the cluster in a round? |
+//! | `journal` | What had happened when something went wrong? |
+//!
+//! The seed decides each tenant's steps and each round's upsets. It does not decide how they interleave.
+
+mod audit;
+mod client;
+mod journal;
+mod model;
+mod nodes;
+mod steps;
+mod tenant;
+mod upsets;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::ScopedJoinHandle;
+use std::time::{Duration, Instant};
+
+use self::journal::Journal;
+use self::nodes::Nodes;
+use self::tenant::Tenant;
+use super::scene::Report;
+use crate::rng::Rng;
+
+/// Rounds of one cluster. Keys move only when shards are added, and shards never become fewer.
+const ROUNDS_OF_A_CLUSTER: u64 = 5;
+/// Tenants with a database from 16 on. One more has database 0, and one a database from 1 to 15.
+const LATER_DATABASES: u64 = 3;
+/// How long tenants work in a round at most. On a busy machine the cluster then heals without their load.
+const WORK: Duration = Duration::from_secs(15);
+/// How long an answer, the filling of an index or the healing of the cluster may take.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// How much is done.
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    /// What random choices follow from.
+    pub seed: u64,
+    /// How often the cluster is changed and hit.
+    pub rounds: u64,
+    /// Documents of a database, at most. An index takes in 128 at a time.
+    pub documents: u64,
+}
+
+/// Runs all rounds. A cluster that fails is given up, and the next one begins.
+///
+/// # Errors
+/// What was wrong with each cluster that failed, with the seed that begins with that cluster.
+pub fn run(plan: Plan) -> Result<Report, String> {
+    let (mut report, mut failures) = (Report::default(), Vec::new());
+    for first in (0..plan.rounds).step_by(ROUNDS_OF_A_CLUSTER as usize) {
+        let (seed, journal) = (plan.seed.wrapping_add(first), Journal::new());
+        let plan = Plan { seed, rounds: ROUNDS_OF_A_CLUSTER.min(plan.rounds - first), ..plan };
+        let outcome = catch_unwind(AssertUnwindSafe(|| run_cluster(plan, &journal)));
+        match outcome.unwrap_or_else(|_| Err("the panic above".to_owned())) {
+            Ok(one) => report.add(one),
+            Err(why) => {
+                let failure = format!("seed {seed}: {why}\n{}", journal.keep(seed));
+                eprintln!("{failure}");
+                failures.push(failure);
+            }
+        }
+    }
+    if failures.is_empty() { Ok(report) } else { Err(failures.join("\n")) }
+}
+
+fn run_cluster(plan: Plan, journal: &Journal) -> Result<Report, String> {
+    let mut rng = Rng::new(plan.seed);
+    let mut nodes = Nodes::start(journal);
+    let mut roots = vec![0, 1 + rng.below(15)];
+    roots.extend((0..LATER_DATABASES).map(|at| 16 + at + LATER_DATABASES * rng.below(100_000)));
+    let tenant = |root| Tenant::new(root, rng.bits(), plan.documents, nodes.addresses(), journal);
+    let mut tenants: Vec<Tenant<'_>> = roots.into_iter().map(tenant).collect();
+    beside(&mut tenants, Tenant::settle_in, || Ok(()))?;
+    for round in 0..plan.rounds {
+        journal.note("cluster", format!("round {round}"));
+        run_round(&mut nodes, &mut tenants, round, Rng::new(rng.bits()))
+            .map_err(|why| format!("round {round}: {why}"))?;
+    }
+    nodes.judge(tenants[0].keys())?;
+    let mut report = Report::default();
+    tenants.iter().for_each(|tenant| report.add(tenant.report()));
+    Ok(report)
+}
+
+fn run_round(
+    nodes: &mut Nodes<'_>,
+    tenants: &mut [Tenant<'_>],
+    round: u64,
+    mut rng: Rng,
+) -> Result<(), String> {
+    let (is_over, start) = (AtomicBool::new(false), Instant::now());
+    let goes_on = || !is_over.load(Ordering::Relaxed);
+    // The first tenant that finds something wrong ends the round.
+    let work = |tenant: &mut Tenant<'_>| {
+        let worked = tenant.work(|| goes_on() && start.elapsed() < WORK);
+        worked.inspect_err(|_| is_over.store(true, Ordering::Relaxed))
+    };
+    beside(tenants, work, || {
+        let _over = SetOnDrop(&is_over);
+        upsets::upset(nodes, round, &mut rng)?;
+        nodes.heal(goes_on)
+    })?;
+    beside(tenants, Tenant::audit_all, || Ok(()))
+}
+
+/// Has each tenant do `work` in a thread of its own, while this thread does `meanwhile`. Returns all their errors.
+fn beside<'j>(
+    tenants: &mut [Tenant<'j>],
+    work: impl Fn(&mut Tenant<'j>) -> Result<(), String> + Sync,
+    meanwhile: impl FnOnce() -> Result<(), String>,
+) -> Result<(), String> {
+    let errors: Vec<String> = std::thread::scope(|scope| {
+        let work = &work;
+        let threads: Vec<_> = (tenants.iter_mut())
+            .map(|tenant| scope.spawn(move || work(tenant).map_err(|why| tenant.blame(&why))))
+            .collect();
+        let own = meanwhile();
+        let join = |thread: ScopedJoinHandle<'_, _>| thread.join().expect("no tenant panics");
+        let all = [own].into_iter().chain(threads.into_iter().map(join));
+        all.filter_map(Result::err).collect()
+    });
+    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
+}
+
+/// Ends the tenants' work, also when a node does not start and the thread panics.
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}

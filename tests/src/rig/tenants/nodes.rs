@@ -1,0 +1,248 @@
+//! Four nodes on loopback: ending and starting them, whether they are a whole cluster, and what they leave behind.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::process::{Command, Output};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_protocol::ids::NodeId;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::PATIENCE;
+use super::client::Addresses;
+use super::journal::Journal;
+use crate::cluster::Cluster;
+use crate::node::binary;
+use crate::ports::{self, PEERS_ABOVE};
+use crate::resp::{Conn, Reply};
+use crate::rig::spread;
+use crate::scratch::{Medium, Scratch};
+
+/// One more than a shard has replicas, so that a replica has somewhere to go.
+pub(super) const NODES: usize = 4;
+const REPLICAS: usize = 3;
+/// Between two looks at the cluster.
+const LOOK: Duration = Duration::from_millis(100);
+/// The cluster is at rest when no replica has been given another place for so long. By then the pools have all that
+/// was applied, too.
+const CALM: Duration = Duration::from_millis(2500);
+
+pub(super) struct Nodes<'j> {
+    cluster: Cluster,
+    addresses: Addresses,
+    /// How many shards with data there are to be; 0 before the data are spread.
+    pub(super) shards: u64,
+    journal: &'j Journal,
+    /// Dropped after the nodes.
+    _scratch: Scratch,
+}
+
+/// Repeats `attempt` until it succeeds; after [`PATIENCE`] its last error counts.
+pub(super) fn persist<T>(mut attempt: impl FnMut() -> Result<T, String>) -> Result<T, String> {
+    let start = Instant::now();
+    loop {
+        match attempt() {
+            Err(_) if start.elapsed() < PATIENCE => std::thread::sleep(LOOK),
+            outcome => return outcome,
+        }
+    }
+}
+
+/// The texts in a list.
+pub(super) fn texts(list: &Value) -> Vec<&str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+}
+
+/// The numbers of all members, going by a layout.
+pub(super) fn members(layout: &Value) -> Vec<&str> {
+    let nodes = layout["nodes"].as_array().into_iter().flatten();
+    nodes.filter_map(|node| node["node"].as_str()).collect()
+}
+
+impl<'j> Nodes<'j> {
+    pub(super) fn start(journal: &'j Journal) -> Nodes<'j> {
+        let scratch = Scratch::new(Medium::Memory);
+        let mut cluster = Cluster::plan_of(scratch.path(), NODES as u16);
+        // All of them share a few processors.
+        cluster.set("io-threads", "1");
+        let cluster = cluster.started();
+        let addresses = Arc::new(Mutex::new(cluster.addresses()));
+        Nodes { cluster, addresses, shards: 0, journal, _scratch: scratch }
+    }
+
+    pub(super) fn addresses(&self) -> Addresses {
+        Arc::clone(&self.addresses)
+    }
+
+    pub(super) fn note(&self, what: impl AsRef<str>) {
+        self.journal.note("cluster", what);
+    }
+
+    /// Ends a node as `kill -9` does.
+    pub(super) fn kill(&mut self, at: usize) {
+        self.note(format!("node {at} is killed"));
+        self.journal.add_log(at, &self.cluster.node(at).log());
+        self.cluster.kill9(at);
+    }
+
+    /// Has a node stop in order.
+    pub(super) fn stop(&mut self, at: usize) {
+        self.note(format!("node {at} is stopped"));
+        self.journal.add_log(at, &self.cluster.node(at).log());
+        self.cluster.stop(at);
+    }
+
+    /// Starts nodes that are down.
+    pub(super) fn up(&mut self, which: &[usize]) {
+        self.note(format!("nodes {which:?} start"));
+        self.cluster.up_all(which.iter().copied());
+    }
+
+    /// Gives a node that is down an empty disk.
+    pub(super) fn wipe(&mut self, at: usize) {
+        self.note(format!("node {at} loses its disk"));
+        self.cluster.wipe(at);
+    }
+
+    /// Gives a node that is down another address.
+    pub(super) fn readdress(&mut self, at: usize) {
+        let port = ports::claim(1);
+        self.note(format!("node {at} gets the port {port}"));
+        self.cluster.set_for(at, "port", &port.to_string());
+        self.cluster.set_for(at, "peer-port", &(port + PEERS_ABOVE).to_string());
+        let mut addresses = self.addresses.lock();
+        addresses[at] = (Ipv4Addr::LOCALHOST, port).into();
+        let peer = |node: &SocketAddr| format!("{}:{}", node.ip(), node.port() + PEERS_ABOVE);
+        self.cluster.set("join", &addresses.iter().map(peer).collect::<Vec<_>>().join(","));
+    }
+
+    /// One command to one node; an error reply is an error.
+    fn call_at(&self, at: usize, words: &[&str]) -> Result<Reply, String> {
+        let address = self.addresses.lock()[at];
+        match Conn::open(address).and_then(|mut conn| conn.call(words)) {
+            Ok(reply) if !reply.is_error() => Ok(reply),
+            other => Err(format!("node {at} answers {words:?} with {other:?}")),
+        }
+    }
+
+    /// One command to the first node that is up.
+    pub(super) fn call(&self, words: &[&str]) -> Result<Reply, String> {
+        let at = self.cluster.nodes.iter().position(Option::is_some).ok_or("no node is up")?;
+        self.call_at(at, words)
+    }
+
+    /// How the data lie over shards and nodes.
+    pub(super) fn layout(&self) -> Result<Value, String> {
+        let reply = self.call(&["CAIRN.CLUSTER", "STATUS"])?;
+        serde_json::from_str(&reply.text()).map_err(|error| format!("{reply:?}: {error}"))
+    }
+
+    /// The number by which the cluster knows a node.
+    pub(super) fn id_of(&self, at: usize) -> Result<String, String> {
+        let status = self.call_at(at, &["CAIRN.RAFT", "STATUS"])?;
+        let pair = status.items().chunks_exact(2).find(|pair| pair[0].text() == "node");
+        pair.map(|pair| pair[1].text()).ok_or_else(|| format!("node {at} says {status:?}"))
+    }
+
+    /// The node that has this number.
+    pub(super) fn node_of(&self, id: &str) -> Option<usize> {
+        (0..NODES).find(|at| self.id_of(*at).is_ok_and(|own| own == id))
+    }
+
+    /// Waits until the cluster is whole, and each node says that it is ready, or until `goes_on` says no.
+    pub(super) fn heal(&self, goes_on: impl Fn() -> bool) -> Result<(), String> {
+        let healed = persist(|| {
+            if !goes_on() {
+                return Ok(());
+            }
+            self.whole_layout()?;
+            (0..NODES).try_for_each(|at| self.is_ready(at))
+        });
+        self.note(format!(
+            "the round ends with {healed:?} in {}",
+            self.layout().unwrap_or_default()
+        ));
+        healed.map_err(|why| format!("the cluster does not heal: {why}"))
+    }
+
+    /// The layout, if nothing moves and each shard has a leader and all its replicas, on nodes that run.
+    fn whole_layout(&self) -> Result<Value, String> {
+        let layout = self.layout()?;
+        spread::is_settled(&layout)?;
+        let running: Vec<String> = (0..NODES).map(|at| self.id_of(at)).collect::<Result<_, _>>()?;
+        let running: BTreeSet<&str> = running.iter().map(String::as_str).collect();
+        if running != members(&layout).into_iter().collect() {
+            return Err(format!("the members are {:?}, and {running:?} run", members(&layout)));
+        }
+        let shards = layout["shards"].as_array().map_or(&[][..], Vec::as_slice);
+        if shards.len() as u64 != 1 + self.shards {
+            return Err(format!("there are {} shards, not 1 + {}", shards.len(), self.shards));
+        }
+        for shard in shards {
+            let (voters, is_led) = (texts(&shard["voters"]), shard["leader"].is_string());
+            let wanted = if shard["shard"] == 0 { NODES } else { REPLICAS };
+            if !is_led || voters.len() != wanted || voters.iter().any(|id| !running.contains(id)) {
+                return Err(format!("a shard lacks its leader or a replica: {shard}"));
+            }
+        }
+        Ok(layout)
+    }
+
+    fn is_ready(&self, at: usize) -> Result<(), String> {
+        let port = self.addresses.lock()[at].port().to_string();
+        let words = ["health", "--ready", "--host", "127.0.0.1", "--port", &port];
+        let (output, said) = run(Command::new(binary()).args(words));
+        if output.status.success() { Ok(()) } else { Err(format!("node {at}: {said}")) }
+    }
+
+    /// Ends all nodes at a moment of rest, and judges what they leave. Database 0 must have `keys` keys.
+    pub(super) fn judge(mut self, keys: usize) -> Result<(), String> {
+        let (mut before, mut since) = (Vec::new(), Instant::now());
+        persist(|| {
+            let places = self.whole_layout().map(|layout| spread::places(&layout));
+            if places.as_ref() != Ok(&before) {
+                (since, before) = (Instant::now(), places?);
+            }
+            (since.elapsed() > CALM).then_some(()).ok_or("replicas keep moving".to_owned())
+        })
+        .map_err(|why| format!("the cluster does not come to rest: {why}"))?;
+        let mut stopped = Vec::new();
+        for at in 0..NODES {
+            let id = self.id_of(at)?.parse().map_err(|_| format!("node {at} has no number"))?;
+            stopped.push((NodeId(id), self.cluster.options(at).dir().to_owned()));
+        }
+        (0..NODES).for_each(|at| self.kill(at));
+        if let Some(line) = self.journal.first_panic() {
+            return Err(format!("a node has logged: {line}"));
+        }
+        stopped.iter().try_for_each(|(_, dir)| check_deeply(dir))?;
+        spread::judge_pools(&stopped, keys as i64)
+    }
+}
+
+impl Drop for Nodes<'_> {
+    fn drop(&mut self) {
+        for (at, node) in self.cluster.nodes.iter().enumerate() {
+            node.iter().for_each(|node| self.journal.add_log(at, &node.log()));
+        }
+    }
+}
+
+fn check_deeply(dir: &Path) -> Result<(), String> {
+    let (output, said) = run(Command::new(binary()).args(["check", "--deep", "--dir"]).arg(dir));
+    // 1 says that the next start mends something, as is usual after a kill. But a ready node lacks no artifact.
+    match matches!(output.status.code(), Some(0 | 1)) && !said.contains("is not here") {
+        true => Ok(()),
+        false => Err(format!("cairn check --deep ends with {}: {said}", output.status)),
+    }
+}
+
+/// Runs a tool; returns all that it printed, too.
+fn run(command: &mut Command) -> (Output, String) {
+    let output = command.output().expect("the cairn binary can be run");
+    let said = [&output.stdout[..], &output.stderr].concat();
+    (output, String::from_utf8_lossy(&said).trim().to_owned())
+}

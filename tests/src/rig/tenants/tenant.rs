@@ -1,0 +1,203 @@
+//! The only client of one family of databases. It takes one step at a time, and keeps the model in step.
+//!
+//! A step whose outcome is unknown is settled before the next one:
+//!
+//! - A family lies on one shard, so the step is there whole or not at all. The tenant reads the family, which must be
+//!   the model before the step or after it. In the first case it sends the step again.
+//! - Database 0 lies on all shards, so a part of the step may be there. The tenant sends it again, as the manual says.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use super::client::{Addresses, Client, Outcome};
+use super::journal::Journal;
+use super::model::{Content, Family};
+use super::steps::{Change, Chooser, Step};
+use super::{PATIENCE, audit};
+use crate::rig::scene::Report;
+use crate::rng::Rng;
+
+/// Steps before the first round, so that there are indexes, snapshots and branches to move.
+const FIRST_STEPS: u64 = 12;
+/// The longest pause between two steps: a little more than that between two slices of an index.
+const PAUSE_MS_MAX: u64 = 120;
+/// A command that a dying node has forwarded has reached the leader after this long.
+const IN_FLIGHT: Duration = Duration::from_millis(300);
+/// One step in so many is followed by an audit of its database.
+const AUDITED: u64 = 6;
+
+pub(super) struct Tenant<'j> {
+    name: String,
+    model: Family,
+    /// The numbers of all branches that there have been.
+    branches: BTreeSet<u64>,
+    chooser: Chooser,
+    client: Client,
+    /// For pauses and audits.
+    rng: Rng,
+    journal: &'j Journal,
+    /// Steps and searches.
+    operations: usize,
+    unknown: u64,
+}
+
+impl<'j> Tenant<'j> {
+    pub(super) fn new(
+        root: u64,
+        seed: u64,
+        documents: u64,
+        addresses: Addresses,
+        journal: &'j Journal,
+    ) -> Tenant<'j> {
+        let mut rng = Rng::new(seed);
+        Tenant {
+            name: format!("tenant {root}"),
+            model: Family::new(root),
+            branches: BTreeSet::new(),
+            chooser: Chooser::new(rng.bits(), documents),
+            client: Client::new(addresses, rng.bits()),
+            rng,
+            journal,
+            operations: 0,
+            unknown: 0,
+        }
+    }
+
+    /// Takes the first steps.
+    pub(super) fn settle_in(&mut self) -> Result<(), String> {
+        (0..FIRST_STEPS).try_for_each(|_| self.step().map(drop))
+    }
+
+    /// Takes steps for as long as `goes_on` says.
+    pub(super) fn work(&mut self, goes_on: impl Fn() -> bool) -> Result<(), String> {
+        while goes_on() {
+            let db = self.step()?;
+            if self.rng.once_in(4) {
+                self.client.wander();
+            }
+            if self.rng.once_in(AUDITED) && !self.chooser.is_in_haste() {
+                self.audit(db)?;
+            }
+            std::thread::sleep(Duration::from_millis(self.rng.below(PAUSE_MS_MAX)));
+        }
+        Ok(())
+    }
+
+    /// Takes one step, and returns its database.
+    fn step(&mut self) -> Result<u64, String> {
+        let step = self.chooser.next(&self.model);
+        self.journal.note(&self.name, format!("{step:?}"));
+        let branch = self.execute(&step).map_err(|why| format!("{step:?}: {why}"))?;
+        if let Some(number) = branch
+            && !self.branches.insert(number)
+        {
+            return Err(format!("a new branch has the number {number}, which another has had"));
+        }
+        step.apply(&mut self.model, branch);
+        self.operations += 1;
+        Ok(step.db)
+    }
+
+    /// Has the cluster execute a step once. Returns the number of the branch, if the step makes one.
+    fn execute(&mut self, step: &Step) -> Result<Option<u64>, String> {
+        let (start, requests, mut may_be_done) = (Instant::now(), step.requests(), false);
+        loop {
+            let why = match self.client.send(step.db, &requests)? {
+                Outcome::Done(replies) if matches!(step.change, Change::Branch(_)) => {
+                    let number = replies[0].text().parse();
+                    return number.map(Some).map_err(|_| format!("answered {replies:?}"));
+                }
+                Outcome::Done(_) => return Ok(None),
+                Outcome::Refused(why) if may_be_done && step.was_done(&why) => return Ok(None),
+                Outcome::Refused(why) => return Err(why),
+                Outcome::Unknown(why) => why,
+            };
+            if start.elapsed() > PATIENCE {
+                return Err(format!("for {PATIENCE:?}: {why}"));
+            }
+            self.unknown += 1;
+            self.journal.note(&self.name, format!("the outcome is unknown: {why}"));
+            std::thread::sleep(IN_FLIGHT);
+            if step.db == 0 {
+                may_be_done = true;
+                continue;
+            }
+            // Once the log has a later write, the step is in it or never will be.
+            self.client.ask(self.model.root, &["DEL", "nothing"])?;
+            let seen = audit::read_family(&mut self.client, self.model.root)?;
+            let Some(from_before) = self.model.difference(&seen) else { continue };
+            let is_new = |db: &u64| !self.model.databases.contains_key(db);
+            let (branch, mut after) =
+                (seen.databases.keys().copied().find(is_new), self.model.clone());
+            step.apply(&mut after, branch);
+            return match after.difference(&seen) {
+                None => Ok(branch),
+                Some(from_after) => Err(format!(
+                    "after \"{why}\" it is neither done ({from_after}) nor undone ({from_before})"
+                )),
+            };
+        }
+    }
+
+    /// Holds one database against the model, unless it was forgotten.
+    fn audit(&mut self, db: u64) -> Result<(), String> {
+        let Some(database) = self.model.databases.get(&db) else { return Ok(()) };
+        let seen = audit::read_content(&mut self.client, db)?;
+        if let Some(why) = database.content.difference(&seen) {
+            return Err(format!("database {db}: {why}"));
+        }
+        self.operations += audit::search_all(&mut self.client, db, &seen, false)?;
+        Ok(())
+    }
+
+    /// Holds the whole family against the model, and reads each artifact through each node. All nodes are up.
+    pub(super) fn audit_all(&mut self) -> Result<(), String> {
+        let seen = audit::read_family(&mut self.client, self.model.root)?;
+        self.model.difference(&seen).map_or(Ok(()), Err)?;
+        let mut nodes = self.client.of_each_node();
+        for (db, database) in &seen.databases {
+            self.audit_content(&mut nodes, *db, &database.content, false)?;
+            for (name, number) in audit::snapshots_of(&mut self.client, *db)? {
+                self.audit_content(&mut nodes, number, &database.snapshots[&name], true)
+                    .map_err(|why| format!("snapshot {name} of {db}: {why}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn audit_content(
+        &mut self,
+        nodes: &mut [(SocketAddr, Client)],
+        db: u64,
+        content: &Content,
+        is_snapshot: bool,
+    ) -> Result<(), String> {
+        self.operations += audit::search_all(&mut self.client, db, content, is_snapshot)?;
+        for (address, client) in nodes {
+            for (key, stamp) in &content.artifacts {
+                let seen = audit::read_artifact(client, db, key);
+                if seen != Ok(*stamp) {
+                    return Err(format!("database {db}: {address} has {seen:?} at {key}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The number of keys in the family's first database.
+    pub(super) fn keys(&self) -> usize {
+        let content = &self.model.databases[&self.model.root].content;
+        content.documents.len() + content.artifacts.len()
+    }
+
+    /// Notes what has gone wrong, and returns it with the tenant's name.
+    pub(super) fn blame(&self, why: &str) -> String {
+        self.journal.note(&self.name, format!("WRONG: {why}"));
+        format!("{}: {why}", self.name)
+    }
+
+    pub(super) fn report(&self) -> Report {
+        Report { operations: self.operations, unknown: self.unknown, ..Report::default() }
+    }
+}

@@ -1,0 +1,140 @@
+//! What is done to the cluster in a round: an order that makes keys or replicas move, and hits while they do.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::nodes::{NODES, Nodes, members, persist, texts};
+use crate::rng::Rng;
+
+/// Does something to a node, and leaves all nodes running.
+type Hit = fn(&mut Nodes<'_>, usize, &mut Rng) -> Result<(), String>;
+
+/// After these each node has all its data.
+const HITS: [Hit; 6] = [kill, kill, kill, restart, kill_all, kill_all_and_keep_one_down];
+/// These cost a replica, so only one comes in a round, and last.
+const LOSSES: [Hit; 2] = [wipe, replace];
+
+/// Gives the round's order and hits the nodes. The cluster is whole before.
+pub(super) fn upset(nodes: &mut Nodes<'_>, round: u64, rng: &mut Rng) -> Result<(), String> {
+    // These choices are made first, since an order may take any number of attempts.
+    let mut hits = vec![*rng.pick(&HITS)];
+    match rng.below(4) {
+        0 => hits = vec![*rng.pick(&LOSSES)],
+        1 => hits.push(*rng.pick(&LOSSES)),
+        2 => hits.push(*rng.pick(&HITS)),
+        _ => {}
+    }
+    let mut order_rng = Rng::new(rng.bits());
+    let involved = match round.is_multiple_of(2) {
+        true => add_shards(nodes, &mut order_rng)?,
+        false => persist(|| move_replica(nodes, &mut order_rng))?,
+    };
+    let involved: Vec<usize> = involved.iter().filter_map(|id| nodes.node_of(id)).collect();
+    for hit in hits {
+        let longest_ms = *rng.pick(&[30, 300, 1200]);
+        pause(rng, longest_ms);
+        let any = rng.below(NODES as u64) as usize;
+        let at = involved.get(rng.below(4) as usize).copied().unwrap_or(any);
+        hit(nodes, at, rng)?;
+    }
+    Ok(())
+}
+
+fn pause(rng: &mut Rng, longest_ms: u64) {
+    std::thread::sleep(Duration::from_millis(rng.below(longest_ms)));
+}
+
+/// Has keys move to new shards. Returns the node that steers, and the one that begins the last shard.
+fn add_shards(nodes: &mut Nodes<'_>, rng: &mut Rng) -> Result<Vec<String>, String> {
+    nodes.shards += 2 + rng.below(2);
+    let count = nodes.shards;
+    nodes.note(format!("SHARDS {count}"));
+    let last_of = |layout: &Value| layout["shards"][count as usize]["nodes"][0].clone();
+    let layout = persist(|| {
+        // An order whose answer was lost may have been obeyed.
+        let ordered = nodes.call(&["CAIRN.CLUSTER", "SHARDS", &count.to_string()]);
+        let layout = nodes.layout()?;
+        match last_of(&layout).is_null() {
+            true => Err(format!("there are no {count} shards after {ordered:?}")),
+            false => Ok(layout),
+        }
+    })?;
+    Ok(owned([&layout["shards"][0]["leader"], &last_of(&layout)]))
+}
+
+/// Has a replica move. Returns the node that is to get it, the one that sends it, and the one that steers.
+fn move_replica(nodes: &Nodes<'_>, rng: &mut Rng) -> Result<Vec<String>, String> {
+    let (layout, number) = (nodes.layout()?, 1 + rng.below(nodes.shards));
+    let shard = &layout["shards"][number as usize];
+    let there = texts(&shard["nodes"]);
+    let from = there.get(rng.below(3) as usize);
+    let to = members(&layout).into_iter().find(|id| !there.contains(id));
+    let (from, to) = from.zip(to).ok_or_else(|| format!("no replica can move in {shard}"))?;
+    nodes.call(&["CAIRN.CLUSTER", "MOVE", &number.to_string(), from, to])?;
+    nodes.note(format!("MOVE {number} {from} {to}"));
+    Ok(owned([&Value::from(to), &shard["leader"], &layout["shards"][0]["leader"]]))
+}
+
+fn owned<const N: usize>(ids: [&Value; N]) -> Vec<String> {
+    ids.into_iter().filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+fn kill(nodes: &mut Nodes<'_>, at: usize, rng: &mut Rng) -> Result<(), String> {
+    nodes.kill(at);
+    // The cluster does not count on a node that is away for more than three seconds.
+    let longest_ms = if rng.once_in(8) { 4500 } else { 800 };
+    pause(rng, longest_ms);
+    nodes.up(&[at]);
+    Ok(())
+}
+
+fn restart(nodes: &mut Nodes<'_>, at: usize, _: &mut Rng) -> Result<(), String> {
+    nodes.stop(at);
+    nodes.up(&[at]);
+    Ok(())
+}
+
+fn kill_all(nodes: &mut Nodes<'_>, _: usize, _: &mut Rng) -> Result<(), String> {
+    let all: Vec<usize> = (0..NODES).collect();
+    all.iter().for_each(|at| nodes.kill(*at));
+    nodes.up(&all);
+    Ok(())
+}
+
+/// The others must serve everything without having heard from that node.
+fn kill_all_and_keep_one_down(
+    nodes: &mut Nodes<'_>,
+    late: usize,
+    rng: &mut Rng,
+) -> Result<(), String> {
+    (0..NODES).for_each(|at| nodes.kill(at));
+    nodes.up(&(0..NODES).filter(|at| *at != late).collect::<Vec<_>>());
+    std::thread::sleep(Duration::from_millis(1000 + rng.below(1000)));
+    nodes.up(&[late]);
+    Ok(())
+}
+
+/// The node comes back empty at its address, and takes the old member's place.
+fn wipe(nodes: &mut Nodes<'_>, at: usize, rng: &mut Rng) -> Result<(), String> {
+    nodes.kill(at);
+    nodes.wipe(at);
+    pause(rng, 800);
+    nodes.up(&[at]);
+    Ok(())
+}
+
+/// An empty node comes at another address, and the operator takes the old member out.
+fn replace(nodes: &mut Nodes<'_>, at: usize, _: &mut Rng) -> Result<(), String> {
+    let old = persist(|| nodes.id_of(at))?;
+    nodes.kill(at);
+    nodes.wipe(at);
+    nodes.readdress(at);
+    nodes.up(&[at]);
+    nodes.note(format!("REMOVE {old}"));
+    persist(|| match nodes.call(&["CAIRN.RAFT", "REMOVE", &old]) {
+        // An earlier attempt may have been obeyed.
+        Err(why) if !why.contains("there is no member") => Err(why),
+        _ => Ok(()),
+    })
+}
