@@ -65,7 +65,7 @@ pub use commands::internal::{
     encode_expire, encode_expire_fields, encode_fill_limit, encode_limits, encode_memory,
     encode_reclaim, encode_stage, encode_upgrade,
 };
-pub use commands::keys::type_name;
+pub use commands::keys::{slots_in, type_name};
 pub use commands::object::encoding_name;
 pub use commands::snapshots::KEEPS_USERS;
 pub use data::limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};

@@ -1072,6 +1072,8 @@ command_ids! {
     InternalArtifactOf = 65300,
     /// Has all later entries follow the rules of engine version 4
     InternalUpgrade = 65301,
+    /// Answers the slots of database 0 that the shard has
+    InternalSlots = 65302,
 }
 
 impl CommandId {

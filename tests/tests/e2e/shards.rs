@@ -114,6 +114,24 @@ fn data_are_spread_at_birth_however_soon_clients_write() {
     assert_eq!(insist(node.address(), &["GET", "quick"]).text(), "1");
 }
 
+// Promise: differences.md#data-over-several-shards
+#[test]
+fn each_key_is_counted_and_listed_once_while_keys_move() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).set("memory", "512mb").start();
+    let mut conn = node.connect();
+    fill(&mut conn);
+    check(&mut conn, &[("CAIRN.CLUSTER SHARDS 6", "*")]);
+    let address = node.address();
+    let spreading = std::thread::spawn(move || await_spread(address, 6, PATIENCE));
+    while !spreading.is_finished() {
+        check(&mut conn, &[("DBSIZE", &KEYS.to_string())]);
+        let listed = conn.call(&["KEYS", "key:*7"]).expect("answered");
+        assert_eq!(listed.items().len(), KEYS / 10, "{}", listed.text());
+    }
+    spreading.join().expect("the data are spread");
+}
+
 // Promise: consistency.md#over-several-shards
 #[test]
 fn a_lone_node_is_spread_while_clients_write_and_starts_again_whole() {

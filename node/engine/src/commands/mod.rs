@@ -392,6 +392,7 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::InternalUpgrade => Write(internal::upgrade),
         Id::InternalExpireFields => Write(internal::expire_fields),
         Id::InternalLong => Write(internal::long),
+        Id::InternalSlots => Read(keys::slots),
         Id::InternalSearch => Read(crate::search::inquiry::answer_part),
         Id::InternalIndex => Write(crate::search::backlog::take_in),
 

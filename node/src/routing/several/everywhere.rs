@@ -33,6 +33,7 @@ impl Asker<'_> {
             Merge::Cursor => self.scan(spec, argv).await,
             Merge::Any => self.draw(spec, argv).await,
             Merge::Definitions => self.define(spec, argv).await,
+            _ if self.needs_census(spec) => self.take_census(spec, argv, merge).await,
             _ => {
                 let ways = self.shards.table().ways_of(self.db).cloned().collect();
                 self.ask_alike(spec, argv, self.means(spec, ways), merge).await
@@ -177,7 +178,7 @@ impl Asker<'_> {
 }
 
 /// Merges the replies to the same question into one outcome.
-fn merged(merge: Merge, replies: Vec<Vec<u8>>) -> Outcome {
+pub(super) fn merged(merge: Merge, replies: Vec<Vec<u8>>) -> Outcome {
     let is_error = |reply: &&Vec<u8>| reply.starts_with(b"-");
     if merge == Merge::First {
         let first = replies.iter().find(|reply| !is_error(reply)).or(replies.first());

@@ -3,8 +3,10 @@
 //!
 //! Whoever asks is an [`Asker`]: a client's connection, or any other part of the node that needs an answer of all
 //! shards. [`divided`] has the commands whose keys lie in several shards, [`everywhere`] those that concern a whole
-//! database, [`search`] and [`definitions`] those about indexes, [`snapshots`] what is known of snapshots.
+//! database, [`census`] those that count its keys, [`search`] and [`definitions`] those about indexes,
+//! [`snapshots`] what is known of snapshots.
 
+mod census;
 mod definitions;
 mod divided;
 mod everywhere;

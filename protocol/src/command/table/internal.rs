@@ -75,4 +75,6 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::InternalUpgrade, "_upgrade", 1, Space::Root, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing)
         .engine_version(4),
+    // A new shard answers it before its own switch to engine 4. Nodes ask once the first shard has switched.
+    Spec::read(Id::InternalSlots, "_slots", 1, Effort::Short, Shards::One),
 ];

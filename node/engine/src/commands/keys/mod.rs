@@ -7,6 +7,7 @@ mod long_names;
 mod moving;
 mod restore;
 mod scan;
+mod slots;
 
 pub(super) use dump::dump;
 pub(crate) use dump::{Dumped, Piece};
@@ -15,6 +16,8 @@ pub(super) use moving::{copy, move_key, rename, renamenx, swapdb};
 pub(crate) use restore::Survey;
 pub(super) use restore::restore;
 pub(super) use scan::{clusterscan, keys, scan};
+pub(super) use slots::slots;
+pub use slots::slots_in;
 
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Record, Type};
