@@ -1,6 +1,7 @@
 //! Scripts against what redis-server answers, what attackers have tried, and panics.
 
 mod attacks;
+mod hashes;
 mod libraries;
 mod random_bytes;
 
