@@ -178,6 +178,7 @@ def test_a_file_that_cannot_be_adopted_is_copied(
         (safetensors({"a": entry(0, 3), "b": entry(2, 4)}, 4), "overlaps"),
         (safetensors({"a": entry(0, 4, dtype="F32")}, 4), "does not fit"),
         (safetensors({"a": entry(0, 1, dtype="F4", shape=[3])}, 1), "does not fit"),
+        (safetensors({"a": entry(0, 4, shape=[2**63] * 1000)}, 4), "64 elements"),
         (safetensors({"a": entry(0, 4, dtype="U7")}, 4), "unknown type"),
         (safetensors({"a": entry(0, 4, shape=[-2, -2])}, 4), "proper"),
         (safetensors({"a": entry(0, 4, shape=[4.0])}, 4), "proper"),

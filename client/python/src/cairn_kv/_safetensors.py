@@ -197,10 +197,19 @@ def _place(name: str, about: Any, start: int) -> Place:
             if code not in _TYPES:
                 raise ValueError(f"{name!r} has the unknown type {code}")
             dtype, bits = _TYPES[code]
-            if (last - first) * 8 != math.prod(shape) * bits:
+            if (last - first) * 8 != _count(shape) * bits:
                 raise ValueError(f"the shape of {name!r} does not fit its {last - first} bytes")
             return Place(dtype, tuple(shape), start + first, start + last)
     raise ValueError(f"{name!r} lacks a proper dtype, shape or data_offsets")
+
+
+def _count(shape: list[int]) -> int:
+    """The elements of a shape. The product stops at 64 bits: longer ones take quadratic time."""
+    count = 0 if 0 in shape else 1
+    for length in shape:
+        if (count := count * length) >> 64:
+            raise ValueError("a shape has more than 2**64 elements")
+    return count
 
 
 def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
