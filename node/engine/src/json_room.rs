@@ -13,8 +13,8 @@ use crate::added::Made;
 use crate::apply::Engine;
 use crate::commands::json::length_after;
 use crate::data::json::{
-    BYTES_MAX, Change, DEPTH_MAX, Document, Kind, Last, PART_BYTES, PART_BYTES_MIN, Parsed, Path,
-    SizeBound, UNPACKED_BYTES_MAX, WHOLE_BYTES_MAX, parse,
+    BYTES_MAX, Change, DEPTH_MAX, Document, Kind, PART_BYTES, PART_BYTES_MIN, Parsed, Path,
+    SizeBound, Turn, UNPACKED_BYTES_MAX, WHOLE_BYTES_MAX, parse,
 };
 
 /// Header and fields in a block beside key and document.
@@ -78,7 +78,7 @@ fn at_its_place(path: &[u8], text: &[u8]) -> Option<Parsed> {
     let mut path = Path::parse(path).ok().filter(|path| path.len() <= DEPTH_MAX)?;
     let (mut opening, closing) = (Vec::new(), vec![b'}'; path.len()]);
     while !path.is_root() {
-        let (before, Last::Name(name)) = path.split_last()? else { return None };
+        let (before, Turn::Name(name)) = path.split_last()? else { return None };
         opening = [b"{\"", name, b"\":", &opening].concat();
         path = before;
     }
@@ -144,7 +144,8 @@ impl Engine {
             (self.argument(op, target.path_at), self.argument(op, target.values.start))
         });
         // The command itself tells why it fails.
-        let len = length_after(stored.as_ref(), sets).unwrap_or(0) as u64;
+        let len =
+            length_after(stored.as_ref(), sets, self.store.has_fourth_engine()).unwrap_or(0) as u64;
         // If only one of them has a match, its parts may be short.
         whole(name.len(), len + len / 8)
     }

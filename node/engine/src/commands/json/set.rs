@@ -5,15 +5,19 @@ use std::collections::BTreeMap;
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
+use cairn_store::Key;
 
-use super::outermost;
+use super::{MATCHED_BYTES_MAX, outermost};
+use crate::FOURTH_ENGINE;
 use crate::data::json::{
-    self, Change, Document, Edits, Kind, Last, Parsed, Path, Precision, parse,
+    self, Change, Document, Edits, Kind, Parsed, Path, Precision, Turn, parse,
 };
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::{Planned, WriteContext};
 
 const ONLY_AT_ROOT: &str = "ERR new objects must be created at the root";
+/// Times that JSON.MSET may go through a document of any length. More must not exceed [`MATCHED_BYTES_MAX`] together.
+const FREE_PASSES: usize = 16;
 
 /// The way in which a value is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,19 +62,103 @@ pub(crate) fn mset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     if !(argv.len() - 1).is_multiple_of(3) {
         return Err(WireError::WrongArity("json.mset").into());
     }
+    let changes = match cx.version >= FOURTH_ENGINE {
+        true => plan_by_key(cx, argv)?,
+        false => plan_one_by_one(cx, argv)?,
+    };
+    cx.change_documents(&changes)?;
+    w.ok();
+    Ok(())
+}
+
+/// The changes of JSON.MSET. All values of a key are planned together.
+fn plan_by_key<'a>(cx: &mut WriteContext<'_>, argv: Argv<'a>) -> Outcome<Vec<(Key<'a>, Planned)>> {
+    let words: Vec<&[u8]> = argv.iter().skip(1).collect();
+    let (mut by_key, mut places) = (Vec::<Vec<_>>::new(), BTreeMap::new());
+    for triple in words.as_chunks::<3>().0 {
+        let place = *places.entry(triple[0]).or_insert(by_key.len());
+        by_key.resize_with(places.len(), Vec::new);
+        by_key[place].push(triple);
+    }
+    let mut changes = Vec::new();
+    for triples in by_key {
+        let key = cx.key(triples[0][0]);
+        let planned = cx.plan_document(&key, |stored| {
+            let sets = triples.iter().map(|[_, path, value]| read_set(stored, path, value));
+            plan_all(stored, sets)
+        })?;
+        changes.extend(planned.map(|planned| (key, planned)));
+    }
+    Ok(changes)
+}
+
+/// A path and a value of JSON.MSET. As in RedisJSON, a key must exist before the command if its path is not the root.
+fn read_set(stored: Option<&Document<'_>>, path: &[u8], value: &[u8]) -> Outcome<(Path, Parsed)> {
+    let path = match (Path::parse(path), stored) {
+        (Ok(path), _) if path.is_root() => path,
+        (path, Some(_)) => path?,
+        (_, None) => return Err(Failure::reply(ONLY_AT_ROOT)),
+    };
+    Ok((path, parse(value, None)?))
+}
+
+/// The change by values that are set one after the other. Neighbouring paths that each name one place share a pass
+/// through the document. Any other path needs its own, since it may look at all that was set before.
+fn plan_all(
+    stored: Option<&Document<'_>>,
+    sets: impl Iterator<Item = Outcome<(Path, Parsed)>>,
+) -> Outcome<Option<Change>> {
+    let (mut sets, mut latest) = (sets.peekable(), None::<Vec<u8>>);
+    let (mut passes, mut passed_bytes) = (0, 0);
+    let is_single =
+        |set: &Outcome<(Path, Parsed)>| set.as_ref().is_ok_and(|(path, _)| path.is_single());
+    while let Some(set) = sets.next() {
+        let (shares, mut last, mut run) = (is_single(&set), set?, Vec::new());
+        while shares && let Some(next) = sets.next_if(is_single) {
+            run.push(std::mem::replace(&mut last, next?));
+        }
+        let changed = latest.as_deref().map(Document::of);
+        let document = changed.as_ref().or(stored);
+        (passes, passed_bytes) =
+            (passes + 1, passed_bytes + document.map_or(0, Document::len_bytes));
+        if passes > FREE_PASSES && passed_bytes > MATCHED_BYTES_MAX {
+            return Err(Failure::reply(
+                "ERR JSON.MSET would go through more than 256 MiB of one document: each path with a wildcard, a \
+                 filter or several names reads all of it, so send fewer of these at a time",
+            ));
+        }
+        let is_alone = passes == 1 && run.is_empty() && sets.peek().is_none();
+        let change = match document {
+            Some(document) if !run.is_empty() => {
+                run.push(last);
+                json::set_all(document, &run)?
+            }
+            _ => plan(document, &last.0, last.1, Mode::Set)?,
+        };
+        match change {
+            // One value changes only the parts that it touches.
+            change if is_alone => return Ok(change),
+            Some(change) => {
+                latest = Some(change.into_whole(document.unwrap_or(&Document::of(&[])))?)
+            }
+            None => {}
+        }
+    }
+    Ok(latest.map(Change::Whole))
+}
+
+/// The changes of JSON.MSET before engine version 4. Each value copies its document.
+fn plan_one_by_one<'a>(
+    cx: &mut WriteContext<'_>,
+    argv: Argv<'a>,
+) -> Outcome<Vec<(Key<'a>, Planned)>> {
+    let words: Vec<&[u8]> = argv.iter().skip(1).collect();
     let (mut changes, mut places) = (Vec::<(_, Planned)>::new(), BTreeMap::<&[u8], usize>::new());
-    for at in (1..argv.len()).step_by(3) {
-        let key = cx.key(&argv[at]);
+    for &[key, path, value] in words.as_chunks::<3>().0 {
+        let key = cx.key(key);
         let mut earlier = places.get(key.bytes).map(|place| &mut changes[*place].1.change);
         let planned = cx.plan_document(&key, |stored| {
-            let (path, value) = (Path::parse(&argv[at + 1]), &argv[at + 2]);
-            // As in RedisJSON, a key must exist before the command if its path is not the root.
-            let path = match (path, stored) {
-                (Ok(path), _) if path.is_root() => path,
-                (path, Some(_)) => path?,
-                (_, None) => return Err(Failure::reply(ONLY_AT_ROOT)),
-            };
-            let value = parse(value, None)?;
+            let (path, value) = read_set(stored, path, value)?;
             match (&mut earlier, stored) {
                 (None, _) => plan(stored, &path, value, Mode::Set),
                 (Some(earlier), Some(stored)) => {
@@ -87,9 +175,7 @@ pub(crate) fn mset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
             changes.push((key, planned));
         }
     }
-    cx.change_documents(&changes)?;
-    w.ok();
-    Ok(())
+    Ok(changes)
 }
 
 /// Makes one change of an earlier one to the same key and a value that is set behind it.
@@ -104,7 +190,13 @@ fn plan_again(earlier: &mut Change, stored: &Document<'_>, path: &Path, value: P
 pub(crate) fn length_after<T: AsRef<[u8]>>(
     stored: Option<&Document<'_>>,
     sets: impl Iterator<Item = (T, T)>,
+    has_fourth_engine: bool,
 ) -> Outcome<usize> {
+    if has_fourth_engine {
+        let sets = sets.map(|(path, value)| read_set(stored, path.as_ref(), value.as_ref()));
+        let Some(change) = plan_all(stored, sets)? else { return Ok(0) };
+        return Ok(change.into_whole(stored.unwrap_or(&Document::of(&[])))?.len());
+    }
     let mut latest: Option<Vec<u8>> = None;
     for (path, value) in sets {
         let (path, value) = (Path::parse(path.as_ref())?, parse(value.as_ref(), None)?);
@@ -185,11 +277,11 @@ fn plan(
 /// Adds the member that a path names, if its object exists.
 fn add(document: &Document<'_>, path: &Path, value: &Parsed, edits: &mut Edits<'_>) -> Outcome {
     match path.split_last() {
-        Some((parent, Last::Name(name))) => match parent.find(document.root()?)?.first() {
+        Some((parent, Turn::Name(name))) => match parent.find(document.root()?)?.first() {
             Some(object) if object.kind() == Kind::Object => edits.add_member(object, name, value),
             _ => Ok(()),
         },
-        Some((_, Last::Index)) => Err(Failure::reply("ERR array index out of range")),
+        Some((_, Turn::Index(_))) => Err(json::out_of_range()),
         None => Err(Failure::reply(
             "ERR wrong static path: a new member needs a path that names one place",
         )),

@@ -2,6 +2,7 @@
 
 mod model;
 mod recorded;
+mod sets;
 
 use cairn_store::Db;
 
@@ -183,7 +184,7 @@ fn a_staged_text_is_a_document_like_any_other() {
 
 #[test]
 fn a_document_is_restored_once_all_replicas_know_how() {
-    let mut bench = Bench::new();
+    let mut bench = Bench::before_the_switch();
     let restore = |bench: &mut Bench, text: &[u8]| {
         let payload =
             payload::seal([&[modules::KIND][..], &modules::json(text)].concat(), payload::VERSION);

@@ -34,7 +34,7 @@
 //! | `document` | where the bytes lie: in the key's blob, or in parts |
 //! | `node` | a value within a document |
 //! | `path` | the path language |
-//! | `edit`, `merge` | changes, as ranges of bytes that are replaced |
+//! | `edit`, `merge`, `sets` | changes, as ranges of bytes that are replaced |
 //! | `change` | the parts that are written for them |
 
 mod change;
@@ -47,6 +47,7 @@ mod packed;
 mod parse;
 mod path;
 mod print;
+mod sets;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -59,8 +60,9 @@ pub(crate) use merge::merge;
 pub(crate) use node::{Node, bytes_of};
 pub(crate) use packed::{Precision, UNPACKED_BYTES_MAX};
 pub(crate) use parse::{Parsed, SizeBound, parse, parse_restored};
-pub(crate) use path::{Last, Path, Work};
+pub(crate) use path::{Path, Turn, Work};
 pub(crate) use print::{Layout, print_number};
+pub(crate) use sets::set_all;
 pub(crate) use text::escape;
 
 use crate::failure::Failure;
@@ -76,6 +78,11 @@ const RESTORED_BYTES_MAX: usize = 4 * BYTES_MAX;
 
 fn too_long() -> Failure {
     Failure::reply("ERR a JSON document may take 64 MiB at most")
+}
+
+/// The error of a write to an element that does not exist.
+pub(crate) fn out_of_range() -> Failure {
+    Failure::reply("ERR array index out of range")
 }
 
 fn too_deep() -> Failure {

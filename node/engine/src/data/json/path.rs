@@ -8,6 +8,7 @@ mod find;
 mod parse;
 
 pub(crate) use find::Work;
+pub(super) use find::clamped;
 
 use super::node::Node;
 use crate::failure::Outcome;
@@ -39,11 +40,11 @@ enum Step {
     Filter(Filter),
 }
 
-/// The last step of a path that names one place.
-pub(crate) enum Last<'p> {
+/// A step of a path that names one place.
+pub(crate) enum Turn<'p> {
     /// As it is printed.
     Name(&'p [u8]),
-    Index,
+    Index(i64),
 }
 
 impl Path {
@@ -96,13 +97,18 @@ impl Path {
     }
 
     /// The path of the container, and the last step. None for the root, and unless the path [is single](Self::is_single).
-    pub(crate) fn split_last(&self) -> Option<(Path, Last<'_>)> {
-        let (last, before) = self.steps.split_last().filter(|_| self.is_single())?;
-        let last = match last {
-            Step::Names(names) => Last::Name(&names[0]),
-            _ => Last::Index,
-        };
-        Some((Path { steps: before.to_vec(), is_legacy: self.is_legacy }, last))
+    pub(crate) fn split_last(&self) -> Option<(Path, Turn<'_>)> {
+        let (_, before) = self.steps.split_last().filter(|_| self.is_single())?;
+        Some((Path { steps: before.to_vec(), is_legacy: self.is_legacy }, self.turn(before.len())?))
+    }
+
+    /// The step behind so many others, in a path that [is single](Self::is_single).
+    pub(super) fn turn(&self, before: usize) -> Option<Turn<'_>> {
+        match self.steps.get(before)? {
+            Step::Names(names) => Some(Turn::Name(&names[0])),
+            Step::Indices(indices) => Some(Turn::Index(indices[0])),
+            _ => None,
+        }
     }
 
     /// Its matches in the document whose root this is. A value comes as often as the path leads to it.

@@ -156,7 +156,7 @@ impl<'d> Search<'d, '_> {
 }
 
 /// An index before the beginning stands for the first element, as in RedisJSON.
-fn clamped(index: i64, len: usize) -> usize {
+pub(crate) fn clamped(index: i64, len: usize) -> usize {
     let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX).min(len);
     if index < 0 { len - distance } else { distance }
 }

@@ -1,0 +1,70 @@
+//! JSON.MSET with many values for one document.
+
+use super::{refuses, run, text_of};
+use crate::commands::test::Bench;
+use crate::seed::Draws;
+
+fn mset(sets: &[(String, String)]) -> Vec<&str> {
+    let triples = sets.iter().flat_map(|(path, value)| ["k", path.as_str(), value.as_str()]);
+    std::iter::once("JSON.MSET").chain(triples).collect()
+}
+
+/// Before the switch each value is set by itself, so that engine is the judge.
+#[test]
+fn values_that_are_set_together_leave_what_they_would_one_by_one() {
+    let values =
+        ["1", "2.5", r#""x""#, "{}", "[1,2,3]", "[[],{}]", r#"{"a":{"b":[0,1]},"c":null}"#];
+    let steps = [".a", ".a", ".b", ".b", ".c", ".d", ".e", "[0]", "[-1]", "[-9]", "[2]", ".*"];
+    let first = r#"{"a":{"a":[1,2,3],"b":{"c":1}},"b":[{"a":1},[4,5],{}],"c":[0.5,1.5]}"#;
+    let (mut benches, mut done) = ([Bench::new(), Bench::before_the_switch()], 0);
+    for seed in 0..3000 {
+        let mut draws = Draws::new(seed);
+        let mut pick = |end: usize| draws.below(end as u64) as usize;
+        let sets: Vec<(String, String)> = (0..2 + pick(6))
+            .map(|_| {
+                let path: String = (0..[0, 1, 1, 1, 2, 2, 2, 3][pick(8)])
+                    .map(|_| steps[pick(steps.len())])
+                    .collect();
+                (format!("${path}"), values[pick(values.len())].to_owned())
+            })
+            .collect();
+        let [together, one_by_one] = benches.each_mut().map(|bench| {
+            run(bench, &["JSON.SET", "k", "$", first]);
+            (run(bench, &mset(&sets)), text_of(bench, "k", "."))
+        });
+        assert_eq!(together, one_by_one, "seed {seed}: {sets:?}");
+        done += usize::from(together.0 == "+OK\r\n");
+    }
+    assert!(done > 500, "{done}");
+}
+
+/// One by one these would step over billions of members.
+// Promise: json.md#what-a-change-costs
+#[test]
+fn many_values_for_one_document_take_one_pass() {
+    let (mut bench, count) = (Bench::new(), 50_000);
+    let zeros = vec!["0"; count].join(",");
+    run(&mut bench, &["JSON.SET", "k", "$", &format!(r#"{{"list":[{zeros}]}}"#)]);
+    let sets = (0..count).flat_map(|at| {
+        [format!("$.m{at}"), format!("$.list[{at}]")].map(|path| (path, at.to_string()))
+    });
+    assert_eq!(run(&mut bench, &mset(&sets.collect::<Vec<_>>())), "+OK\r\n");
+    assert_eq!(text_of(&mut bench, "k", "$['m0','m49999']"), "[0,49999]");
+    assert_eq!(text_of(&mut bench, "k", "$.list[1,-1]"), "[1,49999]");
+}
+
+// Promise: json.md#limits
+#[test]
+fn values_that_are_set_together_keep_to_the_limits() {
+    let mut bench = Bench::new();
+    run(
+        &mut bench,
+        &["JSON.SET", "k", "$", &format!(r#"{{"a":[1],"b":"{}"}}"#, "x".repeat(4 << 20))],
+    );
+    let wildcards = vec![("$.a[*]".to_owned(), "2".to_owned()); 70];
+    refuses(&mut bench, &mset(&wildcards), "more than 256 MiB of one document");
+    assert_eq!(run(&mut bench, &mset(&wildcards[..20])), "+OK\r\n");
+    let deep = "[".repeat(126) + &"]".repeat(126);
+    refuses(&mut bench, &["JSON.MSET", "k", "$.c", "{}", "k", "$.c.d", &deep], "nested 127 levels");
+    assert_eq!(run(&mut bench, &["JSON.MSET", "k", "$.c", "{}", "k", "$.c", &deep]), "+OK\r\n");
+}
