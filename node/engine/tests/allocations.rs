@@ -1,6 +1,7 @@
 //! A GET of a short value allocates nothing once its connection's buffers have their size: from the
 //! bytes received, through decoder, hash and lookup, to the bytes to be sent, a request at a time
-//! and in a pipeline whose keys are fetched together.
+//! and in a pipeline whose keys are fetched together. And a query that is refused for its memory
+//! has not taken that memory first.
 //!
 //! A program of its own, because the allocator that counts is the whole program's.
 
@@ -132,5 +133,47 @@ fn a_get_allocates_nothing() {
         assert_no_allocation(what, &engine, &requests, &wanted);
         let pipeline = [requests.concat()];
         assert_no_allocation(&format!("{what}, pipelined"), &engine, &pipeline, &wanted);
+    }
+}
+
+// Promise: search.md#limits
+#[test]
+fn a_query_is_refused_before_its_memory_is_taken() {
+    let mut engine = engine();
+    let (text, list) = ("x".repeat(4 << 20), "1,".repeat(2000));
+    for (command, words) in [
+        (CommandId::FtCreate, vec!["FT.CREATE", "i", "PREFIX", "1", "h", "SCHEMA", "n", "NUMERIC"]),
+        (CommandId::HSet, vec!["HSET", "h", "n", "1", "t", &text, "list", &list]),
+    ] {
+        let (words, mut op) = (words.iter().map(|word| word.as_bytes()), Vec::new());
+        encode_op(&mut op, command, 0, Argv::from(&words.collect::<Vec<_>>()[..]));
+        let op = OpRef::decode(&op).expect("an operation of ours");
+        engine.apply(&op, &AT, &mut Writer::suppressed()).expect("room");
+    }
+    let many = |part: &str| part.repeat(900);
+    let format = format!("format('{}'{})", many("%s"), many(",@t"));
+    let refused = "-ERR the rows of this query take more than 1 GiB";
+    for (steps, wanted) in [
+        (format!("APPLY {format} AS x"), refused),
+        (format!("FILTER strlen({format})>0"), refused),
+        (format!("GROUPBY 900{}", many(" @t")), refused),
+        ("APPLY split(@list) AS l GROUPBY 4 @l @l @l @l".to_owned(), refused),
+        // These need no copies.
+        (format!("FILTER max(0{})>0", many(",@t")), "*1\r\n:0"),
+        (format!("SORTBY 900{} GROUPBY 0", many(" @t")), "*2\r\n:1"),
+    ] {
+        let command = format!("FT.AGGREGATE i * LOAD 2 t list {steps}");
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let (argv, mut reply) = (Argv::from(&words[..]), Vec::new());
+        let counted = measure(|| {
+            let (spec, mut w) = (resolve(argv).unwrap(), Writer::new(&mut reply, Proto::Resp2));
+            engine.read(spec, Db(0), argv, &AT, &mut w).expect("a sound store");
+        });
+        assert!(
+            reply.starts_with(wanted.as_bytes()),
+            "{steps:.40}: {:.200}",
+            reply.escape_ascii().to_string()
+        );
+        assert!(counted.bytes_max < 16 << 20, "{steps:.40}: {} bytes", counted.bytes_max);
     }
 }

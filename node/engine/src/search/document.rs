@@ -2,12 +2,14 @@
 //!
 //! Hashes and JSON documents differ here and nowhere else.
 
+use std::collections::BTreeSet;
+
 use cairn_protocol::number::push_f64;
 use cairn_store::{Record, Type, View};
 
 use super::budget::Budget;
 use super::definition::{Definition, Field, Kind, Source};
-use super::expression::Value as Shown;
+use super::expression::{VALUE_BYTES, Value as Shown};
 use super::pipeline::Row;
 use super::vector::Space;
 use crate::data::json::{self, Document, Node, Path};
@@ -229,18 +231,26 @@ pub(crate) fn shown(
     budget: &mut Budget,
 ) -> Outcome<Option<Shown>> {
     let path = match place {
-        Place::Member(name) => return Ok(member(view, record, name)?.map(Shown::Text)),
+        Place::Member(name) => {
+            let hash = Members::of(view, record, Type::Hash)?;
+            let Some(value) = hash.get(name)? else { return Ok(None) };
+            budget.may_hold(value.len())?;
+            return Ok(Some(Shown::Text(value.to_vec()?)));
+        }
         Place::Path(path) => path,
     };
     let Some(document) = Document::open(view, record)? else { return Ok(None) };
     let (matches, mut text) = (budget.find(path, document.root()?)?, Vec::new());
     let Some(first) = matches.first() else { return Ok(None) };
+    budget.may_hold(json::bytes_of([first]))?;
     match (first.string()?, first.as_f64(), first.as_bool()) {
         _ if style.lists_matches && !(style.keeps_numbers && is_one_scalar(&matches)) => {
             budget.may_hold(json::bytes_of(&matches))?;
             for node in &matches {
                 text.push(if text.is_empty() { b'[' } else { b',' });
                 node.print(&mut text)?;
+                // A text may be several times as long as the binary form.
+                budget.may_hold(text.len() as u64)?;
             }
             text.push(b']');
         }
@@ -258,27 +268,35 @@ fn is_one_scalar(matches: &[Node<'_>]) -> bool {
     matches!(matches, [node] if !matches!(node.kind(), json::Kind::Array | json::Kind::Object))
 }
 
-/// Adds all that a key holds to a row: the fields of a hash, or a whole document.
+/// Adds all that a key holds to a row: the fields of a hash, or a whole document. The budget holds them.
 pub(crate) fn show_all(
     view: &View<'_>,
     record: &Record<'_>,
     style: Style,
     row: &mut Row,
+    budget: &mut Budget,
 ) -> Outcome {
     if let Some(document) = Document::open(view, record)? {
+        budget.may_hold(document.len_bytes() as u64)?;
         let text = document.text()?;
+        budget.hold(VALUE_BYTES + text.len() as u64)?;
         let text = if style.lists_matches { [b"[", &text[..], b"]"].concat() } else { text };
         row.push((WHOLE.to_vec(), Shown::Text(text)));
         return Ok(());
     }
-    let before = row.len();
+    let named: BTreeSet<&[u8]> = row.iter().map(|(name, _)| &name[..]).collect();
+    let (mut others, mut outcome) = (Row::new(), Ok(()));
     Members::of(view, record, Type::Hash)?.for_each(&mut |name, value| {
-        if row[..before].iter().all(|(other, _)| other != name) {
-            row.push((name.to_vec(), Shown::Text(value.to_vec()?)));
+        if !named.contains(name) {
+            outcome = budget.hold(VALUE_BYTES + name.len() as u64 + value.len());
+            if outcome.is_ok() {
+                others.push((name.to_vec(), Shown::Text(value.to_vec()?)));
+            }
         }
-        Ok(true)
+        Ok(outcome.is_ok())
     })?;
-    Ok(())
+    row.append(&mut others);
+    outcome
 }
 
 fn push(out: &mut Values, value: Value<'_>) {

@@ -5,6 +5,7 @@
 
 mod expand;
 mod nearest;
+mod nearness;
 mod places;
 mod single;
 
@@ -32,6 +33,8 @@ use crate::keyspace::{Hold, ReadContext};
 pub(crate) const FIELD_WORK: u64 = 32;
 /// Looking for a document in an index costs as much as going through so many elements.
 pub(crate) const LOOK_UP: u64 = 16;
+/// Counting the names between two others costs as much as going through so many elements.
+const COUNT_WORK: u64 = 8;
 
 /// A query that is being answered.
 pub(crate) struct Evaluation<'a> {
@@ -76,14 +79,17 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Names the distances that a part of a query may yield: a shard without a match has to know them too.
-    pub(crate) fn name_distances(&mut self, node: &Node) {
+    pub(crate) fn name_distances(&mut self, node: &Node) -> Outcome {
         match &node.kind {
-            Kind::VectorRange { distance_as: Some(name), .. } => self.yield_distances(name, &[]),
+            Kind::VectorRange { distance_as: Some(name), .. } => {
+                self.yield_distances(name, &[]);
+                self.budget.step(self.distances.len() as u64)
+            }
             Kind::And(parts) | Kind::Or(parts) => {
-                parts.iter().for_each(|part| self.name_distances(part))
+                parts.iter().try_for_each(|part| self.name_distances(part))
             }
             Kind::Not(part) | Kind::Optional(part) => self.name_distances(part),
-            _ => {}
+            _ => Ok(()),
         }
     }
 
@@ -102,10 +108,12 @@ impl<'a> Evaluation<'a> {
         match &part.kind {
             _ if found.is_empty() => Ok(RoaringBitmap::new()),
             Kind::VectorRange { .. } => self.within_radius(part, Among::These(found)),
-            _ if self.can_be_asked(part) && self.most(part)? > found.len() * LOOK_UP => {
-                self.retain(found, part)
-            }
-            _ => Ok(self.matches(part)? & found),
+            _ => match self.look_ups(part) {
+                Some(each) if self.most(part)? / each.max(1) > found.len() * LOOK_UP => {
+                    self.retain(found, part)
+                }
+                _ => Ok(self.matches(part)? & found),
+            },
         }
     }
 
@@ -367,6 +375,10 @@ impl<'a> Evaluation<'a> {
 
     /// How many documents a part matches at the most, told without going through them.
     fn most(&mut self, node: &Node) -> Outcome<u64> {
+        self.charge(match &node.kind {
+            Kind::Tags { values, .. } => values.len() as u64 * COUNT_WORK,
+            _ => COUNT_WORK,
+        })?;
         let between = |tree: &Tree<'_>, from: &[u8], to: &[u8]| -> Outcome<u64> {
             Ok(tree.names_before(to)?.saturating_sub(tree.names_before(from)?))
         };

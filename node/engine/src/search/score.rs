@@ -165,11 +165,9 @@ struct Scoring<'s> {
 }
 
 impl Scoring<'_> {
-    fn add(&self, number: Number, weight: f64, frequency: f64, values: &mut [f64]) {
-        if let Ok(at) = self.numbers.binary_search(&number) {
-            let score = weight * self.scorer.share(frequency, self.lens[at].into(), self.average);
-            values[at] += score;
-        }
+    /// The score of a term for the document at this place.
+    fn score(&self, at: usize, weight: f64, frequency: f64) -> f64 {
+        weight * self.scorer.share(frequency, self.lens[at].into(), self.average)
     }
 }
 
@@ -250,9 +248,11 @@ impl Evaluation<'_> {
     ) -> Outcome {
         let is_union = !matches!(node.kind, Kind::And(_) | Kind::Phrase(_));
         // DISMAX counts only the best of alternatives.
-        let mut best = (scoring.scorer == Scorer::DisMax && is_union).then(|| values.to_vec());
-        let mut alternative = |values: &mut [f64], add: &mut dyn FnMut(&mut [f64]) -> Outcome| {
-            let Some(before) = &mut best else { return add(values) };
+        let copied = if scoring.scorer == Scorer::DisMax { size_of_val(values) as u64 } else { 0 };
+        self.budget.read(copied)?;
+        let best = (scoring.scorer == Scorer::DisMax && is_union).then(|| values.to_vec());
+        let alternative = |values: &mut [f64], add: &mut dyn FnMut(&mut [f64]) -> Outcome| {
+            let Some(before) = &best else { return add(values) };
             let mut own = before.clone();
             add(&mut own)?;
             values.iter_mut().zip(own).for_each(|(value, own)| *value = value.max(own));
@@ -262,7 +262,12 @@ impl Evaluation<'_> {
             Kind::And(parts) | Kind::Or(parts) => &parts[..],
             Kind::Optional(part) => std::slice::from_ref(&**part),
             Kind::All => {
-                found.iter().for_each(|number| scoring.add(number, weight, 1.0, values));
+                self.charge(found.len())?;
+                for at in
+                    found.iter().filter_map(|number| scoring.numbers.binary_search(&number).ok())
+                {
+                    values[at] += scoring.score(at, weight, 1.0);
+                }
                 return Ok(());
             }
             _ => {
@@ -273,13 +278,15 @@ impl Evaluation<'_> {
                     let shared = scoring.shared.and_then(|all| all.with_term.get(&term));
                     let with_term = shared.copied().unwrap_or(with_term) as f64;
                     let weight = weight * scoring.scorer.rarity(scoring.documents, with_term);
-                    alternative(values, &mut |values| {
-                        let add = |&(number, frequency): &(Number, u32)| {
-                            scoring.add(number, weight, frequency.into(), values);
+                    // A pattern may have many terms, so each touches only its own documents.
+                    for (number, frequency) in frequencies {
+                        let Ok(at) = scoring.numbers.binary_search(&number) else { continue };
+                        let score = scoring.score(at, weight, frequency.into());
+                        values[at] = match &best {
+                            Some(before) => values[at].max(before[at] + score),
+                            None => values[at] + score,
                         };
-                        frequencies.iter().for_each(add);
-                        Ok(())
-                    })?;
+                    }
                 }
                 return Ok(());
             }

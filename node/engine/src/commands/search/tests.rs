@@ -186,6 +186,10 @@ fn options_that_are_not_there_are_errors_that_say_so() {
         ("FT.SEARCH~people~*~EXPLAINSCORE", "EXPLAINSCORE is not supported"),
         ("FT.AGGREGATE~people~*~FILTER~@aeg > 1", "`aeg` not loaded nor in schema"),
         ("FT.AGGREGATE~people~*~GROUPBY~1~@tags~SORTBY~1~@age", "GROUPBY leaves only"),
+        ("FT.SEARCH~people~-@tgas:{red}~DIALECT~2", "Unknown field at offset 1 near tgas"),
+        ("FT.AGGREGATE~people~-@age:{30}~DIALECT~2", "Expected a TAG field at offset 1"),
+        ("FT.SEARCH~people~*~FILTER~aeg~1~2~DIALECT~2", "Unknown field `aeg`"),
+        ("FT.SEARCH~people~*~GEOFILTER~age~1~2~3~km~DIALECT~2", "Expected a GEO field"),
         ("FT.SEARCH~people~*~SORTBY~nothing", "not loaded nor in schema"),
     ] {
         let reply = run(&mut bench, command);

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::search::expression::Value;
+use crate::failure::Outcome;
+use crate::search::budget::Budget;
 use crate::search::part::{Found, Hit};
 use crate::search::pipeline::set;
 use crate::search::request::{Fusion, Method};
 
 /// Leaves the documents of both searches as the hits, each once and with its fused score, the best first.
-pub(super) fn fuse(fusion: &Fusion<'_>, all: &mut Found) {
+pub(super) fn fuse(fusion: &Fusion<'_>, all: &mut Found, budget: &mut Budget) -> Outcome {
     let (mut by_text, mut by_vector) =
         (std::mem::take(&mut all.hits), std::mem::take(&mut all.neighbours));
     by_text.sort_by(|one, other| other.score.total_cmp(&one.score));
@@ -25,16 +26,13 @@ pub(super) fn fuse(fusion: &Fusion<'_>, all: &mut Found) {
                 Method::Ranks { constant } => 1.0 / (constant + before as f64 + 1.0),
                 Method::Linear { alpha, beta } => own * if is_of_text { alpha } else { beta },
             };
-            name.into_iter().for_each(|name| set(&mut hit.properties, name, Value::Number(own)));
+            name.into_iter().try_for_each(|name| set(&mut hit.properties, name, own, budget))?;
         }
     }
     all.hits = fused.into_values().collect();
     all.hits.sort_by(|one, other| {
         other.score.total_cmp(&one.score).then(one.number.cmp(&other.number))
     });
-    if let Some(name) = fusion.score_as {
-        all.hits
-            .iter_mut()
-            .for_each(|hit| set(&mut hit.properties, name, Value::Number(hit.score)));
-    }
+    let Some(name) = fusion.score_as else { return Ok(()) };
+    all.hits.iter_mut().try_for_each(|hit| set(&mut hit.properties, name, hit.score, budget))
 }

@@ -12,7 +12,6 @@ pub use reply::Pages;
 
 use super::budget::Budget;
 use super::definition::Definition;
-use super::expression::Value;
 use super::part::{Body, Facts, Found, Hit};
 use super::pipeline::{Rows, compare, set};
 use super::request::{Aggregation, Asks, Form, Listing, Request, Search};
@@ -66,14 +65,15 @@ fn documents(
     w: &mut Writer<'_>,
 ) -> Outcome<Option<Pages>> {
     let mut all = joined(&mut parts, search.matching.scorer);
-    let mut run = |asked: &Aggregation, all: Found| -> Outcome<Pages> {
+    let (seed, budget) = (moment.seed, &mut moment.budget);
+    let run = |asked: &Aggregation, all: Found, budget: &mut Budget| -> Outcome<Pages> {
         let (names, mut rows) =
             (asked.score_names(), Rows { numeric: all.numeric, rows: Vec::new() });
         for Hit { score, mut properties, .. } in all.hits {
-            names.iter().for_each(|name| set(&mut properties, name, Value::Number(score)));
+            names.iter().try_for_each(|name| set(&mut properties, name, score, budget))?;
             rows.rows.push(properties);
         }
-        let total = rows.run(&asked.steps, moment.seed, &mut moment.budget)?;
+        let total = rows.run(&asked.steps, seed, budget)?;
         Ok(Pages::new(rows.rows, total, asked.paging))
     };
     let profile = search.is_profiled.then_some(&parts[..]);
@@ -83,15 +83,15 @@ fn documents(
             reply::profiled(profile, moment.elapsed_ms, w, |w| reply::listing(listing, &all, w));
         }
         Form::Aggregation(asked) => {
-            let mut pages = run(asked, all)?;
+            let mut pages = run(asked, all, budget)?;
             if asked.paging.is_some() && !search.is_profiled {
                 return Ok(Some(pages));
             }
             reply::profiled(profile, moment.elapsed_ms, w, |w| pages.write_all(w));
         }
         Form::Fusion(fusion, asked) => {
-            fusion::fuse(fusion, &mut all);
-            let pages = run(asked, all)?;
+            fusion::fuse(fusion, &mut all, budget)?;
+            let pages = run(asked, all, budget)?;
             reply::profiled(profile, moment.elapsed_ms, w, |w| {
                 pages.write_fused(moment.elapsed_ms, w)
             });

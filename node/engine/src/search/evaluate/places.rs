@@ -1,11 +1,13 @@
 //! Words that must stand near each other, or one behind the other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use roaring::RoaringBitmap;
 
+use super::nearness::{stand_in_order, stand_together};
 use super::{Evaluation, LOOK_UP};
 use crate::failure::Outcome;
+use crate::search::budget::Budget;
 use crate::search::postings::{Number, read_positions, term_name, term_posting, with_number};
 use crate::search::query::ast::{Kind, Node};
 use crate::search::score::has_words;
@@ -22,26 +24,13 @@ impl Evaluation<'_> {
     /// The documents that have these words one behind the other.
     pub(super) fn phrase(&mut self, node: &Node, words: &[Vec<u8>]) -> Outcome<RoaringBitmap> {
         let mut found: Option<RoaringBitmap> = None;
-        for word in words {
+        for word in words.iter().collect::<BTreeSet<_>>() {
             let mut with_word = RoaringBitmap::new();
             self.add_term(node, word, &mut with_word)?;
             found = Some(found.map_or(with_word.clone(), |found| found & with_word));
         }
-        let (fields, mut kept) = (self.fields_of(node), RoaringBitmap::new());
-        for number in found.unwrap_or_default() {
-            let mut places = Vec::new();
-            for word in words {
-                places.push(self.places_of(
-                    std::slice::from_ref(word),
-                    fields.as_deref(),
-                    number,
-                )?);
-            }
-            if stand_near(&places, Some(0), true) {
-                kept.insert(number);
-            }
-        }
-        Ok(kept)
+        let words = self.words_of(node, [node].into_iter())?;
+        self.with_words_near(found.unwrap_or_default(), &words, Some(0), true)
     }
 
     /// Those of the documents in which the words of a part stand as near as asked.
@@ -55,18 +44,33 @@ impl Evaluation<'_> {
     ) -> Outcome<RoaringBitmap> {
         let words = self
             .words_of(node, parts.iter().filter(|part| !matches!(part.kind, Kind::Optional(_))))?;
+        self.with_words_near(found, &words, slop, in_order)
+    }
+
+    /// The same for words. The places of a word are read once, however often the query has it.
+    fn with_words_near(
+        &mut self,
+        found: RoaringBitmap,
+        words: &[Word],
+        slop: Option<u32>,
+        in_order: bool,
+    ) -> Outcome<RoaringBitmap> {
         if words.len() < 2 {
             return Ok(found);
         }
-        let mut kept = RoaringBitmap::new();
+        let different = Vec::from_iter(words.iter().collect::<BTreeSet<&Word>>());
+        let order: Vec<usize> =
+            words.iter().map(|word| different.partition_point(|other| *other < word)).collect();
+        let (before, mut kept) = (self.budget.held_bytes(), RoaringBitmap::new());
         for number in found {
             let mut places = Vec::new();
-            for (terms, fields) in &words {
+            for (terms, fields) in &different {
                 places.push(self.places_of(terms, fields.as_deref(), number)?);
             }
-            if stand_near(&places, slop, in_order) {
+            if stand_near(&places, &order, (slop, in_order), &mut self.budget)? {
                 kept.insert(number);
             }
+            self.budget.release_to(before);
         }
         Ok(kept)
     }
@@ -105,7 +109,7 @@ impl Evaluation<'_> {
     ) -> Outcome<BTreeMap<Number, Places>> {
         let mut all: BTreeMap<Number, Places> = BTreeMap::new();
         for term in terms {
-            let mut bytes = 0;
+            let (mut bytes, room_bytes) = (0, self.budget.room_bytes());
             self.walk(&term_name(term), &mut |name, value| {
                 let is_meant = |field| fields.as_ref().is_none_or(|fields| fields.contains(field));
                 if let Some(at) = term_posting(name)
@@ -116,7 +120,7 @@ impl Evaluation<'_> {
                     read_positions(value, positions);
                     bytes += PLACES_BYTES + 4 * value.len() as u64;
                 }
-                true
+                bytes <= room_bytes
             })?;
             self.budget.hold(bytes)?;
         }
@@ -169,6 +173,7 @@ impl Evaluation<'_> {
                     Ok(is_same)
                 })?;
                 self.charge(LOOK_UP + positions.len() as u64)?;
+                self.budget.hold(size_of_val(&positions[..]) as u64)?;
                 if !positions.is_empty() {
                     places.entry(field).or_default().extend(positions);
                 }
@@ -203,79 +208,25 @@ fn span(words: &[Places]) -> u32 {
 }
 
 /// Whether one place of each word can be chosen, all in one field, with at most `slop` other words between them.
-fn stand_near(words: &[Places], slop: Option<u32>, in_order: bool) -> bool {
-    let Some(first) = words.first() else { return true };
-    first.keys().any(|field| {
+/// `order` has the words of the query, as places in `words`.
+fn stand_near(
+    words: &[Places],
+    order: &[usize],
+    (slop, in_order): (Option<u32>, bool),
+    budget: &mut Budget,
+) -> Outcome<bool> {
+    for field in words.first().into_iter().flat_map(Places::keys) {
         let places: Option<Vec<&[u32]>> =
             words.iter().map(|word| word.get(field).map(Vec::as_slice)).collect();
-        places.is_some_and(|places| match in_order {
-            true => stand_in_order(&places, slop),
-            false => stand_together(&places, slop),
-        })
-    })
-}
-
-/// Takes for each place of the last word the latest places of those before it.
-fn stand_in_order(places: &[&[u32]], slop: Option<u32>) -> bool {
-    let Some((last, before)) = places.split_last() else { return true };
-    last.iter().any(|&end| {
-        let mut next = end;
-        for word in before.iter().rev() {
-            match word.partition_point(|&place| place < next).checked_sub(1) {
-                Some(at) => next = word[at],
-                None => return false,
-            }
-        }
-        slop.is_none_or(|slop| end - next < slop.saturating_add(places.len() as u32))
-    })
-}
-
-/// Moves the earliest word on until the window is short enough.
-fn stand_together(places: &[&[u32]], slop: Option<u32>) -> bool {
-    let Some(slop) = slop else { return true };
-    let mut at = vec![0; places.len()];
-    loop {
-        let now = || places.iter().zip(&at).map(|(word, &at)| word[at]);
-        let (Some(first), Some(last)) = (now().min(), now().max()) else { return true };
-        let mut chosen: Vec<u32> = now().collect();
-        chosen.sort_unstable();
-        chosen.dedup();
-        if chosen.len() == places.len() && last - first < slop.saturating_add(places.len() as u32) {
-            return true;
-        }
-        let earliest = (0..places.len()).min_by_key(|&word| places[word][at[word]]).unwrap_or(0);
-        at[earliest] += 1;
-        if at[earliest] == places[earliest].len() {
-            return false;
+        let Some(places) = places else { continue };
+        let are_near = match (in_order, slop) {
+            (true, _) => stand_in_order(&places, order, slop, budget)?,
+            (false, Some(slop)) => stand_together(&places, order, slop, budget)?,
+            (false, None) => true,
+        };
+        if are_near {
+            return Ok(true);
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn words_stand_near_each_other_or_not() {
-        type Row<'a> = (&'a [&'a [u32]], Option<u32>, bool, bool);
-        let rows: &[Row<'_>] = &[
-            (&[&[0], &[1]], Some(0), true, true),
-            (&[&[1], &[0]], Some(0), true, false),
-            (&[&[1], &[0]], Some(0), false, true),
-            (&[&[0, 7], &[3, 8]], Some(0), true, true),
-            (&[&[0], &[3]], Some(1), true, false),
-            (&[&[0], &[3]], Some(2), true, true),
-            (&[&[0], &[3]], None, true, true),
-            (&[&[0, 1], &[0, 1]], Some(0), false, true),
-            (&[&[5], &[5]], Some(0), false, false),
-            (&[&[0, 4], &[2], &[6]], Some(2), false, true),
-        ];
-        for (places, slop, in_order, wanted) in rows {
-            let near = match in_order {
-                true => stand_in_order(places, *slop),
-                false => stand_together(places, *slop),
-            };
-            assert_eq!(near, *wanted, "{places:?} {slop:?} {in_order}");
-        }
-    }
+    Ok(false)
 }

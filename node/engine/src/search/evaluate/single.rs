@@ -12,17 +12,21 @@ use crate::search::postings::{Number, place, tag_name, term_name, with_number};
 use crate::search::query::ast::{Bound, Kind, Node, TagValue};
 
 impl Evaluation<'_> {
-    /// Whether a single document can be asked for this part.
-    pub(super) fn can_be_asked(&self, node: &Node) -> bool {
+    /// The words, tags and values that a single document is asked for; `None` if it cannot be asked for this part.
+    pub(super) fn look_ups(&self, node: &Node) -> Option<u64> {
         match &node.kind {
-            Kind::All | Kind::Nothing | Kind::Optional(_) => true,
-            Kind::Word { .. } | Kind::Range { .. } | Kind::Geo { .. } => true,
-            Kind::Tags { values, .. } => values.iter().all(|tag| matches!(tag, TagValue::Exact(_))),
-            Kind::And(_) if node.slop.or(self.slop).is_some() => false,
-            Kind::And(_) if node.in_order.unwrap_or(self.in_order) => false,
-            Kind::And(parts) | Kind::Or(parts) => parts.iter().all(|part| self.can_be_asked(part)),
-            Kind::Not(part) => self.can_be_asked(part),
-            _ => false,
+            Kind::All | Kind::Nothing | Kind::Optional(_) => Some(1),
+            Kind::Word { .. } | Kind::Range { .. } | Kind::Geo { .. } => Some(1),
+            Kind::Tags { values, .. } => {
+                values.iter().map(|tag| matches!(tag, TagValue::Exact(_)).then_some(1)).sum()
+            }
+            Kind::And(_) if node.slop.or(self.slop).is_some() => None,
+            Kind::And(_) if node.in_order.unwrap_or(self.in_order) => None,
+            Kind::And(parts) | Kind::Or(parts) => {
+                parts.iter().map(|part| self.look_ups(part)).sum()
+            }
+            Kind::Not(part) => self.look_ups(part),
+            _ => None,
         }
     }
 
@@ -50,6 +54,7 @@ impl Evaluation<'_> {
                     matches!(self.definition.fields[usize::from(*at)].kind, FieldKind::Text { .. })
                 };
                 let fields: Vec<u8> = fields.into_iter().filter(is_text).collect();
+                self.charge(LOOK_UP * fields.len().saturating_sub(1) as u64)?;
                 for term in terms_of(word, stem.as_deref()) {
                     for field in &fields {
                         let name = [&term_name(&term)[..], &[*field]].concat();
@@ -62,6 +67,7 @@ impl Evaluation<'_> {
             }
             Kind::Tags { field, values } => {
                 let Some((at, _)) = self.field(field, "TAG") else { return Ok(false) };
+                self.charge(LOOK_UP * values.len().saturating_sub(1) as u64)?;
                 for value in values {
                     if let TagValue::Exact(tag) = value
                         && self.tree.named(&with_number(tag_name(at, tag), number))?.is_some()
@@ -128,6 +134,7 @@ impl Evaluation<'_> {
         }
         let Some(record) = self.view.get(self.db, &self.view.key(key))? else { return Ok(false) };
         let values = values_of(&self.view, &record, field)?;
+        self.budget.read(values.len() as u64)?;
         Ok(each(&values).any(fits))
     }
 }

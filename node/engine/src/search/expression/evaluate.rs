@@ -1,48 +1,98 @@
-//! Evaluates expressions.
+//! Evaluates expressions. Properties and literals are borrowed, and each function is charged before it is called.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use super::functions::Function;
 use super::tree::{Expression, Operator};
 use super::value::Value;
+use crate::failure::Outcome;
+use crate::search::budget::Budget;
 
 /// The row for which an expression is evaluated.
 pub(crate) trait Row {
     /// The value of a property; `Null` if the row has none of this name.
-    fn value(&self, name: &[u8]) -> Value;
+    fn value(&self, name: &[u8], budget: &mut Budget) -> Outcome<Cow<'_, Value>>;
 }
 
 impl Expression {
-    /// The value of the expression for a row.
-    pub(crate) fn evaluate(&self, row: &dyn Row) -> Value {
-        match self {
-            Self::Literal(value) => value.clone(),
-            Self::Property(name) => row.value(name),
-            Self::Not(operand) => Value::truth(!operand.evaluate(row).holds()),
-            Self::Minus(operand) => {
-                operand.evaluate(row).number().map_or(Value::Null, |number| Value::Number(-number))
-            }
-            Self::Binary(Operator::Or, operands) => {
-                Value::truth(operands.iter().any(|operand| operand.evaluate(row).holds()))
-            }
-            Self::Binary(Operator::And, operands) => {
-                Value::truth(operands.iter().all(|operand| operand.evaluate(row).holds()))
-            }
-            Self::Binary(operator, operands) => {
-                let [left, right] = operands.as_ref();
-                binary(*operator, &left.evaluate(row), &right.evaluate(row))
-            }
+    /// The value of the expression for a row. The budget holds the bytes of a value that was made.
+    pub(crate) fn evaluate<'a>(
+        &'a self,
+        row: &'a dyn Row,
+        budget: &mut Budget,
+    ) -> Outcome<Cow<'a, Value>> {
+        budget.step(1)?;
+        let before = budget.held_bytes();
+        let made = match self {
+            Self::Literal(value) => return Ok(Cow::Borrowed(value)),
+            Self::Property(name) => return row.value(name, budget),
             Self::Case(parts) => {
                 let [condition, then, otherwise] = parts.as_ref();
-                let chosen = if condition.evaluate(row).holds() { then } else { otherwise };
-                chosen.evaluate(row)
+                let chosen = if condition.holds(row, budget)? { then } else { otherwise };
+                return chosen.evaluate(row, budget);
             }
-            Self::Call(function, arguments) => {
-                let values: Vec<_> =
-                    arguments.iter().map(|argument| argument.evaluate(row)).collect();
-                (function.call)(&values)
+            Self::Not(operand) => Value::truth(!operand.holds(row, budget)?),
+            Self::Minus(operand) => {
+                let number = operand.read(row, budget)?.number();
+                number.map_or(Value::Null, |number| Value::Number(-number))
             }
-        }
+            Self::Chain(first, rest) => chain(first, rest, row, budget)?,
+            Self::Call(function, arguments) => call(function, arguments, row, budget)?,
+        };
+        budget.release_to(before + made.bytes());
+        Ok(Cow::Owned(made))
     }
+
+    /// Whether the expression holds for a row, as a condition.
+    pub(crate) fn holds(&self, row: &dyn Row, budget: &mut Budget) -> Outcome<bool> {
+        let before = budget.held_bytes();
+        let holds = self.evaluate(row, budget)?.holds();
+        budget.release_to(before);
+        Ok(holds)
+    }
+
+    /// The value for an operator or a function, which may read all of it.
+    fn read<'a>(&'a self, row: &'a dyn Row, budget: &mut Budget) -> Outcome<Cow<'a, Value>> {
+        let value = self.evaluate(row, budget)?;
+        budget.read(value.bytes())?;
+        Ok(value)
+    }
+}
+
+fn chain(
+    first: &Expression,
+    rest: &[(Operator, Expression)],
+    row: &dyn Row,
+    budget: &mut Budget,
+) -> Outcome<Value> {
+    let before = budget.held_bytes();
+    let mut left = first.read(row, budget)?;
+    for (operator, right) in rest {
+        budget.step(1)?;
+        left = Cow::Owned(match operator {
+            Operator::Or => Value::truth(left.holds() || right.holds(row, budget)?),
+            Operator::And => Value::truth(left.holds() && right.holds(row, budget)?),
+            _ => binary(*operator, &left, &*right.read(row, budget)?),
+        });
+        budget.release_to(before);
+    }
+    Ok(left.into_owned())
+}
+
+fn call(
+    function: &Function,
+    arguments: &[Expression],
+    row: &dyn Row,
+    budget: &mut Budget,
+) -> Outcome<Value> {
+    let values = arguments.iter().map(|argument| argument.read(row, budget));
+    let values = values.collect::<Outcome<Vec<_>>>()?;
+    let values: Vec<&Value> = values.iter().map(Cow::as_ref).collect();
+    let cost = (function.cost)(&values);
+    budget.hold(cost.bytes)?;
+    budget.step(cost.steps)?;
+    Ok((function.call)(&values))
 }
 
 fn binary(operator: Operator, left: &Value, right: &Value) -> Value {

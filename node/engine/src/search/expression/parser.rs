@@ -18,7 +18,7 @@ const MAX_LEN: usize = 1 << 16;
 /// How deep brackets, signs and functions may be nested.
 const MAX_DEPTH: usize = 100;
 
-/// The most operators between operands. Each is a step deeper in the tree.
+/// The most operators between operands.
 const MAX_OPERATORS: usize = 1000;
 
 /// Operators with the strength by which they bind. Longer ones stand before their beginnings.
@@ -99,13 +99,13 @@ impl Parser<'_> {
 
     /// Operands with operators between them that bind at least so strongly.
     fn binary(&mut self, least: u8) -> Result<Expression, ExpressionError> {
-        if self.depth == MAX_DEPTH {
+        if self.depth >= MAX_DEPTH {
             return Err(
                 self.error(format!("expressions may be nested {MAX_DEPTH} deep, not deeper"))
             );
         }
         self.depth += 1;
-        let mut left = self.unary()?;
+        let (first, mut rest) = (self.unary()?, Vec::new());
         while let Some((token, strength, operator)) = self.operator().filter(|row| row.1 >= least) {
             self.operators += 1;
             if self.operators > MAX_OPERATORS {
@@ -116,10 +116,10 @@ impl Parser<'_> {
             self.at += token.len();
             // Powers bind from the right: 2^3^2 is 2^9.
             let right = self.binary(strength + u8::from(operator != Operator::Power))?;
-            left = Expression::Binary(operator, Box::new([left, right]));
+            rest.push((operator, right));
         }
         self.depth -= 1;
-        Ok(left)
+        Ok(if rest.is_empty() { first } else { Expression::Chain(Box::new(first), rest) })
     }
 
     fn operator(&mut self) -> Option<(&'static str, u8, Operator)> {
@@ -138,7 +138,9 @@ impl Parser<'_> {
                 return Err(self.error("too many signs stand in a row"));
             }
         }
+        self.depth += signs.len();
         let mut operand = self.operand()?;
+        self.depth -= signs.len();
         for sign in signs.into_iter().rev() {
             operand = match (sign, operand) {
                 (b'!', operand) => Expression::Not(Box::new(operand)),

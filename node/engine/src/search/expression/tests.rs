@@ -1,5 +1,6 @@
 //! Tests of expressions as a whole.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
@@ -7,15 +8,26 @@ use std::process::Command;
 use serde_json::Value as Json;
 
 use super::*;
+use crate::failure::Outcome;
+use crate::search::budget::Budget;
 use crate::seed::Draws;
 
 /// A row of named values.
 struct Named(BTreeMap<Vec<u8>, Value>);
 
 impl Row for Named {
-    fn value(&self, name: &[u8]) -> Value {
-        self.0.get(name).cloned().unwrap_or(Value::Null)
+    fn value(&self, name: &[u8], _: &mut Budget) -> Outcome<Cow<'_, Value>> {
+        Ok(self.0.get(name).map_or(Cow::Owned(Value::Null), Cow::Borrowed))
     }
+}
+
+/// The value as it is printed. The budget must have been charged for it, and for nothing that was freed.
+fn printed(expression: &Expression, row: &Named) -> Vec<u8> {
+    let mut budget = Budget::new(false);
+    let value = expression.evaluate(row, &mut budget).unwrap();
+    let made = if let Cow::Owned(value) = &value { value.bytes() } else { 0 };
+    assert_eq!(budget.held_bytes(), made, "{expression:?}");
+    value.print()
 }
 
 fn usual() -> Named {
@@ -31,7 +43,7 @@ fn usual() -> Named {
 
 fn value(text: &str) -> String {
     let expression = parse(text.as_bytes()).unwrap_or_else(|error| panic!("{text}: {error}"));
-    String::from_utf8(expression.evaluate(&usual()).print()).unwrap()
+    String::from_utf8(printed(&expression, &usual())).unwrap()
 }
 
 #[test]
@@ -180,7 +192,7 @@ fn no_text_makes_the_parser_panic() {
         let text: String =
             (0..count).map(|_| parts[draws.below(parts.len() as u64) as usize]).collect();
         if let Ok(expression) = parse(text.as_bytes()) {
-            expression.evaluate(&usual()).print();
+            printed(&expression, &usual());
             understood += 1;
         }
     }
@@ -188,6 +200,8 @@ fn no_text_makes_the_parser_panic() {
     for part in ["(", "-", "!", "1+(", "abs(", "1^"] {
         assert!(parse(part.repeat(10_000).as_bytes()).is_err());
     }
+    let signs = format!("{}(", "!".repeat(99)).repeat(99) + "1" + &")".repeat(99);
+    assert!(parse(signs.as_bytes()).is_err(), "signs count towards the depth");
     assert_eq!(value(&format!("{}1", "1+".repeat(1000))), "1001");
     assert!(parse(format!("{}1", "1+".repeat(1001)).as_bytes()).is_err());
 }
@@ -252,7 +266,7 @@ fn expressions_have_the_values_that_redisearch_computed() {
                 continue;
             };
             let wanted = wanted.as_str().unwrap_or("(null)");
-            let found = expression.evaluate(&Named(values)).print();
+            let found = printed(&expression, &Named(values));
             let found = String::from_utf8_lossy(&found);
             if !alike(&found, wanted) {
                 wrong.push(format!("{text} is {found}, not {wanted}"));

@@ -14,8 +14,8 @@ pub(crate) enum Expression {
     Not(Box<Expression>),
     /// `-a`.
     Minus(Box<Expression>),
-    /// `a + b` and its like.
-    Binary(Operator, Box<[Expression; 2]>),
+    /// `a + b - c` and its like: each operator takes the value of all that stands before it.
+    Chain(Box<Expression>, Vec<(Operator, Expression)>),
     /// `case(condition, then, otherwise)`: only one of the two is evaluated.
     Case(Box<[Expression; 3]>),
     /// A function with its arguments, whose number was checked.
@@ -49,8 +49,9 @@ impl Expression {
             Self::Literal(_) => {}
             Self::Property(name) => visit(name),
             Self::Not(operand) | Self::Minus(operand) => operand.properties(visit),
-            Self::Binary(_, operands) => {
-                operands.iter().for_each(|operand| operand.properties(visit))
+            Self::Chain(first, rest) => {
+                first.properties(visit);
+                rest.iter().for_each(|(_, operand)| operand.properties(visit));
             }
             Self::Case(parts) => parts.iter().for_each(|part| part.properties(visit)),
             Self::Call(_, arguments) => {

@@ -1,5 +1,10 @@
 //! Values of properties and of expressions.
 
+/// The memory of a value in a row or a list, beside its bytes.
+pub(crate) const VALUE_BYTES: u64 = 96;
+/// The longest text of a number.
+const NUMBER_BYTES_MAX: u64 = 24;
+
 /// A value.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) enum Value {
@@ -40,15 +45,44 @@ impl Value {
         }
     }
 
+    /// The memory that its text or its elements take.
+    pub(crate) fn bytes(&self) -> u64 {
+        match self {
+            Self::Null | Self::Number(_) => 0,
+            Self::Text(text) => text.len() as u64,
+            Self::List(values) => values.iter().map(|value| VALUE_BYTES + value.bytes()).sum(),
+        }
+    }
+
+    /// The most bytes that it is printed as.
+    pub(crate) fn printed_bytes(&self) -> u64 {
+        match self {
+            Self::Text(text) => text.len() as u64,
+            // An element is printed shorter than it is kept.
+            other => NUMBER_BYTES_MAX + other.bytes(),
+        }
+    }
+
     /// The value as FT.AGGREGATE prints it within a text.
     pub(crate) fn print(&self) -> Vec<u8> {
+        let mut text = Vec::new();
+        self.print_to(&mut text);
+        text
+    }
+
+    /// Appends the same.
+    pub(crate) fn print_to(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Null => b"(null)".to_vec(),
-            Self::Number(number) => print_number(*number).into_bytes(),
-            Self::Text(text) => text.clone(),
+            Self::Null => out.extend_from_slice(b"(null)"),
+            Self::Number(number) => out.extend_from_slice(print_number(*number).as_bytes()),
+            Self::Text(text) => out.extend_from_slice(text),
             Self::List(values) => {
-                let values: Vec<_> = values.iter().map(Self::print).collect();
-                [b"[", values.join(&b", "[..]).as_slice(), b"]"].concat()
+                out.push(b'[');
+                for (at, value) in values.iter().enumerate() {
+                    out.extend_from_slice(if at > 0 { b", " } else { b"" });
+                    value.print_to(out);
+                }
+                out.push(b']');
             }
         }
     }

@@ -100,7 +100,11 @@ impl Gathering<'_> {
             way.filter(|(fields, _)| is_meant(fields)).map(|(_, way)| *way)
         }
         let definition = self.evaluation.definition;
+        let named = listing.returned.as_ref().map_or(0, Vec::len)
+            + listing.highlight.as_ref().map_or(0, |(fields, _)| fields.len())
+            + listing.summary.as_ref().map_or(0, |(fields, _)| fields.len());
         for (name, value) in &mut hit.properties {
+            self.evaluation.budget.step((named + definition.fields.len()) as u64)?;
             let load = listing.returned.iter().flatten().find(|load| load.name == *name);
             let path = load.map_or(&*name, |load| &load.path);
             let field =
@@ -115,6 +119,7 @@ impl Gathering<'_> {
             let summary = meant(listing.summary.as_ref(), names);
             if tags.is_some() || summary.is_some() {
                 self.evaluation.charge(text.len() as u64)?;
+                self.evaluation.budget.may_hold(Marked::most_memory_bytes(text))?;
                 let marked =
                     Marked::new(text, terms, stemmed.then_some(definition.analysis.language));
                 self.evaluation.budget.hold(marked.most_bytes(tags, summary))?;

@@ -104,7 +104,7 @@ fn documents<'a>(
     let Search { matching, form, .. } = search;
     let query = matching.query(evaluation.definition, search.query)?;
     (evaluation.slop, evaluation.in_order) = (matching.slop, matching.in_order);
-    evaluation.name_distances(&query.root);
+    evaluation.name_distances(&query.root)?;
     let is_scored = match form {
         Form::Listing(listing) => listing::is_scored(listing, &query),
         Form::Aggregation(aggregation) => aggregation.adds_scores,

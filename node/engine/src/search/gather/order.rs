@@ -20,6 +20,8 @@ use crate::search::text::case::lower_case;
 const FEW: u64 = 200;
 /// Reading the field of one document costs as much as passing over so many numbers in the index.
 const NUMBERS_A_FIELD: u64 = 64;
+/// Bytes of sort keys that are gathered before those of later documents are dropped.
+const SPARE_BYTES: u64 = 16 << 20;
 
 /// The property that SORTBY names.
 pub(super) enum SortedBy<'a> {
@@ -45,7 +47,7 @@ impl<'a> Gathering<'a> {
             .ok_or_else(|| unknown_property(&name, "SORTBY takes a field of the index"))
     }
 
-    /// The value that a document is sorted by.
+    /// The value that a document is sorted by. The budget holds its bytes.
     pub(super) fn sort_key(&mut self, number: Number, by: &SortedBy<'_>) -> Outcome<Value> {
         let field = match by {
             SortedBy::Field(field) => field,
@@ -62,8 +64,10 @@ impl<'a> Gathering<'a> {
                 parse_f64(text).map_or(Value::Null, |number| Value::Number(number + 0.0))
             }
             (_, Some(Stored::Number(number))) => Value::Number(number + 0.0),
-            (_, Some(Stored::Text(text))) if field.unnormalised => Value::Text(text.to_vec()),
-            (_, Some(Stored::Text(text))) => Value::Text(lower_case(text)),
+            (_, Some(Stored::Text(text))) => {
+                self.evaluation.budget.hold(text.len() as u64)?;
+                Value::Text(if field.unnormalised { text.to_vec() } else { lower_case(text) })
+            }
             (_, Some(Stored::Bool(value))) => Value::Text(value.to_string().into_bytes()),
             (_, Some(Stored::Other) | None) => Value::Null,
         })
@@ -84,6 +88,7 @@ impl<'a> Gathering<'a> {
             return self.by_index(found, (at, by), is_descending, most);
         }
         let mut all: Vec<(Value, Number)> = Vec::new();
+        let before = self.evaluation.budget.held_bytes();
         let keep_first = |all: &mut Vec<(Value, Number)>| {
             all.sort_unstable_by(|one, other| {
                 let by_age = if is_descending { other.1.cmp(&one.1) } else { one.1.cmp(&other.1) };
@@ -91,13 +96,18 @@ impl<'a> Gathering<'a> {
             });
             all.truncate(most);
         };
+        let mut kept_bytes = 0;
         for number in found {
             all.push((self.sort_key(number, by)?, number));
-            if all.len() > 2 * most + 1000 {
+            let bytes = self.evaluation.budget.held_bytes() - before;
+            if all.len() > 2 * most + 1000 || bytes > 2 * kept_bytes + SPARE_BYTES {
                 keep_first(&mut all);
+                kept_bytes = all.iter().map(|(key, _)| key.bytes()).sum();
+                self.evaluation.budget.release_to(before + kept_bytes);
             }
         }
         keep_first(&mut all);
+        self.evaluation.budget.release_to(before);
         Ok(all.into_iter().map(|(_, number)| number).collect())
     }
 

@@ -1,5 +1,7 @@
 //! Documents as rows of properties.
 
+use std::collections::BTreeSet;
+
 use cairn_store::Record;
 
 use super::{Gathering, Matches};
@@ -10,14 +12,12 @@ use crate::search::document::{Place, Style, show_all, shown};
 use crate::search::evaluate::FIELD_WORK;
 use crate::search::expression::Value;
 use crate::search::part::{Found, Hit};
-use crate::search::pipeline::{
-    KEY, Row, SCORE, needed, property_bytes, row_bytes, unknown_property,
-};
+use crate::search::pipeline::{KEY, Row, SCORE, needed, property_bytes, unknown_property};
 use crate::search::postings::Number;
 use crate::search::request::Aggregation;
 use crate::search::score::Scores;
 
-/// Properties that a query may name: a row finds each by going through all.
+/// Properties that a query may take from each document by name.
 const PROPERTIES_MAX: usize = 2048;
 
 fn check_count(loads: &[Load]) -> Outcome {
@@ -57,16 +57,17 @@ impl Gathering<'_> {
         keeps_numbers: bool,
     ) -> Outcome<Columns> {
         check_count(loads)?;
-        let mut named: Vec<(Vec<u8>, Origin)> = Vec::new();
+        let (mut named, mut taken) = (Vec::new(), BTreeSet::new());
         for Load { path, name } in loads {
             let distance = self.evaluation.distances.iter().position(|(other, _)| other == path);
             let origin = match (&path[..], distance) {
-                _ if named.iter().any(|(other, _)| other == name) => None,
+                _ if taken.contains(name) => None,
                 (_, Some(at)) => Some(Origin::Distance(at)),
                 (KEY, _) => Some(Origin::Key),
                 (SCORE, _) if keeps_numbers => Some(Origin::Score),
                 _ => Place::named(self.evaluation.definition, path)?.map(Origin::Place),
             };
+            taken.extend(origin.is_some().then_some(name));
             named.extend(origin.map(|origin| (name.clone(), origin)));
         }
         let style = Style { lists_matches: self.matching.lists_matches(), keeps_numbers };
@@ -99,6 +100,7 @@ impl Gathering<'_> {
             self.evaluation.charge(FIELD_WORK + 4 * columns.named.len() as u64)?;
         }
         for (name, origin) in &columns.named {
+            self.evaluation.budget.step(1)?;
             let value = match origin {
                 Origin::Key => Some(Value::Text(key.to_vec())),
                 Origin::Score => Some(Value::Null),
@@ -115,9 +117,7 @@ impl Gathering<'_> {
             }
         }
         if columns.has_all {
-            let named = row.len();
-            show_all(&view, record, columns.style, &mut row)?;
-            self.evaluation.budget.hold(row_bytes(&row[named..]))?;
+            show_all(&view, record, columns.style, &mut row, &mut self.evaluation.budget)?;
         }
         Ok(row)
     }
@@ -135,8 +135,9 @@ impl Gathering<'_> {
         loads.extend(asked.adds_scores.then(|| Load::of(SCORE)));
         loads.extend(asked.loads.iter().cloned());
         check_count(&loads)?;
+        let mut known: BTreeSet<Vec<u8>> = loads.iter().map(|load| load.name.clone()).collect();
         for name in needed(&asked.steps)? {
-            if loads.iter().any(|load| load.name == name) {
+            if !known.insert(name.clone()) {
                 continue;
             }
             if definition.field(&name).is_some() || name == KEY {

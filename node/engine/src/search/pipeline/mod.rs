@@ -2,6 +2,7 @@
 //! command has it. It does not matter where the rows come from, so those of several shards go through one pipeline.
 
 mod group;
+mod line;
 mod parse;
 mod sort;
 
@@ -10,8 +11,9 @@ use std::collections::BTreeSet;
 pub(crate) use parse::take_step;
 pub(crate) use sort::compare;
 
+use self::line::{Line, Seen, owned};
 use super::budget::Budget;
-use super::expression::{Expression, Row as Properties, Value};
+use super::expression::{Expression, VALUE_BYTES, Value};
 use crate::failure::{Failure, Outcome};
 
 /// The property that has a document's key.
@@ -20,8 +22,6 @@ pub(crate) const KEY: &[u8] = b"__key";
 pub(crate) const SCORE: &[u8] = b"__score";
 /// Rows that SORTBY leaves where the command does not say how many, as in RediSearch.
 const SORTED_ROWS: usize = 10;
-/// The memory of a property beside its bytes.
-const PROPERTY_BYTES: u64 = 96;
 
 /// Properties of a document, or of a group, in the order in which they came.
 pub(crate) type Row = Vec<(Vec<u8>, Value)>;
@@ -48,51 +48,28 @@ pub(crate) enum Step {
     Limit(usize, usize),
 }
 
-/// A row as expressions see it.
-struct Seen<'a> {
-    row: &'a Row,
-    numeric: &'a BTreeSet<Vec<u8>>,
-}
-
-impl Properties for Seen<'_> {
-    fn value(&self, name: &[u8]) -> Value {
-        property(self.row, self.numeric, name)
-    }
-}
-
-/// The value of a property, as what it stands for.
-fn property(row: &Row, numeric: &BTreeSet<Vec<u8>>, name: &[u8]) -> Value {
-    let value = row.iter().find(|(other, _)| other == name).map(|(_, value)| value);
-    match value {
-        Some(Value::Text(_)) if numeric.contains(name) => {
-            value.and_then(Value::number).map_or(Value::Null, Value::Number)
-        }
-        Some(value) => value.clone(),
-        None => Value::Null,
-    }
-}
-
-/// Gives a row a property, in the place of one of the same name.
-pub(crate) fn set(row: &mut Row, name: &[u8], value: Value) {
+/// Gives a row a number as a property, in the place of one of the same name.
+pub(crate) fn set(row: &mut Row, name: &[u8], number: f64, budget: &mut Budget) -> Outcome {
+    let value = Value::Number(number);
+    budget.read((name.len() + row.len()) as u64)?;
     match row.iter_mut().find(|(other, _)| other == name) {
         Some((_, old)) => *old = value,
-        None => row.push((name.to_vec(), value)),
+        None => {
+            budget.hold(property_bytes(name, &value))?;
+            row.push((name.to_vec(), value));
+        }
     }
+    Ok(())
 }
 
 /// The memory that a property takes.
 pub(crate) fn property_bytes(name: &[u8], value: &Value) -> u64 {
-    let bytes = match value {
-        Value::Null | Value::Number(_) => 0,
-        Value::Text(text) => text.len() as u64,
-        Value::List(values) => values.iter().map(|value| property_bytes(b"", value)).sum(),
-    };
-    PROPERTY_BYTES + name.len() as u64 + bytes
+    VALUE_BYTES + name.len() as u64 + value.bytes()
 }
 
 /// The memory that a row takes.
 pub(crate) fn row_bytes(row: &[(Vec<u8>, Value)]) -> u64 {
-    PROPERTY_BYTES + row.iter().map(|(name, value)| property_bytes(name, value)).sum::<u64>()
+    VALUE_BYTES + row.iter().map(|(name, value)| property_bytes(name, value)).sum::<u64>()
 }
 
 impl Step {
@@ -159,42 +136,49 @@ impl Rows {
     /// from `seed`.
     pub(crate) fn run(&mut self, steps: &[Step], seed: u64, budget: &mut Budget) -> Outcome<usize> {
         let Rows { numeric, rows } = self;
-        let mut total = rows.len();
+        let lines = std::mem::take(rows).into_iter().map(|row| Line::new(row, budget));
+        let mut lines = lines.collect::<Outcome<Vec<Line>>>()?;
+        let mut total = lines.len();
+        let last_cut = steps.iter().rposition(|step| matches!(step, Step::Limit(..)));
         for (at, step) in steps.iter().enumerate() {
-            budget.charge(rows.len() as u64)?;
+            budget.charge(lines.len().max(1) as u64)?;
             match step {
                 Step::Apply(expression, name) => {
-                    for row in rows.iter_mut() {
-                        let value = expression.evaluate(&Seen { row, numeric });
-                        budget.hold(property_bytes(name, &value))?;
-                        set(row, name, value);
+                    for line in &mut lines {
+                        let seen = Seen { line, numeric };
+                        let value = owned(expression.evaluate(&seen, budget)?, budget)?;
+                        line.set(name, value, budget)?;
                     }
                     numeric.remove(name);
                 }
                 Step::Filter(condition) => {
-                    rows.retain(|row| condition.evaluate(&Seen { row, numeric }).holds());
-                    total = rows.len();
+                    for line in std::mem::take(&mut lines) {
+                        if condition.holds(&Seen { line: &line, numeric }, budget)? {
+                            lines.push(line);
+                        }
+                    }
+                    total = lines.len();
                 }
                 Step::Group(by, reducers) => {
-                    *rows = group::group(rows, numeric, (by, reducers), seed, budget)?;
-                    numeric.retain(|name| by.contains(name));
-                    total = rows.len();
+                    lines = group::group(&lines, numeric, (by, reducers), seed, budget)?;
+                    *numeric = by.iter().filter_map(|name| numeric.take(name)).collect();
+                    total = lines.len();
                 }
                 Step::Sort(by, most) => {
-                    sort::sort(rows, numeric, by);
-                    let is_cut = steps[at..].iter().any(|step| matches!(step, Step::Limit(..)));
+                    sort::sort(&mut lines, numeric, by, budget)?;
                     match most {
-                        None if !is_cut => rows.truncate(SORTED_ROWS),
+                        None if last_cut.is_none_or(|cut| cut < at) => lines.truncate(SORTED_ROWS),
                         None | Some(0) => {}
-                        Some(most) => rows.truncate(*most),
+                        Some(most) => lines.truncate(*most),
                     }
                 }
                 Step::Limit(offset, count) => {
-                    rows.drain(..(*offset).min(rows.len()));
-                    rows.truncate(*count);
+                    lines.drain(..(*offset).min(lines.len()));
+                    lines.truncate(*count);
                 }
             }
         }
+        *rows = lines.into_iter().map(Line::into_row).collect();
         Ok(total)
     }
 }

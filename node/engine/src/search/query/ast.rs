@@ -2,8 +2,8 @@
 //!
 //! Everything in it is ready for use. Parameters are put in, words are in lower case and stemmed as
 //! those of documents are, tags are written as the field keeps them, and each leaf says by itself
-//! which fields it looks at. A field that the index lacks, or that holds something else, matches
-//! nothing; the query's notes say so.
+//! which fields it looks at. In dialect 1 a field that the index lacks, or that holds something
+//! else, matches nothing; the query's notes say so. The other dialects refuse it.
 
 use std::sync::Arc;
 

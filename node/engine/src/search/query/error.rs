@@ -20,6 +20,11 @@ impl QueryError {
         Self(format!("Syntax error at offset {at} near {}: {why}", quote(near)))
     }
 
+    /// The field `name` at byte `at` is not what the query needs. RediSearch's words for the fault come first.
+    pub(super) fn field(fault: &str, name: &[u8], at: usize, why: &str) -> Self {
+        Self(format!("{fault} at offset {at} near {}: {why}", quote(name)))
+    }
+
     /// The query is well written, but asks for something that there is not.
     pub(super) fn meaning(why: String) -> Self {
         Self(why)

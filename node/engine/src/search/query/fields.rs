@@ -1,10 +1,8 @@
 //! `@field:...`: what is asked of one field, or of several.
 
-use std::sync::Arc;
-
 use super::ast::{Bound, Kind, Node};
 use super::error::{QueryError, quote};
-use super::parser::{Dialect, Group, Parser};
+use super::parser::{Dialect, Group, Parser, known};
 use super::schema::FieldKind;
 use crate::search::text::words::take_word;
 
@@ -16,7 +14,7 @@ impl Parser<'_> {
         if self.in_field && !nests {
             return Err(self.reader.error("a field cannot stand inside another field's value"));
         }
-        self.reader.at += 1;
+        (self.field_at, self.reader.at) = (at, at + 1);
         let mut names = vec![self.field_name()?];
         while self.reader.eat("|") {
             self.reader.eat("@");
@@ -30,7 +28,7 @@ impl Parser<'_> {
         self.reader.skip_blanks();
         let opening = self.reader.peek();
         if !matches!(opening, Some(b'{' | b'[')) {
-            return self.in_fields(names);
+            return self.in_fields(&names);
         }
         let field = names.swap_remove(0);
         if !names.is_empty() {
@@ -52,14 +50,14 @@ impl Parser<'_> {
     }
 
     /// A part whose words are looked for in these fields.
-    fn in_fields(&mut self, names: Vec<Vec<u8>>) -> Result<Option<Node>, QueryError> {
-        for name in &names {
-            self.explain_text(name);
+    fn in_fields(&mut self, names: &[Vec<u8>]) -> Result<Option<Node>, QueryError> {
+        for name in names {
+            self.expect_kind(name, FieldKind::Text { stemmed: true })?;
         }
-        let outer = self.fields.clone();
+        let (outer, names) = (self.fields.clone(), known(names, self.request.schema));
         self.fields = Some(match &outer {
-            Some(outer) => names.into_iter().filter(|name| outer.contains(name)).collect(),
-            None => Arc::from(names),
+            Some(outer) => names.iter().filter(|name| outer.contains(name)).cloned().collect(),
+            None => names,
         });
         let was_in_field = std::mem::replace(&mut self.in_field, true);
         let at = self.reader.at;
@@ -90,7 +88,7 @@ impl Parser<'_> {
         };
         self.reader.skip_blanks();
         let value = self.number(b")|]")?;
-        self.expect_kind(field, FieldKind::Numeric);
+        self.expect_kind(field, FieldKind::Numeric)?;
         let (open, bound) = (Bound { value: f64::INFINITY, inclusive: true }, |inclusive| Bound {
             value,
             inclusive,
@@ -107,40 +105,37 @@ impl Parser<'_> {
         Ok(Some(if sign == "!=" { Node::new(Kind::Not(Box::new(range))) } else { range }))
     }
 
-    /// Notes that words are looked for in a field that has none.
-    fn explain_text(&mut self, name: &[u8]) {
-        let Some(field) = self.request.schema.field(name) else {
-            return self.explain_unknown(name);
-        };
+    /// Checks that the index has a field of this name and kind.
+    pub(super) fn expect_kind(&mut self, name: &[u8], wanted: FieldKind) -> Result<(), QueryError> {
+        let Some(field) = self.request.schema.field(name) else { return self.unknown_field(name) };
+        if field.kind.name() == wanted.name() {
+            return Ok(());
+        }
         let form = match field.kind {
-            FieldKind::Text { .. } => return,
+            FieldKind::Text { .. } => "word",
             FieldKind::Tag(_) => "{value}",
             FieldKind::Numeric => "[1 5]",
             FieldKind::Geo => "[longitude latitude 5 km]",
             FieldKind::Vector => "[VECTOR_RANGE 0.5 $vector]",
         };
-        let (name, kind) = (quote(name), field.kind.name());
-        self.explain(|| {
-            format!("`{name}` is a {kind} field and has no words: write @{name}:{form}.")
-        });
+        let (shown, kind) = (quote(name), field.kind.name());
+        let why = format!("`{shown}` is a {kind} field: write @{shown}:{form}");
+        self.wrong_field(&format!("Expected a {} field", wanted.name()), name, &why)
     }
 
-    /// Notes that the index lacks a field.
-    pub(super) fn explain_unknown(&mut self, name: &[u8]) {
-        self.explain(|| format!("The index has no field `{}`.", quote(name)));
+    /// The index lacks a field that the query names.
+    pub(super) fn unknown_field(&mut self, name: &[u8]) -> Result<(), QueryError> {
+        let why =
+            format!("The index has no field `{}`; FT.INFO lists those that it has", quote(name));
+        self.wrong_field("Unknown field", name, &why)
     }
 
-    /// Notes that a field is asked for what it does not hold.
-    pub(super) fn expect_kind(&mut self, name: &[u8], wanted: FieldKind) {
-        match self.request.schema.field(name) {
-            None => self.explain_unknown(name),
-            Some(field) if field.kind.name() != wanted.name() => {
-                let (has, wanted) = (field.kind.name(), wanted.name());
-                self.explain(|| {
-                    format!("`{}` is a {has} field, asked as if it were {wanted}.", quote(name))
-                });
-            }
-            Some(_) => {}
+    /// Such a field matches nothing in dialect 1. The others refuse it, since its negation would match everything.
+    fn wrong_field(&mut self, fault: &str, name: &[u8], why: &str) -> Result<(), QueryError> {
+        if self.request.dialect > Dialect::One {
+            return Err(QueryError::field(fault, name, self.field_at, why));
         }
+        self.explain(|| format!("{why}."));
+        Ok(())
     }
 }

@@ -331,6 +331,7 @@ impl Parser<'_> {
         self.reader = ahead;
         self.reader.skip_blanks();
         let at = self.reader.at;
+        self.field_at = at;
         self.reader.expect("@", "expected a field: ismissing(@field)")?;
         let field = self.field_name()?;
         self.reader.skip_blanks();
@@ -341,7 +342,7 @@ impl Parser<'_> {
                 return Err(QueryError::syntax(self.reader.text, at, why));
             }
             Some(_) => {}
-            None => self.explain_unknown(&field),
+            None => self.unknown_field(&field)?,
         }
         Ok(Some(Node::new(Kind::Missing { field })))
     }

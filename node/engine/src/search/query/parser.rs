@@ -1,6 +1,6 @@
 //! The parser: what all parts of the grammar share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::ast::{Kind, Node, Query};
@@ -76,7 +76,8 @@ pub(crate) fn parse(text: &[u8], request: Request<'_>) -> Result<Query, QueryErr
     let mut parser = Parser {
         reader: Reader { text, at: 0 },
         request,
-        fields: request.in_fields.map(Arc::from),
+        fields: request.in_fields.map(|names| known(names, request.schema)),
+        field_at: 0,
         in_field: false,
         depth: 0,
         parts: 0,
@@ -87,12 +88,24 @@ pub(crate) fn parse(text: &[u8], request: Request<'_>) -> Result<Query, QueryErr
     Ok(Query { root, knn, notes: parser.notes })
 }
 
+/// The names that are fields of the index, each once. Every word of a query goes through such a list.
+pub(super) fn known(names: &[Vec<u8>], schema: &dyn Schema) -> Arc<[Vec<u8>]> {
+    let mut seen = BTreeSet::new();
+    names
+        .iter()
+        .filter(|name| schema.field(name).is_some() && seen.insert(*name))
+        .cloned()
+        .collect()
+}
+
 /// A query that is being read.
 pub(super) struct Parser<'a> {
     pub(super) reader: Reader<'a>,
     pub(super) request: Request<'a>,
     /// The text fields that words at this place are looked for in; `None` stands for all.
     pub(super) fields: Option<Arc<[Vec<u8>]>>,
+    /// The offset of the `@` that was read last.
+    pub(super) field_at: usize,
     /// Whether this place is inside the brackets of `@field:(...)`.
     pub(super) in_field: bool,
     pub(super) depth: usize,

@@ -51,7 +51,7 @@ impl Parser<'_> {
             }
         };
         self.reader.at += 1;
-        self.expect_kind(&field, FieldKind::Numeric);
+        self.expect_kind(&field, FieldKind::Numeric)?;
         if is_empty(min, max) {
             self.explain(|| {
                 "No number lies in a range whose end is below its beginning.".to_owned()
@@ -79,7 +79,7 @@ impl Parser<'_> {
         } else if radius <= 0.0 || radius.is_infinite() {
             "the radius must be a number above 0"
         } else {
-            self.expect_kind(&field, FieldKind::Geo);
+            self.expect_kind(&field, FieldKind::Geo)?;
             return Ok(Kind::Geo { field, lon, lat, radius, unit });
         };
         Err(QueryError::syntax(self.reader.text, at, why))

@@ -19,7 +19,7 @@ impl Parser<'_> {
     /// The value of a field in braces.
     pub(super) fn tags(&mut self, field: Vec<u8>) -> Result<Kind, QueryError> {
         self.reader.at += 1;
-        self.expect_kind(&field, FieldKind::Tag(ANY));
+        self.expect_kind(&field, FieldKind::Tag(ANY))?;
         let found = self.request.schema.field(&field);
         let (rules, indexes_empty) = match found {
             Some(field) => match field.kind {

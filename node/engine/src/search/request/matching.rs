@@ -101,9 +101,31 @@ impl<'a> Matching<'a> {
         let mut query =
             query::parse(text, request).map_err(|error| Failure::text(format!("ERR {error}")))?;
         if !self.filters.is_empty() {
+            if request.dialect > Dialect::One {
+                self.filters.iter().try_for_each(|filter| check_field(definition, filter))?;
+            }
             let parts = std::iter::once(query.root).chain(self.filters.iter().cloned());
             query.root = Node::new(Kind::And(parts.collect()));
         }
         Ok(query)
     }
+}
+
+/// Refuses a FILTER or a GEOFILTER whose field the index lacks, or has with another type.
+fn check_field(definition: &Definition, filter: &Node) -> Outcome {
+    let (name, wanted) = match &filter.kind {
+        Kind::Range { field, .. } => (field, "NUMERIC"),
+        Kind::Geo { field, .. } => (field, "GEO"),
+        _ => return Ok(()),
+    };
+    let shown = name.escape_ascii();
+    Err(Failure::text(match definition.field(name).map(|(_, field)| field.kind.name()) {
+        Some(kind) if kind == wanted => return Ok(()),
+        Some(kind) => {
+            format!("ERR Expected a {wanted} field in a filter: `{shown}` is a {kind} field")
+        }
+        None => {
+            format!("ERR Unknown field `{shown}` in a filter: FT.INFO lists those of the index")
+        }
+    }))
 }

@@ -1,7 +1,7 @@
 //! Text that need not be UTF-8, one character at a time.
 
 /// A character, or a byte that is part of none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Character {
     /// A character of UTF-8.
     Letter(char),

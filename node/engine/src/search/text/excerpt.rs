@@ -48,6 +48,11 @@ impl<'a> Marked<'a> {
         Marked { text, words }
     }
 
+    /// The most memory that the places of a text's words take. Each word has a byte, and one that separates it.
+    pub(crate) fn most_memory_bytes(text: &[u8]) -> u64 {
+        (text.len().div_ceil(2) * size_of::<(Range<usize>, bool)>()) as u64
+    }
+
     /// The most bytes that [`Marked::show`] makes of it.
     pub(crate) fn most_bytes(&self, tags: Option<Tags<'_>>, summary: Option<Summary<'_>>) -> u64 {
         let beside = tags.map_or(0, |tags| tags.open.len() + tags.close.len())

@@ -23,11 +23,12 @@ impl Fuzzy {
         self.row.clear();
         self.row.extend(0..=self.word.len());
         for (read, character) in characters(text).enumerate() {
-            let mut diagonal = self.row[0];
-            self.row[0] = read + 1;
-            let mut least = self.row[0];
-            for (at, other) in self.word.iter().enumerate() {
-                let exchanged = diagonal + usize::from(*other != character);
+            // Beginnings whose lengths differ by more than the distance need more changes than that.
+            let first = read.saturating_sub(self.distance);
+            let mut diagonal = std::mem::replace(&mut self.row[first], read + 1);
+            let mut least = read + 1;
+            for at in first..self.word.len().min(read + 1 + self.distance) {
+                let exchanged = diagonal + usize::from(self.word[at] != character);
                 diagonal = self.row[at + 1];
                 self.row[at + 1] = exchanged.min(diagonal + 1).min(self.row[at] + 1);
                 least = least.min(self.row[at + 1]);

@@ -1,4 +1,9 @@
 //! Patterns with `?` for one character and `*` for any number of them.
+//!
+//! A text is read once. For each length of the pattern's beginnings one bit says whether that beginning fits what was
+//! read, and a character moves 64 of these bits at a time (the shift-and method of Baeza-Yates and Gonnet).
+
+use std::collections::BTreeMap;
 
 use super::characters::{Character, characters};
 
@@ -13,7 +18,58 @@ enum Place {
 /// A pattern that whole words and tags are held against. A backslash makes `?`, `*` and itself
 /// ordinary characters.
 #[derive(Clone, Debug)]
-pub(crate) struct Pattern(Vec<Place>);
+pub(crate) struct Pattern {
+    places: Vec<Place>,
+    /// The characters that a match has at least: one for each place but the stars.
+    len: usize,
+    /// Made for the first text that is long enough, so the texts bound its size.
+    masks: Option<Masks>,
+}
+
+/// Sets of states. In state `n` the first `n` places that are no stars have their characters.
+#[derive(Clone, Debug)]
+struct Masks {
+    /// The states that each character of the pattern leads into.
+    named: BTreeMap<Character, Vec<u64>>,
+    /// The states that any other character leads into.
+    others: Vec<u64>,
+    /// The states behind which a star stands. No character ends them.
+    starred: Vec<u64>,
+    /// The states that the text has reached.
+    reached: Vec<u64>,
+}
+
+impl Masks {
+    fn of(places: &[Place], len: usize) -> Masks {
+        let none = vec![0u64; len / 64 + 1];
+        let (mut named, mut others, mut starred) = (BTreeMap::new(), none.clone(), none.clone());
+        let mut state = 0;
+        for place in places {
+            state += usize::from(*place != Place::Any);
+            let mask = match place {
+                Place::Is(character) => named.entry(*character).or_insert_with(|| none.clone()),
+                Place::One => &mut others,
+                Place::Any => &mut starred,
+            };
+            mask[state / 64] |= 1 << (state % 64);
+        }
+        for mask in named.values_mut() {
+            mask.iter_mut().zip(&others).for_each(|(word, other)| *word |= other);
+        }
+        Masks { named, others, starred, reached: none }
+    }
+
+    /// Reads one character; false if no state is left.
+    fn read(&mut self, character: Character) -> bool {
+        let entered = self.named.get(&character).unwrap_or(&self.others);
+        let (mut carry, mut left) = (0, 0);
+        for ((word, entered), starred) in self.reached.iter_mut().zip(entered).zip(&self.starred) {
+            (*word, carry) = ((((*word << 1) | carry) & entered) | (*word & starred), *word >> 63);
+            left |= *word;
+        }
+        left != 0
+    }
+}
 
 impl Pattern {
     /// Reads a pattern.
@@ -34,13 +90,14 @@ impl Pattern {
                 _ => Place::Is(character),
             });
         }
-        Self(places)
+        let len = places.iter().filter(|place| **place != Place::Any).count();
+        Self { places, len, masks: None }
     }
 
     /// The prefix of every match. An ordered index has to go through only the terms that begin with it.
     pub(crate) fn beginning(&self) -> Vec<u8> {
         let mut beginning = Vec::new();
-        for place in &self.0 {
+        for place in &self.places {
             match place {
                 Place::Is(Character::Letter(letter)) => {
                     beginning.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
@@ -52,33 +109,21 @@ impl Pattern {
         beginning
     }
 
+    /// The most words of 64 bits that one character of a text moves.
+    pub(crate) fn width(&self, text: &[u8]) -> u64 {
+        if text.len() < self.len { 0 } else { self.len as u64 / 64 + 1 }
+    }
+
     /// Whether the whole of `text` fits.
-    pub(crate) fn matches(&self, text: &[u8]) -> bool {
-        let text: Vec<Character> = characters(text).collect();
-        let (mut at, mut place) = (0, 0);
-        // Where to go on if the rest does not fit: the last star takes one character more. An
-        // earlier star need not, since the last one can take whatever it would.
-        let mut again = None;
-        while at < text.len() {
-            match self.0.get(place) {
-                Some(Place::Any) => {
-                    again = Some((at, place));
-                    place += 1;
-                }
-                Some(Place::One) => (at, place) = (at + 1, place + 1),
-                Some(Place::Is(character)) if *character == text[at] => {
-                    (at, place) = (at + 1, place + 1);
-                }
-                _ => match &mut again {
-                    Some((taken, star)) => {
-                        *taken += 1;
-                        (at, place) = (*taken, *star + 1);
-                    }
-                    None => return false,
-                },
-            }
+    pub(crate) fn matches(&mut self, text: &[u8]) -> bool {
+        if text.len() < self.len {
+            return false;
         }
-        self.0[place..].iter().all(|place| *place == Place::Any)
+        let masks = self.masks.get_or_insert_with(|| Masks::of(&self.places, self.len));
+        masks.reached.fill(0);
+        masks.reached[0] = 1;
+        characters(text).all(|character| masks.read(character))
+            && (masks.reached[self.len / 64] >> (self.len % 64)) & 1 == 1
     }
 }
 
@@ -118,9 +163,28 @@ mod tests {
 
     #[test]
     fn many_stars_cost_little() {
-        let pattern = Pattern::new("*a".repeat(100).as_bytes());
+        let mut pattern = Pattern::new("*a".repeat(100).as_bytes());
         assert!(!pattern.matches("b".repeat(10_000).as_bytes()));
         assert!(pattern.matches("ab".repeat(10_000).replace("ab", "ba").as_bytes()));
+    }
+
+    #[test]
+    fn long_patterns_fit_as_short_ones_do() {
+        for len in [62, 63, 64, 65, 127, 128, 2000] {
+            let (run, text) =
+                ("a".repeat(len), format!("{}b{}", "a".repeat(2 * len), "c".repeat(70)));
+            for (pattern, wanted) in [
+                (format!("*{run}b*"), true),
+                (format!("*{run}c*"), false),
+                (format!("*{run}b"), false),
+                (format!("{run}*?{}", "c".repeat(70)), true),
+                (format!("*{}b*c", "a?".repeat(len)), true),
+                (format!("*a{}b*", "a?".repeat(len)), false),
+            ] {
+                let found = Pattern::new(pattern.as_bytes()).matches(text.as_bytes());
+                assert_eq!(found, wanted, "{pattern}");
+            }
+        }
     }
 
     #[test]

@@ -50,3 +50,75 @@ fn a_write_that_makes_a_hash_a_document_is_weighed_with_all_its_fields() {
     assert!(50_000 < grown && grown <= foreseen, "{grown} of {foreseen}");
     assert!(growth(&bench) < 10_000, "a document that stays one is weighed by what changes");
 }
+
+/// An index of one hash whose field `t` has this text, and is not indexed.
+fn with_text(text: &str) -> Bench {
+    let mut bench = Bench::new();
+    let set = format!("HSET~h~n~1~t~{text}");
+    check(&mut bench, &[("FT.CREATE~i~SCHEMA~n~NUMERIC", "+OK"), (&set, ":2")]);
+    bench
+}
+
+#[test]
+fn a_step_gives_back_what_it_has_freed() {
+    let mut bench = with_text(&"x".repeat(4 << 20));
+    let copies = "~APPLY~@t~AS~t".repeat(300);
+    let lengths = vec!["strlen(substr(@t,0,-1))"; 300].join("+");
+    let query = format!("FT.AGGREGATE~i~*~LOAD~1~t{copies}~APPLY~{lengths}~AS~t");
+    check(&mut bench, &[(&query, &format!("*2|:1|*2|$1|t|$10|{}", 300 * ((4u64 << 20) - 1)))]);
+}
+
+/// In quadratic time each of these would take billions of steps.
+// Promise: search.md#limits
+#[test]
+fn steps_take_time_in_proportion_to_their_number_and_their_texts() {
+    let mut bench = with_text(&"x".repeat(1 << 18));
+    let steps: String =
+        (1..=50_000).map(|at| format!("~APPLY~@p{}+1~AS~p{at}~SORTBY~1~@n", at - 1)).collect();
+    let names: String = (1..=50_000).map(|at| format!("~@p{at}")).collect();
+    let query =
+        format!("FT.AGGREGATE~i~*~APPLY~0~AS~p0{steps}~GROUPBY~50000{names}~GROUPBY~1~@p50000");
+    check(&mut bench, &[(&query, "*2|:1|*2|$6|p50000|$5|50000")]);
+    let others = format!("'{}'", "y".repeat(30_000));
+    let query = format!(
+        "FT.AGGREGATE~i~*~LOAD~1~t~APPLY~split(upper(@t),@t,{others})~AS~t~GROUPBY~0~REDUCE~COUNT~0~AS~c"
+    );
+    check(&mut bench, &[(&query, "*2|:1|*2|$1|c|$1|1")]);
+}
+
+// Promise: search.md#limits
+#[test]
+fn a_word_that_query_and_text_repeat_is_read_once() {
+    let mut bench = Bench::new();
+    let set = format!("HSET~h~t~{}y", "x ".repeat(50_000));
+    check(&mut bench, &[("FT.CREATE~i~SCHEMA~t~TEXT~NOSTEM", "+OK"), (&set, ":1")]);
+    let words = "x ".repeat(5000);
+    for (query, wanted) in [
+        (format!("{words}~SLOP~0"), 1),
+        (format!("y {words}~SLOP~0"), 1),
+        (format!("{words} y~SLOP~3~INORDER"), 1),
+        (format!("y {words}~SLOP~3~INORDER"), 0),
+        (format!("\"{words} y\""), 1),
+        (format!("{words} y y~SLOP~9"), 0),
+    ] {
+        let reply = run(&mut bench, &format!("FT.SEARCH~i~{query}~LIMIT~0~0~DIALECT~2"));
+        assert_eq!(reply, format!("*1|:{wanted}|"), "{}", &query[query.len() - 30..]);
+    }
+}
+
+/// A matcher that goes back to the last star takes four million steps for each of these tags.
+// Promise: search.md#limits
+#[test]
+fn a_pattern_reads_each_tag_once() {
+    let mut bench = Bench::new();
+    check(&mut bench, &[("FT.CREATE~i~SCHEMA~t~TAG", "+OK")]);
+    for number in 0..100 {
+        check(&mut bench, &[(&format!("HSET~h{number}~t~{}{number}", "a".repeat(4000)), ":1")]);
+    }
+    let query = format!("FT.SEARCH~i~@t:{{w'*{}7*'}}~LIMIT~0~0~DIALECT~2", "a?".repeat(1000));
+    check(&mut bench, &[(&query, "*1|:19")]);
+    // One long tag is too much work while others wait for the shard.
+    assert!(
+        bench.defers(&format!("FT.SEARCH i @t:{{w'{}99*'}} LIMIT 0 0 DIALECT 2", "a".repeat(4000)))
+    );
+}

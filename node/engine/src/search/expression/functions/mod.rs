@@ -17,19 +17,38 @@ pub(crate) struct Function {
     /// How many arguments it takes.
     arguments: RangeInclusive<usize>,
     /// Computes its value. The number of the arguments was checked.
-    pub(super) call: fn(&[Value]) -> Value,
+    pub(super) call: fn(&[&Value]) -> Value,
+    /// Tells what that will cost, and allocates nothing.
+    pub(super) cost: fn(&[&Value]) -> Cost,
+}
+
+/// The most that a call takes, beside reading its arguments once.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Cost {
+    /// The memory of its value.
+    pub(super) bytes: u64,
+    /// Small steps, as the budget counts them.
+    pub(super) steps: u64,
+}
+
+impl Function {
+    /// A function that makes a text or a list, or goes through one byte by byte, has to state its cost.
+    const fn costing(mut self, cost: fn(&[&Value]) -> Cost) -> Function {
+        self.cost = cost;
+        self
+    }
 }
 
 const fn function(
     name: &'static str,
     arguments: RangeInclusive<usize>,
-    call: fn(&[Value]) -> Value,
+    call: fn(&[&Value]) -> Value,
 ) -> Function {
-    Function { name, arguments, call }
+    Function { name, arguments, call, cost: |_| Cost::default() }
 }
 
 static FUNCTIONS: [Function; 33] = [
-    function("exists", 1..=1, |values| Value::truth(values[0] != Value::Null)),
+    function("exists", 1..=1, |values| Value::truth(*values[0] != Value::Null)),
     function("abs", 1..=1, |values| numbers::of_one(values, f64::abs)),
     function("ceil", 1..=1, |values| numbers::of_one(values, f64::ceil)),
     function("floor", 1..=1, |values| numbers::of_one(values, f64::floor)),
@@ -41,17 +60,18 @@ static FUNCTIONS: [Function; 33] = [
     function("min", 1..=usize::MAX, |values| numbers::best(values, f64::min)),
     function("max", 1..=usize::MAX, |values| numbers::best(values, f64::max)),
     function("to_number", 1..=1, |values| values[0].number().map_or(Value::Null, Value::Number)),
-    function("to_str", 1..=1, |values| Value::Text(values[0].print())),
-    function("lower", 1..=1, texts::lower),
-    function("upper", 1..=1, texts::upper),
+    function("to_str", 1..=1, |values| Value::Text(values[0].print()))
+        .costing(texts::cost_of_printing),
+    function("lower", 1..=1, texts::lower).costing(texts::cost_of_case),
+    function("upper", 1..=1, texts::upper).costing(texts::cost_of_case),
     function("strlen", 1..=1, texts::strlen),
-    function("substr", 3..=3, texts::substr),
+    function("substr", 3..=3, texts::substr).costing(texts::cost_of_substr),
     function("startswith", 2..=2, texts::startswith),
-    function("contains", 2..=2, texts::contains),
-    function("format", 1..=usize::MAX, texts::format),
-    function("split", 1..=3, texts::split),
-    function("timefmt", 1..=2, times::timefmt),
-    function("parsetime", 2..=2, times::parsetime),
+    function("contains", 2..=2, texts::contains).costing(texts::cost_of_contains),
+    function("format", 1..=usize::MAX, texts::format).costing(texts::cost_of_printing),
+    function("split", 1..=3, texts::split).costing(texts::cost_of_split),
+    function("timefmt", 1..=2, times::timefmt).costing(times::cost_of_timefmt),
+    function("parsetime", 2..=2, times::parsetime).costing(times::cost_of_parsetime),
     function("minute", 1..=1, |values| times::of_moment(values, |moment| moment.round(60))),
     function("hour", 1..=1, |values| times::of_moment(values, |moment| moment.round(3600))),
     function("day", 1..=1, |values| times::of_moment(values, |moment| moment.round(86_400))),

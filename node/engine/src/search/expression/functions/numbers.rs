@@ -3,15 +3,15 @@
 use super::Value;
 
 /// A function of one number. A text that is no number makes it NaN.
-pub(super) fn of_one(values: &[Value], compute: fn(f64) -> f64) -> Value {
-    match &values[0] {
+pub(super) fn of_one(values: &[&Value], compute: fn(f64) -> f64) -> Value {
+    match values[0] {
         Value::Null | Value::List(_) => Value::Null,
         value => Value::Number(value.number().map_or(f64::NAN, compute)),
     }
 }
 
 /// `pow(a, b)`, as `a^b`.
-pub(super) fn pow(values: &[Value]) -> Value {
+pub(super) fn pow(values: &[&Value]) -> Value {
     match (values[0].number(), values[1].number()) {
         (Some(base), Some(exponent)) => Value::Number(libm::pow(base, exponent)),
         _ => Value::Null,
@@ -19,6 +19,11 @@ pub(super) fn pow(values: &[Value]) -> Value {
 }
 
 /// The smallest or the greatest of the arguments that are numbers.
-pub(super) fn best(values: &[Value], better: fn(f64, f64) -> f64) -> Value {
-    values.iter().filter_map(Value::number).reduce(better).map_or(Value::Null, Value::Number)
+pub(super) fn best(values: &[&Value], better: fn(f64, f64) -> f64) -> Value {
+    values
+        .iter()
+        .copied()
+        .filter_map(Value::number)
+        .reduce(better)
+        .map_or(Value::Null, Value::Number)
 }

@@ -4,7 +4,7 @@ use super::Value;
 use crate::data::geo::Position;
 
 /// `geodistance(a, b)` in metres. Each of the two is `"longitude,latitude"` or two numbers.
-pub(super) fn distance(values: &[Value]) -> Value {
+pub(super) fn distance(values: &[&Value]) -> Value {
     let mut rest = values;
     match (place(&mut rest), place(&mut rest)) {
         (Some(one), Some(other)) if rest.is_empty() => Value::Number(one.distance_m(other)),
@@ -13,7 +13,7 @@ pub(super) fn distance(values: &[Value]) -> Value {
 }
 
 /// Takes a place from the beginning of the arguments.
-fn place(rest: &mut &[Value]) -> Option<Position> {
+fn place(rest: &mut &[&Value]) -> Option<Position> {
     let (longitude, latitude) = match rest {
         [Value::Text(text), behind @ ..] if text.contains(&b',') => {
             let (longitude, latitude) = std::str::from_utf8(text).ok()?.split_once(',')?;

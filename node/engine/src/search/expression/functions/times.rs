@@ -1,13 +1,16 @@
 //! Functions of times: seconds since 1970, in UTC.
 
 use super::super::calendar::{Moment, format, parse};
-use super::Value;
+use super::{Cost, Value};
 
 /// How `timefmt` prints a time unless told otherwise.
 const USUAL: &[u8] = b"%FT%TZ";
+/// The most that one byte of a pattern comes to: `%c` is two bytes, and has seven fields.
+const BYTES_A_PATTERN_BYTE: u64 = 16;
+const STEPS_A_PATTERN_BYTE: u64 = 16;
 
 /// A function of a moment. Before 1970 it has no value.
-pub(super) fn of_moment(values: &[Value], compute: impl FnOnce(Moment) -> i64) -> Value {
+pub(super) fn of_moment(values: &[&Value], compute: impl FnOnce(Moment) -> i64) -> Value {
     match values[0].number().and_then(Moment::at).filter(|_| values[0].number() >= Some(0.0)) {
         Some(moment) => Value::Number(compute(moment) as f64),
         None => Value::Null,
@@ -15,7 +18,7 @@ pub(super) fn of_moment(values: &[Value], compute: impl FnOnce(Moment) -> i64) -
 }
 
 /// `timefmt(time, format)`: the time as `strftime` prints it.
-pub(super) fn timefmt(values: &[Value]) -> Value {
+pub(super) fn timefmt(values: &[&Value]) -> Value {
     let pattern = match values.get(1) {
         None => USUAL,
         Some(Value::Text(pattern)) => pattern,
@@ -25,8 +28,17 @@ pub(super) fn timefmt(values: &[Value]) -> Value {
     text.filter(|text| !text.is_empty()).map_or(Value::Null, Value::Text)
 }
 
+pub(super) fn cost_of_timefmt(values: &[&Value]) -> Cost {
+    let len = values.get(1).map_or(USUAL.len() as u64, |pattern| pattern.bytes());
+    Cost { bytes: len * BYTES_A_PATTERN_BYTE, steps: len * STEPS_A_PATTERN_BYTE }
+}
+
+pub(super) fn cost_of_parsetime(values: &[&Value]) -> Cost {
+    Cost { bytes: 0, steps: values[1].bytes() }
+}
+
 /// `parsetime(text, format)`: the time that `strptime` reads.
-pub(super) fn parsetime(values: &[Value]) -> Value {
+pub(super) fn parsetime(values: &[&Value]) -> Value {
     let [Value::Text(text), Value::Text(pattern)] = values else { return Value::Null };
     parse(text, pattern).map_or(Value::Null, |seconds| Value::Number(seconds as f64))
 }

@@ -206,10 +206,6 @@ fn a_query_that_finds_nothing_says_why() {
     let rows = [
         ("", "The query is empty"),
         ("the", "nothing but stop words"),
-        ("@nosuch:hello", "no field `nosuch`"),
-        ("@nosuch:{hello}", "no field `nosuch`"),
-        ("@tag:hello", "write @tag:{value}"),
-        ("@n:{5}", "`n` is a NUMERIC field"),
         ("@tag:{a,b}", "write `|` between the tags"),
         ("@tag:{\" a\"}", "No tag has blanks"),
         ("@n:[5 1]", "No number lies"),
@@ -225,6 +221,38 @@ fn a_query_that_finds_nothing_says_why() {
     }
     for query in ["hello -world", "@tag:{a-b}", "@n:[1 5]", "2024-05-01", "a b*"] {
         assert_eq!(read(Two, query).unwrap().notes, Vec::<String>::new(), "{query}");
+    }
+}
+
+// Promise: search.md#queries
+#[test]
+fn from_dialect_2_on_a_field_must_exist_and_have_the_type() {
+    let rows = [
+        ("-@stauts:{hidden}", "Unknown field at offset 1 near stauts", "no field `stauts`"),
+        ("@nosuch:hello", "Unknown field at offset 0 near nosuch", "no field `nosuch`"),
+        ("a @t|nosuch:hello", "Unknown field at offset 2 near nosuch", "no field `nosuch`"),
+        ("@nosuch:[1 2]", "Unknown field at offset 0", "no field `nosuch`"),
+        ("@nosuch:[1 2 3 km]", "Unknown field at offset 0", "no field `nosuch`"),
+        ("@tag:hello", "Expected a TEXT field at offset 0 near tag", "write @tag:{value}"),
+        ("@n:{5}", "Expected a TAG field at offset 0 near n", "`n` is a NUMERIC field"),
+        ("~@t:[1 2]", "Expected a NUMERIC field at offset 1 near t", "write @t:word"),
+        ("@n:[1 2 3 km]", "Expected a GEO field at offset 0 near n", "write @n:[1 5]"),
+    ];
+    for (query, fault, why) in rows {
+        for dialect in [Two, Dialect::Three, Dialect::Four] {
+            let error = read(dialect, query).unwrap_err();
+            assert!(error.starts_with(fault) && error.contains(why), "{query}: {error}");
+        }
+        let notes = read(One, query).unwrap().notes;
+        assert!(notes[0].contains(why), "{query}: {notes:?}");
+    }
+    for (query, fault) in [
+        ("@nosuch!=5", "Unknown field at offset 0"),
+        ("@tag>5", "Expected a NUMERIC field at offset 0"),
+        ("-ismissing(@nosuch)", "Unknown field at offset 11"),
+    ] {
+        let error = read(Two, query).unwrap_err();
+        assert!(error.starts_with(fault), "{query}: {error}");
     }
 }
 

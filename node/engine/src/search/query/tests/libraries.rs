@@ -4,6 +4,21 @@ use super::super::Dialect::{One, Two};
 use super::super::ast::{Bound, Kind, Node, TagValue};
 use super::*;
 
+/// Reads a query to an index with the fields that the libraries define.
+fn read(dialect: Dialect, text: &str) -> Result<Query, String> {
+    let tag = FieldKind::Tag(TagRules { separator: Some(b','), case_sensitive: false });
+    let kinds: [(&str, FieldKind); 4] = [
+        ("thread_id source session_id session_tag role key user c", tag),
+        ("content prefix job _index_name", FieldKind::Text { stemmed: true }),
+        ("step age", FieldKind::Numeric),
+        ("loc", FieldKind::Geo),
+    ];
+    let fields = kinds.iter().fold(Fields::usual(), |fields, (names, kind)| {
+        names.split(' ').fold(fields, |fields, name| fields.with(name, *kind))
+    });
+    read_with(&fields, dialect, text)
+}
+
 fn tag(field: &str, value: &str) -> Node {
     let values = vec![TagValue::Exact(value.into())];
     Node::new(Kind::Tags { field: field.into(), values })

@@ -61,6 +61,11 @@ impl Fields {
 
 /// Reads a query to the usual index. The parameters `vector`, `r`, `k`, `word` and `id` are given.
 fn read(dialect: Dialect, text: &str) -> Result<Query, String> {
+    read_with(&Fields::usual(), dialect, text)
+}
+
+/// The same for an index with these fields.
+fn read_with(fields: &Fields, dialect: Dialect, text: &str) -> Result<Query, String> {
     let params = [
         ("vector", "blob"),
         ("r", "0.5"),
@@ -72,7 +77,7 @@ fn read(dialect: Dialect, text: &str) -> Result<Query, String> {
     let params = params.map(|(name, value)| (name.into(), value.into())).into();
     let request = Request {
         dialect,
-        schema: &Fields::usual(),
+        schema: fields,
         analysis: &Analysis::default(),
         params: &params,
         verbatim: false,
