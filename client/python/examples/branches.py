@@ -1,6 +1,6 @@
 """An agent that packs a bag. It fails, goes back, tries two other ways and keeps the better.
 
-Run it with the URL of a node: python branches.py redis://localhost:6379/100
+It begins by emptying the database of its URL: python branches.py redis://localhost:6379/100
 """
 
 import sys
@@ -29,6 +29,8 @@ def total(memory: cairn_kv.Client, column: int) -> int:
 
 
 with cairn_kv.connect(sys.argv[1]) as memory:
+    if memory.number == 0:
+        sys.exit("This agent empties its database. Give it one of its own: end the URL with /100.")
     memory.forget()
     memory.set("goal", f"the most useful bag of {LIMIT_KG} kg")
     memory.snapshot("start", replace=True)

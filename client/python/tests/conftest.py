@@ -97,7 +97,7 @@ def redis_server(directory: Path, *options: str) -> Iterator[str]:
     process = subprocess.Popen([*words, "--save", "", *options], stdout=subprocess.DEVNULL)
     try:
         url = f"redis://127.0.0.1:{port}"
-        until(lambda: _answers(url))
+        until(lambda: answers(url))
         yield url
     finally:
         process.terminate()
@@ -112,7 +112,7 @@ def until(holds: Callable[[], bool]) -> None:
         time.sleep(0.02)
 
 
-def _answers(url: str) -> bool:
+def answers(url: str) -> bool:
     with redis.Redis.from_url(url) as client:
         try:
             return bool(client.ping())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Iterator
 from urllib.parse import urlsplit
@@ -60,3 +61,13 @@ async def test_all_81_pass(port: int, prefix: str) -> None:
     await store.aput(("a",), "k", {"v": 1})
     assert await store.alist_namespaces() == [("a",)]
     await client.aclose()
+
+
+def test_more_writes_at_once_than_a_node_has_connections(port: int, prefix: str) -> None:
+    store = AsyncCairnStore(redis.asyncio.RedisCluster("127.0.0.1", port), prefix=prefix)
+
+    async def write() -> int:
+        await asyncio.gather(*(store.aput(("a",), str(n), {}) for n in range(120)))
+        return len(await store.asearch(("a",), limit=200))
+
+    assert [asyncio.run(write()) for _ in range(2)] == [120, 120]

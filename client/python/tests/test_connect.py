@@ -1,9 +1,10 @@
-"""URLs with passwords: what is wrong with one is said without showing it."""
+"""URLs, clients and event loops. What is wrong with a URL is said without showing it."""
 
 from __future__ import annotations
 
 import asyncio
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
@@ -12,7 +13,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from cairn_kv._connect import aconnect, connect
-from cairn_kv.langgraph import AsyncCairnSaver, CairnSaver, CairnStore
+from cairn_kv.langgraph import AsyncCairnSaver, AsyncCairnStore, CairnSaver, CairnStore
 
 from .conftest import free_port
 
@@ -58,8 +59,6 @@ def test_clients_that_do_not_fit_are_refused() -> None:
         CairnSaver(redis.asyncio.Redis())  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="without Async"):
         AsyncCairnSaver(redis.Redis())  # type: ignore[arg-type]
-    with pytest.raises(RuntimeError, match="coroutine"):
-        AsyncCairnSaver(redis.asyncio.Redis())
 
 
 async def test_a_blocking_call_is_refused_where_it_would_hang(url: str, prefix: str) -> None:
@@ -68,3 +67,51 @@ async def test_a_blocking_call_is_refused_where_it_would_hang(url: str, prefix: 
         with pytest.raises(asyncio.InvalidStateError, match="Await"):
             saver.get_tuple(config)
         assert await asyncio.to_thread(saver.get_tuple, config) is None
+
+
+@pytest.mark.parametrize(
+    "end", ["/ada", "/1/2", "/-1", "/1_0", "/1.5", "/%20", "/#5", "?db=", "/1?db=2", "?db=1&db=2"]
+)
+@pytest.mark.parametrize("open", [connect, aconnect])
+def test_a_database_that_is_no_number_is_refused(url: str, end: str, open: object) -> None:
+    with pytest.raises(ValueError, match="names no database by a number"):
+        open(url + end)  # type: ignore[operator]
+
+
+def test_a_database_is_the_one_that_was_named(url: str) -> None:
+    ends = {"": 0, "/": 0, "/7": 7, "/7/": 7, "?db=7": 7, "/7?db=7": 7, "/68719481447": 68719481447}
+    assert {end: connect(url + end).number for end in ends} == ends
+    for number in (None, "", "ada", -1, 1.5):
+        with pytest.raises(ValueError, match="has a number"):
+            connect(url).database(number)  # type: ignore[arg-type]
+
+
+def test_an_asyncio_store_is_made_before_any_loop(url: str, prefix: str) -> None:
+    client = redis.asyncio.Redis.from_url(url)
+    store, saver = AsyncCairnStore(client, prefix=prefix), AsyncCairnSaver(client, prefix=prefix)
+    store.put(("a",), "k", {"n": 0})
+
+    async def count() -> None:
+        # The loop uses the client, and then a node that is no coroutine uses the store.
+        assert await saver.aget_tuple({"configurable": {"thread_id": "t"}}) is None
+        item = await asyncio.to_thread(store.get, ("a",), "k")
+        await store.aput(("a",), "k", {"n": item.value["n"] + 1})
+        await asyncio.to_thread(asyncio.run, store.aput(("a",), "other loop", {}))
+
+    for _ in range(3):
+        asyncio.run(count())
+    assert [item.value for item in store.search(("a",))] == [{"n": 3}, {}]
+
+
+def test_threads_wait_for_a_connection(url: str, prefix: str) -> None:
+    store = CairnStore(redis.Redis.from_url(url, max_connections=1), prefix=prefix)
+    with ThreadPoolExecutor(8) as threads:
+        list(threads.map(lambda n: store.put(("a",), str(n), {}), range(24)))
+    assert len(store.search(("a",), limit=100)) == 24
+
+
+async def test_tasks_wait_for_a_connection(url: str, prefix: str) -> None:
+    async with redis.asyncio.Redis.from_url(url, max_connections=1) as client:
+        stores = [AsyncCairnStore(client, prefix=prefix) for _ in range(8)]
+        await asyncio.gather(*(one.aput(("a",), str(n), {}) for n, one in enumerate(stores)))
+        assert len(await stores[0].asearch(("a",))) == 8

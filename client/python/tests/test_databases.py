@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+import time
 from collections.abc import Iterator
 from itertools import count
+from pathlib import Path
 
 import pytest
 import redis
 
 import cairn_kv
 from cairn_kv import Difference
+from cairn_kv.langgraph import CairnSaver, CairnStore
 
 from .conftest import until
+from .test_full import DAY, said, say
+from .test_graphs import graph_with
+from .test_meaning import INDEX
 
 NUMBERS = count(100)
 
@@ -70,3 +78,36 @@ def test_rules_hold_and_are_listed(memory: cairn_kv.Client) -> None:
     assert (listed["keys"], listed["kind"]) == (1, "database")
     memory.set_rules(ttl_ms=100)
     until(lambda: memory.describe()["keys"] == 0)
+
+
+def test_a_snapshot_is_read_with_deadlines_and_by_meaning(node: str) -> None:
+    memory = cairn_kv.connect(f"{node}/{next(NUMBERS)}")
+    CairnStore(memory).put(("a",), "plain", {})
+    memory.snapshot("without an index")
+    say(graph_with("add_messages", CairnSaver(memory, ttl=DAY)), 0)
+    store = CairnStore(memory, index=INDEX, ttl=DAY)
+    store.put(("a",), "k", {"text": "tea"})
+    store.put(("a", "soon gone"), "k", {}, ttl=0.2 / 60, index=False)
+    memory.snapshot("before")
+    time.sleep(0.2)
+    store.delete(("a",), "k")
+    with memory.at("before") as before:
+        assert said(graph_with("add_messages", CairnSaver(before, ttl=DAY))) == ["human-0"]
+        old = CairnStore(before, index=INDEX, ttl=DAY)
+        assert old.get(("a",), "k").value == {"text": "tea"}
+        assert [item.key for item in old.search(("a",))] == ["k", "plain"]
+        assert old.search(("a",), query="tea")[0].score == pytest.approx(1)
+        assert old.list_namespaces() == [("a",)]
+        with pytest.raises(redis.ResponseError, match="is a snapshot"):
+            old.put(("a",), "k", {})
+    with memory.at("without an index") as first:
+        found = CairnStore(first, index=INDEX).search(("a",), query="tea")
+        assert [(item.key, item.score) for item in found] == [("plain", None)]
+
+
+def test_the_example_leaves_database_0_alone(node: str) -> None:
+    words = [sys.executable, Path(__file__).parents[1] / "examples/branches.py", node]
+    with cairn_kv.connect(node) as other:
+        other.set("precious", 1)
+        assert b"one of its own" in subprocess.run(words, capture_output=True).stderr
+        assert other.exists("precious")

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import operator
 import random
 from collections.abc import Callable, Iterator
 from typing import Annotated, Any, TypedDict
 
 import pytest
+import redis.asyncio
 from langchain_core.messages import AIMessage, AnyMessage, HumanMessage, RemoveMessage
 from langgraph.channels.delta import DeltaChannel
 from langgraph.channels.transcript import TranscriptChannel
@@ -14,9 +17,11 @@ from langgraph.checkpoint.base import BaseCheckpointSaver
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.graph import END, START, StateGraph
 from langgraph.graph.message import add_messages
+from langgraph.store.base import BaseStore
 from langgraph.types import Command, Send, interrupt
 
-from cairn_kv.langgraph import CairnSaver
+from cairn_kv._connect import aconnect
+from cairn_kv.langgraph import AsyncCairnSaver, AsyncCairnStore, CairnSaver
 
 
 @pytest.fixture
@@ -117,3 +122,27 @@ def test_interrupts_and_parallel_tasks_resume(saver: CairnSaver) -> None:
     resumed = builder.compile(checkpointer=saver).invoke(Command(resume="yes"), config)
     assert resumed == {"done": ["0", "1", "2 yes", "3"]}
     assert calls == [2]
+
+
+@pytest.mark.parametrize("own_client", [False, True])
+async def test_more_runs_and_tasks_than_a_pool_has_connections(
+    url: str, prefix: str, own_client: bool
+) -> None:
+    state = TypedDict("State", {"tasks": int, "done": Annotated[list[int], operator.add]})
+
+    async def work(item: dict[str, int], store: BaseStore) -> dict[str, list[int]]:
+        await store.aput(("work",), str(item["number"]), item)
+        return {"done": [item["number"]]}
+
+    builder = StateGraph(state).add_node("work", work)
+    builder.add_conditional_edges(
+        START, lambda state: [Send("work", {"number": n}) for n in range(state["tasks"])], ["work"]
+    )
+    async with redis.asyncio.Redis.from_url(url) if own_client else aconnect(url) as client:
+        saver = AsyncCairnSaver(client, prefix=prefix)
+        graph = builder.compile(checkpointer=saver, store=AsyncCairnStore(client, prefix=prefix))
+        tasks = [1] * 110 if own_client else [150]
+        threads = [{"configurable": {"thread_id": str(n)}} for n in range(len(tasks))]
+        await asyncio.gather(*map(graph.ainvoke, ({"tasks": n} for n in tasks), threads))
+        stored = await asyncio.gather(*map(saver.aget, threads))
+    assert [len(one["channel_values"]["done"]) for one in stored] == tasks

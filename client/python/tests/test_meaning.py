@@ -14,7 +14,7 @@ from langgraph.store.memory import InMemoryStore
 from cairn_kv.langgraph import AsyncCairnStore, CairnStore
 
 from .conftest import until
-from .test_store import FILTERS, KEYS, LABELS
+from .test_store import FILTERS, KEYS, LABELS, RICH
 
 
 def embed(texts: Sequence[str]) -> list[list[float]]:
@@ -117,3 +117,9 @@ async def test_asyncio_does_the_same(url: str, prefix: str, protocol: int) -> No
         for text in ("tea", "coffee"):
             await store.aput(("a", "b"), text, {"text": text})
         assert [item.key for item in await store.asearch(("a",), query="tea")] == ["tea", "coffee"]
+
+
+def test_dates_and_dataclasses_are_embedded_as_they_are_stored(url: str, prefix: str) -> None:
+    with CairnStore.from_conn_string(url, prefix=prefix, index=INDEX) as store:
+        store.put(("a",), "k", RICH, index=["$", "user.born"])
+        assert store.search(("a",), query="1815-12-10")[0].score == pytest.approx(1)

@@ -1,15 +1,20 @@
-"""The store, with LangGraph's store in memory as the judge."""
+"""The store, with LangGraph's stores in memory and in SQLite as the judges."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, time
+from enum import Enum, IntEnum
 from typing import Any
+from uuid import UUID
 
 import pytest
 import redis
 from langgraph.store.base import BaseStore, GetOp, PutOp, SearchOp
 from langgraph.store.memory import InMemoryStore
+from langgraph.store.sqlite import SqliteStore
 
 from cairn_kv.langgraph import AsyncCairnStore, CairnStore
 
@@ -127,3 +132,53 @@ async def test_asyncio_does_the_same(url: str, prefix: str) -> None:
         got, found = await store.abatch([GetOp(("a", "b"), "k"), SearchOp(("a",))])
         assert isinstance(found, list)
         assert got == found[0]
+
+
+class Role(Enum):
+    ADMIN = "admin"
+
+
+class Level(IntEnum):
+    HIGH = 3
+
+
+@dataclass
+class User:
+    role: Role
+    born: date
+    _cache: int = 0
+
+
+RICH = {
+    "id": UUID(int=7),
+    "at": datetime(2026, 1, 2, 3, 4, 5, 6, UTC),
+    "others": (datetime(2026, 1, 2), time(3, 4), Level.HIGH),
+    "user": User(Role.ADMIN, date(1815, 12, 10)),
+}
+
+
+def test_values_and_paths_are_those_of_the_store_in_sqlite(store: CairnStore) -> None:
+    filters: list[Any] = [
+        {"user.role": "admin"},
+        {"user.role": "guest", "user.visits.count": {"$gt": 1}},
+        {"user.born": {"$lt": "1900"}},
+        {"user.role.more": None},
+        {"user.visits.count": None},
+    ]
+
+    def answers(one: BaseStore) -> list[Any]:
+        one.put(("a",), "rich", RICH)
+        one.put(("a",), "guest", {"user": {"role": "guest", "visits": {"count": 2}}})
+        one.put(("a",), "none", {"user": "ada"})
+        found = [sorted(item.key for item in one.search(("a",), filter=f)) for f in filters]
+        return [one.get(("a",), "rich").value, *found]
+
+    with SqliteStore.from_conn_string(":memory:") as judge:
+        judge.setup()
+        assert answers(store) == answers(judge)
+    store.put(("a",), "dotted", {"user.role": "admin"})
+    for wanted, keys in [
+        ({"user.role": Role.ADMIN}, ["dotted", "rich"]),
+        ({"id": RICH["id"], "at": {"$gt": datetime(2026, 1, 1, tzinfo=UTC)}}, ["rich"]),
+    ]:
+        assert [item.key for item in store.search(("a",), filter=wanted)] == keys

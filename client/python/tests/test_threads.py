@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
-from itertools import cycle
-from typing import Any
+from typing import Any, TypedDict
 
 import pytest
 import redis
 from langchain_core.messages import AIMessage, HumanMessage
 from langgraph.checkpoint.base import empty_checkpoint
-from langgraph.checkpoint.serde.encrypted import EncryptedSerializer
+from langgraph.graph import START, StateGraph
 
 from cairn_kv.langgraph import CairnSaver
 
@@ -72,32 +70,6 @@ def test_twice_the_turns_cost_twice_the_bytes(
     text = 30 * 1500
     assert sizes[1] < 2.1 * sizes[0]
     assert sizes[1] < 4 * text
-
-
-class Cipher:
-    """A toy that gives other bytes each time, as real ones do."""
-
-    def encrypt(self, plaintext: bytes) -> tuple[str, bytes]:
-        nonce = os.urandom(16)
-        return "toy", nonce + self._mix(nonce, plaintext)
-
-    def decrypt(self, ciphername: str, ciphertext: bytes) -> bytes:
-        assert ciphername == "toy"
-        return self._mix(ciphertext[:16], ciphertext[16:])
-
-    def _mix(self, nonce: bytes, data: bytes) -> bytes:
-        return bytes(one ^ other for one, other in zip(data, cycle(nonce), strict=False))
-
-
-def test_encrypted_messages_are_stored_once(client: redis.Redis, prefix: str) -> None:
-    for turn in range(12):
-        # Each turn comes to another process.
-        saver = CairnSaver(client, prefix=prefix, serde=EncryptedSerializer(Cipher()))
-        _talk(graph_with("add_messages", saver), "t", range(turn, turn + 1))
-    stored = b"".join(client.hvals(f"{prefix}:thread:{{t}}"))
-    assert b"answer" not in stored
-    assert len(stored) < 12 * 6000
-    assert len(saver.get(_config("t"))["channel_values"]["messages"]) == 24
 
 
 @pytest.mark.parametrize("channel", CHANNELS)
@@ -223,3 +195,31 @@ def test_a_thread_has_one_deadline(client: redis.Redis, prefix: str) -> None:
 def test_a_config_without_a_thread_says_what_to_pass(saver: CairnSaver) -> None:
     with pytest.raises(ValueError, match="thread_id"):
         saver.get_tuple({"configurable": {}})
+
+
+@pytest.mark.parametrize("turns", [1, 2, 3])
+def test_pruning_keeps_a_delta_channel_that_the_last_graph_lacks(
+    saver: CairnSaver, turns: int
+) -> None:
+    graph = graph_with("delta", saver)
+    _talk(graph, "t", range(turns))
+    other = StateGraph(TypedDict("Other", {"notes": dict}))
+    other.add_node("note", lambda _: {"notes": {}}).add_edge(START, "note")
+    other.compile(checkpointer=saver).invoke({"notes": {}}, _config("t"))
+    before = graph.get_state(_config("t")).values
+    assert len(before["messages"]) == 2 * turns
+    for _ in range(2):
+        saver.prune(["t"])
+        assert graph.get_state(_config("t")).values == before
+
+
+def test_deleting_a_run_keeps_what_later_runs_replay(saver: CairnSaver) -> None:
+    graph = graph_with("delta", saver)
+    for run in ("r1", "r2"):
+        graph.invoke(
+            {"messages": [HumanMessage(run)]}, {**_config("t"), "metadata": {"run_id": run}}
+        )
+    first = next(saver.list(_config("t"), filter={"run_id": "r2", "source": "input"})).config
+    before = graph.get_state(first).values
+    saver.delete_for_runs(["r1"])
+    assert graph.get_state(first).values == before != {}

@@ -38,9 +38,15 @@ class Databases(redis.Redis):
 
     def database(self: _Self, number: int) -> _Self:
         """A client for another database of the same server, with connections of its own."""
+        # redis-py would take None or "" for database 0.
+        if not (str(number).isascii() and str(number).isdigit()):
+            raise ValueError(f"A database has a number from 0 on, got {number!r}.")
         pool = self.connection_pool
-        options = {**pool.connection_kwargs, "db": number}
-        other = type(self)(connection_pool=type(pool)(pool.connection_class, **options))
+        options = {**pool.connection_kwargs, "db": int(number)}
+        options |= {"connection_class": pool.connection_class}
+        other = type(self)(
+            connection_pool=type(pool)(max_connections=pool.max_connections, **options)
+        )
         other.auto_close_connection_pool = True
         return other
 

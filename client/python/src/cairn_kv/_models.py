@@ -32,10 +32,11 @@ T = TypeVar("T")
 Source = FilePath | bytes | Mapping[str, Any]
 
 # Replaces the catalog if it is still ARGV[1], and deletes the other keys with it.
+# They go first, because a full server refuses a script that begins with SET.
 _REPLACE = Script("""
 if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
-if ARGV[2] == '' then redis.call('DEL', KEYS[1]) else redis.call('SET', KEYS[1], ARGV[2]) end
 for i = 2, #KEYS do redis.call('DEL', KEYS[i]) end
+if ARGV[2] == '' then redis.call('DEL', KEYS[1]) else redis.call('SET', KEYS[1], ARGV[2]) end
 return 1
 """)
 

@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
+from collections.abc import AsyncGenerator
+from dataclasses import dataclass, field
 from inspect import iscoroutinefunction
+from threading import Lock
 from typing import Any, Protocol, TypeVar
+
+import redis.asyncio
 
 from ._steps import Steps, arun, run
 
 T = TypeVar("T")
+
+# More requests at once than these would only take more of the server's connections.
+_TURNS_MAX = 64
 
 
 class Runner(Protocol):
@@ -30,30 +39,100 @@ class BlockingRunner:
         return await asyncio.to_thread(run, self.client, steps)
 
 
+@dataclass
+class _Home:
+    """The event loop that a client's connections belong to."""
+
+    loop: asyncio.AbstractEventLoop
+    turns: asyncio.Semaphore
+    beginning: asyncio.Lock = field(default_factory=asyncio.Lock)
+    ending: AsyncGenerator[None, None] | None = None
+
+
 class AsyncRunner:
-    """Uses an asyncio client. Blocking callers in other threads wait for its event loop."""
+    """Uses an asyncio client, in one event loop at a time. Callers in other threads wait for it."""
 
     def __init__(self, client: Any) -> None:
         self.client = _checked(client, asyncio_wanted=True)
-        loop = _running_loop()
-        if loop is None:
-            raise RuntimeError(
-                "An asyncio saver or store belongs to the event loop that it is made in: make it "
-                "inside of a coroutine, or use the blocking class."
-            )
-        self._loop = loop
+        self._lock = Lock()
+        self._home: _Home | None = None
+        if (loop := _running_loop()) is not None:
+            self._home_for(loop)
 
     def run(self, steps: Steps[T]) -> T:
-        if _running_loop() is self._loop:
+        here, home = _running_loop(), self._home
+        loop = home.loop if home is not None and home.loop.is_running() else here
+        if loop is None:
+            return asyncio.run(self._alone(steps))
+        if loop is here:
             raise asyncio.InvalidStateError(
                 "This blocking call would wait for the event loop that it holds up. Await the "
                 "asyncio method, which has an `a` before its name (`await graph.ainvoke(...)`), or "
                 "use the blocking class."
             )
-        return asyncio.run_coroutine_threadsafe(self.arun(steps), self._loop).result()
+        return asyncio.run_coroutine_threadsafe(self.arun(steps), loop).result()
 
     async def arun(self, steps: Steps[T]) -> T:
-        return await arun(self.client, steps)
+        here = asyncio.get_running_loop()
+        home = self._home_for(here)
+        if home.loop is not here:
+            there = asyncio.run_coroutine_threadsafe(self.arun(steps), home.loop)
+            return await asyncio.wrap_future(there)
+        if home.ending is None:
+            await self._move_in(home)
+        return await arun(self.client, steps, home.turns)
+
+    async def _move_in(self, home: _Home) -> None:
+        # One task alone does this: a cluster's client has a lock that a waiter ties to its loop.
+        async with home.beginning:
+            if home.ending is None:
+                await self.client.initialize()
+                home.ending = _disconnect_in_the_end(self.client, weakref.ref(home))
+                await anext(home.ending)
+
+    def _home_for(self, loop: asyncio.AbstractEventLoop) -> _Home:
+        """The client's loop. This one takes its place if it has none that runs."""
+        with self._lock:
+            if self._home is None or not self._home.loop.is_running():
+                self._home = _Home(loop, asyncio.Semaphore(_turns(self.client)))
+            return self._home
+
+    async def _alone(self, steps: Steps[T]) -> T:
+        """Use a connection of this call's own: the client's may belong to a loop unknown here."""
+        pool = getattr(self.client, "connection_pool", None)
+        if pool is None:
+            raise RuntimeError(
+                "No event loop has used this saver or store yet, so a blocking call has none to "
+                "wait for. Await its asetup() first, or use the blocking class."
+            )
+        own = redis.asyncio.ConnectionPool(pool.connection_class, **pool.connection_kwargs)
+        async with redis.asyncio.Redis.from_pool(own) as client:
+            return await arun(client, steps, asyncio.Semaphore())
+
+
+async def _disconnect_in_the_end(
+    client: Any, home: weakref.ref[_Home]
+) -> AsyncGenerator[None, None]:
+    """Close a client's connections with their loop, so that the next loop opens new ones.
+
+    A loop that ends closes the generators that were begun in it.
+    """
+    try:
+        yield
+    finally:
+        # The generator is also closed when its runner is collected, while the client is in use.
+        if home() is not None:
+            pool = getattr(client, "connection_pool", None)
+            await (client.aclose() if pool is None else pool.disconnect())
+
+
+def _turns(client: Any) -> int:
+    """How many requests go out at once. A pool raises at its limit, and others may use it too."""
+    if (pool := getattr(client, "connection_pool", None)) is not None:
+        limit = pool.max_connections
+    else:
+        limit = client.connection_kwargs.get("max_connections") or _TURNS_MAX
+    return max(1, min(int(limit) // 4, _TURNS_MAX))
 
 
 def _running_loop() -> asyncio.AbstractEventLoop | None:

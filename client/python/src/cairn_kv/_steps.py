@@ -7,15 +7,21 @@ once for both.
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
+import time
 from collections.abc import Awaitable, Callable, Generator
 from typing import Any, Protocol, TypeVar, cast
 
-from redis.exceptions import NoScriptError
+from redis.exceptions import MaxConnectionsError, NoScriptError
 
 T = TypeVar("T")
 
 Word = bytes | str | int | float
+
+# How long a request waits for a pool whose connections are all in use, and how often it looks.
+_POOL_WAIT_S = 60
+_POOL_PAUSE_S = 0.01
 
 
 class Client(Protocol):
@@ -72,15 +78,18 @@ def ping() -> Steps[None]:
     yield Call("PING")
 
 
+def pause(seconds: float) -> Local:
+    """Wait, without holding up an event loop."""
+    return Local(lambda: time.sleep(seconds), lambda: asyncio.sleep(seconds))
+
+
 def run(client: Client, steps: Steps[T]) -> T:
     """Carry out `steps` over a blocking client."""
     try:
         request = next(steps)
         while True:
             try:
-                reply = request.do() if isinstance(request, Local) else _send(client, request)
-                if isinstance(request, Keys):
-                    reply = list(reply)
+                reply = request.do() if isinstance(request, Local) else _ask(client, request)
             except Exception as error:
                 request = steps.throw(error)
             else:
@@ -89,24 +98,48 @@ def run(client: Client, steps: Steps[T]) -> T:
         return cast(T, end.value)
 
 
-async def arun(client: Client, steps: Steps[T]) -> T:
-    """Carry out `steps` over an asyncio client."""
+async def arun(client: Client, steps: Steps[T], turns: asyncio.Semaphore) -> T:
+    """Carry out `steps` over an asyncio client. Each request takes one of `turns`."""
     try:
         request = next(steps)
         while True:
             try:
                 if isinstance(request, Local):
                     reply = await request.ado()
-                elif isinstance(request, Keys):
-                    reply = [key async for key in _send(client, request)]
                 else:
-                    reply = await cast(Awaitable[Any], _send(client, request))
+                    async with turns:
+                        reply = await _aask(client, request)
             except Exception as error:
                 request = steps.throw(error)
             else:
                 request = steps.send(reply)
     except StopIteration as end:
         return cast(T, end.value)
+
+
+def _ask(client: Client, request: Call | Keys) -> Any:
+    """Send a request. A pool without a free connection raises before anything is sent."""
+    until = time.monotonic() + _POOL_WAIT_S
+    while True:
+        try:
+            reply = _send(client, request)
+            return list(reply) if isinstance(request, Keys) else reply
+        except MaxConnectionsError:
+            if time.monotonic() > until:
+                raise
+        time.sleep(_POOL_PAUSE_S)
+
+
+async def _aask(client: Client, request: Call | Keys) -> Any:
+    until = time.monotonic() + _POOL_WAIT_S
+    while True:
+        try:
+            reply = _send(client, request)
+            return [key async for key in reply] if isinstance(request, Keys) else await reply
+        except MaxConnectionsError:
+            if time.monotonic() > until:
+                raise
+        await asyncio.sleep(_POOL_PAUSE_S)
 
 
 def _send(client: Client, request: Call | Keys) -> Any:

@@ -13,12 +13,15 @@ from langgraph.checkpoint.base import (
     get_checkpoint_id,
 )
 from langgraph.checkpoint.serde.base import SerializerProtocol
+from langgraph.checkpoint.serde.encrypted import EncryptedSerializer
 
 from .._steps import Steps
 from ._deadlines import Deadlines
+from ._encrypted import Ciphertexts, Steady
 from ._known import Memory, Version
-from ._records import Stored, fetch, pending, read
+from ._records import Stored, pending, read
 from ._thread import CHECKPOINT, Thread, exactly, field, span
+from ._torn import with_blobs, without_torn_checkpoints
 from ._values import Description, restore
 
 
@@ -37,6 +40,13 @@ class Checkpoints:
         self.prefix = prefix
         self.deadlines = deadlines
         self.memory = Memory()
+        self._ciphertexts = Ciphertexts()
+
+    def serde_of(self, serde: SerializerProtocol, thread: Thread) -> SerializerProtocol:
+        """The serializer for the values of one thread."""
+        if isinstance(serde, EncryptedSerializer):
+            return Steady(serde, self._ciphertexts, thread.data)
+        return serde
 
     def thread(self, thread_id: str) -> Thread:
         return Thread(self.prefix, str(thread_id))
@@ -64,19 +74,18 @@ class Checkpoints:
             wanted = span(namespace)
         else:
             wanted = exactly(field(CHECKPOINT, namespace, checkpoint_id))
-        found = yield from read(thread, wanted, 1, self.deadlines.on_read_ms)
-        tuples = yield from self.load(serde, thread, found)
-        return tuples[0] if tuples else None
+        while found := (yield from read(thread, wanted, 1, self.deadlines.on_read_ms)):
+            if (yield from without_torn_checkpoints(thread, found)):
+                return (yield from self.load(serde, thread, found))[0]
+            wanted = [b"(" + found[0].name, wanted[1]]
+        return None
 
     def load(
         self, serde: SerializerProtocol, thread: Thread, found: list[Stored]
     ) -> Steps[list[CheckpointTuple]]:
         """Checkpoints as LangGraph has them, with all their values."""
-        described: list[Description] = []
-        for stored in found:
-            described += stored.record.values.values()
-            described += (write.value for write in stored.writes)
-        blobs = yield from fetch(thread, described)
+        found, blobs = yield from with_blobs(thread, found, _described)
+        serde = self.serde_of(serde, thread)
         tuples = []
         values: dict[Version, Description | None] = {}
         for stored in found:
@@ -108,10 +117,15 @@ def by_version(
     }
 
 
+def _described(found: list[Stored]) -> list[Description]:
+    values = [value for stored in found for value in stored.record.values.values()]
+    return values + [write.value for stored in found for write in stored.writes()]
+
+
 def _tuple(
     serde: SerializerProtocol, thread: Thread, stored: Stored, blobs: dict[bytes, bytes]
 ) -> CheckpointTuple:
-    namespace, checkpoint_id, record, writes = stored
+    namespace, checkpoint_id, record, _ = stored
     values = {
         channel: restore(serde, description, blobs)
         for channel, description in record.values.items()
@@ -122,5 +136,5 @@ def _tuple(
         checkpoint=cast(Checkpoint, {**rest, "channel_values": values}),
         metadata=serde.loads_typed(record.metadata),
         parent_config=config_of(thread, namespace, record.parent) if record.parent else None,
-        pending_writes=pending(serde, writes, blobs),
+        pending_writes=pending(serde, stored.writes(), blobs),
     )

@@ -2,7 +2,8 @@
 
 A cipher gives other bytes each time, so nothing would ever be known by its content, and each step
 would store the whole history again. So a saver remembers how it has seen a value encrypted, and
-uses that again. The server learns nothing by this that it would not see anyway.
+uses that again within the same thread. The server sees by this which values of a thread are equal,
+as it must to store them once. It sees no such thing between two threads.
 """
 
 from __future__ import annotations
@@ -21,19 +22,18 @@ Typed = tuple[str, bytes]
 
 
 class Ciphertexts:
-    """What was encrypted or decrypted last, by the digest of what it means."""
+    """What was encrypted or decrypted last, by the digest of its thread and its meaning."""
 
     def __init__(self) -> None:
         self._found: OrderedDict[bytes, Typed] = OrderedDict()
         self._size = 0
         self._lock = Lock()
 
-    def get(self, plain: Typed) -> Typed | None:
-        return self._found.get(_digest(plain))
+    def get(self, digest: bytes) -> Typed | None:
+        return self._found.get(digest)
 
-    def remember(self, plain: Typed, encrypted: Typed) -> None:
+    def remember(self, digest: bytes, encrypted: Typed) -> None:
         with self._lock:
-            digest = _digest(plain)
             if digest in self._found:
                 self._found.move_to_end(digest)
                 return
@@ -44,19 +44,21 @@ class Ciphertexts:
 
 
 class Steady(SerializerProtocol):
-    """An `EncryptedSerializer` that gives the same bytes for the same value, while it remembers."""
+    """Gives the same bytes for the same value of one thread, while it remembers them."""
 
-    def __init__(self, serde: EncryptedSerializer, known: Ciphertexts) -> None:
+    def __init__(self, serde: EncryptedSerializer, known: Ciphertexts, thread: str) -> None:
         self._serde = serde
         self._known = known
+        self._thread = hashlib.blake2b(thread.encode(), digest_size=16).digest()
 
     def dumps_typed(self, obj: Any) -> Typed:
         plain = self._serde.serde.dumps_typed(obj)
-        if (known := self._known.get(plain)) is not None:
+        digest = self._digest(plain)
+        if (known := self._known.get(digest)) is not None:
             return known
         cipher, data = self._serde.cipher.encrypt(plain[1])
         encrypted = f"{plain[0]}+{cipher}", data
-        self._known.remember(plain, encrypted)
+        self._known.remember(digest, encrypted)
         return encrypted
 
     def loads_typed(self, data: Typed) -> Any:
@@ -64,9 +66,9 @@ class Steady(SerializerProtocol):
         if not cipher:
             return self._serde.loads_typed(data)
         plain = kind, self._serde.cipher.decrypt(cipher, data[1])
-        self._known.remember(plain, data)
+        self._known.remember(self._digest(plain), data)
         return self._serde.serde.loads_typed(plain)
 
-
-def _digest(typed: Typed) -> bytes:
-    return hashlib.blake2b(typed[0].encode() + b"\0" + typed[1], digest_size=16).digest()
+    def _digest(self, plain: Typed) -> bytes:
+        text = self._thread + plain[0].encode() + b"\0" + plain[1]
+        return hashlib.blake2b(text, digest_size=16).digest()

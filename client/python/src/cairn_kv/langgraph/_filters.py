@@ -18,7 +18,16 @@ _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
 
 def matches(value: Mapping[str, Any], filter: Mapping[str, Any]) -> bool:
     """Whether an item's value has all that `filter` asks for."""
-    return all(_matches(value.get(key), wanted) for key, wanted in filter.items())
+    return all(_matches(_at(value, key), wanted) for key, wanted in filter.items())
+
+
+def _at(value: Any, path: str) -> Any:
+    """What a value has under a key, or else at a path of keys with periods between them."""
+    if path in value or not isinstance(path, str):
+        return value.get(path)
+    for key in path.split("."):
+        value = value.get(key) if isinstance(value, dict) else None
+    return value
 
 
 def _matches(value: Any, wanted: Any) -> bool:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from langgraph.checkpoint.base import DeltaChannelHistory, PendingWrite
+from langgraph.checkpoint.base import DeltaChannelHistory
 from langgraph.checkpoint.serde.base import SerializerProtocol
 
 from .._steps import Steps
 from ._checkpoints import Place
-from ._records import Stored, Write, fetch, read
+from ._records import Stored, Write, pending, read
 from ._thread import CHECKPOINT, Thread, exactly, field, span
+from ._torn import with_blobs
 from ._values import Description, restore
 
 # Ancestors are mostly the checkpoints before, so they are read ahead.
@@ -21,40 +22,57 @@ def delta_history(
     serde: SerializerProtocol, place: Place, channels: Sequence[str]
 ) -> Steps[Mapping[str, DeltaChannelHistory]]:
     """For each channel the writes since its last stored value, oldest first, and that value."""
+    ancestors = yield from _ancestors(place, set(channels))
+
+    def described(found: list[Stored]) -> list[Description]:
+        writes, seeds = _replayed(found, channels)
+        return [write.value for some in writes.values() for write in some] + [*seeds.values()]
+
+    ancestors, blobs = yield from with_blobs(place.thread, ancestors, described)
+    writes, seeds = _replayed(ancestors, channels)
+    histories: dict[str, DeltaChannelHistory] = {}
+    for channel in channels:
+        histories[channel] = {"writes": pending(serde, writes[channel], blobs)}
+        if channel in seeds:
+            histories[channel]["seed"] = restore(serde, seeds[channel], blobs)
+    return histories
+
+
+def _ancestors(place: Place, channels: set[str]) -> Steps[list[Stored]]:
+    """A checkpoint's ancestors, newest first, until each channel has had a value."""
     thread, namespace, checkpoint_id = place
-    writes: dict[str, list[Write]] = {channel: [] for channel in channels}
-    seeds: dict[str, Description] = {}
     target = (
         exactly(field(CHECKPOINT, namespace, checkpoint_id)) if checkpoint_id else span(namespace)
     )
     found = yield from read(thread, target, 1)
     parent = found[0].record.parent if found else None
+    ancestors: list[Stored] = []
     ahead: dict[str, Stored] = {}
-    while parent is not None and len(seeds) < len(writes):
+    while parent is not None and channels:
         if parent not in ahead:
             ahead = yield from _before(thread, namespace, parent)
         if parent not in ahead:
             break
-        ancestor = ahead[parent]
-        for channel in writes.keys() - seeds.keys():
-            # An ancestor's writes came after its value, and made its child's.
-            here = [write for write in ancestor.writes if write.channel == channel]
-            writes[channel] = here + writes[channel]
-            if channel in ancestor.record.values:
-                seeds[channel] = ancestor.record.values[channel]
-        parent = ancestor.record.parent
-    described = [write.value for some in writes.values() for write in some] + [*seeds.values()]
-    blobs = yield from fetch(thread, described)
+        ancestors.append(ahead[parent])
+        channels = channels - ahead[parent].record.values.keys()
+        parent = ahead[parent].record.parent
+    return ancestors
 
-    def load(write: Write) -> PendingWrite:
-        return write.task_id, write.channel, restore(serde, write.value, blobs)
 
-    histories: dict[str, DeltaChannelHistory] = {}
-    for channel in channels:
-        histories[channel] = {"writes": [load(write) for write in writes[channel]]}
-        if channel in seeds:
-            histories[channel]["seed"] = restore(serde, seeds[channel], blobs)
-    return histories
+def _replayed(
+    ancestors: list[Stored], channels: Sequence[str]
+) -> tuple[dict[str, list[Write]], dict[str, Description]]:
+    """For each channel the writes since its last stored value, and that value."""
+    writes: dict[str, list[Write]] = {channel: [] for channel in channels}
+    seeds: dict[str, Description] = {}
+    for ancestor in reversed(ancestors):
+        for channel in writes.keys() & ancestor.record.values.keys():
+            seeds[channel], writes[channel] = ancestor.record.values[channel], []
+        # An ancestor's writes came after its value, and made its child's.
+        for write in ancestor.writes():
+            if write.channel in writes:
+                writes[write.channel].append(write)
+    return writes, seeds
 
 
 def _before(thread: Thread, namespace: str, last: str) -> Steps[dict[str, Stored]]:

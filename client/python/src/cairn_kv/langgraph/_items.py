@@ -14,9 +14,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from datetime import UTC, datetime, timedelta
+from dataclasses import fields, is_dataclass
+from datetime import UTC, date, datetime, time, timedelta
+from enum import Enum
 from typing import Any, NamedTuple
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 from .._names import glob, quote, unquote_name
 
@@ -102,10 +104,39 @@ class Stored(NamedTuple):
 def pack_value(value: Mapping[str, Any]) -> bytes:
     """A value as the server keeps it, behind the times that a script adds."""
     try:
-        text = json.dumps(dict(value), ensure_ascii=False, separators=(",", ":"))
+        text = json.dumps(dict(value), ensure_ascii=False, separators=(",", ":"), default=_simpler)
     except (TypeError, ValueError) as error:
-        raise TypeError(f"A store holds what JSON can: {error}") from error
+        raise TypeError(
+            f"A store holds what JSON can, and dates, times, UUIDs, enums and dataclasses: {error}"
+        ) from error
     return _bytes(text)
+
+
+def as_stored(value: Any) -> Any:
+    """A value as it is read back, so that filters and embeddings see what was stored."""
+    if isinstance(value, Mapping):
+        return {key: as_stored(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [as_stored(item) for item in value]
+    try:
+        simpler = _simpler(value)
+    except TypeError:
+        return value
+    return as_stored(simpler)
+
+
+def _simpler(value: Any) -> Any:
+    """What LangGraph's SQL stores write for a type that JSON lacks."""
+    if isinstance(value, Enum):
+        return value.value
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, UUID):
+        return str(value)
+    if is_dataclass(value) and not isinstance(value, type):
+        names = (field.name for field in fields(value) if not field.name.startswith("_"))
+        return {name: getattr(value, name) for name in names}
+    raise TypeError(f"{type(value).__name__} is none of these")
 
 
 def now_us() -> int:

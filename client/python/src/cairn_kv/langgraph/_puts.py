@@ -27,7 +27,7 @@ from ._records import TRIES, Record, Write, damaged, fields, pack_writes
 from ._thread import CHECKPOINT, WRITE_ID_MS, WRITES, Thread, field, script
 from ._values import Description, Encoder, blobs_of, named_by
 
-_WRITE = script("write.lua")
+_WRITE = script("whole.lua", "write.lua")
 # From then on all values are sent, whatever the parent checkpoint says of them.
 _TRIES_WITH_KNOWN = 3
 
@@ -86,7 +86,7 @@ class _Put:
 
     def attempt(self, *, use_known: bool) -> Steps[bool]:
         thread, namespace, parent_id = self.parent
-        encoder = Encoder(self.serde)
+        encoder = Encoder(self.checkpoints.serde_of(self.serde, thread))
         plan = yield from self._plan(encoder)
         if plan is None:
             return True
@@ -95,7 +95,7 @@ class _Put:
         versions = self.checkpoint["channel_versions"]
         for channel, version in versions.items():
             description = known.get((namespace, channel, version))
-            if description is None and channel in self.values:
+            if channel in self.values and (description is None or encoder.would_hide(description)):
                 description = encoder.describe(self.values[channel])
             if description is not None:
                 described[channel] = description
@@ -153,7 +153,7 @@ def put_writes(
     member = field(WRITES, namespace, checkpoint_id, task_id)
     done = False
     while not done:
-        encoder = Encoder(serde)
+        encoder = Encoder(checkpoints.serde_of(serde, thread))
         packed = [
             Write(task_id, task_path, _number(channel, at), channel, encoder.describe(value))
             for at, (channel, value) in enumerate(writes)

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import NamedTuple, TypeVar
 
 import ormsgpack
 from langgraph.checkpoint.base import PendingWrite, writes_sort_key
 from langgraph.checkpoint.serde.base import SerializerProtocol
+from redis.exceptions import OutOfMemoryError
 
 from .._steps import Call, Steps, Word
-from ._thread import Thread, parts_of, script
+from ._thread import CHECKPOINT, Thread, field, parts_of, script
 from ._values import Description, blobs_of, named_by, restore
 
 _READ = script("read.lua")
@@ -58,6 +59,21 @@ class Record(NamedTuple):
         return cls(parent, values, tuple(checkpoint), tuple(metadata))
 
 
+class Head(NamedTuple):
+    """Where a transcript forked off another one, and the seq of its last entry."""
+
+    parent_id: str | None
+    fork_seq: int
+    last_seq: int
+
+    def pack(self) -> bytes:
+        return ormsgpack.packb(tuple(self))
+
+    @classmethod
+    def unpack(cls, packed: bytes) -> Head:
+        return cls(*ormsgpack.unpackb(packed))
+
+
 class Write(NamedTuple):
     """One pending write of a task."""
 
@@ -69,12 +85,33 @@ class Write(NamedTuple):
 
 
 class Stored(NamedTuple):
-    """A checkpoint as it was found, with its pending writes in the order of `writes_sort_key`."""
+    """A checkpoint as it was found, with what each of its tasks wrote, in the order of arrival."""
 
     namespace: str
     checkpoint_id: str
     record: Record
-    writes: list[Write]
+    tasks: list[list[Write]]
+
+    @property
+    def name(self) -> bytes:
+        return field(CHECKPOINT, self.namespace, self.checkpoint_id)
+
+    def writes(self) -> list[Write]:
+        """The pending writes that count, in the order of `writes_sort_key`.
+
+        A task may have been executed again, and have written again. Its first result stays then,
+        but of errors, interrupts and the like the last one counts, as in LangGraph's own savers.
+        """
+        found: dict[tuple[str, int], Write] = {}
+        for write in (write for writes in self.tasks for write in writes):
+            if write.number < 0:
+                found[write.task_id, write.number] = write
+            else:
+                found.setdefault((write.task_id, write.number), write)
+        return sorted(
+            found.values(),
+            key=lambda write: writes_sort_key(write.task_path, write.task_id, write.number),
+        )
 
 
 def pack_writes(writes: Iterable[Write]) -> bytes:
@@ -83,48 +120,49 @@ def pack_writes(writes: Iterable[Write]) -> bytes:
     return b"".join(len(write).to_bytes(4, "big") + write for write in packed)
 
 
-def unpack_writes(packed: Iterable[bytes]) -> list[Write]:
-    """The writes that count. A task may have been executed again, and have written again.
-
-    Its first result stays then, but of errors, interrupts and the like the last one counts, as in
-    LangGraph's own savers.
-    """
-    found: dict[tuple[str, int], Write] = {}
-    for write in (write for writes in packed for write in _unpack_all(writes)):
-        if write.number < 0:
-            found[write.task_id, write.number] = write
-        else:
-            found.setdefault((write.task_id, write.number), write)
-    return sorted(
-        found.values(),
-        key=lambda write: writes_sort_key(write.task_path, write.task_id, write.number),
-    )
-
-
-def _unpack_all(packed: bytes) -> Iterator[Write]:
-    at = 0
+def unpack_writes(packed: bytes) -> list[Write]:
+    """All that one task has appended."""
+    writes, at = [], 0
     while at < len(packed):
         end = at + 4 + int.from_bytes(packed[at : at + 4], "big")
-        yield Write(*ormsgpack.unpackb(packed[at + 4 : end]))
+        writes.append(Write(*ormsgpack.unpackb(packed[at + 4 : end])))
         at = end
+    return writes
 
 
 def read(thread: Thread, ranges: list[Word], limit: int, ttl_ms: int = 0) -> Steps[list[Stored]]:
     """Up to `limit` checkpoints of each range, newest first."""
-    found = yield from _READ.call([thread.data, thread.index], [ttl_ms, limit, *ranges])
+    keys = [thread.data, thread.index]
+    try:
+        found = yield from _READ.call(keys, [ttl_ms, limit, *ranges])
+    except OutOfMemoryError:
+        # A full Cairn may refuse the script as a whole, for its new deadline.
+        found = yield from _READ.call(keys, [0, limit, *ranges])
     stored = []
-    for member, record, writes in found:
+    for member, record, packed in found:
         namespace, checkpoint_id = parts_of(member)
-        stored.append(
-            Stored(namespace, checkpoint_id, Record.unpack(record), unpack_writes(writes))
-        )
+        tasks = [unpack_writes(writes) for writes in packed]
+        stored.append(Stored(namespace, checkpoint_id, Record.unpack(record), tasks))
     return stored
 
 
 def fetch(thread: Thread, descriptions: Iterable[Description]) -> Steps[dict[bytes, bytes]]:
     """The blobs that `restore` needs for these descriptions."""
-    blobs = yield from _blobs(thread, {name for one in descriptions for name in blobs_of(one)})
-    return blobs | (yield from _blobs(thread, named_by(blobs) - blobs.keys()))
+    blobs, missing = yield from look_for(thread, descriptions)
+    if missing:
+        raise SweptError
+    return blobs
+
+
+def look_for(
+    thread: Thread, descriptions: Iterable[Description]
+) -> Steps[tuple[dict[bytes, bytes], set[bytes]]]:
+    """The blobs of these descriptions that are there, and the names of the others."""
+    named = {name for one in descriptions for name in blobs_of(one)}
+    blobs = yield from present(thread, named)
+    inner = named_by(blobs) - named
+    blobs |= yield from present(thread, inner)
+    return blobs, (named | inner) - blobs.keys()
 
 
 def fields(thread: Thread, names: list[bytes]) -> Steps[list[bytes | None]]:
@@ -135,13 +173,11 @@ def fields(thread: Thread, names: list[bytes]) -> Steps[list[bytes | None]]:
     return found
 
 
-def _blobs(thread: Thread, names: set[bytes]) -> Steps[dict[bytes, bytes]]:
+def present(thread: Thread, names: Iterable[bytes]) -> Steps[dict[bytes, bytes]]:
+    """Those of these fields that are there."""
     wanted = list(names)
     found = yield from fields(thread, wanted)
-    blobs = {name: blob for name, blob in zip(wanted, found, strict=True) if blob is not None}
-    if len(blobs) < len(wanted):
-        raise SweptError
-    return blobs
+    return {name: value for name, value in zip(wanted, found, strict=True) if value is not None}
 
 
 def pending(

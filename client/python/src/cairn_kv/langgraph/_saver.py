@@ -19,7 +19,6 @@ from langgraph.checkpoint.base import (
     DeltaChannelHistory,
 )
 from langgraph.checkpoint.serde.base import SerializerProtocol
-from langgraph.checkpoint.serde.encrypted import EncryptedSerializer
 from langgraph.checkpoint.serde.types import _Transcript, _TranscriptRef
 from langgraph.store.base import TTLConfig
 
@@ -31,7 +30,6 @@ from . import _threads as threads
 from . import _transcripts as transcripts
 from ._checkpoints import Checkpoints
 from ._deadlines import Deadlines
-from ._encrypted import Ciphertexts, Steady
 from ._history import delta_history
 from ._records import steadily
 
@@ -49,14 +47,6 @@ class _Saver(BaseCheckpointSaver[str]):
         super().__init__(serde=serde)
         self._runner = runner
         self._checkpoints = Checkpoints(prefix, Deadlines.of(ttl))
-        self._ciphertexts = Ciphertexts()
-
-    @property
-    def _serde(self) -> SerializerProtocol:
-        """The serializer, which `with_allowlist` may have changed."""
-        if isinstance(self.serde, EncryptedSerializer):
-            return Steady(self.serde, self._ciphertexts)
-        return self.serde
 
     def get_next_version(self, current: str | None, channel: None) -> str:
         """The version after `current`. Two branches of a thread never get the same one."""
@@ -114,7 +104,7 @@ class _Saver(BaseCheckpointSaver[str]):
     ) -> RunnableConfig:
         """Store a checkpoint. All of it is there, or nothing."""
         return self._runner.run(
-            puts.put(self._checkpoints, self._serde, config, checkpoint, metadata, new_versions)
+            puts.put(self._checkpoints, self.serde, config, checkpoint, metadata, new_versions)
         )
 
     async def aput(
@@ -126,7 +116,7 @@ class _Saver(BaseCheckpointSaver[str]):
     ) -> RunnableConfig:
         """Store a checkpoint. All of it is there, or nothing."""
         return await self._runner.arun(
-            puts.put(self._checkpoints, self._serde, config, checkpoint, metadata, new_versions)
+            puts.put(self._checkpoints, self.serde, config, checkpoint, metadata, new_versions)
         )
 
     def put_writes(
@@ -138,7 +128,7 @@ class _Saver(BaseCheckpointSaver[str]):
     ) -> None:
         """Store what a task wrote, before the next checkpoint has it."""
         self._runner.run(
-            puts.put_writes(self._checkpoints, self._serde, config, writes, task_id, task_path)
+            puts.put_writes(self._checkpoints, self.serde, config, writes, task_id, task_path)
         )
 
     async def aput_writes(
@@ -150,7 +140,7 @@ class _Saver(BaseCheckpointSaver[str]):
     ) -> None:
         """Store what a task wrote, before the next checkpoint has it."""
         await self._runner.arun(
-            puts.put_writes(self._checkpoints, self._serde, config, writes, task_id, task_path)
+            puts.put_writes(self._checkpoints, self.serde, config, writes, task_id, task_path)
         )
 
     def delete_thread(self, thread_id: str) -> None:
@@ -163,11 +153,11 @@ class _Saver(BaseCheckpointSaver[str]):
 
     def delete_for_runs(self, run_ids: Sequence[str]) -> None:
         """Delete the checkpoints of some runs. This reads all threads."""
-        self._runner.run(threads.delete_for_runs(self._checkpoints, self._serde, run_ids))
+        self._runner.run(threads.delete_for_runs(self._checkpoints, self.serde, run_ids))
 
     async def adelete_for_runs(self, run_ids: Sequence[str]) -> None:
         """Delete the checkpoints of some runs. This reads all threads."""
-        await self._runner.arun(threads.delete_for_runs(self._checkpoints, self._serde, run_ids))
+        await self._runner.arun(threads.delete_for_runs(self._checkpoints, self.serde, run_ids))
 
     def copy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
         """Copy a thread to a new `thread_id`."""
@@ -179,11 +169,11 @@ class _Saver(BaseCheckpointSaver[str]):
 
     def prune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
         """Leave the latest checkpoint of each namespace, or with `"delete"` nothing."""
-        self._runner.run(threads.prune(self._checkpoints, self._serde, thread_ids, strategy))
+        self._runner.run(threads.prune(self._checkpoints, self.serde, thread_ids, strategy))
 
     async def aprune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
         """Leave the latest checkpoint of each namespace, or with `"delete"` nothing."""
-        await self._runner.arun(threads.prune(self._checkpoints, self._serde, thread_ids, strategy))
+        await self._runner.arun(threads.prune(self._checkpoints, self.serde, thread_ids, strategy))
 
     def get_transcript(self, *, config: RunnableConfig, ref: _TranscriptRef) -> _Transcript:
         """The entries of a transcript up to `ref.head`."""
@@ -206,7 +196,7 @@ class _Saver(BaseCheckpointSaver[str]):
         return await self._runner.arun(self._history(config, channels))
 
     def _get(self, config: RunnableConfig) -> Steps[CheckpointTuple | None]:
-        return steadily(lambda: self._checkpoints.get(self._serde, config))
+        return steadily(lambda: self._checkpoints.get(self.serde, config))
 
     def _pages(
         self,
@@ -215,18 +205,20 @@ class _Saver(BaseCheckpointSaver[str]):
         before: RunnableConfig | None,
         limit: int | None,
     ) -> Iterator[Steps[Sequence[CheckpointTuple]]]:
-        listing = threads.Listing(self._checkpoints, self._serde, config, filter, before, limit)
+        listing = threads.Listing(self._checkpoints, self.serde, config, filter, before, limit)
         return listing.pages()
 
     def _transcript(self, config: RunnableConfig, ref: _TranscriptRef) -> Steps[_Transcript]:
         thread, namespace, _ = self._checkpoints.place(config)
-        return steadily(lambda: transcripts.read(thread, self._serde, namespace, ref))
+        serde = self._checkpoints.serde_of(self.serde, thread)
+        return steadily(lambda: transcripts.read(thread, serde, namespace, ref))
 
     def _history(
         self, config: RunnableConfig, channels: Sequence[str]
     ) -> Steps[Mapping[str, DeltaChannelHistory]]:
         place = self._checkpoints.place(config)
-        return steadily(lambda: delta_history(self._serde, place, channels))
+        serde = self._checkpoints.serde_of(self.serde, place.thread)
+        return steadily(lambda: delta_history(serde, place, channels))
 
 
 class CairnSaver(_Saver):
@@ -281,7 +273,7 @@ class AsyncCairnSaver(_Saver):
         graph = builder.compile(checkpointer=checkpointer)
     ```
 
-    It is made where its event loop runs. Other threads may call its blocking methods.
+    It may be made before its event loop runs. Other threads may call its blocking methods.
 
     Args:
         client: A `redis.asyncio.Redis` or `redis.asyncio.RedisCluster`.

@@ -91,7 +91,7 @@ class CairnStore(_Store):
 class AsyncCairnStore(_Store):
     """`CairnStore` over an asyncio client.
 
-    It is made where its event loop runs. Other threads may call its blocking methods.
+    It may be made before its event loop runs. Other threads may call its blocking methods.
 
     Args:
         client: A `redis.asyncio.Redis` or `redis.asyncio.RedisCluster`.

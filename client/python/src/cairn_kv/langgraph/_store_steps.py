@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator
+from contextlib import suppress
 from itertools import islice
 
 from langgraph.store.base import (
@@ -16,6 +17,7 @@ from langgraph.store.base import (
     SearchOp,
     validate_op_namespace,
 )
+from redis.exceptions import OutOfMemoryError
 
 from .._steps import Call, Keys, Steps, Word
 from ._deadlines import to_ms
@@ -25,6 +27,7 @@ from ._items import (
     Root,
     Stored,
     all_roots,
+    as_stored,
     label_of,
     name_of,
     now_us,
@@ -35,7 +38,7 @@ from ._items import (
 from ._thread import WRITE_ID_MS, script
 from ._vectors import Vectors
 
-_WRITE = script("store.lua")
+_WRITE = script("whole.lua", "store.lua")
 _TOUCH = script("touch.lua")
 _NAMES = script("names.lua")
 _PAGE = 100
@@ -113,6 +116,7 @@ def _get(prefix: str, op: GetOp) -> Steps[Item | None]:
 def _search(prefix: str, vectors: Vectors | None, op: SearchOp) -> Steps[list[SearchItem]]:
     if op.limit < 0 or op.offset < 0:
         raise ValueError(f"limit and offset are 0 or more, got {op.limit} and {op.offset}")
+    op = op._replace(filter=as_stored(op.filter))
     if not op.query:
         return (yield from _list(prefix, op))
     if vectors is None:
@@ -202,10 +206,11 @@ def _items(root: Root, names: list[bytes]) -> Steps[list[tuple[bytes, Stored]]]:
 
 def _touch(root: Root, items: list[tuple[bytes, Stored]]) -> Steps[None]:
     """Have items with a TTL live on from now."""
-    mortal = [(name, stored.ttl_ms) for name, stored in items if stored.ttl_ms]
-    if mortal:
-        keys = [root.deadlines, *(key for name, _ in mortal for key in root.keys(name))]
-        yield from _TOUCH.call(keys, [word for pair in mortal for word in pair])
+    if mortal := [name for name, stored in items if stored.ttl_ms]:
+        keys = [root.deadlines, *(key for name in mortal for key in root.keys(name))]
+        # A full Cairn may refuse the script as a whole.
+        with suppress(OutOfMemoryError):
+            yield from _TOUCH.call(keys, [*mortal])
 
 
 def _list_namespaces(prefix: str, op: ListNamespacesOp) -> Steps[list[Namespace]]:

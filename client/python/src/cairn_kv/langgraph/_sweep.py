@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 import ormsgpack
 
 from .._steps import Call, Steps, Word
-from ._records import TRIES, Record, SweptError, fields, unpack_writes
+from ._records import TRIES, Head, Record, fields, present, unpack_writes
 from ._thread import CHECKPOINT, ENTRY, TRANSCRIPT, WRITES, Thread, field, parts_of, script
-from ._transcripts import Head
+from ._torn import whole_checkpoints
 from ._values import NAMES, VALUE, Description, blobs_of, named_by, transcript_of
 
 _SWEEP = script("sweep.lua")
@@ -24,9 +24,9 @@ class Contents(NamedTuple):
     """All that a thread has, but for its blobs."""
 
     revision: bytes
+    members: list[bytes]
+    # The index may name further checkpoints, whose writes were torn.
     checkpoints: dict[Id, Record]
-    # The members of the index that have a checkpoint's pending writes.
-    tasks: dict[Id, list[bytes]]
 
 
 def sweep(thread: Thread, choose: Callable[[dict[Id, Record]], set[Id]]) -> Steps[None]:
@@ -37,16 +37,16 @@ def sweep(thread: Thread, choose: Callable[[dict[Id, Record]], set[Id]]) -> Step
     """
     for _ in range(TRIES):
         contents = yield from _contents(thread)
-        if contents is None:
+        if not contents.members:
             return
         kept = choose(contents.checkpoints)
-        try:
-            needed = yield from _needed(thread, contents, kept)
-        except SweptError:
-            continue
-        present = yield Call("HKEYS", thread.data)
-        gone = [name for name in present if name not in needed]
-        if (yield from _remove(thread, contents, kept, gone)):
+        # Tasks may write before their checkpoint is stored, so only those of a removed one go.
+        removed = {_id(name) for name in contents.members if name.startswith(CHECKPOINT)} - kept
+        members = [name for name in contents.members if _id(name) not in removed]
+        needed = yield from _needed(thread, members, {id: contents.checkpoints[id] for id in kept})
+        gone = [name for name in (yield Call("HKEYS", thread.data)) if name not in needed]
+        unlisted = [name for name in contents.members if name not in needed]
+        if (yield from _remove(thread, contents.revision, unlisted, gone)):
             return
     raise RuntimeError(
         f"Thread {thread.thread_id!r} is written to all the time, so it could not be pruned: try "
@@ -54,52 +54,30 @@ def sweep(thread: Thread, choose: Callable[[dict[Id, Record]], set[Id]]) -> Step
     )
 
 
-def _contents(thread: Thread) -> Steps[Contents | None]:
+def _contents(thread: Thread) -> Steps[Contents]:
     [revision] = yield from fields(thread, [b"revision"])
-    if revision is None:
-        return None
     members: list[bytes] = yield Call("ZRANGE", thread.index, 0, -1)
-    names = [member for member in members if member.startswith(CHECKPOINT)]
-    records = yield from fields(thread, names)
-    checkpoints = {
-        _id(name): Record.unpack(packed)
-        for name, packed in zip(names, records, strict=True)
-        if packed is not None
-    }
-    tasks: dict[Id, list[bytes]] = {}
-    for member in members:
-        if member.startswith(WRITES):
-            tasks.setdefault(_id(member), []).append(member)
-    return Contents(revision, checkpoints, tasks)
+    packed = yield from present(thread, (name for name in members if name.startswith(CHECKPOINT)))
+    records = {_id(name): Record.unpack(record) for name, record in packed.items()}
+    whole = yield from whole_checkpoints(thread, {id: (id[0], records[id]) for id in records})
+    return Contents(revision or b"", members, {id: records[id] for id in whole})
 
 
-def _needed(thread: Thread, contents: Contents, kept: set[Id]) -> Steps[set[bytes]]:
-    """The fields that stay when these checkpoints do."""
-    needed = {b"revision"}
-    # Tasks may write before the checkpoint that they belong to is stored.
-    tasks = [
-        task
-        for id, tasks in contents.tasks.items()
-        if id in kept or id not in contents.checkpoints
-        for task in tasks
-    ]
-    packed = yield from fields(thread, tasks)
-    needed.update(tasks, (field(CHECKPOINT, *id) for id in kept))
-    described = [write.value for write in unpack_writes(one for one in packed if one is not None)]
+def _needed(thread: Thread, members: list[bytes], kept: dict[Id, Record]) -> Steps[set[bytes]]:
+    """The fields that stay when these members of the index do. A missing field needs no others."""
+    needed = {b"revision", *members}
+    tasks = yield from present(thread, (name for name in members if name.startswith(WRITES)))
+    described = [write.value for packed in tasks.values() for write in unpack_writes(packed)]
     transcripts: set[Id] = set()
-    for namespace, checkpoint_id in kept:
-        for description in contents.checkpoints[namespace, checkpoint_id].values.values():
+    for (namespace, _), record in kept.items():
+        for description in record.values.values():
             described.append(description)
             if (ref := transcript_of(description)) is not None:
                 transcripts.add((namespace, ref.transcript_id))
     described += yield from _entries(thread, transcripts, needed)
     names = {name for one in described for name in blobs_of(one)}
-    lists = [name for name in names if name.startswith(NAMES)]
-    payloads = yield from fields(thread, lists)
-    if None in payloads:
-        raise SweptError
-    inner = named_by({name: payload or b"" for name, payload in zip(lists, payloads, strict=True)})
-    return needed | names | inner
+    lists = yield from present(thread, (name for name in names if name.startswith(NAMES)))
+    return needed | names | named_by(lists)
 
 
 def _entries(thread: Thread, transcripts: set[Id], needed: set[bytes]) -> Steps[list[Description]]:
@@ -112,7 +90,7 @@ def _entries(thread: Thread, transcripts: set[Id], needed: set[bytes]) -> Steps[
         name = field(TRANSCRIPT, *id)
         [packed] = yield from fields(thread, [name])
         if packed is None:
-            raise SweptError
+            continue
         head = Head.unpack(packed)
         seqs = range(head.fork_seq + 1, head.last_seq + 1)
         names = [field(ENTRY, namespace, transcript_id, seq) for seq in seqs]
@@ -124,22 +102,21 @@ def _entries(thread: Thread, transcripts: set[Id], needed: set[bytes]) -> Steps[
     return described
 
 
-def _remove(thread: Thread, contents: Contents, kept: set[Id], gone: list[bytes]) -> Steps[bool]:
-    """Remove some fields, a part at a time.
+def _remove(
+    thread: Thread, revision: bytes, members: list[bytes], gone: list[bytes]
+) -> Steps[bool]:
+    """Remove some members of the index and some fields, a part at a time.
 
     What names others goes before them, so that no part leaves a name of nothing.
     """
-    removed = contents.checkpoints.keys() - kept
-    members = [field(CHECKPOINT, *id) for id in removed]
-    members += [task for id in removed for task in contents.tasks.get(id, [])]
-    gone.sort(key=lambda name: (name.startswith(VALUE), name.startswith(NAMES)))
-    revision = contents.revision
-    for at in range(0, len(gone), _AT_ONCE):
-        words: list[Word] = [revision, len(members), *members, *gone[at : at + _AT_ONCE]]
-        revision = yield from _SWEEP.call([thread.data, thread.index], words)
-        if not revision:
+    gone.sort(
+        key=lambda name: (name.startswith(VALUE), name.startswith(NAMES), name[:1] != CHECKPOINT)
+    )
+    while members or gone:
+        words: list[Word] = [revision, len(members), *members, *gone[:_AT_ONCE]]
+        if not (yield from _SWEEP.call([thread.data, thread.index], words)):
             return False
-        members = []
+        members, gone = [], gone[_AT_ONCE:]
     return True
 
 
@@ -151,18 +128,21 @@ def keep_latest(checkpoints: dict[Id, Record]) -> set[Id]:
     return set(latest.items())
 
 
-def with_ancestors(checkpoints: dict[Id, Record], id: Id, channels: Iterable[str]) -> set[Id]:
-    """A checkpoint with the ancestors that some delta channels are replayed from."""
-    kept = {id}
-    open_channels = set(channels) - checkpoints[id].values.keys()
-    namespace, _ = id
-    parent = checkpoints[id].parent
-    while open_channels and parent is not None and (namespace, parent) in checkpoints:
-        kept.add((namespace, parent))
-        record = checkpoints[namespace, parent]
-        open_channels -= record.values.keys()
-        parent = record.parent
-    return kept
+def with_ancestors(
+    checkpoints: dict[Id, Record], channels: Mapping[Id, Collection[str]]
+) -> set[Id]:
+    """Some checkpoints, with the ancestors that the delta channels of each are replayed from."""
+    seen: set[tuple[Id, str]] = set()
+    for start, names in channels.items():
+        for channel in names:
+            id = start
+            while id in checkpoints and (id, channel) not in seen:
+                seen.add((id, channel))
+                record = checkpoints[id]
+                if channel in record.values or record.parent is None:
+                    break
+                id = id[0], record.parent
+    return {*channels, *(id for id, _ in seen)}
 
 
 def _id(member: bytes) -> Id:

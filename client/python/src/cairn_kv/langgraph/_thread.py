@@ -35,8 +35,10 @@ WRITE_ID_MS = 300_000
 CHECKPOINT, WRITES, TRANSCRIPT, ENTRY = b"c", b"w", b"t", b"e"
 
 
-def script(name: str) -> Script:
-    return Script((resources.files(__package__) / "scripts" / name).read_text("utf-8"))
+def script(*names: str) -> Script:
+    """The script that these files make, one behind the other."""
+    folder = resources.files(__package__) / "scripts"
+    return Script("\n".join((folder / name).read_text("utf-8") for name in names))
 
 
 class Thread:

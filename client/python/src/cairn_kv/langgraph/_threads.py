@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any
 
@@ -25,11 +26,13 @@ from ._thread import (
     span,
     thread_id_of,
 )
+from ._torn import without_torn_checkpoints
+from ._values import is_delta_snapshot
 
 _DELETE = script("delete.lua")
-_COPY = script("copy.lua")
+_COPY = script("whole.lua", "copy.lua")
 _DUMP = script("dump.lua")
-_RESTORE = script("restore.lua")
+_RESTORE = script("whole.lua", "restore.lua")
 _PAGE = 32
 
 
@@ -77,12 +80,7 @@ def prune(
         raise ValueError(f'strategy is "keep_latest" or "delete", got {strategy!r}')
 
     def choose(records: dict[Id, Record]) -> set[Id]:
-        kept: set[Id] = set()
-        for id in keep_latest(records):
-            metadata = serde.loads_typed(records[id].metadata)
-            delta_channels = metadata.get("counters_since_delta_snapshot") or {}
-            kept |= with_ancestors(records, id, delta_channels)
-        return kept
+        return _replayable(serde, records, keep_latest(records))
 
     for thread_id in thread_ids:
         if strategy == "delete":
@@ -99,14 +97,34 @@ def delete_for_runs(
         return
 
     def choose(records: dict[Id, Record]) -> set[Id]:
-        return {
+        others = {
             id
             for id, record in records.items()
             if serde.loads_typed(record.metadata).get("run_id") not in run_ids
         }
+        return others if len(others) == len(records) else _replayable(serde, records, others)
 
     for thread in (yield from threads(checkpoints)):
         yield from sweep(thread, choose)
+
+
+def _replayable(serde: SerializerProtocol, records: dict[Id, Record], kept: set[Id]) -> set[Id]:
+    """Some checkpoints, and those that their delta channels are replayed from.
+
+    A checkpoint tells only of the delta channels of the graph that wrote it. It carries the
+    versions of another graph's too, so all checkpoints are asked which delta channels there are.
+    """
+    deltas: defaultdict[str, set[str]] = defaultdict(set)
+    for (namespace, _), record in records.items():
+        counters = serde.loads_typed(record.metadata).get("counters_since_delta_snapshot") or ()
+        snapshots = (name for name, value in record.values.items() if is_delta_snapshot(value))
+        deltas[namespace].update(counters, snapshots)
+    # A channel without a version was never written.
+    written = {
+        id: deltas[id[0]] & serde.loads_typed(records[id].checkpoint)["channel_versions"].keys()
+        for id in kept
+    }
+    return with_ancestors(records, written)
 
 
 class Listing:
@@ -172,6 +190,7 @@ class Listing:
         def load() -> Steps[list[CheckpointTuple]]:
             ranges = [word for member in members for word in exactly(member)]
             stored = yield from read(thread, ranges, 1)
+            stored = yield from without_torn_checkpoints(thread, stored)
             chosen = [one for one in stored if self._matches(one)][: self._left]
             return (yield from self._checkpoints.load(self._serde, thread, chosen))
 

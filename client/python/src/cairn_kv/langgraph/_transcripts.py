@@ -22,24 +22,9 @@ from langgraph.checkpoint.serde.types import (
 
 from .._steps import Steps
 from ._checkpoints import Place
-from ._records import Record, SweptError, fetch, fields
+from ._records import Head, Record, SweptError, fetch, fields
 from ._thread import CHECKPOINT, ENTRY, TRANSCRIPT, Thread, field
 from ._values import Description, Encoder, restore, transcript_of
-
-
-class Head(NamedTuple):
-    """Where a transcript forked off another one, and the seq of its last entry."""
-
-    parent_id: str | None
-    fork_seq: int
-    last_seq: int
-
-    def pack(self) -> bytes:
-        return ormsgpack.packb(tuple(self))
-
-    @classmethod
-    def unpack(cls, packed: bytes) -> Head:
-        return cls(*ormsgpack.unpackb(packed))
 
 
 class Plan(NamedTuple):

@@ -8,6 +8,10 @@ messages.
 
 A name here is that of the field that holds the blob: `b` for a value, `l` for a list of names, and
 a digest.
+
+A small dict is described item by item, as it may hold such lists. Its keys stand in the description
+only under LangGraph's plain serializer. Any other one may encrypt, so it gets the keys too. They
+are then one more item, and the other items are numbered.
 """
 
 from __future__ import annotations
@@ -17,11 +21,12 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from langgraph.checkpoint.serde.base import SerializerProtocol
+from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 from langgraph.checkpoint.serde.types import _DeltaSnapshot, _TranscriptRef
 
 # A description is what msgpack can hold; its first element says which kind it is.
 Description = list[Any]
-_SMALL, _BLOB, _LIST, _DICT, _SNAPSHOT, _TRANSCRIPT = range(6)
+_SMALL, _BLOB, _LIST, _DICT, _SNAPSHOT, _TRANSCRIPT, _KEYS = range(7)
 
 VALUE, NAMES = b"b", b"l"
 _DIGEST_BYTES = 16
@@ -35,6 +40,7 @@ class Encoder:
 
     def __init__(self, serde: SerializerProtocol) -> None:
         self._serde = serde
+        self._hides_keys = type(serde) is not JsonPlusSerializer
         self.blobs: dict[bytes, bytes] = {}
 
     def describe(self, value: Any) -> Description:
@@ -43,8 +49,14 @@ class Encoder:
         if type(value) is _DeltaSnapshot:
             return [_SNAPSHOT, self.describe(value.value)]
         if type(value) is dict and 0 < len(value) <= _DICT_KEYS and all(map(_is_text, value)):
-            return [_DICT, {key: self._list_or_whole(item) for key, item in value.items()}]
+            return [_DICT, self._items(value)]
         return self._list_or_whole(value)
+
+    def would_hide(self, description: Description) -> bool:
+        """Whether a stored description shows keys that this encoder would not."""
+        if description[0] == _SNAPSHOT:
+            return self.would_hide(description[1])
+        return self._hides_keys and description[0] == _DICT and _keys(description[1]) is None
 
     def whole(self, value: Any) -> Description:
         """Describe `value` as one piece."""
@@ -52,6 +64,12 @@ class Encoder:
         if len(payload) < _SMALL_BYTES:
             return [_SMALL, payload]
         return [_BLOB, self._add(VALUE, payload)]
+
+    def _items(self, value: dict[str, Any]) -> dict[str, Description]:
+        if not self._hides_keys:
+            return {key: self._list_or_whole(item) for key, item in value.items()}
+        items = {str(at): self._list_or_whole(item) for at, item in enumerate(value.values())}
+        return {"": [_KEYS, self._payload(list(value))], **items}
 
     def _list_or_whole(self, value: Any) -> Description:
         # Long lists of numbers are vectors: nobody appends to them.
@@ -107,6 +125,11 @@ def transcript_of(description: Description | None) -> _TranscriptRef | None:
     return None
 
 
+def is_delta_snapshot(description: Description) -> bool:
+    """Whether this is the value of a delta channel."""
+    return bool(description[0] == _SNAPSHOT)
+
+
 def restore(
     serde: SerializerProtocol, description: Description, blobs: Mapping[bytes, bytes]
 ) -> Any:
@@ -119,6 +142,8 @@ def restore(
         case [kind, _, _] if kind == _LIST:
             return [_load(serde, blobs[name]) for name in _elements(description, blobs)]
         case [kind, items] if kind == _DICT:
+            if (keys := _keys(items)) is not None:
+                items = {key: items[str(at)] for at, key in enumerate(_load(serde, keys))}
             return {key: restore(serde, item, blobs) for key, item in items.items()}
         case [kind, inner] if kind == _SNAPSHOT:
             return _DeltaSnapshot(restore(serde, inner, blobs))
@@ -128,6 +153,14 @@ def restore(
         f"A value is stored in a form ({description[0]}) that this version of cairn-kv does not "
         "know: upgrade it."
     )
+
+
+def _keys(items: Mapping[str, Description]) -> bytes | None:
+    """The serialized keys of a dict, if they are hidden."""
+    match items.get(""):
+        case [kind, bytes(payload)] if kind == _KEYS:
+            return payload
+    return None
 
 
 def _elements(description: Description, blobs: Mapping[bytes, bytes]) -> Iterator[bytes]:

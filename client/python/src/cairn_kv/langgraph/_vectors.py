@@ -9,19 +9,18 @@ the item writes that document too, and both expire together. It holds:
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import json
 import struct
-import time
 from collections.abc import Sequence
 from typing import Any
 
 from langgraph.store.base import IndexConfig, PutOp, ensure_embeddings, get_text_at_path
 from redis.exceptions import ResponseError
 
-from .._steps import Call, Local, Steps, Word
-from ._items import Namespace, all_vectors, name_of_vectors
+from .._names import glob
+from .._steps import Call, Keys, Local, Steps, Word, pause
+from ._items import Namespace, all_vectors, as_stored, name_of_vectors
 
 _INDEXING_PAUSE_S = 0.02
 
@@ -43,6 +42,18 @@ class Vectors:
 
     def create(self) -> Steps[None]:
         """Have the server index the vectors, and wait until it has those that were there."""
+        # A snapshot and a full server refuse FT.CREATE even if they have the index.
+        try:
+            about = yield Call("FT.INFO", self._index)
+        except ResponseError:
+            yield from self._define()
+            about = yield Call("FT.INFO", self._index)
+        while int(_pairs(about)[b"indexing"]):
+            yield pause(_INDEXING_PAUSE_S)
+            about = yield Call("FT.INFO", self._index)
+        self._is_created = True
+
+    def _define(self) -> Steps[None]:
         vector = ["VECTOR", "FLAT", "6", "TYPE", "FLOAT32", "DIM", str(self._dims)]
         try:
             yield Call(
@@ -57,11 +68,16 @@ class Vectors:
                 ) from error
             if "already exists" not in str(error):
                 raise
-        while int(_pairs((yield Call("FT.INFO", self._index)))[b"indexing"]):
-            yield Local(
-                lambda: time.sleep(_INDEXING_PAUSE_S), lambda: asyncio.sleep(_INDEXING_PAUSE_S)
-            )
-        self._is_created = True
+
+    def _can_search(self) -> Steps[bool]:
+        """Create the index. A server that refuses it can still be read if it has no vectors."""
+        try:
+            yield from self.create()
+        except ResponseError:
+            if (yield Keys(f"{glob(all_vectors(self._prefix))}*")):
+                raise
+            return False
+        return True
 
     def documents(self, ops: Sequence[PutOp]) -> Steps[list[bytes]]:
         """The document for each of these writes; empty where the item gets no vectors."""
@@ -98,15 +114,16 @@ class Vectors:
             *("PARAMS", 2, "vector", vector, "SORTBY", "distance", "RETURN", 1, "distance"),
             *("LIMIT", 0, count, "DIALECT", 2),
         )
-        if not self._is_created:
-            yield from self.create()
+        if not (self._is_created or (yield from self._can_search())):
+            return []
         try:
             reply = yield search
         except ResponseError as error:
             if "no such index" not in str(error).lower():
                 raise
-            # FLUSHDB takes the index along.
-            yield from self.create()
+            # FLUSHDB takes the index along, and so may a rollback.
+            if not (yield from self._can_search()):
+                return []
             reply = yield search
         return [
             (name_of_vectors(self._prefix, key), _cosine(float(fields[b"distance"])))
@@ -116,7 +133,7 @@ class Vectors:
     def _texts(self, op: PutOp) -> list[str]:
         if op.value is None or op.index is False:
             return []
-        value = dict(op.value)
+        value = as_stored(op.value)
         paths = self._fields if op.index is None else op.index
         return [text for path in paths for text in get_text_at_path(value, path)]
 

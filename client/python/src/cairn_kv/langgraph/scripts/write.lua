@@ -6,8 +6,6 @@
 --       blobs that the client has not sent, as they should be here; fields with the values they must
 --       have ('': absent); fields with what is appended to them; fields with their values.
 local data, index, id = KEYS[1], KEYS[2], KEYS[3]
-
--- A client sends a write again when the connection broke before the reply came.
 if redis.call('EXISTS', id) == 1 then return 'done' end
 
 local at = 4
@@ -25,20 +23,30 @@ from, to = list(2)
 for i = from, to, 2 do
     if (redis.call('HGET', data, ARGV[i]) or '') ~= ARGV[i + 1] then return 'changed' end
 end
-redis.call('ZADD', index, 0, ARGV[at])
-at = at + 1
-from, to = list(2)
-for i = from, to, 2 do
-    redis.call('HSET', data, ARGV[i], (redis.call('HGET', data, ARGV[i]) or '') .. ARGV[i + 1])
-end
-from, to = list(2)
-for i = from, to, 2 do redis.call('HSET', data, ARGV[i], ARGV[i + 1]) end
 
-redis.call('HSETNX', data, 'revision', ARGV[3])
-redis.call('HINCRBY', data, 'revision', 1)
-redis.call('SET', id, '', 'PX', ARGV[1])
-if ARGV[2] ~= '0' then
-    redis.call('PEXPIRE', data, ARGV[2])
-    redis.call('PEXPIRE', index, ARGV[2])
+begin(id, ARGV[1])
+if change('ZADD', index, 0, ARGV[at]) == 1 then undone_by('ZREM', index, ARGV[at]) end
+at = at + 1
+
+-- Fields that have a value get their new ones by the last write, so that undoing never needs memory.
+local replaced = {}
+local function set(name, value)
+    if change('HSETNX', data, name, value) == 1 then
+        undone_by('HDEL', data, name)
+    elseif redis.call('HGET', data, name) ~= value then
+        replaced[#replaced + 1] = name
+        replaced[#replaced + 1] = value
+    end
 end
+
+from, to = list(2)
+for i = from, to, 2 do set(ARGV[i], (redis.call('HGET', data, ARGV[i]) or '') .. ARGV[i + 1]) end
+from, to = list(2)
+for i = from, to, 2 do set(ARGV[i], ARGV[i + 1]) end
+set('revision', string.format('%.0f', (redis.call('HGET', data, 'revision') or ARGV[3]) + 1))
+if ARGV[2] ~= '0' then
+    expire(data, ARGV[2])
+    expire(index, ARGV[2])
+end
+if #replaced > 0 then change('HSET', data, unpack(replaced)) end
 return 'done'
