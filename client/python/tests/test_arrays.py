@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ import pytest
 import redis
 
 import cairn_kv
+from cairn_kv._wire import Wire
 
 from .conftest import until
 
@@ -23,6 +25,7 @@ ARRAYS = [
     np.arange(12, dtype=">i4").reshape(3, 4).T,
     np.array([True, False]),
     np.array(2.5),
+    np.arange(6, dtype=np.float32).reshape(1, 6)[:, 2],
     np.zeros((0, 3), np.float16),
 ]
 
@@ -72,6 +75,64 @@ def test_tensors(url: str, prefix: str) -> None:
     client.put_array(prefix, weights)
     client.tensor(prefix).zero_()
     assert torch.equal(client.tensor(prefix), weights)
+
+
+def test_tensors_with_any_strides(near: cairn_kv.Client, prefix: str) -> None:
+    torch = pytest.importorskip("torch")
+    row = torch.rand(1, 6)
+    views = [row[:, 2], row[0, 2], row[0, ::2], row[0, 1].expand(1), row[0, 1].expand(3), row > 0.5]
+    for view in (*views, torch.rand(1, dtype=torch.complex64).conj().imag):
+        near.put_array(prefix, view)
+        assert torch.equal(near.tensor(prefix), view)
+
+
+def test_an_array_holds_no_descriptor(client: cairn_kv.Client, prefix: str) -> None:
+    client.put_array(prefix, np.arange(3))
+    client.put_safetensors(prefix + "file", {"a": np.arange(3)})
+    held = [client.array(prefix), client.array(prefix + "file")]
+    before = len(os.listdir("/proc/self/fd"))
+    held += [client.array(key) for key in (prefix, prefix + "file") * 10]
+    with client.artifact(prefix + "file") as file:
+        file.pin()
+        held.append(file.array("a"))
+    assert len(os.listdir("/proc/self/fd")) <= before
+    assert all(array.tolist() == [0, 1, 2] for array in held)
+
+
+def test_a_node_that_hangs_is_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    with cairn_kv.server(options=["--memory", "64mb"]) as url, cairn_kv.connect(url) as client:
+        client.put_artifact("file", b"x")
+        pid = client.info("server")["process_id"]
+        # The URL names no timeout, so that of redis-py holds. It is made shorter for this test.
+        start = redis.UnixDomainSocketConnection.__init__
+        assert start.__defaults__ == ("", 5)
+        monkeypatch.setattr(start, "__defaults__", ("", 1))
+        assert client.array("file").size == 1
+        os.kill(pid, signal.SIGSTOP)
+        go_on = threading.Timer(20, os.kill, (pid, signal.SIGCONT))
+        go_on.start()
+        try:
+            with pytest.raises(redis.TimeoutError):
+                client.array("file")
+        finally:
+            go_on.cancel()
+            os.kill(pid, signal.SIGCONT)
+        assert client.array("file").size == 1
+
+
+def test_a_node_that_fetches_a_file_is_waited_for(
+    near: cairn_kv.Client, prefix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    near.put_artifact(prefix, b"x")
+    receive, silences = Wire._receive, [TimeoutError()]
+
+    def slow(wire: Wire) -> bytes:
+        if silences:
+            raise silences.pop()
+        return receive(wire)
+
+    monkeypatch.setattr(Wire, "_receive", slow)
+    assert (near.array(prefix).size, silences) == (1, [])
 
 
 def test_readers_share_one_copy_until_the_last_is_dead(tmp_path: Path) -> None:

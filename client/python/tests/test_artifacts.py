@@ -105,6 +105,40 @@ def test_a_child_process_does_not_keep_a_draft_open(near: Client, prefix: str) -
     assert near.array(prefix).tolist() == [1]
 
 
+FORKS = """
+import cairn_kv, os, sys
+client, key = cairn_kv.connect(sys.argv[1]), sys.argv[2]
+client.reads_in_place()
+if sys.argv[3] == "another user" and os.getuid() == 0:
+    wires = client._local
+    opened = wires._open(is_patient=True)
+    wires._open = lambda is_patient: opened
+    os.seteuid(65534)
+go_on, tell = os.pipe()
+with client.write_artifact(key, 5 << 20) as draft:
+    draft.buffer[0] = 1
+    if os.fork() == 0:  # This child fills a part, and leaves the block.
+        draft.buffer[-1] = 2
+        sys.exit()
+    os.wait()
+    if os.fork() == 0:  # This child outlives the block, and writes too late.
+        os.read(go_on, 1)
+        draft.buffer[0] = 3
+        os._exit(0)
+os.write(tell, b"!")
+os.wait()
+"""
+
+
+@pytest.mark.parametrize("user", ["the node's user", "another user"])
+def test_a_fork_does_not_keep_a_draft_open(
+    near_url: str, near: Client, prefix: str, user: str
+) -> None:
+    subprocess.run([sys.executable, "-c", FORKS, near_url, prefix, user], check=True, timeout=60)
+    found = near.array(prefix)
+    assert (found[0], found[-1], found.sum(), len(found)) == (1, 2, 3, 5 << 20)
+
+
 def test_what_cannot_be_stored_is_refused(client: Client, prefix: str, tmp_path: Path) -> None:
     with pytest.raises(redis.ResponseError, match="OOM"), client.write_artifact(prefix, 1 << 46):
         pass
@@ -239,6 +273,21 @@ def test_tensors_are_private_until_they_are_pinned(client: Client, prefix: str) 
     file.pin()
     assert all(torch.equal(tensor, given[name]) for name, tensor in file.tensors().items())
     assert file.tensor("w").data_ptr() == file.tensor("w").data_ptr()
+
+
+def test_pairs_of_fp4_are_stored_as_safetensors_stores_them(near: Client, prefix: str) -> None:
+    torch, judge = pytest.importorskip("torch"), pytest.importorskip("safetensors.torch")
+    bits, pair = torch.arange(6, dtype=torch.uint8).reshape(2, 3), torch.float4_e2m1fn_x2
+    near.put_artifact(prefix, judge.save({"a": bits.view(pair)}))
+    near.put_safetensors(prefix + "ours", {"a": bits.T.contiguous().view(pair).T})
+    for key in (prefix, prefix + "ours"):
+        assert near.artifact(key).places["a"][:2] == ("float4_e2m1", (2, 6))
+        for found in (near.artifact(key).tensor("a"), near.tensor(key, pair)):
+            assert found.dtype == pair
+            assert torch.equal(found.view(torch.uint8), bits)
+    near.put_artifact(prefix, safetensors({"a": entry(0, 3, dtype="F4", shape=[2, 3])}, 3))
+    with pytest.raises(TypeError, match="only in pairs"):
+        near.tensor(prefix)
 
 
 def test_a_pin_copies_nothing_and_ends_with_the_last_array(

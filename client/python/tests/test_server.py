@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
@@ -12,6 +13,8 @@ import pytest
 import redis
 
 import cairn_kv
+
+from .conftest import answers, until
 
 
 def _get(url: str, key: str) -> bytes | None:
@@ -70,3 +73,32 @@ def test_what_the_server_says_is_in_the_error(
     monkeypatch.setenv("CAIRN_BIN", str(tmp_path / "none"))
     with pytest.raises(RuntimeError, match="none"), cairn_kv.server():
         pass
+
+
+FORKS = """
+import os, sys, time, redis, cairn_kv
+with cairn_kv.server() as url:
+    if os.fork() == 0:
+        sys.exit()  # This child leaves the block.
+    os.wait()
+    client = redis.Redis.from_url(url)
+    print(url, os.path.isdir(client.config_get("dir")["dir"]), flush=True)
+    if os.fork() == 0:
+        sys.stdin.read()  # This child outlives the block.
+        os._exit(0)
+    if sys.argv[1] == "killed":
+        os.kill(os.getpid(), 9)
+"""
+
+
+@pytest.mark.parametrize("end", ["left", "killed"])
+def test_forked_children_neither_stop_it_nor_keep_it(tmp_path: Path, end: str) -> None:
+    words, pipe = [sys.executable, "-c", FORKS, end], subprocess.PIPE
+    variables = {**os.environ, "TMPDIR": str(tmp_path)}
+    with subprocess.Popen(words, stdin=pipe, stdout=pipe, text=True, env=variables) as program:
+        assert program.stdout
+        url, has_data = program.stdout.readline().split()
+        assert has_data == "True"
+        # A server that does not hear of the end is killed after 30 seconds.
+        program.wait(25)
+        until(lambda: not answers(url))

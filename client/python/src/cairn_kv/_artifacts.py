@@ -12,10 +12,13 @@ from functools import cached_property, partial
 from typing import Any, BinaryIO, Literal
 
 import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 from ._databases import Databases, fields
 from ._drafts import PIECE_BYTES, Draft
-from ._mapping import Artifact, map_file
+from ._mapping import Artifact
+from ._pages import map_file
 from ._safetensors import encode, parse
 from ._wire import Key, Wire, Wires
 
@@ -23,6 +26,7 @@ FilePath = str | os.PathLike[str]
 Adoption = Literal["adopted", "copied", "exists"]
 
 _THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
+_SHARED_OPTIONS = ("username", "password", "socket_timeout")
 _READ_BYTES = 16 << 20
 _DOWNLOADS_MAX = 3
 # TYPE answers text or bytes, as the client was told.
@@ -143,7 +147,7 @@ class Artifacts(Databases):
 
     def _fetch(self, key: Key) -> Artifact | bytes:
         """A key's bytes. A string that crosses TCP needs no file."""
-        found = self._local.run(partial(_map, key)) if self._local else self._get(key)
+        found = self._local.run(partial(_map, self._local, key)) if self._local else self._get(key)
         if found is None:
             raise KeyError(key)
         return found
@@ -171,6 +175,7 @@ class Artifacts(Databases):
 
         def read(offset: int, wire: Wire) -> bool:
             wire.send([["CAIRN.READ", key, offset, _READ_BYTES, "ID", identity]])
+            wire.wait(partial(_is_artifact, self._remote, key))
             return wire.reply_into([copy[offset : offset + _READ_BYTES]])
 
         file, is_whole = _memory_file(size), False
@@ -205,17 +210,17 @@ class Artifacts(Databases):
         path = server.get("unixsocket") and options.get("path", server["unixsocket"])
         if not path or not os.access(path, os.W_OK):
             return None
-        user, password = options.get("username"), options.get("password")
+        # An option that the URL leaves out has redis-py's default, which None would lift.
+        same = {name: options[name] for name in _SHARED_OPTIONS if name in options}
         if "path" not in options:
             # A node in a container may name a path at which another node listens here.
-            with redis.Redis(unix_socket_path=path, username=user, password=password) as there:
+            with redis.Redis(unix_socket_path=path, retry=Retry(NoBackoff(), 0), **same) as there:
                 try:
                     theirs: Any = there.info("server")
                 except redis.RedisError:
                     return None
             if theirs["run_id"] != server["run_id"]:
                 return None
-        same = {name: options.get(name) for name in ("username", "password", "socket_timeout")}
         return Wires(redis.UnixDomainSocketConnection, {"path": path, "db": self.number, **same})
 
 
@@ -229,10 +234,17 @@ def check_file(path: FilePath, name: str = "") -> None:
             parse(map_file(file.fileno(), about.st_size, mmap.ACCESS_READ), os.fspath(path))
 
 
-def _map(key: Key, wire: Wire) -> Artifact | None:
-    if (size := wire.call("CAIRN.MAP", key)) is None:
+def _map(wires: Wires, key: Key, wire: Wire) -> Artifact | None:
+    wire.send([["CAIRN.MAP", key]])
+    wire.wait(partial(_is_artifact, wires, key))
+    if (size := wire.reply()) is None:
         return None
     return Artifact(key, os.fdopen(wire.take_file(), "rb", buffering=0), size)
+
+
+def _is_artifact(wires: Wires, key: Key) -> bool:
+    """Whether a slow node may be fetching the key's file. A node that hangs times out here too."""
+    return bool(wires.run(lambda wire: wire.call("TYPE", key)) == b"artifact")
 
 
 def _memory_file(size: int) -> BinaryIO:

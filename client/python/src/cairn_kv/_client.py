@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from ._artifacts import Artifacts
-from ._mapping import map_file
 from ._models import Model
-from ._safetensors import Place, as_array, as_tensor, encode, places
+from ._pages import map_file
+from ._safetensors import Place, as_array, as_tensor, encode, for_torch, places
 from ._wire import Key
 
 if TYPE_CHECKING:
@@ -53,7 +53,8 @@ class Client(Artifacts):
 
         value = self._read(key, mmap.ACCESS_READ)
         wanted = None if dtype is None else np.dtype(dtype)
-        place = _place(value, key, name, None if wanted is None else wanted.name)
+        dtype_name = None if wanted is None else wanted.name
+        place = _checked(_place(value, key, name, dtype_name), key, dtype_name)
         array = as_array(value, place, wanted)
         return array if shape is None else array.reshape(shape)
 
@@ -67,7 +68,8 @@ class Client(Artifacts):
     ) -> Any:
         """The same as a PyTorch tensor. A write copies the page, so no other reader sees it."""
         value = self._read(key, mmap.ACCESS_COPY)
-        place = _place(value, key, name, dtype and str(dtype).removeprefix("torch."))
+        dtype_name = dtype and str(dtype).removeprefix("torch.")
+        place = _checked(for_torch(_place(value, key, name, dtype_name)), key, dtype_name)
         if value.readonly:
             value = memoryview(bytearray(value[place.start : place.end]))
             place = place._replace(start=0, end=len(value))
@@ -92,8 +94,11 @@ def _place(value: memoryview, key: Key, name: str | None, dtype: str | None) -> 
         [name] = found
     if name not in found:
         raise ValueError(f"{key!r} has the arrays {sorted(found)}: choose one with name=.")
-    place = found[name]
+    return found[name]
+
+
+def _checked(place: Place, key: Key, dtype: str | None) -> Place:
     if dtype not in (None, place.dtype):
-        size = math.prod(place.shape)
+        size = 0 if 0 in place.shape else math.prod(place.shape)
         raise TypeError(f"{key!r} has {size} elements of {place.dtype}, not of {dtype}.")
     return place

@@ -6,17 +6,22 @@ import mmap
 import os
 from contextlib import suppress
 
+import redis
+
+from . import _forks
 from ._wire import Key, Wire
 
 PIECE_BYTES = 4 << 20
+_COPIES_MAX = 3
 
 
 class Draft:
     """The room for an artifact. No reader sees it before it is sealed."""
 
     def __init__(self, wire: Wire, key: Key, size: int) -> None:
-        wire.call("CAIRN.CREATE", key, size)
         self._wire, self._key, self._size = wire, key, size
+        self._owner, self._forks = os.getpid(), _forks.count()
+        wire.call("CAIRN.CREATE", key, size)
         self._file = wire.take_file() if wire.is_local else None
         self._mapping: mmap.mmap | None = None
         self._is_closed = False
@@ -42,6 +47,9 @@ class Draft:
                 done += os.pwrite(self._file, piece, offset + done)
 
     def _seal(self, nx: bool) -> bool:
+        if os.getpid() != self._owner:
+            # A forked child has left its parent's block.
+            return False
         if self._mapping is not None:
             if self._file is None:
                 self._write(0, self.buffer)
@@ -52,7 +60,43 @@ class Draft:
                     f"{self._key!r} was not stored, because an array or a view could still write "
                     "to its draft. Delete those with `del` before the end of the block."
                 ) from None
-        self._close()
+        if self._file is None:
+            self._close()
+            return self._ask_to_seal(nx)
+        try:
+            source = os.open(f"/proc/self/fd/{self._file}", os.O_RDONLY)
+        except OSError:
+            # Only the node's user may open the draft anew. Others cannot try it and copy it later.
+            if _forks.count() != self._forks:
+                self._copy(self._file)
+            self._close()
+            return self._ask_to_seal(nx)
+        try:
+            self._close()
+            return self._seal_or_copy(source, nx)
+        finally:
+            os.close(source)
+
+    def _seal_or_copy(self, source: int, nx: bool) -> bool:
+        """Seal the draft. A forked child may still be able to write to it: then seal a copy."""
+        for _ in range(_COPIES_MAX):
+            try:
+                return self._ask_to_seal(nx)
+            except redis.ResponseError as error:
+                if "for writing" not in str(error):
+                    raise
+            self._copy(source)
+        return self._ask_to_seal(nx)
+
+    def _copy(self, source: int) -> None:
+        """Begin a new draft with the bytes of the old one. No descriptor is kept to inherit."""
+        self._wire.call("CAIRN.CREATE", self._key, self._size)
+        os.close(self._wire.take_file())
+        for offset in range(0, self._size, PIECE_BYTES):
+            piece = memoryview(os.pread(source, PIECE_BYTES, offset))
+            self._wire.call("CAIRN.WRITE", self._key, offset, [piece])
+
+    def _ask_to_seal(self, nx: bool) -> bool:
         return self._wire.call("CAIRN.SEAL", self._key, *(["NX"] if nx else [])) is not None
 
     def _close(self) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import mmap
 import os
-import tempfile
 import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -13,6 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Self
 
 from . import _pinning
+from ._forks import scratch_directory
+from ._pages import map_file
 from ._safetensors import Header, Place, as_array, as_tensor, parse
 from ._wire import Key
 
@@ -105,13 +106,6 @@ class Artifact:
         return self._mappings[access][:]
 
 
-def map_file(file: int, size: int, access: int) -> memoryview:
-    """A file's bytes in place. The mapping ends with its last view."""
-    if not size:
-        return memoryview(b"" if access == mmap.ACCESS_READ else bytearray())
-    return memoryview(mmap.mmap(file, size, access=access))
-
-
 def check_file_name(name: str) -> None:
     """Refuse a name that would lead out of a directory."""
     if "\0" in name or any(part in ("", ".", "..") for part in name.split("/")):
@@ -126,7 +120,7 @@ def directory(files: Mapping[str, Artifact]) -> Iterator[Path]:
     same user can read them too. This needs Linux.
     """
     with ExitStack() as stack:
-        root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cairn-")))
+        root = stack.enter_context(scratch_directory())
         for name, artifact in files.items():
             check_file_name(name)
             # The number of a closed artifact's descriptor would soon name another file.

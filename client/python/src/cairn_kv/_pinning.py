@@ -13,6 +13,8 @@ import os
 from collections.abc import Callable
 from typing import Any
 
+from . import _pages
+
 # cudaHostRegisterReadOnly
 _READ_ONLY = 8
 
@@ -30,10 +32,8 @@ class Pinned(mmap.mmap):
 
 def pin(file: int, size: int) -> Pinned:
     """Map a file, and pin it: with CUDA where PyTorch finds a GPU, and with mlock elsewhere."""
-    import numpy as np
-
-    mapping = Pinned(file, size, access=mmap.ACCESS_READ)
-    address = np.frombuffer(mapping, np.uint8).ctypes.data
+    mapping = _pages.mapping(Pinned, file, size, mmap.ACCESS_READ)
+    address = _pages.address_of(mapping)
     if (cuda := _cuda()) is None:
         _lock(address, size)
     elif code := int(cuda.cudaHostRegister(address, size, _READ_ONLY)):

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from numpy.typing import NDArray
 
 # The format's name for each type, its name in NumPy and PyTorch, and its bits. Neither library has
-# the types below a byte, so those are only listed.
+# single elements below a byte.
 _TYPES = {
     "F4": ("float4_e2m1", 4),
     "F6_E2M3": ("float6_e2m3", 6),
@@ -41,6 +41,9 @@ _TYPES = {
     "C64": ("complex64", 64),
 }
 _CODES = {name: code for code, (name, bits) in _TYPES.items() if bits >= 8}
+# An element of this type of PyTorch is two of F4, so the last dimension of a tensor is halved.
+_F4_PAIR = "float4_e2m1fn_x2"
+_CODES[_F4_PAIR] = "F4"
 _METADATA = "__metadata__"
 # The format's own limit.
 _HEADER_BYTES_MAX = 100_000_000
@@ -80,7 +83,7 @@ def encode(
     about: dict[str, Any] = {} if metadata is None else {_METADATA: dict(metadata)}
     end = 0
     for name in names:
-        code, shape = codes[name], list(arrays[name].shape)
+        code, shape = codes[name], _shape(arrays[name], codes[name])
         start, end = end, end + math.prod(shape) * _TYPES[code][1] // 8
         about[name] = {"dtype": code, "shape": shape, "data_offsets": [start, end]}
     text = json.dumps(about, separators=(",", ":")).encode()
@@ -124,11 +127,25 @@ def as_tensor(value: memoryview, place: Place) -> Any:
     """A PyTorch tensor on a value's own memory."""
     import torch
 
+    place = for_torch(place)
     elements, dtype = value[place.start : place.end], getattr(torch, place.dtype, None)
     if dtype is None:
         raise _no_such_type("PyTorch", place)
     flat = torch.frombuffer(elements, dtype=dtype) if elements else torch.empty(0, dtype=dtype)
     return flat.reshape(place.shape)
+
+
+def for_torch(place: Place) -> Place:
+    """A place with the type and the shape that PyTorch has for it."""
+    if place.dtype != _TYPES["F4"][0]:
+        return place
+    *outer, last = place.shape
+    if last % 2:
+        raise TypeError(
+            f"PyTorch has {place.dtype} only in pairs, and the shape {place.shape} ends in an odd "
+            f"number. Take the bytes {place.start} to {place.end} of artifact(key).buffer."
+        )
+    return place._replace(dtype=_F4_PAIR, shape=(*outer, last // 2))
 
 
 def _no_such_type(library: str, place: Place) -> TypeError:
@@ -145,6 +162,13 @@ def _code(array: Any) -> str:
     return _CODES[name]
 
 
+def _shape(array: Any, code: str) -> list[int]:
+    if code != "F4":
+        return list(array.shape)
+    *outer, pairs = array.shape or [1]
+    return [*outer, 2 * pairs]
+
+
 def _is_tensor(array: Any) -> bool:
     return hasattr(array, "detach")
 
@@ -153,8 +177,13 @@ def _elements(array: Any) -> memoryview:
     if _is_tensor(array):
         import torch
 
-        flat = array.detach().cpu().resolve_conj().contiguous().reshape(-1)
-        return memoryview(flat.view(torch.uint8).numpy() if flat.numel() else b"")
+        if not array.numel():
+            return memoryview(b"")
+        tensor = array.detach().cpu().resolve_conj().resolve_neg()
+        # PyTorch cannot copy all of its types of one byte.
+        tensor = (tensor.view(torch.uint8) if tensor.element_size() == 1 else tensor).contiguous()
+        # A tensor of one element counts as contiguous with any stride, which `view` refuses.
+        return memoryview(tensor.as_strided([tensor.numel()], [1]).view(torch.uint8).numpy())
     little_endian = array.astype(array.dtype.newbyteorder("<"), copy=False)
     return memoryview(little_endian.ravel().view("uint8"))
 

@@ -6,19 +6,20 @@ import os
 import re
 import shutil
 import subprocess
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
+
+from ._forks import close_in_children, scratch_directory
 
 _START_SECONDS = 30
 _STOP_SECONDS = 30
 # A server whose program was killed ends within that.
 _IN_USE_SECONDS = 10
 
-# The shell stops the server when its own input ends. So that happens too when Python is killed and
-# cannot do it.
+# The shell stops the server when it reads a line, or when its input ends. So that happens too when
+# Python is killed and cannot do it.
 _WATCH = """
 exec 3<&0
 "$@" 3<&- </dev/null &
@@ -54,15 +55,16 @@ def server(
     Raises:
         RuntimeError: If there is no server to start, or it does not start. The error says why.
     """
-    program = _program()
-    with tempfile.TemporaryDirectory(prefix="cairn-") as scratch:
+    program, owner = _program(), os.getpid()
+    with scratch_directory() as scratch:
         data = Path(directory) if directory is not None else Path(scratch, "data")
         words = [program, "--dir", str(data), "--port", str(port), "--http-port", "0", *options]
         process, url = _start(words, Path(scratch, "log"))
         try:
             yield url
         finally:
-            _stop(process)
+            if os.getpid() == owner:
+                _stop(process)
 
 
 def _start(words: list[str], log: Path) -> tuple[subprocess.Popen[bytes], str]:
@@ -72,6 +74,7 @@ def _start(words: list[str], log: Path) -> tuple[subprocess.Popen[bytes], str]:
         with log.open("wb") as output:
             process = subprocess.Popen(
                 ["/bin/sh", "-c", _WATCH, "cairn", *words],
+                bufsize=0,
                 stdin=subprocess.PIPE,
                 stdout=output,
                 stderr=output,
@@ -80,6 +83,8 @@ def _start(words: list[str], log: Path) -> tuple[subprocess.Popen[bytes], str]:
                 # Ctrl-C is for Python, which then stops the server in order.
                 start_new_session=True,
             )
+        assert process.stdin is not None
+        close_in_children(process.stdin)
         try:
             return process, _url(process, log, deadline)
         except _InUseError as error:
@@ -134,7 +139,9 @@ def _text(log: Path) -> str:
 def _stop(process: subprocess.Popen[bytes]) -> None:
     """Have the server hand over what it has and end, as on SIGTERM."""
     assert process.stdin is not None
-    process.stdin.close()
+    # The end of the input would not do: a child that a library has forked may hold the pipe.
+    with suppress(BrokenPipeError), process.stdin:
+        process.stdin.write(b"\n")
     try:
         process.wait(_STOP_SECONDS)
     except subprocess.TimeoutExpired:

@@ -28,11 +28,11 @@ _GATHER_BYTES = 64 << 10
 class Wire:
     """One connection, for one thread at a time."""
 
-    def __init__(self, connection: Any, timeout_s: float | None) -> None:
+    def __init__(self, connection: Any, *, is_patient: bool) -> None:
         connection.connect()
         self._connection = connection
         self._socket: socket.socket = connection._sock
-        self._socket.settimeout(timeout_s)
+        self._socket.settimeout(None if is_patient else connection.socket_timeout)
         self._unread = bytearray()
         self._files: list[int] = []
         self.is_local = self._socket.family == socket.AF_UNIX
@@ -69,6 +69,16 @@ class Wire:
         value = bytearray(size)
         self._fill([memoryview(value)])
         return value
+
+    def wait(self, is_working: Callable[[], bool]) -> None:
+        """Wait until a reply begins: beyond the timeout, for as long as `is_working` says so."""
+        while not self._unread:
+            try:
+                with _RedisErrors():
+                    self._unread += self._receive()
+            except redis.TimeoutError:
+                if not is_working():
+                    raise
 
     def reply_into(self, buffers: Sequence[memoryview]) -> bool:
         """Receive a string straight into buffers. A null, or another length, leaves them alone."""
@@ -148,12 +158,12 @@ class Wires:
             except redis.ConnectionError:
                 # The server may have been started again since the last call.
                 self.close()
-        return self._lend(self._open(self._options.get("socket_timeout")), talk)
+        return self._lend(self._open(is_patient=False), talk)
 
     @contextmanager
     def patient(self) -> Iterator[Wire]:
         """A new connection without a timeout, which ends with the block."""
-        wire = self._open(None)
+        wire = self._open(is_patient=True)
         try:
             yield wire
         finally:
@@ -164,8 +174,8 @@ class Wires:
         while idle := self._take():
             idle.close()
 
-    def _open(self, timeout_s: float | None) -> Wire:
-        return Wire(self._kind(**self._options), timeout_s)
+    def _open(self, *, is_patient: bool) -> Wire:
+        return Wire(self._kind(**self._options), is_patient=is_patient)
 
     def _take(self) -> Wire | None:
         try:
