@@ -2,11 +2,18 @@
 
 import os
 import re
+import struct
 import sysconfig
 from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+_ELF_64_LITTLE_ENDIAN = b"\x7fELF\x02\x01"
+_MACHINES = {21: "ppc64le", 62: "x86_64", 183: "aarch64", 243: "riscv64"}
+_PT_INTERP = 3
+# Rust's standard library needs no less.
+_GLIBC_MINOR_MIN = 17
 
 
 class BinaryHook(BuildHookInterface[Any]):
@@ -26,9 +33,26 @@ class BinaryHook(BuildHookInterface[Any]):
 
 
 def _platform(binary: bytes) -> str:
-    """The platform, with the oldest glibc that has all that the binary asks for."""
-    platform = re.sub(r"[-.]", "_", sysconfig.get_platform())
+    """The platforms that a binary runs on. It may have been built on another machine."""
+    machine = _MACHINES.get(int.from_bytes(binary[18:20], "little"))
+    if not binary.startswith(_ELF_64_LITTLE_ENDIAN) or machine is None:
+        return re.sub(r"[-.]", "_", sysconfig.get_platform())
+    loader = _loader(binary)
+    if loader is None:
+        # A static binary needs no C library, whichever versions the one inside of it names.
+        return f"manylinux_2_{_GLIBC_MINOR_MIN}_{machine}.musllinux_1_1_{machine}"
+    if b"musl" in loader:
+        return f"musllinux_1_2_{machine}"
     asked_for = [int(minor) for minor in re.findall(rb"GLIBC_2\.(\d+)", binary)]
-    if not asked_for:
-        return platform
-    return platform.replace("linux", f"manylinux_2_{max(17, *asked_for)}", 1)
+    return f"manylinux_2_{max([_GLIBC_MINOR_MIN, *asked_for])}_{machine}"
+
+
+def _loader(binary: bytes) -> bytes | None:
+    """The path of the program that links an ELF binary at its start. A static one has none."""
+    [table] = struct.unpack_from("<Q", binary, 32)
+    entry_bytes, entries = struct.unpack_from("<HH", binary, 54)
+    for at in range(table, table + entries * entry_bytes, entry_bytes):
+        kind, _, offset, _, _, size = struct.unpack_from("<IIQQQQ", binary, at)
+        if kind == _PT_INTERP:
+            return binary[offset : offset + size]
+    return None
