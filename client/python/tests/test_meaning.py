@@ -11,7 +11,9 @@ import redis
 from langgraph.store.base import BaseStore, IndexConfig
 from langgraph.store.memory import InMemoryStore
 
+from cairn_kv._steps import Local
 from cairn_kv.langgraph import AsyncCairnStore, CairnStore
+from cairn_kv.langgraph._vectors import Vectors
 
 from .conftest import until
 from .test_store import FILTERS, KEYS, LABELS, RICH
@@ -123,3 +125,19 @@ def test_dates_and_dataclasses_are_embedded_as_they_are_stored(url: str, prefix:
     with CairnStore.from_conn_string(url, prefix=prefix, index=INDEX) as store:
         store.put(("a",), "k", RICH, index=["$", "user.born"])
         assert store.search(("a",), query="1815-12-10")[0].score == pytest.approx(1)
+
+
+def test_an_index_is_waited_for_only_while_it_fills() -> None:
+    steps = Vectors(INDEX, "p").create()
+    next(steps)
+    for documents in range(5000):
+        assert isinstance(steps.send({b"indexing": 1, b"num_docs": documents}), Local)
+        steps.send(None)
+
+    def stall() -> None:
+        for _ in range(5000):
+            steps.send({b"indexing": 1, b"num_docs": 5000})
+            steps.send(None)
+
+    with pytest.raises(TimeoutError, match="search a branch"):
+        stall()

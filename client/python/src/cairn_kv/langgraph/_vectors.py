@@ -23,6 +23,7 @@ from .._steps import Call, Keys, Local, Steps, Word, pause
 from ._items import Namespace, all_vectors, as_stored, name_of_vectors
 
 _INDEXING_PAUSE_S = 0.02
+_STALLED_S = 30
 
 
 class Vectors:
@@ -48,9 +49,17 @@ class Vectors:
         except ResponseError:
             yield from self._define()
             about = yield Call("FT.INFO", self._index)
+        stalled_s = 0.0
         while int(_pairs(about)[b"indexing"]):
+            if stalled_s >= _STALLED_S:
+                raise TimeoutError(
+                    f"The index {self._index} lacks vectors, and has taken none for {_STALLED_S} "
+                    "seconds. If this is a snapshot from while it filled, search a branch of that."
+                )
             yield pause(_INDEXING_PAUSE_S)
-            about = yield Call("FT.INFO", self._index)
+            before, about = about, (yield Call("FT.INFO", self._index))
+            has_grown = _pairs(about)[b"num_docs"] != _pairs(before)[b"num_docs"]
+            stalled_s = 0 if has_grown else stalled_s + _INDEXING_PAUSE_S
         self._is_created = True
 
     def _define(self) -> Steps[None]:

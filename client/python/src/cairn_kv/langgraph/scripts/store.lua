@@ -12,7 +12,7 @@ local function put_vectors(key, document, ttl_ms)
     local before = redis.call('JSON.GET', key)
     change('JSON.SET', key, '$', document)
     if before then undone_by('JSON.SET', key, '$', before) else undone_by('DEL', key) end
-    expire(key, ttl_ms)
+    if before or ttl_ms ~= '0' then expire(key, ttl_ms) end
 end
 
 local function put_name(name, ttl_ms)
@@ -32,7 +32,7 @@ local function put_item(key, value, ttl_ms)
     local created = before and string.match(before, '^%d+') or ARGV[2]
     change('SET', key, created .. ' ' .. ARGV[2] .. ' ' .. ttl_ms .. ' ' .. value, 'KEEPTTL')
     if before then undone_by('SET', key, before, 'KEEPTTL') else undone_by('DEL', key) end
-    expire(key, ttl_ms)
+    if before or ttl_ms ~= '0' then expire(key, ttl_ms) end
 end
 
 local has_begun = false
