@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Takes a cluster in containers through its life, and checks every key that was acknowledged: written
 # from this machine and from a container; each node killed; one cut off; a fourth node; all four back with
-# other IPs; an upgrade one by one; taken down.
+# other IPs; an upgrade one by one; the fourth taken out; a restore; taken down.
 #
 #   docker/smoke.sh                        builds the image first; needs Docker and redis-cli
 #   docker/smoke.sh --short                ends after the first kill, as in CI
@@ -25,6 +25,8 @@ end() {
     [ $status = 0 ] || { cluster logs --tail 30 || true; }
     docker rm --force "$CAIRN_PROJECT-client" "$CAIRN_PROJECT-other" >/dev/null 2>&1 || true
     cluster down --volumes >/dev/null 2>&1 || true
+    docker volume rm "$CAIRN_PROJECT-restored" >/dev/null 2>&1 || true
+    rm -rf "${backups:-}"
     docker image rm --force cairn-smoke cairn-smoke-next cairn-smoke-client >/dev/null 2>&1 || true
     exit $status
 }
@@ -88,6 +90,17 @@ for port in 6379 6380 6381; do
 done
 say "three nodes serve; written from here and from a container"
 
+cluster up
+[ "$(cluster ps --quiet | wc -l)" = 3 ]
+say "a second up starts no more"
+
+# As the runbook says. Only its owner may read a backup.
+backups=$(mktemp -d)
+(umask 077 && docker exec "$(container node-1)" /cairn backup --quiet --to - >"$backups/cairn.backup")
+docker run --rm -i -v "$CAIRN_PROJECT-restored:/data" cairn-smoke restore --from - --dir /data <"$backups/cairn.backup"
+docker run --rm -v "$CAIRN_PROJECT-restored:/data" cairn-smoke check --dir /data >/dev/null
+say "a backup was restored into a volume"
+
 for node in "${killed[@]}"; do
     # Killed as a crash kills, so that the restart policy counts; `docker kill` would end it for good.
     before=$(docker inspect --format '{{.State.Pid}}' "$(container $node)")
@@ -127,3 +140,9 @@ for node in node-1 node-2 node-3 node-4; do
 done
 for port in 6379 6380 6381 6382; do check $port; done
 say "upgraded one by one: $acknowledged keys acknowledged, all there on all nodes"
+
+[ "$(ask 6379 cairn.raft remove "$CAIRN_HOST:6382")" = OK ]
+CAIRN_IMAGE=cairn-smoke-next cluster up
+[ "$(cluster ps --quiet | wc -l)" = 3 ]
+check 6379
+say "the fourth was taken out, and is stopped"

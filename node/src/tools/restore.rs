@@ -39,7 +39,7 @@ pub fn restore(args: &RestoreArgs) -> Result<(), String> {
         return Ok(());
     }
     let from: Box<dyn Read> = match &args.from {
-        Some(path) => Box::new(File::open(path).map_err(|error| format!("{name}: {error}"))?),
+        Some(path) => Box::new(File::open(path).map_err(|error| unopened(&name, &error))?),
         None => Box::new(io::stdin()),
     };
     let start = clock::now();
@@ -60,6 +60,17 @@ pub fn restore(args: &RestoreArgs) -> Result<(), String> {
         remark(&format!("{what}{}", summary(backup.about(), backup.bytes(), start)));
     }
     Ok(())
+}
+
+/// Why a backup's file cannot be opened, and what to do.
+fn unopened(name: &str, error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => format!(
+            "{name}: {error}: only its owner may read a backup; give it to this user, or hand it in on \
+             standard input with --from -"
+        ),
+        _ => format!("{name}: {error}"),
+    }
 }
 
 /// What went wrong: the backup, or what was to be made of it.
