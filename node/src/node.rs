@@ -163,6 +163,7 @@ impl Node {
             name = signals.asked() => Why::Signal(name),
             () = self.keep_house() => Why::Command,
             () = self.shared.artifacts.keep() => Why::Command,
+            () = crate::server::readiness::watch_waits(&self.shared) => Why::Command,
             () = self.learn_users() => Why::Command,
         };
         for router in self.shared.shards.here() {

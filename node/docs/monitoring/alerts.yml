@@ -22,6 +22,40 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} takes no writes: its medium or its data failed"
           description: "Its log names what failed. In a cluster, give the node another disk and start it with an empty --dir."
+      - alert: CairnWritesWait
+        expr: cairn_write_wait_seconds > 12
+        labels: { severity: critical }
+        annotations:
+          summary: "Writes of {{ $labels.instance }} have waited for {{ $value | humanizeDuration }}"
+          description: "See whether its disk and the leader's answer, and whether a long command runs."
+      - alert: CairnNotReady
+        expr: cairn_ready == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is not ready"
+          description: "cairn health --ready says why. Do not stop another node meanwhile."
+      - alert: CairnShardsDown
+        expr: cairn_shards_down > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} knows of {{ $value }} shards that nobody leads: their keys are refused"
+          description: "Start the nodes that have their replicas. cairn cluster status names them."
+      - alert: CairnShardsShortOfReplicas
+        expr: cairn_shards_short_of_replicas > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} knows of {{ $value }} shards with too few replicas"
+          description: "Start or replace the nodes that are down, or add one with room. Do not stop another meanwhile."
+      - alert: CairnShardLags
+        expr: cairn_shard_lag_entries > 100000
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A replica of shard {{ $labels.shard }} lacks {{ $value }} entries"
+          description: "It is slower than the others, or being filled. Until it has caught up, do not stop another node."
       - alert: CairnDamagedBlocks
         expr: cairn_damaged_blocks > 0
         labels: { severity: critical }

@@ -251,8 +251,10 @@ impl Peers {
         let (transport, replica) = (Arc::clone(&self.transport), Arc::clone(replica));
         let certificates = self.certificates.clone();
         async move {
-            let members = || replica.members();
-            let is_member = || members().iter().any(|m| m.node == node && m.is_voter);
+            // A node that joins asks until its vote is agreed on: its leader may die before.
+            let is_founder = !birth.identity().first.is_empty();
+            let is_named = || replica.members().iter().any(|m| m.node == node && m.is_voter);
+            let is_member = || is_named() && (is_founder || replica.is_voter());
             futures_util::join!(
                 birth.announce(&transport, is_member),
                 whereabouts::keep(&birth, &transport, &replica),

@@ -330,6 +330,7 @@ fn share(
         shards: base.shards.clone(),
         peers: peers.map(|peers| Arc::clone(peers.transport())),
         commits: Arc::clone(&base.host.commits),
+        waits: Default::default(),
         scrubbing: Arc::clone(&base.host.scrubbing),
         keeper: ends.keeper,
         copied_out: Default::default(),

@@ -330,14 +330,14 @@ impl Consensus {
         added.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Makes a voter of a learner, in the place of `gone`.
+    /// Makes voters of learners, in the place of `gone`.
     ///
     /// # Errors
     /// This node does not lead, or another change is under way.
-    pub async fn let_vote(&self, node: NodeId, gone: &BTreeSet<NodeId>) -> Result<(), String> {
+    pub async fn let_vote(&self, nodes: &[NodeId], gone: &BTreeSet<NodeId>) -> Result<(), String> {
         let mut voters = self.look().voters();
         voters.retain(|voter| !gone.contains(voter));
-        voters.insert(node);
+        voters.extend(nodes);
         let changed = self.raft.change_membership(voters, false).await;
         changed.map_err(|error| error.to_string())?;
         // A member that never came to vote stays a learner until it is named.

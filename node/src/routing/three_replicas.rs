@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_engine::Watch;
-use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3};
+use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3, ENGINE_4};
 use cairn_protocol::cluster::forward::Ask;
 use cairn_protocol::cluster::message::{
     AppendEntries, AppendReply, Beat, BeatAnswer, Entry, EntryKind, Heartbeat, HeartbeatReply,
@@ -159,15 +159,17 @@ struct Scene {
 
 /// What a member finds at its start, and how it is to stand.
 fn recovered(dir: &std::path::Path, others: &Arc<Others>) -> (recovery::Recovery, ReplicaConfig) {
+    recovered_of(ShardId::FIRST, dir, others)
+}
+
+fn recovered_of(
+    shard: ShardId,
+    dir: &std::path::Path,
+    others: &Arc<Others>,
+) -> (recovery::Recovery, ReplicaConfig) {
     let capacity_bytes = 64 << 20;
     let member = Some(recovery::Member { node: SELF, hash_key: [3, 5] });
-    let options = Options {
-        dir,
-        shard: ShardId::FIRST,
-        durability: Durability::Always,
-        capacity_bytes,
-        member,
-    };
+    let options = Options { dir, shard, durability: Durability::Always, capacity_bytes, member };
     let address = |node: NodeId| (node, format!("peer:{node}"));
     let config = ReplicaConfig::Member {
         transport: Arc::clone(others) as SharedTransport,
@@ -187,10 +189,22 @@ impl Scene {
 
     /// With another log than the one that lies beside its pool.
     fn with(log: impl FnOnce(Arc<Log>) -> Arc<Log>) -> Scene {
+        Scene::of(ShardId::FIRST, true, log)
+    }
+
+    /// One that knows nothing of its group yet.
+    fn new_joining() -> Scene {
+        Scene::of(ShardId::FIRST, false, |log| log)
+    }
+
+    fn of(shard: ShardId, is_founder: bool, log: impl FnOnce(Arc<Log>) -> Arc<Log>) -> Scene {
         let dir = tempfile::tempdir().expect("a directory");
         let (others, clock) = (Arc::<Others>::default(), Arc::<AtomicU64>::default());
         clock.store(1_000_000_000, Ordering::Relaxed);
-        let (mut recovery, config) = recovered(dir.path(), &others);
+        let (mut recovery, mut config) = recovered_of(shard, dir.path(), &others);
+        if let ReplicaConfig::Member { first, .. } = &mut config {
+            first.take_if(|_| !is_founder);
+        }
         recovery.log = log(recovery.log);
         let counts = Counts::new(0);
         let stats = [counts.shard(), counts.shard()];
@@ -462,6 +476,55 @@ fn the_limit_is_filled_once_every_member_knows_how() {
     assert!(!fills(), "it is of an older build");
     scene.manners().features.insert(other, ENGINE_2);
     assert!(fills(), "it was upgraded");
+}
+
+// Promise: failures.md#builds-of-different-versions
+#[test]
+fn the_switch_is_logged_without_a_write_once_every_member_knows_it() {
+    let scene = Scene::new();
+    let ([one, other], newest) = (OTHERS, ENGINE_2 | ENGINE_3 | ENGINE_4);
+    let switches = || scene.comes_to(5 * ASKED, || scene.replica.is_upgraded());
+    scene.manners().features.insert(one, newest);
+    scene.lead();
+    assert!(!switches(), "nobody knows what the other knows");
+    scene.manners().features.insert(other, ENGINE_2 | ENGINE_3);
+    assert!(!switches(), "it is of an older build");
+    scene.manners().features.insert(other, newest);
+    assert!(scene.comes_to(SOON, || scene.replica.is_upgraded()), "it was upgraded");
+    scene.manners().features.clear();
+    assert!(scene.replica.takes_version(4), "nobody needs to say it again");
+}
+
+/// Any node of the cluster may come to have a replica of another shard, and a member may be down when it is made.
+#[test]
+fn other_shards_switch_after_the_first_whatever_their_members_say() {
+    let scene = Scene::of(ShardId(1), true, |log| log);
+    scene.manners().features = OTHERS.map(|node| (node, ENGINE_2 | ENGINE_3 | ENGINE_4)).into();
+    scene.lead();
+    assert!(!scene.comes_to(5 * ASKED, || scene.replica.is_upgraded()));
+    scene.manners().features.clear();
+    scene.manners().gone.insert(OTHERS[1]);
+    scene.replica.note_cluster_upgraded();
+    assert!(scene.comes_to(SOON, || scene.replica.is_upgraded()));
+}
+
+/// The leader that has proposed a joining node's vote dies, and the next one drops that entry.
+#[test]
+fn a_node_that_joins_never_says_that_it_was_taken_out() {
+    let scene = Scene::new_joining();
+    let being_filled = Some("it is no voter yet: it is being filled".to_owned());
+    assert_eq!(scene.replica.unready(), being_filled);
+    let members = |term, index, voters: &[NodeId]| {
+        let members = types::voters(voters.iter().map(|node| (*node, format!("peer:{node}"))));
+        let payload = types::encode_membership(&members).into();
+        Entry { id: id(term, index), kind: EntryKind::Membership, payload }
+    };
+    scene.follow(5, None, 1, vec![members(0, 0, &OTHERS), blank(5, 1)]);
+    assert_eq!(scene.replica.unready(), being_filled);
+    scene.follow(5, Some(id(5, 1)), 1, vec![members(5, 2, &[SELF, OTHERS[0], OTHERS[1]])]);
+    scene.follow(6, Some(id(5, 1)), 2, vec![blank(6, 2)]);
+    assert!(scene.comes_to(SOON, || scene.replica.applied() == LogIndex(2)));
+    assert_eq!(scene.replica.unready(), being_filled);
 }
 
 /// A member that was started anew may have answered newer things than its pool holds before it hears what

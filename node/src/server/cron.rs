@@ -19,8 +19,10 @@ enum Verdict {
 /// Closes connections that were idle past `timeout`, or whose replies have waited too long.
 pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
     shared.history.note(&shared.metrics, now);
-    let bytes = shared.replica().read().store().usage().live_bytes;
-    shared.note_memory(bytes);
+    // A replica that is busy is left to the next look: this thread accepts connections too.
+    let here = shared.shards.here();
+    let idle = here.iter().map(|shard| shard.replica()).filter(|replica| !replica.is_aside());
+    shared.note_memory(idle.map(|replica| replica.read().store().usage().live_bytes).sum());
     let settings = shared.config.get();
     shared.tracking.keep_limit(shared, &settings);
     shared.cursors.drop_idle(now);

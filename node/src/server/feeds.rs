@@ -209,6 +209,10 @@ pub async fn follow_all(shared: &Arc<Shared>) {
                 new.insert(tokio::spawn(follow(Arc::clone(shared), Arc::clone(remote))));
             }
         }
+        // A new shard may be given up before it has keys.
+        let is_there = |shard: &ShardId| shared.shards.remote(*shard).is_some();
+        waits.extract_if(.., |shard, _| !is_there(shard)).for_each(|(_, task)| task.abort());
+        followed.extract_if(.., |shard, _| !is_there(shard)).for_each(|(_, task)| task.abort());
         if changes.changed().await.is_err() {
             return;
         }

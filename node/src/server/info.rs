@@ -21,11 +21,12 @@ use super::role::is_master;
 use super::tracking::TrackingCounts;
 use super::{Shared, readiness};
 use crate::artifacts::shelf::Usage;
+use crate::cluster::shards::Troubles;
 use crate::ops::metrics::{CommandTotals, Counter, Instantaneous, Totals};
 use crate::ops::units::human_bytes;
 use crate::ops::{clock, host};
 use crate::routing::router::Router;
-use crate::shard::replica::{GroupMember, GroupStatus, Role};
+use crate::shard::replica::{GroupMember, GroupStatus, Replica, Role};
 use crate::transport::{Class, LinkState, PeerStatus, RefusedCounts};
 
 /// Content from which on it is told how much of the pool it takes.
@@ -55,6 +56,12 @@ pub struct ShardHere {
     pub bytes: u64,
     /// What they may come to.
     pub limit_bytes: u64,
+    /// The replica has stopped.
+    pub is_halted: bool,
+    /// Damaged blocks in its pool.
+    pub damaged_blocks: u64,
+    /// Entries that the slowest member lacks, where this node leads.
+    pub lag_entries: u64,
 }
 
 /// Everything that INFO tells.
@@ -109,6 +116,10 @@ pub struct Snapshot {
     pub shards: Vec<ShardHere>,
     /// Some keys have yet to go to their shard.
     pub is_moving: bool,
+    /// The shards of the cluster that are not well.
+    pub troubles: Troubles,
+    /// This node votes in another shard than the first, and hears no leader there.
+    pub misses_shard_leader: bool,
     pub totals: Totals,
     pub rates: Instantaneous,
     pub cpu: (f64, f64),
@@ -125,6 +136,8 @@ pub struct Snapshot {
     pub applied_term: u64,
     pub applied_index: u64,
     pub clock_ms: u64,
+    /// All replicas of this node follow the rules of the newest engine.
+    pub has_switched: bool,
     pub pool_bytes: u64,
     pub dead_bytes: u64,
     pub leaked_pieces: u64,
@@ -139,6 +152,8 @@ pub struct Snapshot {
     pub evacuated: Evacuated,
     pub log: LogUsage,
     pub committed_index: u64,
+    /// Entries that a restart would replay, in all shards.
+    pub uncommitted_entries: u64,
     pub commits: u64,
     /// When the last one ended, or this node began.
     pub committed_at_ms: u64,
@@ -156,12 +171,16 @@ pub struct Snapshot {
     pub stopped: String,
     /// Why nobody should count on this node; empty when it is ready.
     pub unready: String,
+    /// The longest wait of a write that is not over.
+    pub write_wait_ms: u64,
     pub role: Role,
     /// It calls itself a master.
     pub is_master: bool,
     pub raft: GroupStatus,
     /// It is one of its group, as far as it knows.
     pub is_member: bool,
+    /// It was one, and is none any more.
+    pub is_taken_out: bool,
     /// Its vote counts for good.
     pub is_voter: bool,
     /// Who connects needs a password.
@@ -230,15 +249,18 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
         dax: identity.dax,
         durability: identity.durability,
         log: shared.replica().log().usage(),
-        recovered_entries: identity.found.replayed_entries,
+        recovered_entries: identity.found.replayed_entries + shared.keeper.replayed_entries(),
         recovered_scanned_bytes: identity.found.scanned_bytes,
         recovered_epoch: identity.found.epoch,
         ready_us: identity.ready_us,
         stopped: shared.replica().stop_reason().map(ToString::to_string).unwrap_or_default(),
         unready: readiness::unready(shared).unwrap_or_default(),
+        write_wait_ms: clock::millis(shared.waits.longest(clock::now())),
+        troubles: shared.keeper.troubles(),
         role: shared.replica().role(),
         is_master: is_master(shared.replica().role(), &settings, names),
         is_member: shared.replica().is_member(),
+        is_taken_out: shared.replica().is_taken_out(),
         is_voter: shared.replica().is_voter(),
         raft,
         asks_password: !shared.acl.default_user(&settings).is_open(),
@@ -248,23 +270,20 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
         peer_certificate_days: shared.peers.as_ref().and_then(|peers| peers.certificate_days()),
         ..Snapshot::default()
     };
-    let commits = &shared.commits;
-    snapshot.committed_index = commits.applied_index.load(Ordering::Relaxed);
-    snapshot.commits = commits.count.load(Ordering::Relaxed);
-    snapshot.committed_at_ms = match commits.at_ms.load(Ordering::Relaxed) {
+    let commits = shared.commits.totals();
+    snapshot.committed_index = shared.commits.committed_index(shared.replica().shard());
+    snapshot.commits = commits.count;
+    snapshot.committed_at_ms = match commits.at_ms {
         0 => clock::wall_ms().saturating_sub(clock::millis(identity.started.elapsed())),
         at_ms => at_ms,
     };
-    snapshot.commit_us_last = commits.last_us.load(Ordering::Relaxed);
-    snapshot.commit_us_max = commits.max_us.load(Ordering::Relaxed);
-    snapshot.evacuating = commits.evacuating.load(Ordering::Relaxed);
-    snapshot.evacuated = *commits.evacuated.lock();
-    let scrubbing = &shared.scrubbing;
+    (snapshot.commit_us_last, snapshot.commit_us_max) = (commits.last_us, commits.max_us);
+    (snapshot.evacuating, snapshot.evacuated) = (commits.is_evacuating, commits.evacuated);
+    let (scrubbing, scrubbed) = (&shared.scrubbing, shared.scrubbing.total());
     snapshot.scrub_passes = scrubbing.passes.load(Ordering::Relaxed);
-    snapshot.scrub_extents =
-        [&scrubbing.extents_done, &scrubbing.extents].map(|n| n.load(Ordering::Relaxed));
-    snapshot.scrub_damaged = scrubbing.damaged.load(Ordering::Relaxed);
-    snapshot.scrub_damaged_at = scrubbing.first_damaged_at.load(Ordering::Relaxed);
+    snapshot.scrub_extents = [scrubbed.extents_done, scrubbed.extents];
+    snapshot.scrub_damaged = scrubbed.damaged;
+    snapshot.scrub_damaged_at = scrubbed.first_damaged_at;
     snapshot.scrub_trusted = scrubbing.trusted.load(Ordering::Relaxed);
     from_store(shared, settings.databases, &mut snapshot);
     snapshot
@@ -296,7 +315,9 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     snapshot.keyspace = (0..databases).map(|db| keys_of(&view, Db(db), now_ms)).collect();
     let (term, index) = store.applied();
     (snapshot.applied_term, snapshot.applied_index) = (term.0, index.0);
+    snapshot.uncommitted_entries = index.0.saturating_sub(snapshot.committed_index);
     snapshot.clock_ms = store.clock_ms();
+    snapshot.has_switched = store.has_fourth_engine();
     drop(engine);
     if shared.shards.is_spread() {
         from_other_shards(shared, databases, snapshot);
@@ -323,7 +344,9 @@ pub fn keyspace_at(shared: &Shared, home: Db) -> Vec<Keys> {
 /// What this node's replicas of other shards take, and the keys of all shards, wherever they lie.
 fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     for router in shared.shards.here().iter().skip(1) {
-        let engine = router.replica().read();
+        let (replica, shard) = (router.replica(), router.replica().shard());
+        let lag_entries = from_group(replica, snapshot);
+        let engine = replica.read();
         let (store, usage) = (engine.store(), engine.store().usage());
         snapshot.used_memory += usage.live_bytes;
         snapshot.dead_bytes += usage.dead_bytes;
@@ -334,11 +357,21 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
         snapshot.pool_bytes += usage.extents_bytes;
         snapshot.pool_used_bytes += usage.used_bytes;
         snapshot.lazyfree |= store.has_dropped();
+        snapshot.has_switched &= store.has_fourth_engine();
         snapshot.dropped_trees += store.trees_cut_off();
         snapshot.watched_keys += engine.watches().len() as u64;
+        // Each shard has its part of every snapshot, and every script.
+        let snapshots = store.snapshots().map_or(0, |snapshots| snapshots.len() as u64);
+        snapshot.snapshots = snapshot.snapshots.max(snapshots);
+        snapshot.cached_scripts = snapshot.cached_scripts.max(cached_scripts(store.view()));
+        let committed = shared.commits.committed_index(shard);
+        snapshot.uncommitted_entries += store.applied().1.0.saturating_sub(committed);
         snapshot.shards.push(ShardHere {
-            shard: router.replica().shard().0,
-            leads: router.replica().leads(),
+            shard: shard.0,
+            leads: replica.leads(),
+            is_halted: replica.stop_reason().is_some(),
+            damaged_blocks: shared.scrubbing.of(shard).damaged,
+            lag_entries,
             keys: store.view().all_keys(),
             bytes: store.content_bytes(),
             limit_bytes: store.limit_bytes(),
@@ -351,6 +384,21 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     for (all, (keys, expires)) in snapshot.keyspace.iter_mut().zip(shared.keeper.keys()) {
         (all.keys, all.expires) = (keys, expires);
     }
+}
+
+/// Takes in how the group of another shard than the first stands. Returns the entries that its slowest member lacks.
+fn from_group(replica: &Replica, snapshot: &mut Snapshot) -> u64 {
+    if let Some(why) = replica.stop_reason().filter(|_| snapshot.stopped.is_empty()) {
+        snapshot.stopped = format!("shard {}: {why}", replica.shard());
+    }
+    let status = replica.status();
+    if replica.is_voter() {
+        snapshot.misses_shard_leader |= !status.hears_leader() || replica.is_missed();
+        let both = snapshot.raft.stale_ms.zip(status.stale_ms);
+        snapshot.raft.stale_ms = both.map(|(one, other)| one.max(other));
+    }
+    let slowest = replica.members().iter().filter_map(|member| member.matched).min();
+    status.last.zip(slowest).map_or(0, |(last, slowest)| last.0.saturating_sub(slowest.0))
 }
 
 fn executable() -> String {
@@ -521,7 +569,7 @@ fn memory(s: &Snapshot, lines: &mut Lines) {
 fn persistence(s: &Snapshot, lines: &mut Lines) {
     lines.field("loading", 0);
     lines.field("async_loading", 0);
-    lines.field("rdb_changes_since_last_save", s.applied_index.saturating_sub(s.committed_index));
+    lines.field("rdb_changes_since_last_save", s.uncommitted_entries);
     lines.field("rdb_bgsave_in_progress", 0);
     lines.field("rdb_last_save_time", s.committed_at_ms / 1000);
     lines.field("rdb_last_bgsave_status", "ok");
@@ -690,6 +738,7 @@ fn keyspace(s: &Snapshot, lines: &mut Lines) {
 
 fn cairn(s: &Snapshot, lines: &mut Lines) {
     lines.field("cairn_version", env!("CARGO_PKG_VERSION"));
+    lines.field("engine_switched", u8::from(s.has_switched));
     lines.field("direct_port", s.direct_port);
     lines.field("medium", s.medium);
     lines.field("log_medium", s.log_medium);
@@ -748,6 +797,9 @@ fn cairn(s: &Snapshot, lines: &mut Lines) {
         lines.field(&format!("{name}_lock_hold_nsec_max"), max);
     }
     lines.field("stopped", plain(&s.stopped));
+    lines.field("write_wait_ms", s.write_wait_ms);
+    lines.field("shards_down", s.troubles.down.len());
+    lines.field("shards_short_of_replicas", s.troubles.short.len());
     tls(s, lines);
     peers(s, lines);
 }

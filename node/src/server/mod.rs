@@ -66,9 +66,9 @@ use crate::ops::config::Config;
 use crate::ops::metrics::Metrics;
 use crate::ops::telemetry::LogControl;
 use crate::routing::Shards;
+use crate::shard::commits::AllCommits;
 use crate::shard::recovery::Found;
 use crate::shard::replica::Replica;
-use crate::shard::threads::committer::CommitStats;
 use crate::shard::threads::scrubber::ScrubStats;
 use crate::transport::SharedTransport;
 use acl::Acl;
@@ -138,8 +138,10 @@ pub struct Shared {
     pub keeper: Arc<Keeper>,
     /// The way to the other nodes; None of a lone one.
     pub peers: Option<SharedTransport>,
-    /// What commits of the pool have cost.
-    pub commits: Arc<CommitStats>,
+    /// What commits of the pools have cost.
+    pub commits: Arc<AllCommits>,
+    /// For how long writes have been waiting.
+    pub waits: readiness::Waits,
     /// How far scrubbing has come.
     pub scrubbing: Arc<ScrubStats>,
     /// Replies that are copied out of the pool.

@@ -97,6 +97,8 @@ pub struct Client {
     /// What it sent is being answered, and when that was last seen, in the same milliseconds.
     is_answered: AtomicBool,
     answered_ms: AtomicU64,
+    /// Since when its batch waits for a shard, in the same milliseconds plus one; 0: none does.
+    shard_wait_since_ms: AtomicU64,
     /// Bytes of an incomplete request.
     query_bytes: AtomicU64,
     /// Bytes of replies that wait to be taken, and since when in milliseconds after `since`.
@@ -149,6 +151,7 @@ impl Client {
             outbox: Outbox::default(),
             subscriptions: Default::default(),
             crowded_since_ms: AtomicU64::new(0),
+            shard_wait_since_ms: AtomicU64::new(0),
             redirect: AtomicI64::new(-1),
             is_redirect_broken: AtomicBool::new(false),
             is_broadcast_to: AtomicBool::new(false),
@@ -261,6 +264,18 @@ impl Client {
         let [active_ms, answered_ms] =
             [&self.active_ms, &self.answered_ms].map(|ms| ms.load(Ordering::Relaxed));
         self.age_ms(now).saturating_sub(active_ms.max(answered_ms))
+    }
+
+    /// Notes since when its batch waits for a shard; None once that is over.
+    pub fn note_shard_wait(&self, since: Option<Instant>) {
+        let since_ms = since.map_or(0, |since| self.age_ms(since) + 1);
+        self.shard_wait_since_ms.store(since_ms, Ordering::Relaxed);
+    }
+
+    /// Milliseconds for which its batch has been waiting for a shard.
+    pub fn shard_wait_ms(&self, now: Instant) -> u64 {
+        let since_ms = self.shard_wait_since_ms.load(Ordering::Relaxed).checked_sub(1);
+        since_ms.map_or(0, |since_ms| self.age_ms(now).saturating_sub(since_ms))
     }
 
     /// Bytes of replies that wait to be taken.

@@ -1,9 +1,11 @@
 //! The commits of a replica's pool, step by step: who has a thread takes them one after the other, a
 //! simulation lets other things happen in between.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use cairn_protocol::ids::ShardId;
 use cairn_store::log::LogId;
 use cairn_store::{Committer, Evacuated, Sealed, StoreError};
 use parking_lot::Mutex;
@@ -28,6 +30,74 @@ pub struct CommitStats {
     pub evacuated: Mutex<Evacuated>,
     /// Whether a pass of evacuation is under way.
     pub evacuating: AtomicBool,
+}
+
+/// The same of all pools of a node together.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CommitTotals {
+    /// Commits since the start.
+    pub count: u64,
+    /// Microseconds of the last one, in whichever pool.
+    pub last_us: u64,
+    /// Microseconds of the longest one.
+    pub max_us: u64,
+    /// When the last one ended, in Unix milliseconds; 0 before the first.
+    pub at_ms: u64,
+    /// What evacuation has done.
+    pub evacuated: Evacuated,
+    /// Whether a pass of evacuation is under way.
+    pub is_evacuating: bool,
+}
+
+impl CommitTotals {
+    fn add(&mut self, pool: &CommitStats) {
+        let read = |cell: &AtomicU64| cell.load(Ordering::Relaxed);
+        self.count += read(&pool.count);
+        self.max_us = self.max_us.max(read(&pool.max_us));
+        if read(&pool.at_ms) > self.at_ms {
+            (self.at_ms, self.last_us) = (read(&pool.at_ms), read(&pool.last_us));
+        }
+        let (sum, more) = (&mut self.evacuated, *pool.evacuated.lock());
+        sum.passes += more.passes;
+        sum.blocks += more.blocks;
+        sum.bytes += more.bytes;
+        sum.missed_slabs += more.missed_slabs;
+        sum.damaged += more.damaged;
+        self.is_evacuating |= pool.evacuating.load(Ordering::Relaxed);
+    }
+}
+
+/// The figures of each pool of a node, and the totals of the pools that it had before: counters never fall.
+#[derive(Debug, Default)]
+pub struct AllCommits(Mutex<(BTreeMap<ShardId, Arc<CommitStats>>, CommitTotals)>);
+
+impl AllCommits {
+    /// Counts a shard's pool too.
+    pub fn add(&self, shard: ShardId, stats: Arc<CommitStats>) {
+        self.0.lock().0.insert(shard, stats);
+    }
+
+    /// Takes note that a shard's pool is gone.
+    pub fn remove(&self, shard: ShardId) {
+        let (pools, gone) = &mut *self.0.lock();
+        if let Some(pool) = pools.remove(&shard) {
+            gone.add(&pool);
+            gone.is_evacuating = false;
+        }
+    }
+
+    /// All pools together.
+    pub fn totals(&self) -> CommitTotals {
+        let (pools, gone) = &*self.0.lock();
+        let mut totals = *gone;
+        pools.values().for_each(|pool| totals.add(pool));
+        totals
+    }
+
+    /// The last log entry that is in a durable root of a shard's pool.
+    pub fn committed_index(&self, shard: ShardId) -> u64 {
+        self.0.lock().0.get(&shard).map_or(0, |pool| pool.applied_index.load(Ordering::Relaxed))
+    }
 }
 
 /// Commits the pool of a replica: always the one that it has now.

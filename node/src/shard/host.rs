@@ -4,6 +4,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_protocol::ids::ShardId;
 use cairn_store::log::Log;
@@ -11,9 +12,9 @@ use cairn_store::media::Medium;
 use cairn_store::{Committer, StoreError};
 use parking_lot::Mutex;
 
-use super::commits::CommitStats;
+use super::commits::AllCommits;
 use super::pool_file::PoolFile;
-use super::recovery::{Member, Options, left_pools, pool_path, recover_beside};
+use super::recovery::{Member, Options, left_pools, other_pools, pool_path, recover_beside};
 use super::replica::{Replica, ReplicaConfig};
 use super::start::start;
 use super::threads::committer::{CommitterThread, Pace};
@@ -57,8 +58,10 @@ struct Threads {
 pub struct Host {
     shared: Shared,
     log: Arc<Log>,
-    /// What commits of the first replica's pool have cost.
-    pub commits: Arc<CommitStats>,
+    /// What commits of the pools have cost.
+    pub commits: Arc<AllCommits>,
+    /// Log entries that were replayed for other shards than the first.
+    pub replayed_entries: AtomicU64,
     /// How far scrubbing has come.
     pub scrubbing: Arc<ScrubStats>,
     /// None once they were stopped.
@@ -83,9 +86,10 @@ impl Host {
         let scrubber = Scrubber::start(replica(), shared.scrub_rate)
             .map_err(|error| format!("cannot start the thread that scrubs: {error}"))?;
         let log = Arc::clone(first.log());
-        let (commits, scrubbing) = (committer.stats(), scrubber.stats());
+        let (commits, scrubbing) = (Arc::<AllCommits>::default(), scrubber.stats());
+        commits.add(first.shard(), committer.stats());
         let threads = Mutex::new(Some(Threads { committer, driver, scrubber }));
-        Ok(Host { shared, log, commits, scrubbing, threads })
+        Ok(Host { shared, log, commits, replayed_entries: AtomicU64::new(0), scrubbing, threads })
     }
 
     /// Whether the pool of a shard lies here.
@@ -126,8 +130,10 @@ impl Host {
             found.keys,
             found.replayed_entries
         );
+        self.replayed_entries.fetch_add(found.replayed_entries, Ordering::Relaxed);
         if let Some(threads) = &*self.threads.lock() {
-            threads.committer.add(Arc::clone(&replica), committer, self.shared.pace);
+            let stats = threads.committer.add(Arc::clone(&replica), committer, self.shared.pace);
+            self.commits.add(shard, stats);
             threads.driver.add(Arc::clone(&replica));
             threads.scrubber.add(Arc::clone(&replica));
         }
@@ -144,8 +150,19 @@ impl Host {
             threads.scrubber.remove(shard);
             threads.committer.remove(shard);
         }
+        self.commits.remove(shard);
         replica.let_go();
         drop(replica);
+        self.remove_pool(shard);
+    }
+
+    /// Removes the pools that lie here of shards which are over. No replica of these may run.
+    pub fn remove_pools(&self, is_over: impl Fn(ShardId) -> bool) {
+        let shards = other_pools(&self.shared.dir).into_iter().map(|(shard, _)| shard);
+        shards.filter(|shard| is_over(*shard)).for_each(|shard| self.remove_pool(shard));
+    }
+
+    fn remove_pool(&self, shard: ShardId) {
         let left = PoolFile::new(pool_path(&self.shared.dir, shard)).leave();
         match left.and_then(|()| self.finish_end(shard)) {
             Ok(()) => tracing::info!("this node has no replica of shard {shard} any more"),

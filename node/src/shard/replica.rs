@@ -203,6 +203,7 @@ impl Replica {
     /// replicas, or a simulation in its place.
     pub fn attend(self: &Arc<Self>) {
         self.executor.fire();
+        self.upgrade_unasked();
         self.drive_briefly();
         self.look_after_consensus();
     }

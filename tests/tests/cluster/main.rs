@@ -9,6 +9,7 @@ mod blocking;
 mod dev;
 mod disk;
 mod faults;
+mod healing;
 mod identity;
 mod logs;
 mod replica_crashes;

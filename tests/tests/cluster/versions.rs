@@ -7,6 +7,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_protocol::cluster::envelope::FEATURES;
 use cairn_tests::cluster::{Cluster, insist, open};
 use cairn_tests::node::binary;
 use cairn_tests::process::eventually;
@@ -244,9 +245,11 @@ fn a_build_with_a_feature_more_runs_beside_this_one() {
     // Now one of the other build leads.
     assert_ne!(roll.wipe(2), 2);
     let peers = ["peer0", "peer1"].map(|peer| roll.cluster.node(2).info(peer));
-    assert!(peers.iter().any(|peer| peer.contains("wire_features=0x7")), "{peers:?}");
+    let features = format!("{:#x}", FEATURES | (FEATURES + 1));
+    let is_other = |peer: &String| peer.contains(&format!("wire_features={features}"));
+    assert!(peers.iter().any(is_other), "{peers:?}");
     let log = roll.cluster.node(2).log();
-    assert!(log.contains("with features 0x7, this node version"), "{log}");
+    assert!(log.contains(&format!("with features {features}, this node version")), "{log}");
     roll.replace(2, &other);
     for at in 0..3 {
         roll.replace(at, &ours);
@@ -473,6 +476,30 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
         let taken = || !ask(&cluster, through % 3, request).is_error();
         assert!(eventually(PATIENCE, taken), "{}: {:?}", request[0], ask(&cluster, 0, request));
     }
+    cluster.assert_equal();
+}
+
+/// It would stop at the first entry that it is sent.
+// Promise: failures.md#builds-of-different-versions
+#[test]
+#[ignore = "needs the released build: tests/rigs/versions/run"]
+fn the_released_build_is_not_taken_in_after_the_switch() {
+    let released = std::env::var_os("CAIRN_RELEASED").expect("tests/rigs/versions/run sets it");
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = plan(&scratch).started();
+    let leader = cluster.leader();
+    let switched = || cluster.node(leader).info("engine_switched") == "1";
+    assert!(eventually(PATIENCE, switched), "{}", cluster.node(leader).log());
+    let at = (leader + 1) % 3;
+    cluster.kill9(at);
+    cluster.wipe(at);
+    // It says every ten seconds why it waits.
+    let newcomer = cluster.options(at).program(Path::new(&released)).within(&["timeout", "15"]);
+    let told = newcomer.try_start().expect_err("it is not let in").text;
+    assert!(told.contains("switched to engine version 4"), "{told}");
+    assert!(cluster.node(leader).comes_to_log("switched to engine version 4"));
+    cluster.up(at);
+    assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
     cluster.assert_equal();
 }
 

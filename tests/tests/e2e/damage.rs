@@ -4,20 +4,27 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_tests::node::{Node, NodeOptions};
-use cairn_tests::process;
+use cairn_tests::cluster::await_spread;
+use cairn_tests::node::{Node, NodeOptions, is_well};
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::{http, pools, process};
 
 const KEYS: usize = 20_000;
 
 /// Flips a bit of the place in the pool where `text` lies.
 fn damage(dir: &Path, text: &str) {
-    let path = dir.join("shard-0.pool");
-    let mut bytes = fs::read(&path).expect("a pool");
+    assert!(damage_pool(&pools::path_of(dir, 0), text), "the value is in the pool");
+}
+
+/// The same in any pool; false where the text is not there.
+fn damage_pool(path: &Path, text: &str) -> bool {
+    let mut bytes = fs::read(path).expect("a pool");
     let at = bytes.windows(text.len()).position(|window| window == text.as_bytes());
-    bytes[at.expect("the value is in the pool") + 3] ^= 4;
-    fs::write(&path, bytes).expect("the pool is writable");
+    let Some(at) = at else { return false };
+    bytes[at + 3] ^= 4;
+    fs::write(path, bytes).expect("the pool is writable");
+    true
 }
 
 fn load(node: &Node) {
@@ -100,6 +107,42 @@ fn a_write_that_cannot_be_applied_ends_the_writes_and_not_the_reads() {
     // The log has it still, so a start comes to the same end.
     let node = node.kill9().start();
     check(&node);
+}
+
+#[test]
+fn the_figures_of_a_node_are_those_of_all_its_shards() {
+    const PATIENCE: Duration = Duration::from_secs(60);
+    let scratch = Scratch::new(Medium::Memory);
+    let options = NodeOptions::new(scratch.path()).set("shards", "2").set("scrub-rate", "10000");
+    let node = options.set("http-port", "0").damaged().start();
+    await_spread(node.address(), 2, PATIENCE);
+    let mut conn = node.connect();
+    // The key lies in the first half of the slots, so a sound pool is scrubbed after its own.
+    (0..2000).for_each(|i| conn.queue(&["HSET", "b", &format!("f{i}"), &format!("content-{i}-")]));
+    conn.flush().expect("the node takes a pipeline");
+    (0..2000).for_each(|_| assert!(!conn.receive().expect("a reply").is_error()));
+    assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "kept"]), "OK");
+    assert_eq!(node.info("snapshots"), "1");
+    assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "DROP", "kept"]), "OK");
+    let (options, _) = node.stop();
+    assert!(damage_pool(&pools::path_of(scratch.path(), 1), "content-777-"));
+
+    let node = options.start();
+    let passes = || node.info("scrub_passes").parse::<u64>().expect("a number");
+    assert!(process::eventually(PATIENCE, || passes() >= 3));
+    assert_eq!(node.info("scrub_damaged_blocks"), "1");
+    let reply = text(&mut node.connect(), &["HSET", "b", "f777", "new"]);
+    assert!(reply.starts_with("MISCONF"), "{reply}");
+    let check = |node: &Node| {
+        let metrics = http::get(node.console(), "/metrics", &[]).expect("answered").body;
+        for line in ["cairn_halted 1", "cairn_ready 0", "cairn_shard_halted{shard=\"1\"} 1"] {
+            assert!(metrics.lines().any(|told| told == line), "{line}: {metrics}");
+        }
+        assert!(node.info("stopped").starts_with("shard 1: "));
+        assert!(!is_well(node.address(), &["--ready"]));
+    };
+    check(&node);
+    check(&node.kill9().start());
 }
 
 #[test]

@@ -48,6 +48,8 @@ pub(super) struct ShardEntry {
     pub weight: f64,
     /// A change is under way or planned.
     pub is_changing: bool,
+    /// Its group can agree on nothing.
+    pub is_down: bool,
 }
 
 /// A change of a shard's replicas that is planned.
@@ -101,7 +103,8 @@ impl Ledger {
                 members,
                 bytes,
                 weight: bytes + empty_weight,
-                is_changing: replicas.is_changing,
+                is_changing: replicas.is_changing || replicas.is_down,
+                is_down: replicas.is_down,
             }
         });
         let shards = shards.collect();

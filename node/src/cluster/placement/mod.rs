@@ -13,7 +13,7 @@ mod leaders;
 mod ledger;
 mod repair;
 #[cfg(test)]
-mod simulation;
+pub(super) mod simulation;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -61,6 +61,8 @@ pub struct Replicas {
     pub bytes: u64,
     /// A change of them is under way: no other is begun.
     pub is_changing: bool,
+    /// Nobody leads them with a majority: no change is begun, and one that is under way keeps no node busy.
+    pub is_down: bool,
 }
 
 /// All that decisions depend on. A node that shards name and `nodes` does not is gone.
@@ -131,4 +133,11 @@ pub fn place(situation: &Situation, count: usize) -> Vec<Vec<NodeId>> {
         places.push(ledger.place_new_shard());
     }
     places
+}
+
+/// The node that suits one more replica of `shard` best; None where no node has room for it.
+pub fn next_place(situation: &Situation, shard: ShardId) -> Option<NodeId> {
+    let ledger = Ledger::new(situation);
+    let index = ledger.shards.iter().position(|entry| entry.id == shard)?;
+    ledger.best_target(index, None).map(|node| ledger.nodes[node].id)
 }

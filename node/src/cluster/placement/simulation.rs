@@ -16,10 +16,10 @@ const GIB: u64 = 1 << 30;
 const STEPS_PER_REPLICA_MAX: usize = 30;
 
 /// SplitMix64, as the tests of the workspace have it: this module imports nothing of them.
-struct Rng(u64);
+pub(in crate::cluster) struct Rng(pub u64);
 
 impl Rng {
-    fn below(&mut self, end: u64) -> u64 {
+    pub fn below(&mut self, end: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -27,7 +27,7 @@ impl Rng {
         (z ^ (z >> 31)) % end.max(1)
     }
 
-    fn once_in(&mut self, times: u64) -> bool {
+    pub fn once_in(&mut self, times: u64) -> bool {
         self.below(times) == 0
     }
 }
@@ -100,7 +100,7 @@ impl World {
         let shards = (kind.nodes * kind.replicas_a_node / 3) as usize;
         for (id, nodes) in (0..).zip(place(&world.situation, shards)) {
             let leader = Some(nodes[world.rng.below(nodes.len() as u64) as usize]);
-            let replicas = Replicas { nodes, leader, bytes: 0, is_changing: false };
+            let replicas = Replicas { nodes, leader, bytes: 0, is_changing: false, is_down: false };
             world.situation.shards.insert(ShardId(id), replicas);
             let average = 64 * GIB / kind.replicas_a_node * kind.full_percent / 100;
             world.sizes.insert(ShardId(id), average / 2 + world.rng.below(average));

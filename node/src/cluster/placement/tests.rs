@@ -20,7 +20,7 @@ fn add(situation: &mut Situation, nodes: &[u64], gib: u64) {
     let nodes: Vec<_> = nodes.iter().copied().map(NodeId).collect();
     let id = ShardId(situation.shards.len() as u32);
     let leader = nodes.first().copied();
-    let replicas = Replicas { nodes, leader, bytes: gib * GIB, is_changing: false };
+    let replicas = Replicas { nodes, leader, bytes: gib * GIB, is_changing: false, is_down: false };
     situation.shards.insert(id, replicas);
 }
 
@@ -184,7 +184,8 @@ fn no_situation_is_too_strange() {
             let nodes = (0..below(6)).map(|_| NodeId(below(10))).collect();
             let leader = Some(NodeId(below(12))).filter(|node| node.0 < 10);
             let bytes = [0, 1, 50, 100, 300, u64::MAX][below(6) as usize];
-            let replicas = Replicas { nodes, leader, bytes, is_changing: below(9) == 0 };
+            let replicas =
+                Replicas { nodes, leader, bytes, is_changing: below(9) == 0, is_down: false };
             situation.shards.insert(ShardId(id as u32), replicas);
         }
         place(&situation, 3);

@@ -25,7 +25,7 @@ impl Throttle {
             held_bytes: ledger.nodes.iter().map(|node| node.held_bytes).collect(),
             has_action: ledger.shards.iter().map(|shard| shard.is_changing).collect(),
         };
-        for shard in ledger.shards.iter().filter(|shard| shard.is_changing) {
+        for shard in ledger.shards.iter().filter(|shard| shard.is_changing && !shard.is_down) {
             match shard.leader {
                 Some(leader) => throttle.sends[leader] = true,
                 None => shard.members.iter().for_each(|member| throttle.sends[*member] = true),

@@ -10,6 +10,7 @@ use cairn_protocol::slot_map::Placed;
 use tokio::task::JoinSet;
 
 use super::Keeper;
+use super::plan::is_given_up;
 use crate::ops::clock;
 use crate::routing::router::Router;
 use crate::shard::replica::Replica;
@@ -63,9 +64,17 @@ impl Keeper {
     fn begin(&self, shard: ShardId, is_seed: bool) -> Result<(), String> {
         let member = self.peers.as_ref().map(|(_, member)| *member);
         let replica = self.host.begin(shard, member, (self.configure)(is_seed))?;
+        self.pass_on_upgrade(&replica);
         (self.adopt)(&replica);
         self.shards.add(replica);
         Ok(())
+    }
+
+    /// Tells a replica once all nodes of the cluster have the newest engine: any of them may join its group.
+    fn pass_on_upgrade(&self, replica: &Replica) {
+        if self.shards.first().replica().is_upgraded() {
+            replica.note_cluster_upgraded();
+        }
     }
 
     /// Has what is due in the background done for a shard's replica.
@@ -80,10 +89,17 @@ impl Keeper {
 
     /// Does for as long as the node runs what the map says of it.
     pub(super) async fn host_all(self: &Keeper) {
+        let mut swept_at = None;
         loop {
             self.follow_map();
             if self.shards.is_spread() {
                 let table = self.shards.table();
+                if swept_at.replace(table.map.revision) != Some(table.map.revision) {
+                    // A replica that runs is ended below.
+                    self.host.remove_pools(|shard| {
+                        is_given_up(&table.map, shard) && self.shards.by_id(shard).is_none()
+                    });
+                }
                 // A map from before the last start may place a replica here that has left since, and have it
                 // begin a group that there is.
                 let is_current = self.shards.first().replica().has_caught_up();
@@ -94,6 +110,7 @@ impl Keeper {
                     }
                 }
                 for router in self.shards.here() {
+                    self.pass_on_upgrade(router.replica());
                     if self.is_over(router.replica(), None) {
                         self.end(router).await;
                     }
@@ -117,6 +134,9 @@ impl Keeper {
     /// or later. A backup that is taken of it comes to its end first.
     fn is_over(&self, replica: &Arc<Replica>, since: Option<Instant>) -> bool {
         let (shard, own, table) = (replica.shard(), self.node(), self.shards.table());
+        if is_given_up(&table.map, shard) {
+            return true;
+        }
         if shard == ShardId::FIRST
             || replica.is_backed_up()
             || table.map.shards.get(&shard).is_none_or(|placed| placed.nodes.contains(&own))

@@ -10,7 +10,38 @@ use super::Keeper;
 use super::reach::ANSWERS;
 use crate::shard::replica::GroupMember;
 
+/// The shards that are not well, wherever they lie.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Troubles {
+    /// Those that nobody leads with a majority.
+    pub down: Vec<ShardId>,
+    /// Those that work with fewer answering voters than they should have.
+    pub short: Vec<ShardId>,
+}
+
 impl Keeper {
+    /// The shards that are not well, as this node has heard it last.
+    pub fn troubles(&self) -> Troubles {
+        let mut troubles = Troubles::default();
+        if self.peers.is_none() || !self.shards.is_spread() {
+            return troubles;
+        }
+        let (table, led) = (self.shards.table(), self.standings.all_led(ANSWERS));
+        let members = self.shards.first().replica().members();
+        let answering: Vec<NodeId> =
+            members.iter().map(|member| member.node).filter(|node| self.answers(*node)).collect();
+        let wanted = members.len().min(usize::from(table.map.replicas));
+        for shard in table.map.shards.keys() {
+            let working = led.get(shard).filter(|led| !led.is_missed);
+            match working.map(|led| led.voters.iter().filter(|n| answering.contains(n)).count()) {
+                None => troubles.down.push(*shard),
+                Some(voters) if voters < wanted => troubles.short.push(*shard),
+                Some(_) => {}
+            }
+        }
+        troubles
+    }
+
     /// How they lie at this moment.
     pub async fn layout(&self) -> Value {
         self.ask_all().await;

@@ -1,7 +1,7 @@
 //! The data over several shards: how many there are, where their replicas lie, and which has which keys.
 //!
 //! All of that is one map ([`ShardMap`]), which the first shard keeps for all nodes. Its leader alone changes it
-//! ([`steering`]): when an operator orders something, and when nodes come, go or fill up. It knows them by what
+//! ([`steering`], [`plan`]): when an operator orders something, and when nodes come, go or fill up. It knows them by what
 //! each node says of itself ([`standing`]). Everybody else does what the map says: nodes begin and end replicas
 //! ([`hosting`]), who leads a shard takes in its members ([`tending`]), shares out the memory ([`memory`]), and
 //! moves keys away that another is to have ([`crate::background::moving`]). So a step that was interrupted is
@@ -11,7 +11,10 @@ mod backup;
 mod hosting;
 mod layout;
 mod memory;
+#[cfg(test)]
+mod model;
 mod moment;
+mod plan;
 mod reach;
 pub mod standing;
 mod steering;
@@ -20,7 +23,7 @@ mod tending;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -41,6 +44,7 @@ use crate::shard::recovery::{LONE_NODE, Member};
 use crate::shard::replica::{Replica, ReplicaConfig};
 use crate::transport::SharedTransport;
 pub use backup::SpreadBackup;
+pub use layout::Troubles;
 pub use moment::SnapshotOrder;
 use standing::{Standing, Standings};
 pub use steering::Order;
@@ -167,6 +171,11 @@ impl Keeper {
             }
         }
         all
+    }
+
+    /// Log entries that this node has replayed for other shards than the first.
+    pub fn replayed_entries(&self) -> u64 {
+        self.host.replayed_entries.load(Ordering::Relaxed)
     }
 
     /// What the cluster has agreed on; None while one shard has all keys.

@@ -15,6 +15,7 @@ use cairn_protocol::slot_map::{Rollback, Run, ShardMap};
 use futures_util::future::join_all;
 
 use super::Keeper;
+use super::plan::empty_shards;
 use crate::ops::clock;
 use crate::shard::batch::{Batch, Submission, error_code};
 
@@ -71,7 +72,9 @@ impl Keeper {
         order: SnapshotOrder,
     ) -> Result<String, String> {
         let is_dropped = matches!(order, SnapshotOrder::Drop(_));
-        if !is_dropped && (map.is_moving() || map.rollback.is_some()) {
+        // New shards get their keys in a moment, and a snapshot would hold those where they are.
+        let is_moving = map.is_moving() || !empty_shards(map).is_empty();
+        if !is_dropped && (is_moving || map.rollback.is_some()) {
             return Err("TRYAGAIN keys are on their way from one shard to another".to_owned());
         }
         let shards: Vec<ShardId> = map.shards.keys().copied().collect();

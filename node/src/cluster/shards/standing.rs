@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::Settings;
 use crate::ops::clock;
 use crate::routing::Shards;
-use crate::shard::replica::Replica;
+use crate::shard::replica::{GroupMember, Replica};
 use crate::transport::{Call, Class, SharedTransport};
 
 /// How long a node may take to answer.
@@ -35,6 +35,8 @@ pub struct Led {
     pub members: Vec<NodeId>,
     /// The group has yet to agree on them: one that leaves may be needed for that.
     pub is_changing: bool,
+    /// No majority answers the leader.
+    pub is_missed: bool,
     /// What its keys count as.
     pub bytes: u64,
     /// What they may come to.
@@ -94,6 +96,7 @@ impl Standing {
                 "voters": ids(&led.voters),
                 "members": ids(&led.members),
                 "is_changing": led.is_changing,
+                "is_missed": led.is_missed,
                 "bytes": led.bytes,
                 "limit_bytes": led.limit_bytes,
                 "keys": led.keys,
@@ -130,6 +133,7 @@ impl Standing {
                 voters: ids(&of["voters"]),
                 members: ids(&of["members"]),
                 is_changing: of["is_changing"] == true,
+                is_missed: of["is_missed"] == true,
                 bytes: number(of, "bytes"),
                 limit_bytes: number(of, "limit_bytes"),
                 keys: keys.filter_map(pair).collect(),
@@ -159,10 +163,16 @@ impl Led {
     }
 }
 
+/// Whether a change of voters is under way, in which the old ones count as well as the new.
+pub(super) fn is_half_way(replica: &Replica, members: &[GroupMember]) -> bool {
+    let agreed = replica.agreed_voters();
+    members.iter().any(|member| member.is_voter != agreed.contains(&member.node))
+}
+
 fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> Led {
     let members = replica.members();
     // Asked after them: what was agreed meanwhile holds of them too.
-    let is_changing = !replica.are_members_agreed();
+    let is_changing = !replica.are_members_agreed() || is_half_way(replica, &members);
     let voters = members.iter().filter(|member| member.is_voter).map(|member| member.node);
     let engine = replica.read();
     let (store, units) = (engine.store(), engine.units());
@@ -184,6 +194,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> Led {
         voters: voters.collect(),
         members: members.iter().map(|member| member.node).collect(),
         is_changing,
+        is_missed: replica.is_missed(),
         bytes: store.content_bytes(),
         limit_bytes: store.limit_bytes(),
         keys: (0..Db::CLASSIC).map(census).chain([(others.keys, others.expires)]).collect(),
@@ -216,6 +227,24 @@ impl Standings {
         let newest = known.iter().filter(|(_, (_, standing))| standing.leads.contains_key(&shard));
         let (node, (_, standing)) = newest.max_by_key(|(_, (heard, _))| *heard)?;
         Some((*node, standing.leads[&shard].clone()))
+    }
+
+    /// The best word on each shard: of a leader that a majority answers, if there is one, and else the newest. A
+    /// leader that has said nothing for `old` counts as missed.
+    pub fn all_led(&self, old: Duration) -> BTreeMap<ShardId, Led> {
+        let (known, now) = (self.0.lock(), clock::now());
+        let mut words = Vec::new();
+        for (heard, standing) in known.values() {
+            let is_old = now.duration_since(*heard) >= old;
+            for (shard, led) in &standing.leads {
+                let is_missed = led.is_missed || is_old;
+                words.push(((!is_missed, *heard), *shard, Led { is_missed, ..led.clone() }));
+            }
+        }
+        words.sort_by_key(|(rank, ..)| *rank);
+        let mut best = BTreeMap::new();
+        best.extend(words.into_iter().map(|(_, shard, led)| (shard, led)));
+        best
     }
 
     /// Whether all that led a shard when they were asked, at `since` or later, have let go of `node`: by the map
@@ -310,6 +339,7 @@ mod tests {
             voters: vec![NodeId(1), NodeId(u64::MAX >> 1)],
             members: vec![NodeId(1)],
             is_changing: true,
+            is_missed: true,
             bytes: 5,
             limit_bytes: 10,
             keys: vec![(3, 1), (0, 0)],

@@ -11,12 +11,13 @@ use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{NodeId, ShardId};
-use cairn_protocol::slot_map::{Placed, SHARDS_MAX, ShardMap};
+use cairn_protocol::slot_map::{SHARDS_MAX, ShardMap};
 
 use super::Keeper;
 use super::moment::SnapshotOrder;
-use super::standing::{Led, Standing};
-use crate::cluster::placement::{Action, Node, NodeState, Replicas, Situation, place, step};
+use super::plan::{self, Seen};
+use super::standing::Standing;
+use crate::cluster::placement::{Action, Node, NodeState, place, step};
 use crate::ops::clock;
 use crate::routing::client::ShardClient;
 use crate::shard::batch::Submission;
@@ -27,6 +28,8 @@ use crate::transport::{Call, Class};
 const LOOK: Duration = Duration::from_millis(100);
 /// What a node said of itself that long ago does not count any more.
 const OLD: Duration = Duration::from_secs(3);
+/// No change waits for a node that has been silent for so long. A restart is mostly over by then.
+const LOST: Duration = Duration::from_secs(10);
 /// How long shards wait to be placed until all nodes have said how they stand.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
 /// For so long a node must seem to lack something before it gets it.
@@ -98,21 +101,22 @@ impl Keeper {
             }
             let _alone = self.steering.lock().await;
             let Some(known) = self.kept_map() else { continue };
-            if known.rollback.is_some() {
-                // The node that steered before has not come to its end.
-                if let Err(why) = self.finish_rollback(&known).await {
-                    tracing::warn!("the data are not rolled back yet: {why}");
-                }
+            if known.rollback.is_none() {
+                self.release_held(&known).await;
+            } else if let Err(why) = self.finish_rollback(&known).await {
+                // The node that steered before has not come to its end. Replicas are repaired meanwhile.
+                tracing::warn!("the data are not rolled back yet: {why}");
+            } else {
                 continue;
             }
-            self.release_held(&known).await;
             let mut map = known.clone();
-            self.take_note(&mut map);
-            self.go_on(&mut map);
-            if map != known
-                && let Err(why) = self.agree(map).await
-            {
-                tracing::debug!("the map of the shards stays as it is: {why}");
+            let lines = self.go_on(&mut map);
+            if map == known {
+                continue;
+            }
+            match self.agree(map).await {
+                Ok(()) => lines.iter().for_each(|line| tracing::warn!("{line}")),
+                Err(why) => tracing::debug!("the map of the shards stays as it is: {why}"),
             }
         }
     }
@@ -162,55 +166,18 @@ impl Keeper {
         }
     }
 
-    /// Takes note of what has come to its end.
-    fn take_note(&self, map: &mut ShardMap) {
-        let revision = map.revision;
-        for (shard, placed) in &mut map.shards {
-            if placed.seed.is_some()
-                && let Some((_, led)) = self.standings.led(*shard)
-                && placed.nodes.iter().all(|node| led.voters.contains(node))
-            {
-                placed.seed = None;
-            }
-        }
-        for owned in map.owned().to_vec() {
-            if owned.shard != owned.before
-                && let Some((_, led)) = self.standings.led(owned.before)
-                && led.revision == revision
-                && led.leaving == 0
-            {
-                map.settle(owned.run, owned.shard);
-            }
-        }
-    }
-
-    /// Begins what is due.
-    fn go_on(&self, map: &mut ShardMap) {
-        let is_formed = map.shards.values().all(|placed| placed.seed.is_none());
-        let is_without = |shard: &ShardId| !map.owned().iter().any(|owned| owned.shard == *shard);
-        if is_formed && !map.is_moving() && map.shards.keys().any(is_without) {
-            map.divide();
-        }
+    /// Takes note of what is over, and begins what is due. Returns a line about each change that is taken back.
+    fn go_on(&self, map: &mut ShardMap) -> Vec<String> {
+        let seen = self.seen(map);
+        plan::take_note(map, &seen);
         if self.peers.is_none() || !self.knows_all() {
-            return;
+            return Vec::new();
         }
-        let situation = self.situation(map);
-        let actions = self.steady(step(&situation));
-        for action in actions {
-            match action {
-                Action::Move { shard, from, to } => {
-                    if let Some(placed) = map.shards.get_mut(&shard) {
-                        exchange(placed, from, to);
-                    }
-                }
-                Action::Lead { shard, to } => {
-                    if let Some(placed) = map.shards.get_mut(&shard) {
-                        let nodes = placed.nodes.iter().copied().filter(|node| *node != to);
-                        placed.nodes = [to].into_iter().chain(nodes).collect();
-                    }
-                }
-            }
+        let lines = plan::take_back(map, &seen);
+        for action in self.steady(step(&seen.situation(map))) {
+            plan::begin(map, &seen, action);
         }
+        lines
     }
 
     /// Those of the actions that have been due for a while. While keys are written, what the nodes say of
@@ -257,47 +224,34 @@ impl Keeper {
         Ok(())
     }
 
-    /// What decisions about places depend on.
-    fn situation(&self, map: &ShardMap) -> Situation {
+    /// The cluster as this node sees it now.
+    fn seen(&self, map: &ShardMap) -> Seen {
         let now = clock::now();
-        let mut standings = self.standings.all();
-        standings.insert(self.node(), (now, self.standing()));
+        self.standings.note(self.node(), self.standing(), now);
+        let standings = self.standings.all();
         let members = self.shards.first().replica().members();
         let node = |member: &GroupMember| {
             let heard = standings.get(&member.node);
             let is_new = heard.is_some_and(|(at, _)| now.duration_since(*at) < OLD);
             let standing = heard.map_or_else(Standing::default, |(_, standing)| standing.clone());
             let state = match () {
-                () if map.draining.contains(&member.node) => NodeState::Draining,
                 () if member.is_gone() => NodeState::Gone,
+                () if map.draining.contains(&member.node) => NodeState::Draining,
                 () if member.is_there() && is_new => NodeState::There,
                 () => NodeState::Away,
             };
             let Standing { capacity_bytes, zone, .. } = standing;
             (member.node, Node { capacity_bytes, zone, state })
         };
-        // What differs by less is not worth a move, and changes while keys come and go.
-        let capacities = standings.values().map(|(_, standing)| standing.capacity_bytes);
-        let grain = (capacities.min().unwrap_or_default() / GRAINS).max(1);
-        let replicas = |(shard, placed): (&ShardId, &Placed)| {
-            let led = self.standings.led(*shard);
-            let is_as_wanted = |led: &Led| {
-                let is_voter = |node: &NodeId| led.voters.contains(node);
-                placed.nodes.iter().all(is_voter) && led.members.len() == placed.nodes.len()
-            };
-            let replicas = Replicas {
-                nodes: placed.nodes.clone(),
-                leader: placed.nodes.first().copied(),
-                bytes: (led.as_ref().map_or(0, |(_, led)| led.bytes) / grain + 1) * grain,
-                is_changing: placed.seed.is_some()
-                    || !led.is_some_and(|(_, led)| is_as_wanted(&led)),
-            };
-            (*shard, replicas)
+        let is_silent = |member: &&GroupMember| {
+            !member.is_there() && member.missing_ms >= Some(LOST.as_millis() as u64)
         };
-        Situation {
+        let capacities = standings.values().map(|(_, standing)| standing.capacity_bytes);
+        Seen {
             nodes: members.iter().map(node).collect(),
-            shards: map.shards.iter().map(replicas).collect(),
-            replicas: usize::from(map.replicas),
+            silent: members.iter().filter(is_silent).map(|member| member.node).collect(),
+            led: self.standings.all_led(OLD),
+            grain_bytes: capacities.min().unwrap_or_default() / GRAINS,
         }
     }
 
@@ -409,16 +363,12 @@ impl Keeper {
         }
         let places = match self.peers {
             None => vec![vec![self.node()]; count - there],
-            Some(_) => place(&self.situation(map), count - there),
+            Some(_) => place(&self.seen(map).situation(map), count - there),
         };
-        let next = map.shards.keys().next_back().map_or(1, |shard| shard.0 + 1);
-        for (shard, nodes) in (next..).map(ShardId).zip(places) {
-            let seed = nodes.first().copied();
-            if seed.is_none() {
-                return Err("no node is there that could take a shard".to_owned());
-            }
-            map.shards.insert(shard, Placed { nodes, seed });
+        if places.iter().any(Vec::is_empty) {
+            return Err("no node is there that could take a shard".to_owned());
         }
+        plan::add_shards(map, places);
         Ok(format!("the data are being spread over {count} shards"))
     }
 
@@ -454,7 +404,7 @@ impl Keeper {
         from: NodeId,
         to: NodeId,
     ) -> Result<String, String> {
-        let situation = self.situation(map);
+        let situation = self.seen(map).situation(map);
         let placed = map.shards.get_mut(&shard);
         let placed = placed.ok_or_else(|| format!("there is no shard {shard}"))?;
         if !placed.nodes.contains(&from) {
@@ -469,15 +419,9 @@ impl Keeper {
         if situation.shards.get(&shard).is_some_and(|replicas| replicas.is_changing) {
             return Err(format!("the replicas of shard {shard} are changing already: try again"));
         }
-        exchange(placed, Some(from), Some(to));
+        plan::exchange(placed, Some(from), Some(to));
         Ok(format!("a replica of shard {shard} goes from node {from} to node {to}"))
     }
-}
-
-/// Has a replica on another node, one more, or one less.
-fn exchange(placed: &mut Placed, from: Option<NodeId>, to: Option<NodeId>) {
-    placed.nodes.retain(|node| Some(*node) != from);
-    placed.nodes.extend(to);
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Brings the group of each shard that this node leads to the nodes that the map places it on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,6 +8,7 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::Placed;
 
 use super::Keeper;
+use super::standing::is_half_way;
 use crate::ops::clock;
 use crate::shard::replica::{GroupMember, Replica};
 
@@ -15,6 +16,45 @@ use crate::shard::replica::{GroupMember, Replica};
 const LOOK: Duration = Duration::from_millis(200);
 /// Between two attempts to hand a shard's leadership to the node that is to have it.
 const HAND_OVER: Duration = Duration::from_secs(2);
+
+/// What a shard's leader does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// These nodes become voters, all at once. Those of `leaving` that do not answer then go in the same change.
+    Admit { nodes: Vec<NodeId>, leaving: BTreeSet<NodeId> },
+    /// This member goes.
+    Remove(NodeId),
+    /// Another voter leads: this one, or any.
+    HandOver(Option<NodeId>),
+}
+
+/// The step by which the leader `own` brings its group nearer to `placed`. `is_known` says whether a node is a member
+/// of the cluster.
+pub(super) fn next_step(
+    own: NodeId,
+    placed: &Placed,
+    members: &[GroupMember],
+    is_known: impl Fn(NodeId) -> bool,
+) -> Option<Step> {
+    let votes = |node: &NodeId| members.iter().any(|m| m.node == *node && m.is_voter);
+    let missing: Vec<NodeId> = placed.nodes.iter().copied().filter(|node| !votes(node)).collect();
+    let surplus = members.iter().filter(|m| m.node != own && !placed.nodes.contains(&m.node));
+    if !missing.is_empty() {
+        // The map is about to strike a node that has left the cluster.
+        let are_known = missing.iter().all(|node| is_known(*node));
+        let leaving = surplus.map(|member| member.node).collect();
+        return are_known.then_some(Step::Admit { nodes: missing, leaving });
+    }
+    // A silent member goes first: the others may be needed to agree on that.
+    if let Some(member) = surplus.min_by_key(|member| member.is_there()) {
+        return Some(Step::Remove(member.node));
+    }
+    // The first of the nodes is to lead. A leader that is to go has another lead, which then takes it out.
+    let is_there = |node: &NodeId| members.iter().any(|m| m.node == *node && m.is_there());
+    let first = placed.nodes.first().copied().filter(|node| is_there(node) && is_known(*node));
+    let leads_on = placed.nodes.contains(&own) && first.is_none_or(|first| first == own);
+    (!leads_on).then_some(Step::HandOver(first))
+}
 
 impl Keeper {
     /// Tends all groups for as long as the node runs.
@@ -40,44 +80,36 @@ impl Keeper {
     }
 
     async fn tend_group(&self, replica: &Arc<Replica>, placed: &Placed, handed_over: &mut Instant) {
-        let (members, known) = (replica.members(), self.shards.first().replica().members());
+        let first = self.shards.first().replica();
+        let (members, known) = (replica.members(), first.members());
         let address = |node: NodeId| known.iter().find(|m| m.node == node).map(|m| &m.address);
-        let agreed = replica.agreed_voters();
-        if members.iter().any(|member| member.is_voter != agreed.contains(&member.node)) {
-            // One change after the other: who leads meanwhile is to lead on.
+        // One change after the other: the leader stays until it is over. And a map from before the last start would
+        // undo what was done since.
+        if is_half_way(replica, &members) || !first.has_caught_up() {
             return;
         }
-        self.readdress(replica, &members, &known).await;
-        let missing = || placed.nodes.iter().filter(|node| !agreed.contains(node));
-        for node in missing() {
-            if let Some(address) = address(*node) {
-                replica.admit(*node, address);
+        let step = if first.is_taken_out() {
+            // This node hears of no further map, and nobody asks it how its shards stand.
+            Some(Step::HandOver(None))
+        } else {
+            self.readdress(replica, &members, &known).await;
+            next_step(self.node(), placed, &members, |node| address(node).is_some())
+        };
+        let shard = replica.shard();
+        match step {
+            Some(Step::Admit { nodes, leaving }) => {
+                let nodes = nodes.iter().filter_map(|node| Some((*node, address(*node)?.as_str())));
+                replica.admit_all(&nodes.collect::<Vec<_>>(), leaving);
             }
-        }
-        if missing().next().is_some() {
-            return;
-        }
-        let own = self.node();
-        let surplus = members.iter().map(|member| member.node);
-        let surplus: Vec<NodeId> = surplus.filter(|node| !placed.nodes.contains(node)).collect();
-        if let Some(node) = surplus.iter().find(|node| **node != own) {
-            let shard = replica.shard();
-            match replica.remove(*node).await {
+            Some(Step::Remove(node)) => match replica.remove(node).await {
                 Ok(()) => tracing::info!("node {node} has no replica of shard {shard} any more"),
                 Err(why) => tracing::debug!("node {node} stays a member of shard {shard}: {why}"),
-            }
-            return;
-        }
-        // The first of them is to lead. One that is to go has another lead, which then takes it out.
-        let first = placed.nodes.first().copied();
-        let leads_rightly = first == Some(own) && surplus.is_empty();
-        if !leads_rightly && handed_over.elapsed() >= HAND_OVER {
-            let is_there = |m: &GroupMember| Some(m.node) == first && m.is_there();
-            let to = first.filter(|_| members.iter().any(is_there));
-            if to.is_some() || !surplus.is_empty() {
+            },
+            Some(Step::HandOver(to)) if handed_over.elapsed() >= HAND_OVER => {
                 *handed_over = clock::now();
                 replica.hand_over(to).await;
             }
+            Some(Step::HandOver(_)) | None => {}
         }
     }
 

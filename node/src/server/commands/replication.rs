@@ -1,7 +1,5 @@
 //! ROLE, READONLY, READWRITE and CAIRN.RAFT: how this node stands among its peers, and who is one.
 
-use std::sync::atomic::Ordering;
-
 use cairn_protocol::WireError;
 use cairn_protocol::ids::NodeId;
 use cairn_protocol::resp::{Argv, Writer};
@@ -129,7 +127,7 @@ pub(super) fn status(cx: &mut Context<'_>, w: &mut Writer<'_>) {
         (b"commit_index", index(status.committed)),
         (b"applied_index", number(applied.0)),
         (b"purged_index", index(status.purged)),
-        (b"snapshot_index", number(cx.shared.commits.applied_index.load(Ordering::Relaxed))),
+        (b"snapshot_index", number(cx.shared.commits.committed_index(replica.shard()))),
         (b"lease_ms", number(status.lease_ms)),
         (b"last_io_ms", status.heard_ms.map_or(-1, number)),
         (b"stale_ms", status.stale_ms.map_or(-1, number)),

@@ -32,7 +32,9 @@ impl Connection {
         let start = clock::now();
         self.has_settled = true;
         let mut way = self.way(&mut scratch.submission);
+        self.client.note_shard_wait(Some(start));
         way.run().await;
+        self.client.note_shard_wait(None);
         let waited = clock::nanos_since(start);
         self.thread.stats.wait(waited);
         if self.is_late(waited) {

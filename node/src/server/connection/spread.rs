@@ -189,7 +189,9 @@ impl Connection {
                 ran.map(|()| own)
             }
         };
+        self.client.note_shard_wait(Some(start));
         let ran = join_all(lanes.iter_mut().map(run)).await;
+        self.client.note_shard_wait(None);
         self.thread.stats.wait(clock::nanos_since(start));
         for (lane, ran) in lanes.iter_mut().zip(ran) {
             lane.submission = ran.map_err(|_| Gone)?;

@@ -63,6 +63,9 @@ pub async fn status(shared: &Shared) -> Value {
     let mut status = assemble(own, leader, &told);
     if shared.shards.is_spread() {
         status["layout"] = shared.keeper.known_layout();
+        if let Some(found) = status["problems"].as_array_mut() {
+            found.extend(problems::of_shards(&shared.keeper.troubles()).iter().map(Problem::json));
+        }
         let parts =
             told.iter().filter_map(|told| Some(told.report.as_ref().ok()?["snapshots"].clone()));
         status["snapshots"] = add_snapshots(parts).into();

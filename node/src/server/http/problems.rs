@@ -1,16 +1,23 @@
 //! What is wrong, and what to do: as the console says it.
 
+use std::time::Duration;
+
+use cairn_protocol::ids::ShardId;
 use cairn_store::pool_bytes;
 use serde_json::{Value, json};
 
+use crate::cluster::shards::Troubles;
 use crate::ops::config::Settings;
 use crate::ops::units::human_bytes;
 use crate::server::info::Snapshot;
+use crate::server::readiness::STALLED;
 use crate::shard::replica::{BEHIND, Role};
 
 /// How full memory may be before it is worth a word, and before it is urgent, in percent.
 const FULL_SOON: u64 = 85;
 const FULL: u64 = 95;
+/// How many shards a problem names at most.
+const SHARDS_NAMED: usize = 16;
 /// Days before the end of a certificate.
 const CERTIFICATE_DAYS: u64 = 14;
 
@@ -65,7 +72,7 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
              it.",
         );
     }
-    if !s.is_member {
+    if s.is_taken_out {
         say(
             Level::Bad,
             "It was taken out of its cluster, and takes no commands.".into(),
@@ -104,11 +111,13 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
             "Wait before you stop another node.",
         );
     } else if !s.unready.is_empty() && s.stopped.is_empty() && s.is_member && s.is_voter {
-        say(
-            Level::Bad,
-            format!("It takes no writes: {}", s.unready),
-            "Mend what is named there: the node goes on by itself.",
-        );
+        let remedy = match Duration::from_millis(s.write_wait_ms) >= STALLED {
+            true => {
+                "See whether its disk and the leader's answer, and whether a long command runs."
+            }
+            false => "Mend what is named there: the node goes on by itself.",
+        };
+        say(Level::Bad, format!("It takes no writes: {}", s.unready), remedy);
     }
     memory(s, &mut say);
     if s.scrub_damaged > 0 {
@@ -223,6 +232,36 @@ fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
     );
 }
 
+/// What is wrong with the shards of the cluster.
+pub fn of_shards(troubles: &Troubles) -> Vec<Problem> {
+    let named = |shards: &[ShardId]| {
+        let first: Vec<String> = shards.iter().take(SHARDS_NAMED).map(ShardId::to_string).collect();
+        match shards.len() - first.len() {
+            0 => first.join(", "),
+            more => format!("{} and {more} more", first.join(", ")),
+        }
+    };
+    let mut found = Vec::new();
+    if !troubles.down.is_empty() {
+        found.push(Problem::new(
+            Level::Bad,
+            format!(
+                "Nobody leads these shards, whose keys are refused: {}.",
+                named(&troubles.down)
+            ),
+            "Start the nodes that have their replicas: `cairn cluster status` names them.",
+        ));
+    }
+    if !troubles.short.is_empty() {
+        found.push(Problem::new(
+            Level::Warning,
+            format!("These shards have too few replicas: {}.", named(&troubles.short)),
+            "Start or replace the nodes that are down, and wait before you stop another.",
+        ));
+    }
+    found
+}
+
 /// A member as the others see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
@@ -297,7 +336,9 @@ mod tests {
         assert_eq!(levels(|s| s.stopped = "the disk failed".into()), [Level::Bad]);
         assert_eq!(levels(|s| s.unready = "the disk is full".into()), [Level::Bad]);
         assert_eq!(levels(|s| s.unready = BEHIND.into()), [Level::Note]);
-        assert_eq!(levels(|s| s.is_member = false), [Level::Bad]);
+        assert_eq!(levels(|s| (s.is_member, s.is_taken_out) = (false, true)), [Level::Bad]);
+        let joins = |s: &mut Snapshot| (s.is_member, s.is_voter) = (false, false);
+        assert_eq!(levels(joins), [Level::Note]);
         assert_eq!(levels(|s| s.is_voter = false), [Level::Note]);
         assert_eq!(levels(|s| s.role = Role::Follower(None)), [Level::Bad]);
         assert_eq!(levels(|s| s.used_memory = 849), []);
@@ -324,6 +365,15 @@ mod tests {
         assert_eq!(levels(|s| s.peer_certificate_days = Some(14)), [Level::Warning]);
         assert_eq!(levels(|s| s.tls_certificate_days = Some(14)), [Level::Warning]);
         assert_eq!(levels(|s| s.connected_clients = 90), [Level::Warning]);
+    }
+
+    #[test]
+    fn shards_that_are_not_well_are_named() {
+        assert_eq!(of_shards(&Troubles::default()), []);
+        let troubles = Troubles { down: vec![ShardId(3)], short: (4..24).map(ShardId).collect() };
+        let [down, short] = &of_shards(&troubles)[..] else { panic!("there are two kinds") };
+        assert_eq!((down.level, short.level), (Level::Bad, Level::Warning));
+        assert!(down.what.ends_with(": 3.") && short.what.ends_with("19 and 4 more."));
     }
 
     #[test]

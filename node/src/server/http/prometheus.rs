@@ -152,8 +152,16 @@ static FAMILIES: &[Family] = &[
     gauge("cairn_anonymous_memory_bytes", "Resident memory beside the pool's file.", |s| {
         one(s.anonymous_bytes)
     }),
-    gauge("cairn_halted", "1 when this node's medium or data failed: it takes no writes.", |s| {
-        one(!s.stopped.is_empty())
+    gauge(
+        "cairn_halted",
+        "1 when this node's medium or data failed, in any shard: it takes no writes there.",
+        |s| one(!s.stopped.is_empty()),
+    ),
+    gauge("cairn_ready", "1 when the node knows of no reason not to be ready.", |s| {
+        one(s.unready.is_empty())
+    }),
+    gauge("cairn_write_wait_seconds", "The longest wait of a write that is not over yet.", |s| {
+        one(milliseconds(s.write_wait_ms))
     }),
     gauge(
         "cairn_start_duration_seconds",
@@ -283,7 +291,7 @@ static FAMILIES: &[Family] = &[
     ),
     gauge("cairn_snapshots", "Snapshots there are.", |s| one(s.snapshots)),
     // What is done in the background.
-    counter("cairn_pool_commits", "Commits of the pool.", |s| one(s.commits)),
+    counter("cairn_pool_commits", "Commits of the pools.", |s| one(s.commits)),
     gauge("cairn_pool_commit_last_duration_seconds", "Duration of the last commit.", |s| {
         one(microseconds(s.commit_us_last))
     }),
@@ -291,13 +299,13 @@ static FAMILIES: &[Family] = &[
         one(microseconds(s.commit_us_max))
     }),
     gauge("cairn_pool_uncommitted_entries", "Entries that a restart would replay.", |s| {
-        one(s.applied_index.saturating_sub(s.committed_index))
+        one(s.uncommitted_entries)
     }),
     counter("cairn_evacuation_passes", "Passes that moved blocks out of half-empty slabs.", |s| {
         one(s.evacuated.passes)
     }),
     counter("cairn_evacuated_bytes", "Bytes moved out of half-empty slabs.", |s| one(s.evacuated.bytes)),
-    counter("cairn_scrub_passes", "Times that the whole pool was read and checked.", |s| {
+    counter("cairn_scrub_passes", "Times that all pools were read and checked.", |s| {
         one(s.scrub_passes)
     }),
     gauge("cairn_scrub_progress_ratio", "How far the pass under way has come, 0 to 1.", |s| {
@@ -309,12 +317,17 @@ static FAMILIES: &[Family] = &[
     }),
     // Raft.
     gauge("cairn_raft_leader", "1 on the node that leads.", |s| one(s.role == Role::Leader)),
-    gauge("cairn_raft_leader_known", "1 when this node leads, or hears the one that does.", |s| {
-        one(match s.role {
-            Role::Leader => true,
-            Role::Follower(leader) => leader.is_some() && s.raft.hears_leader(),
-        })
-    }),
+    gauge(
+        "cairn_raft_leader_known",
+        "1 when this node leads, or hears the one that does, in each shard that it votes in.",
+        |s| {
+            let is_known = match s.role {
+                Role::Leader => true,
+                Role::Follower(leader) => leader.is_some() && s.raft.hears_leader(),
+            };
+            one(is_known && !s.misses_shard_leader)
+        },
+    ),
     gauge("cairn_raft_voter", "1 when this node's vote counts.", |s| one(s.is_voter)),
     gauge("cairn_raft_members", "Members of the cluster.", |s| one(s.members.len() as u64)),
     gauge("cairn_raft_term", "The term this node is in: it rises with each election.", |s| {
@@ -365,6 +378,24 @@ static FAMILIES: &[Family] = &[
         by_shard(s, |shard| shard.limit_bytes)
     })
     .by("shard"),
+    gauge("cairn_shard_halted", "1 where this node's replica has stopped.", |s| {
+        by_shard(s, |shard| u64::from(shard.is_halted))
+    })
+    .by("shard"),
+    gauge("cairn_shard_damaged_blocks", "Damaged blocks in the shard's pool.", |s| {
+        by_shard(s, |shard| shard.damaged_blocks)
+    })
+    .by("shard"),
+    gauge("cairn_shard_lag_entries", "Entries that the slowest replica lacks; told by the leader.", |s| {
+        by_shard(s, |shard| shard.lag_entries)
+    })
+    .by("shard"),
+    gauge("cairn_shards_down", "Shards of the cluster that nobody leads with a majority.", |s| {
+        one(s.troubles.down.len() as u64)
+    }),
+    gauge("cairn_shards_short_of_replicas", "Shards of the cluster that work with too few replicas.", |s| {
+        one(s.troubles.short.len() as u64)
+    }),
     gauge("cairn_shards_moving", "1 while keys are on their way to another shard.", |s| {
         if s.shards.is_empty() { Vec::new() } else { one(s.is_moving) }
     }),

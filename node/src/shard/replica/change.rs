@@ -16,6 +16,8 @@ use crate::shard::replica::{GroupMember, Replica};
 const RETRY: Duration = Duration::from_millis(100);
 /// A newcomer votes once its log is at most so many entries short.
 const CAUGHT_UP: u64 = 1000;
+/// A newcomer votes only if it has answered so lately.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
 /// A newcomer that has not answered for so long is given up.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 /// A newcomer that has answered and taken nothing for so long is given up too (it has no room, say),
@@ -66,8 +68,7 @@ impl Changing {
         if changes.stuck.contains_key(&node) {
             return None;
         }
-        let newcomer =
-            Arc::new(Newcomer { node, address: address.to_owned(), ..Newcomer::default() });
+        let newcomer = Newcomer::new(node, address);
         changes.under_way = Some(Arc::clone(&newcomer));
         Some(newcomer)
     }
@@ -94,6 +95,10 @@ impl std::fmt::Display for Newcomer {
 }
 
 impl Newcomer {
+    fn new(node: NodeId, address: &str) -> Arc<Newcomer> {
+        Arc::new(Newcomer { node, address: address.to_owned(), ..Newcomer::default() })
+    }
+
     /// Waits until the learner has caught up.
     ///
     /// # Errors
@@ -119,7 +124,9 @@ impl Newcomer {
                 return Err("the group is gone".to_owned());
             };
             moved = moved.max(replica.retention.offers.got_further(self.node).unwrap_or(moved));
-            if matched.is_some_and(|index| index.0 + CAUGHT_UP >= last.0) {
+            let lately = replica.timeouts.allow(ANSWERED_WITHIN, 3);
+            let answers = answered.is_some_and(|at| runtime::now() - at < lately);
+            if answers && matched.is_some_and(|index| index.0 + CAUGHT_UP >= last.0) {
                 return Ok(());
             }
             if self.is_replaced.load(Ordering::Relaxed) {
@@ -138,25 +145,36 @@ impl Newcomer {
             runtime::sleep(RETRY).await;
         }
     }
+}
 
-    /// Takes the node in: as a learner until it has caught up, then as a voter, in the place of
-    /// `gone`.
-    async fn admit(
-        &self,
-        consensus: &Consensus,
-        replica: &Weak<Replica>,
-        gone: &BTreeSet<NodeId>,
-    ) -> Result<(), String> {
-        consensus.add_learner(self.node, &self.address).await?;
-        match self.catch_up(consensus, replica).await {
-            Ok(()) => consensus.let_vote(self.node, gone).await,
-            Err(why) => {
-                // A learner that is gone would be waited for in vain ever after.
-                let removed = consensus.remove(self.node).await;
-                Err(removed.err().map_or(why.clone(), |error| format!("{why}; {error}")))
-            }
+/// Takes nodes in: as learners until all have caught up, then as voters. Those of `leaving` that do not answer by
+/// then go in the same change, and are returned: a dead voter beside the new ones would raise the majority for nothing.
+///
+/// # Errors
+/// The newcomer that it failed at, and why.
+async fn take_in(
+    newcomers: &[Arc<Newcomer>],
+    mut leaving: BTreeSet<NodeId>,
+    consensus: &Consensus,
+    replica: &Weak<Replica>,
+) -> Result<BTreeSet<NodeId>, (NodeId, String)> {
+    for newcomer in newcomers {
+        let added = consensus.add_learner(newcomer.node, &newcomer.address).await;
+        added.map_err(|why| (newcomer.node, why))?;
+    }
+    for newcomer in newcomers {
+        if let Err(why) = newcomer.catch_up(consensus, replica).await {
+            // A learner that is gone would be waited for in vain ever after.
+            let removed = consensus.remove(newcomer.node).await;
+            let why = removed.err().map_or(why.clone(), |error| format!("{why}; {error}"));
+            return Err((newcomer.node, why));
         }
     }
+    let members = replica.upgrade().map(|replica| replica.members()).unwrap_or_default();
+    leaving.retain(|node| members.iter().any(|member| member.node == *node && !member.is_there()));
+    let nodes: Vec<NodeId> = newcomers.iter().map(|newcomer| newcomer.node).collect();
+    consensus.let_vote(&nodes, &leaving).await.map_err(|why| (nodes[0], why))?;
+    Ok(leaving)
 }
 
 /// The end of a line about who came: for whom.
@@ -171,39 +189,50 @@ impl Replica {
     /// disk was wiped), and leaves with that; one that answers has moved, and what is known of its
     /// address must change first. Says nothing of how it ended: whoever wants to be in asks again.
     pub fn admit(self: &Arc<Self>, node: NodeId, address: &str) {
+        self.admit_all(&[(node, address)], BTreeSet::new());
+    }
+
+    /// The same of several nodes, each with its address, which get their votes in one change. The members in `leaving`
+    /// go with that change if they do not answer.
+    pub fn admit_all(self: &Arc<Self>, nodes: &[(NodeId, &str)], mut leaving: BTreeSet<NodeId>) {
         let members = self.members();
-        if members.iter().any(|member| member.node == node && member.is_voter) {
-            return;
+        for (node, address) in nodes {
+            let before = || members.iter().filter(|m| m.address == *address && m.node != *node);
+            let votes = members.iter().any(|member| member.node == *node && member.is_voter);
+            if votes || before().any(GroupMember::is_there) {
+                return;
+            }
+            leaving.extend(before().map(|member| member.node));
         }
-        let before = || members.iter().filter(|m| m.address == address && m.node != node);
-        if before().any(GroupMember::is_there) {
-            return;
-        }
-        let gone: BTreeSet<NodeId> = before().map(|member| member.node).collect();
+        let Some(((node, address), others)) = nodes.split_first() else { return };
         let now = self.executor.now();
-        let Some(newcomer) = self.membership.changing.begin(node, address, now) else { return };
+        let Some(first) = self.membership.changing.begin(*node, address, now) else { return };
+        let others = others.iter().map(|(node, address)| Newcomer::new(*node, address));
+        let newcomers: Vec<_> = [first].into_iter().chain(others).collect();
         let weak = Arc::downgrade(self);
         drop(self.ask(move |consensus| async move {
-            let admitted = newcomer.admit(&consensus, &weak, &gone).await;
+            let admitted = take_in(&newcomers, leaving, &consensus, &weak).await;
             let Some(replica) = weak.upgrade() else { return };
             replica.membership.changing.end();
             match admitted {
-                Ok(()) => {
-                    let voters = replica.members().iter().filter(|member| member.is_voter).count();
-                    tracing::info!(
-                        "node {node} is a voter{} now{}: {} of {voters} must be there from here on",
-                        replica.among_shards(),
-                        in_place_of(&gone),
-                        voters / 2 + 1
-                    );
-                }
-                Err(error) => replica.tell_not_admitted(node, &error),
+                Ok(gone) => newcomers.iter().for_each(|new| replica.tell_admitted(new.node, &gone)),
+                Err((node, error)) => replica.tell_not_admitted(node, &error),
             }
         }));
     }
 
+    fn tell_admitted(&self, node: NodeId, gone: &BTreeSet<NodeId>) {
+        let voters = self.members().iter().filter(|member| member.is_voter).count();
+        tracing::info!(
+            "node {node} is a voter{} now{}: {} of {voters} must be there from here on",
+            self.among_shards(),
+            in_place_of(gone),
+            voters / 2 + 1
+        );
+    }
+
     /// It asks again and again.
-    fn tell_not_admitted(&self, node: NodeId, error: &dyn std::fmt::Display) {
+    pub(crate) fn tell_not_admitted(&self, node: NodeId, error: &dyn std::fmt::Display) {
         let text = format!("node {node} is not a voter{} yet: {error}", self.among_shards());
         if self.membership.not_admitted.is_news(self.executor.now(), &text) {
             tracing::warn!("{text}");

@@ -49,12 +49,12 @@ impl Replica {
     }
 
     /// Why nobody should count on this node: it takes no writes, has no vote that counts, or lacks what the
-    /// others have agreed on. None when it is ready. Whether anybody leads is another question.
+    /// others have agreed on. None when it is ready.
     pub fn unready(&self) -> Option<String> {
         if let Some(stopped) = self.stop_reason() {
             return Some(stopped.reason.clone());
         }
-        if !self.is_member() {
+        if self.is_taken_out() {
             return Some("it was taken out of its cluster".to_owned());
         }
         if !self.is_voter() {
@@ -62,7 +62,8 @@ impl Replica {
         }
         let full =
             if self.is_medium_full() || self.log.is_short() { self.full_medium() } else { None };
-        full.or_else(|| self.is_behind().then(|| BEHIND.to_owned()))
+        let missed = || self.is_missed().then(|| "it leads, and no majority answers it".to_owned());
+        full.or_else(missed).or_else(|| self.is_behind().then(|| BEHIND.to_owned()))
     }
 
     /// What becomes of what is about to be proposed while the log has no segment to go on in: a commit

@@ -244,7 +244,7 @@ impl Replica {
             self.membership.named_for.store(membership, Ordering::Relaxed);
             let others = look.members().filter(|(node, _)| Some(*node) != own);
             others.for_each(|(node, address)| transport.set_peer(node, address));
-            self.note_membership(look.will_vote(look.node()));
+            self.note_membership(look);
         }
         self.note_agreed(look);
         let (leads, term) = (look.leads(), look.term());

@@ -144,6 +144,8 @@ pub(super) struct Membership {
     pub(super) has_voted: AtomicBool,
     /// This node was taken out of the group.
     taken_out: AtomicBool,
+    /// Every node of the cluster has the fourth engine.
+    pub(super) is_cluster_upgraded: AtomicBool,
     /// The place in the log, plus one, of the membership whose addresses the transport knows.
     pub(super) named_for: AtomicU64,
     /// Whose votes count, for who asks while a long command is being applied.
@@ -377,13 +379,19 @@ impl Replica {
         if from <= applied && from != self.membership.agreed.from.load(Ordering::Relaxed) {
             *self.membership.agreed.voters.lock() = look.lasting_voters();
             self.membership.agreed.from.store(from, Ordering::Relaxed);
+            self.note_membership(look);
         }
     }
 
-    /// Takes note of whether this node `votes`, by the newest membership: one that has voted and does not
+    /// Takes note of whether this node votes, by the newest membership: one that has voted and does not
     /// any more was taken out. (It listens until it knows that.)
-    pub(super) fn note_membership(&self, votes: bool) {
-        let is_out = self.membership.has_voted.fetch_or(votes, Ordering::Relaxed) && !votes;
+    pub(super) fn note_membership(&self, look: &Look<'_>) {
+        let (votes, from) = (look.will_vote(look.node()), look.members_from());
+        // The next leader may drop the entry that gives a joining node its vote. That node was not taken out then.
+        let is_sure =
+            self.shard != ShardId::FIRST || from <= look.applied().map_or(0, |index| index.0) + 1;
+        let has_voted = self.membership.has_voted.fetch_or(votes && is_sure, Ordering::Relaxed);
+        let is_out = has_voted && !votes;
         let is_news = is_out && !self.membership.taken_out.load(Ordering::Relaxed);
         if is_news && self.shard == ShardId::FIRST {
             tracing::warn!(

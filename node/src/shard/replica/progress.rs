@@ -1,10 +1,12 @@
 //! How far a replica has applied what its group has agreed on, for those who do not want to wait for the engine.
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::Demand;
 use parking_lot::Mutex;
+
+use crate::shard::replica::Replica;
 
 /// What is known of the entry that was applied last, and of the one that is being applied.
 #[derive(Debug)]
@@ -31,5 +33,17 @@ impl Progress {
             is_halfway: AtomicBool::new(false),
             demand: Mutex::default(),
         }
+    }
+}
+
+impl Replica {
+    /// Whether an entry is being applied that takes long, or none may be applied yet.
+    pub(crate) fn is_aside(&self) -> bool {
+        self.progress.is_aside.load(Ordering::SeqCst)
+    }
+
+    /// Whether something waits for the next entry to be applied. It never waits for the engine.
+    pub(crate) fn has_waiting(&self) -> bool {
+        self.is_aside() || self.owes_answers()
     }
 }

@@ -13,6 +13,7 @@ use cairn_engine::{
 };
 use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3, ENGINE_4};
 use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::ShardId;
 use cairn_protocol::op::{ENTRY_HEADER_BYTES, EntryHeader, encode_entry_header};
 use cairn_store::Spare;
 
@@ -43,7 +44,9 @@ const AHEAD_MS: u64 = 2000;
 pub(crate) const UNHEARD: Duration = Duration::from_secs(60);
 
 /// How often it is asked whether every member has the newest engine, until all do.
-pub(crate) const ASKED: Duration = Duration::from_secs(1);
+pub(crate) const ASKED: Duration = Duration::from_millis(100);
+/// For so long a switch that was proposed is waited for before it is proposed again.
+const SWITCHED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Whether a shard's clock is to be set back.
 fn is_far_ahead(clock_ms: u64, wall_ms: u64) -> bool {
@@ -327,7 +330,7 @@ impl Replica {
         // The fourth counts only from its switch on.
         let found = if has_fourth {
             FOURTH_ENGINE
-        } else if had_third || self.others_know(ENGINE_3, || false) {
+        } else if had_third || self.is_cluster_upgraded() || self.others_know(ENGINE_3, || false) {
             3
         } else if is_filled || self.others_know(ENGINE_2, || false) {
             2
@@ -335,6 +338,23 @@ impl Replica {
             ENGINE_VERSION_USUAL
         };
         self.common_version.fetch_max(found, Ordering::Relaxed).max(found)
+    }
+
+    /// Whether the switch to the fourth engine is applied here. It never waits for the engine.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        let has_switched = |engine: &Engine| engine.store().has_fourth_engine();
+        self.common_version.load(Ordering::Relaxed) >= FOURTH_ENGINE
+            || self.engine.try_read_recursive().is_some_and(|engine| has_switched(&engine))
+    }
+
+    /// Takes note that the first shard has switched: every node of the cluster has the fourth engine, also one that
+    /// is down, and no other is let in.
+    pub(crate) fn note_cluster_upgraded(&self) {
+        self.membership.is_cluster_upgraded.store(true, Ordering::Relaxed);
+    }
+
+    fn is_cluster_upgraded(&self) -> bool {
+        self.membership.is_cluster_upgraded.load(Ordering::Relaxed)
     }
 
     /// Logs the switch to the newest rules that every member knows: a member that does not would stop there.
@@ -349,11 +369,33 @@ impl Replica {
         if common == FOURTH_ENGINE || !self.leads() {
             return;
         }
-        // A member that was never heard of is waited for: it may be of an older build.
-        if self.others_know(ENGINE_4, || false) {
-            self.propose_newer(driver, CommandId::InternalUpgrade, encode_upgrade);
+        let all_have_it = match self.shard == ShardId::FIRST || self.is_alone() {
+            // A member that was never heard of is waited for: it may be of an older build.
+            true => self.others_know(ENGINE_4, || false),
+            // The group's own members prove nothing: any node of the cluster may join it.
+            false => self.is_cluster_upgraded(),
+        };
+        let (command, encode): (_, fn(&mut Vec<u8>)) = if all_have_it {
+            (CommandId::InternalUpgrade, encode_upgrade)
         } else if common >= 2 && !self.engine.read().store().fills_limit() {
-            self.propose_newer(driver, CommandId::InternalFillLimit, encode_fill_limit);
+            (CommandId::InternalFillLimit, encode_fill_limit)
+        } else {
+            return;
+        };
+        driver.upgrade_due = Some(now + SWITCHED_WITHIN);
+        driver.now_ms = self.next_ms(driver);
+        self.propose_newer(driver, command, encode);
+    }
+
+    /// The same for a leader that nobody writes to. What the members have said is forgotten at the next start, and
+    /// one of them may be down then. A lone node has nobody to hear, and waits for its first write.
+    pub(super) fn upgrade_unasked(self: &Arc<Self>) {
+        if self.engine_version() >= FOURTH_ENGINE || !self.leads() {
+            return;
+        }
+        let Some(mut driver) = self.driver.try_lock() else { return };
+        if !self.holds_back() && !self.has_queued() && self.log.refusal().is_none() {
+            self.executor.within(|| self.upgrade(&mut driver));
         }
     }
 

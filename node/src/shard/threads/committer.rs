@@ -216,10 +216,12 @@ impl CommitterThread {
         Ok(CommitterThread { bell, stats, handle })
     }
 
-    /// Commits another replica's pool too.
-    pub fn add(&self, replica: Arc<Replica>, committer: Committer, pace: Pace) {
+    /// Commits another replica's pool too; returns what that costs.
+    pub fn add(&self, replica: Arc<Replica>, committer: Committer, pace: Pace) -> Arc<CommitStats> {
         let worker = Worker::new(replica, committer, pace, &self.bell);
+        let stats = Arc::clone(&worker.commits.stats);
         self.bell.ask(|asked| asked.joining.push(worker));
+        stats
     }
 
     /// Leaves the pool of a replica that has ended, uncommitted; returns once it has.

@@ -5,6 +5,7 @@
 //! so a damaged block is an error from the first read on. Later passes look for what the medium has
 //! lost since, at a fraction of the rate. A pool that is larger than memory is checked, but not warmed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -31,18 +32,45 @@ const IDLE: Duration = Duration::from_secs(1);
 /// How far scrubbing has come, for INFO.
 #[derive(Debug, Default)]
 pub struct ScrubStats {
-    /// Whole passes since the start.
+    /// Passes through all pools since the start.
     pub passes: AtomicU64,
-    /// Extents looked at in this pass.
-    pub extents_done: AtomicU64,
-    /// Extents of the pool when this pass began.
-    pub extents: AtomicU64,
-    /// Damaged blocks found in this pass or, when it has found none yet, in the last.
-    pub damaged: AtomicU64,
-    /// Where the first of them lies, in the pool's file.
-    pub first_damaged_at: AtomicU64,
     /// Whether reads need not check what they meet.
     pub trusted: AtomicBool,
+    pools: Mutex<BTreeMap<ShardId, PoolScrub>>,
+}
+
+/// How far the scrubbing of one pool has come, or of several together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PoolScrub {
+    /// Extents looked at in this round.
+    pub extents_done: u64,
+    /// Extents of the pool when its last pass began.
+    pub extents: u64,
+    /// Damaged blocks found in this pass or in the last, whichever are more.
+    pub damaged: u64,
+    /// Where the first of them lies, in the pool's file.
+    pub first_damaged_at: u64,
+}
+
+impl ScrubStats {
+    /// The figures of a shard's pool.
+    pub fn of(&self, shard: ShardId) -> PoolScrub {
+        self.pools.lock().get(&shard).copied().unwrap_or_default()
+    }
+
+    /// Those of all pools together.
+    pub fn total(&self) -> PoolScrub {
+        let mut sum = PoolScrub::default();
+        for pool in self.pools.lock().values() {
+            if sum.damaged == 0 {
+                sum.first_damaged_at = pool.first_damaged_at;
+            }
+            sum.extents_done += pool.extents_done;
+            sum.extents += pool.extents;
+            sum.damaged += pool.damaged;
+        }
+        sum
+    }
 }
 
 /// What the thread is asked to do.
@@ -81,8 +109,9 @@ impl Scrubber {
 
     /// Scrubs another replica's pool too.
     pub fn add(&self, replica: Arc<Replica>) {
+        let mut asked = self.bell.asked.lock();
         self.stats.trusted.store(false, Ordering::Relaxed);
-        self.bell.asked.lock().joining.push(replica);
+        asked.joining.push(replica);
         self.bell.ring.notify_one();
     }
 
@@ -116,13 +145,22 @@ fn run_all(first: Arc<Replica>, rate: u64, bell: &Arc<Bell>, stats: &Arc<ScrubSt
         stats: Arc::clone(stats),
         pool: [0; 16],
         slower: 1,
+        is_through: false,
     };
     let mut workers = vec![worker(first)];
     loop {
         let is_trusted = |worker: &Worker| worker.replica.read().store().is_trusted();
-        stats.trusted.store(workers.iter().all(is_trusted), Ordering::Relaxed);
+        let are_trusted = workers.iter().all(is_trusted);
+        let asked = bell.asked.lock();
+        // Under the lock: nobody has gone through a pool that is about to join.
+        stats.trusted.store(are_trusted && asked.joining.is_empty(), Ordering::Relaxed);
+        drop(asked);
+        stats.pools.lock().values_mut().for_each(|pool| pool.extents_done = 0);
         if !workers.iter_mut().all(Worker::look) {
             return;
+        }
+        if workers.iter().all(|worker| worker.is_through) && stats.total().extents > 0 {
+            stats.passes.fetch_add(1, Ordering::Relaxed);
         }
         let mut asked = bell.asked.lock();
         if !asked.stop && asked.joining.is_empty() {
@@ -133,6 +171,7 @@ fn run_all(first: Arc<Replica>, rate: u64, bell: &Arc<Bell>, stats: &Arc<ScrubSt
         }
         let leaving = std::mem::take(&mut asked.leaving);
         workers.retain(|worker| !leaving.contains(&worker.replica.shard()));
+        stats.pools.lock().retain(|shard, _| !leaving.contains(shard));
         workers.extend(std::mem::take(&mut asked.joining).into_iter().map(worker));
     }
 }
@@ -147,6 +186,8 @@ struct Worker {
     pool: [u8; 16],
     /// ... and how many times as long the next pass takes.
     slower: u32,
+    /// The last look has come to the pool's end.
+    is_through: bool,
 }
 
 impl Worker {
@@ -156,8 +197,10 @@ impl Worker {
         if self.pool != uuid {
             // Nobody has gone through this one yet.
             (self.slower, self.pool) = (1, uuid);
+            self.note(|pool| *pool = PoolScrub::default());
         }
-        if self.rate == 0 || self.replica.read().store().extents() == 0 {
+        self.is_through = self.rate == 0 || self.replica.read().store().extents() == 0;
+        if self.is_through {
             return true;
         }
         let goes_on = self.pass(self.slower);
@@ -165,15 +208,20 @@ impl Worker {
         goes_on
     }
 
+    /// Changes the figures of this pool.
+    fn note(&self, change: impl FnOnce(&mut PoolScrub)) {
+        change(self.stats.pools.lock().entry(self.replica.shard()).or_default());
+    }
+
     /// Goes through all extents; false when it is to stop. A pool that takes this one's place
     /// meanwhile is left to the next pass.
-    fn pass(&self, slower: u32) -> bool {
+    fn pass(&mut self, slower: u32) -> bool {
         let (mem, extents) = {
             let engine = self.replica.read();
             (engine.store().mem_arc(), engine.store().extents())
         };
         let pause = Duration::from_secs_f64(EXTENT_BYTES as f64 / self.rate as f64) * slower;
-        self.stats.extents.store(extents, Ordering::Relaxed);
+        self.note(|pool| pool.extents = extents);
         let mut damaged = 0;
         for extent in 0..extents {
             let borrowed = self.borrow_pages(&mem, extent);
@@ -188,7 +236,7 @@ impl Worker {
             }
             damaged += found.damaged;
             if let Some(at) = found.first {
-                self.report(at, damaged);
+                self.report(at, damaged, damaged == found.damaged);
             }
             if damaged == 0 {
                 let Some(engine) = self.engine(&mem) else { return true };
@@ -196,7 +244,7 @@ impl Worker {
                     engine.store().trust_below(Some(extent + 1));
                 }
             }
-            self.stats.extents_done.store(extent + 1, Ordering::Relaxed);
+            self.note(|pool| pool.extents_done = extent + 1);
             if self.rests(pause) {
                 return false;
             }
@@ -208,9 +256,12 @@ impl Worker {
         if damaged == 0 {
             let Some(engine) = self.engine(&mem) else { return true };
             engine.store().trust_below(None);
-            self.stats.damaged.store(0, Ordering::Relaxed);
         }
-        self.stats.passes.fetch_add(1, Ordering::Relaxed);
+        self.note(|pool| {
+            pool.damaged = damaged;
+            pool.first_damaged_at = if damaged == 0 { 0 } else { pool.first_damaged_at };
+        });
+        self.is_through = true;
         true
     }
 
@@ -245,14 +296,16 @@ impl Worker {
         Some(sum)
     }
 
-    fn report(&self, at: u64, damaged: u64) {
+    fn report(&self, at: u64, damaged: u64, is_first: bool) {
         let engine = self.replica.read();
         if engine.store().is_trusted() {
             engine.store().distrust();
         }
         self.stats.trusted.store(false, Ordering::Relaxed);
-        self.stats.damaged.store(damaged, Ordering::Relaxed);
-        self.stats.first_damaged_at.store(at, Ordering::Relaxed);
+        self.note(|pool| {
+            pool.damaged = pool.damaged.max(damaged);
+            pool.first_damaged_at = if is_first { at } else { pool.first_damaged_at };
+        });
         let mem = engine.store().mem_arc();
         let path = mem.media().path().map_or_else(String::new, |path| path.display().to_string());
         tracing::error!(

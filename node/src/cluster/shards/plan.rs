@@ -1,0 +1,195 @@
+//! The next map of the shards, as a pure function of the last one and of what the steering node has heard.
+//!
+//! No step may wait for a node that does not come back. So a change that such a node holds up is taken back, and
+//! [`placement`] plans anew with the nodes that are left.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_protocol::slot_map::{Placed, ShardMap};
+
+use super::standing::Led;
+use crate::cluster::placement::{self, Action, Node, Replicas, Situation};
+
+/// The cluster as the steering node sees it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Seen {
+    /// Its members.
+    pub nodes: BTreeMap<NodeId, Node>,
+    /// The members that have been silent for so long that no change waits for them.
+    pub silent: BTreeSet<NodeId>,
+    /// The last word of each shard's leader. A leader that has fallen silent counts as missed.
+    pub led: BTreeMap<ShardId, Led>,
+    /// Sizes of shards are rounded up to this. A smaller difference is not worth a move.
+    pub grain_bytes: u64,
+}
+
+impl Seen {
+    /// A shard, if its leader has a majority behind it.
+    fn working(&self, shard: ShardId) -> Option<&Led> {
+        self.led.get(&shard).filter(|led| !led.is_missed)
+    }
+
+    fn is_lost(&self, node: NodeId) -> bool {
+        self.silent.contains(&node) || !self.nodes.contains_key(&node)
+    }
+
+    /// What decisions about places depend on.
+    pub fn situation(&self, map: &ShardMap) -> Situation {
+        let grain = self.grain_bytes.max(1);
+        let replicas = |(shard, placed): (&ShardId, &Placed)| {
+            let is_as_wanted =
+                |led: &Led| all_vote(placed, led) && led.members.len() == placed.nodes.len();
+            let working = self.working(*shard);
+            let replicas = Replicas {
+                nodes: placed.nodes.clone(),
+                leader: placed.nodes.first().copied(),
+                bytes: (self.led.get(shard).map_or(0, |led| led.bytes) / grain + 1) * grain,
+                is_changing: placed.seed.is_some() || !working.is_some_and(is_as_wanted),
+                is_down: working.is_none(),
+            };
+            (*shard, replicas)
+        };
+        Situation {
+            nodes: self.nodes.clone(),
+            shards: map.shards.iter().map(replicas).collect(),
+            replicas: usize::from(map.replicas),
+        }
+    }
+}
+
+/// Whether a group has agreed that all the nodes of its place vote.
+fn all_vote(placed: &Placed, led: &Led) -> bool {
+    !led.is_changing && placed.nodes.iter().all(|node| led.voters.contains(node))
+}
+
+/// The shards that have no units yet, and so no keys.
+pub(super) fn empty_shards(map: &ShardMap) -> Vec<ShardId> {
+    let owners: BTreeSet<ShardId> =
+        map.owned().iter().flat_map(|owned| [owned.shard, owned.before]).collect();
+    map.shards.keys().copied().filter(|shard| !owners.contains(shard)).collect()
+}
+
+/// Whether a shard was given up before it had keys. Numbers only rise, so every later map says the same.
+pub(super) fn is_given_up(map: &ShardMap, shard: ShardId) -> bool {
+    let has_later = map.shards.keys().next_back().is_some_and(|last| *last > shard);
+    shard != ShardId::FIRST && has_later && !map.shards.contains_key(&shard)
+}
+
+/// Takes note of what has come to its end, and gives new shards their units once all of them work.
+pub(super) fn take_note(map: &mut ShardMap, seen: &Seen) {
+    for (shard, placed) in &mut map.shards {
+        if seen.working(*shard).is_some_and(|led| all_vote(placed, led)) {
+            placed.seed = None;
+        }
+    }
+    for owned in map.owned().to_vec() {
+        if owned.shard != owned.before
+            && let Some(led) = seen.led.get(&owned.before)
+            && led.revision == map.revision
+            && led.leaving == 0
+        {
+            map.settle(owned.run, owned.shard);
+        }
+    }
+    map.draining.retain(|node| seen.nodes.contains_key(node));
+    let empty = empty_shards(map);
+    let works =
+        |shard: &ShardId| map.shards[shard].seed.is_none() && seen.working(*shard).is_some();
+    if !empty.is_empty() && empty.iter().all(works) && !map.is_moving() {
+        map.divide();
+    }
+}
+
+/// Adds a new shard on each of these lists of nodes. The first node of a list begins the shard's group.
+pub(super) fn add_shards(map: &mut ShardMap, places: Vec<Vec<NodeId>>) {
+    let next = map.shards.keys().next_back().map_or(1, |shard| shard.0 + 1);
+    for (shard, nodes) in (next..).map(ShardId).zip(places) {
+        let seed = nodes.first().copied();
+        map.shards.insert(shard, Placed { nodes, seed });
+    }
+}
+
+/// Takes back every change that waits for a lost node. Returns a line about each for the log.
+pub(super) fn take_back(map: &mut ShardMap, seen: &Seen) -> Vec<String> {
+    let mut lines = replace_unborn(map, seen);
+    for (shard, placed) in &mut map.shards {
+        let Some(led) = seen.working(*shard).filter(|led| !led.is_changing) else { continue };
+        while placed.seed.is_none()
+            && let Some((lost, stays)) = obstacle(placed, led, seen)
+        {
+            exchange(placed, Some(lost), stays);
+            lines.push(format!(
+                "node {lost} does not answer: the change of the replicas of shard {shard} goes on without it"
+            ));
+        }
+    }
+    lines
+}
+
+/// A lost node that a change waits for, and the voter that was to leave and stays in its place.
+fn obstacle(placed: &Placed, led: &Led, seen: &Seen) -> Option<(NodeId, Option<NodeId>)> {
+    let lost = || placed.nodes.iter().copied().filter(|node| seen.is_lost(*node));
+    let leaving = led.voters.iter().copied().filter(|node| !placed.nodes.contains(node));
+    let stays = leaving.min_by_key(|node| seen.is_lost(*node));
+    if let Some(newcomer) = lost().find(|node| !led.voters.contains(node)) {
+        return Some((newcomer, stays));
+    }
+    // A group lets no voter go that it needs for a majority.
+    let is_needed =
+        |node: &NodeId| !seen.is_lost(*node) && lost().count() * 2 >= placed.nodes.len();
+    let stays = stays.filter(is_needed)?;
+    Some((lost().next()?, Some(stays)))
+}
+
+/// Puts new shards in the place of empty ones that wait for a lost node. They get other numbers: the lost node may
+/// have begun the old group, and must not meet a second one of that number when it comes back.
+fn replace_unborn(map: &mut ShardMap, seen: &Seen) -> Vec<String> {
+    let mut unborn = empty_shards(map);
+    unborn.retain(|shard| {
+        let placed = &map.shards[shard];
+        let waits = placed.seed.is_some() || seen.working(*shard).is_none();
+        waits && placed.nodes.iter().any(|node| seen.is_lost(*node))
+    });
+    if unborn.is_empty() {
+        return Vec::new();
+    }
+    let mut situation = seen.situation(map);
+    situation.shards.retain(|shard, _| !unborn.contains(shard));
+    let places = placement::place(&situation, unborn.len());
+    if places.iter().any(Vec::is_empty) {
+        return Vec::new();
+    }
+    add_shards(map, places);
+    map.shards.retain(|shard, _| !unborn.contains(shard));
+    let line = |shard| {
+        format!("a node of the new shard {shard} does not answer: another shard takes its place")
+    };
+    unborn.iter().map(line).collect()
+}
+
+/// Enters an action into the map.
+pub(super) fn begin(map: &mut ShardMap, seen: &Seen, action: Action) {
+    match action {
+        Action::Move { shard, from, to } => {
+            let Some(placed) = map.shards.get_mut(&shard) else { return };
+            exchange(placed, from, to);
+            // Two voters stop when either is lost. So a single replica gets two more at once.
+            if from.is_none() && placed.nodes.len() == 2 && map.replicas > 2 {
+                let third = placement::next_place(&seen.situation(map), shard);
+                map.shards.entry(shard).and_modify(|placed| placed.nodes.extend(third));
+            }
+        }
+        Action::Lead { shard, to } => {
+            let Some(placed) = map.shards.get_mut(&shard) else { return };
+            placed.nodes.retain(|node| *node != to);
+            placed.nodes.insert(0, to);
+        }
+    }
+}
+
+/// Has a replica on another node, one more, or one less.
+pub(super) fn exchange(placed: &mut Placed, from: Option<NodeId>, to: Option<NodeId>) {
+    placed.nodes.retain(|node| Some(*node) != from);
+    placed.nodes.extend(to);
+}

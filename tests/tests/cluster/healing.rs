@@ -1,0 +1,195 @@
+//! Nodes that die in the middle of a change, or are down at a start: the cluster heals, and says so while it has not.
+//! The model beside `plan.rs` goes through all steps; here the processes go through some.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use cairn_tests::cluster::{Cluster, await_spread, insist, layout};
+use cairn_tests::mount::Mounted;
+use cairn_tests::node::{NodeOptions, binary, is_well};
+use cairn_tests::process::eventually;
+use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::{http, pools, tools};
+use serde_json::Value;
+
+const PATIENCE: Duration = Duration::from_secs(90);
+const KEYS: usize = 100;
+
+fn write_keys(address: SocketAddr) {
+    (0..KEYS).for_each(|key| drop(insist(address, &["SET", &format!("key:{key}"), "value"])));
+}
+
+fn assert_keys(address: SocketAddr) {
+    for key in 0..KEYS {
+        assert_eq!(insist(address, &["GET", &format!("key:{key}")]).text(), "value");
+    }
+}
+
+fn names(list: &Value) -> BTreeSet<&str> {
+    list.as_array().expect("a list").iter().filter_map(Value::as_str).collect()
+}
+
+fn shards(layout: &Value) -> &[Value] {
+    layout["shards"].as_array().expect("shards")
+}
+
+/// Waits until the three members, and only they, vote in every shard.
+fn await_whole(cluster: &Cluster, through: usize) {
+    let node = cluster.node(through);
+    let is_whole = || {
+        let layout = layout(node.address());
+        let members = names(&shards(&layout)[0]["nodes"]);
+        let is_on_all = |shard: &Value| names(&shard["voters"]) == members;
+        members.len() == 3 && shards(&layout).iter().all(is_on_all)
+    };
+    assert!(eventually(PATIENCE, is_whole), "{:#}", layout(node.address()));
+    let is_told =
+        || node.info("shards_short_of_replicas") == "0" && node.info("shards_down") == "0";
+    assert!(eventually(PATIENCE, is_told));
+}
+
+// Promise: failures.md#a-node-that-dies-in-a-change-of-shards
+#[test]
+fn a_node_loses_its_disk_while_a_replica_moves_to_it() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::spread(scratch.path(), 3, 3, "3");
+    let leader = cluster.leader();
+    let (address, victim) = (cluster.node(leader).address(), (leader + 1) % 3);
+    write_keys(address);
+    let replace = |cluster: &mut Cluster| {
+        cluster.kill9(victim);
+        cluster.wipe(victim);
+        cluster.up(victim);
+    };
+    replace(&mut cluster);
+    let new = cluster.node(victim).info("raft_node");
+    let is_on_its_way = || {
+        shards(&layout(address))[1..].iter().any(|shard| {
+            names(&shard["nodes"]).contains(&*new) && !names(&shard["voters"]).contains(&*new)
+        })
+    };
+    assert!(eventually(PATIENCE, is_on_its_way), "{:#}", layout(address));
+    replace(&mut cluster);
+    let new = cluster.node(victim).info("raft_node");
+    let has_joined = || names(&shards(&layout(address))[0]["voters"]).contains(&*new);
+    assert!(eventually(PATIENCE, has_joined));
+    await_whole(&cluster, leader);
+    assert_keys(cluster.node(victim).address());
+}
+
+// Promise: failures.md#a-node-that-dies-in-a-change-of-shards
+#[test]
+fn a_node_dies_just_after_the_order_to_spread() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start(scratch.path());
+    let leader = cluster.leader();
+    let (address, victim) = (cluster.node(leader).address(), (leader + 1) % 3);
+    write_keys(address);
+    let all_answer =
+        || layout(address)["nodes"].as_array().expect("nodes").iter().all(|n| n["answers"] == true);
+    assert!(eventually(PATIENCE, all_answer));
+    insist(address, &["CAIRN.CLUSTER", "SHARDS", "3"]);
+    cluster.kill9(victim);
+    await_spread(address, 3, PATIENCE);
+    assert_keys(address);
+    assert_eq!(cluster.node(leader).info("shards_short_of_replicas"), "3");
+    let (port, to) = (address.port().to_string(), scratch.path().join("backup"));
+    let backup = Command::new(binary()).args(["backup", "--port", &port, "--to"]).arg(to).output();
+    let backup = backup.expect("cairn backup runs");
+    assert!(backup.status.success(), "{}", String::from_utf8_lossy(&backup.stderr));
+
+    cluster.up(victim);
+    await_whole(&cluster, leader);
+    let layout = layout(address);
+    let numbers = shards(&layout).iter().filter_map(|shard| shard["shard"].as_u64());
+    let numbers: BTreeSet<u32> = numbers.map(|number| number as u32).collect();
+    for node in cluster.nodes.iter().flatten() {
+        let has_no_others = || pools::shards_in(node.dir()) == numbers;
+        assert!(eventually(PATIENCE, has_no_others), "{:?}", pools::shards_in(node.dir()));
+    }
+}
+
+// Promise: failures.md#builds-of-different-versions
+#[test]
+fn after_a_restart_with_a_member_down_all_commands_are_taken() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start(scratch.path());
+    let await_switch = |cluster: &Cluster| {
+        let all = || cluster.nodes.iter().flatten().all(|node| node.info("engine_switched") == "1");
+        assert!(eventually(PATIENCE, all), "nobody has to write for that");
+    };
+    await_switch(&cluster);
+    (0..3).for_each(|at| cluster.kill9(at));
+    cluster.up_all(0..2);
+    let address = cluster.node(cluster.leader()).address();
+    let take_all = |name: &str| {
+        insist(address, &["SET", "led", "yes"]);
+        let mut conn = cluster.node(0).connect();
+        for command in [
+            &["JSON.SET", name, "$", "{}"][..],
+            &["FT.CREATE", name, "SCHEMA", "field", "TAG"],
+            &["CAIRN.IN", "100", "SET", name, "value"],
+        ] {
+            assert_eq!(conn.call(command).expect("answered").text(), "OK", "{command:?}");
+        }
+    };
+    take_all("one");
+    insist(address, &["CAIRN.CLUSTER", "SHARDS", "2"]);
+    await_spread(address, 2, PATIENCE);
+    await_switch(&cluster);
+    take_all("spread");
+}
+
+/// A file system that takes no writes until this is dropped.
+struct Frozen<'a>(&'a Path);
+
+impl<'a> Frozen<'a> {
+    fn new(at: &'a Path) -> Frozen<'a> {
+        let frozen = Command::new("fsfreeze").arg("--freeze").arg(at).status();
+        assert!(frozen.expect("fsfreeze runs").success());
+        Frozen(at)
+    }
+}
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        // The test may be failing already.
+        let _ = Command::new("fsfreeze").arg("--unfreeze").arg(self.0).status();
+    }
+}
+
+// Promise: failures.md#slow-disks-commands-and-networks
+#[test]
+fn a_node_whose_writes_wait_for_long_is_not_ready() {
+    if tools::find("fsfreeze", "install util-linux").is_none() {
+        return;
+    }
+    let disk = match Mounted::made(Scratch::new(Medium::File), "ext4", 512) {
+        Ok(disk) => disk,
+        Err(why) => return eprintln!("skipped: no file system of its own here: {why}"),
+    };
+    let options = NodeOptions::new(&disk.at().join("data")).set("memory", "16mb");
+    let node = options.set("http-port", "0").start();
+    let (mut reader, mut writer) = (node.connect(), node.connect());
+    insist(node.address(), &["SET", "key", "before"]);
+    let is_committed = || node.info("rdb_changes_since_last_save") == "0";
+    assert!(eventually(PATIENCE, is_committed));
+    let ready = || http::get(node.console(), "/ready", &[]).expect("answered").status;
+    assert_eq!(ready(), 200);
+
+    let frozen = Frozen::new(disk.at());
+    // A node with readers leaves all waiting for the disk to the log's thread.
+    reader.call(&["GET", "key"]).expect("answered");
+    writer.queue(&["SET", "key", "after"]);
+    writer.flush().expect("sent");
+    let says_so = || node.info("unready").starts_with("writes have waited for ");
+    assert!(eventually(PATIENCE, says_so));
+    assert!(!is_well(node.address(), &["--ready"]));
+    assert_eq!(ready(), 503);
+    drop(frozen);
+    assert_eq!(writer.receive().expect("answered").text(), "OK");
+    assert!(eventually(PATIENCE, || ready() == 200));
+}
