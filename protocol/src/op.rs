@@ -347,11 +347,16 @@ pub struct OpRef<'a> {
     /// The database, as SELECT chose it, or [`database::STAGE`].
     pub db: u64,
     flags: u8,
-    ends: &'a [[u8; 4]],
-    bytes: &'a [u8],
+    argv: Argv<'a>,
 }
 
 impl<'a> OpRef<'a> {
+    /// The operation that [`encode_op`] would make of these, without a copy of its arguments.
+    #[must_use]
+    pub fn new(command: CommandId, db: u64, argv: Argv<'a>) -> Self {
+        Self { command, db, flags: 0, argv }
+    }
+
     /// Reads one operation that fills `bytes`.
     ///
     /// # Errors
@@ -385,16 +390,16 @@ impl<'a> OpRef<'a> {
         let table = argc.checked_mul(4).and_then(|n| rest.split_at_checked(n));
         let (ends, bytes) = table.ok_or(damaged(8))?;
         let ends = ends.as_chunks::<4>().0;
-        let op = Self { command, db, flags, ends, bytes };
-        op.check_ends().map_err(|i| damaged(table_at + i * 4))?;
+        let op = Self { command, db, flags, argv: Argv::encoded(ends, bytes) };
+        op.check_ends(ends, bytes.len()).map_err(|i| damaged(table_at + i * 4))?;
         Ok((op, len))
     }
 
     /// The ends rise, stay within the bytes and use them up; staged arguments are ids and are
     /// announced by the flag. `Err` holds the first position that does not fit.
-    fn check_ends(&self) -> Result<(), usize> {
+    fn check_ends(&self, ends: &[[u8; 4]], len_bytes: usize) -> Result<(), usize> {
         let (mut start, mut staged) = (0, false);
-        for (i, end) in self.ends.iter().enumerate() {
+        for (i, end) in ends.iter().enumerate() {
             let raw = u32::from_le_bytes(*end);
             let end = (raw & !STAGED_BIT) as usize;
             let is_staged = raw & STAGED_BIT != 0;
@@ -404,8 +409,8 @@ impl<'a> OpRef<'a> {
             staged |= is_staged;
             start = end;
         }
-        if start != self.bytes.len() || staged != self.has_staged() {
-            return Err(self.ends.len());
+        if start != len_bytes || staged != self.has_staged() {
+            return Err(ends.len());
         }
         Ok(())
     }
@@ -414,7 +419,7 @@ impl<'a> OpRef<'a> {
     #[must_use]
     #[inline]
     pub fn argv(&self) -> Argv<'a> {
-        Argv::encoded(self.ends, self.bytes)
+        self.argv
     }
 
     /// The engine that it needs. What is staged is a value, and tells no form from another.
@@ -433,8 +438,7 @@ impl<'a> OpRef<'a> {
     /// The stage id of argument `i`, if that is staged.
     #[must_use]
     pub fn staged(&self, i: usize) -> Option<u64> {
-        let raw = u32::from_le_bytes(*self.ends.get(i)?);
-        if raw & STAGED_BIT == 0 {
+        if !self.argv.is_staged(i) {
             return None;
         }
         u64_at(self.argv().get(i)?, 0)

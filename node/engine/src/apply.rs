@@ -13,19 +13,20 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::Run;
 use cairn_store::{Db, Key, Store, StoreError};
 
-use crate::commands::internal::Piece;
 use crate::commands::{Handler, handler, internal};
 use crate::data::limits::Limits;
 use crate::data::string;
 use crate::demand::begins_anew;
 use crate::effects::Effects;
-use crate::failure::{Failure, Fatal, Outcome};
+use crate::failure::{Failure, Fatal, Outcome, unless_panic};
 use crate::fetch;
 use crate::keyspace::derived::Derived;
 use crate::keyspace::{Door, Room, WriteContext};
 use crate::recency::{CELLS, Recency};
 use crate::running::Running;
+use crate::transaction::{Parts, Transaction};
 use crate::units::{Holding, Units};
+use crate::void::Void;
 use crate::watch::Watches;
 
 /// The newest behaviour that this build knows; entries name the one that they need
@@ -85,6 +86,8 @@ pub struct Engine {
     pub(crate) crowded: BTreeSet<Db>,
     /// Indexes were changed on a branch that is given up.
     pub(crate) has_tried_indexes: bool,
+    /// Operations to skip, each with the entry that says so. They stay until an epoch holds that entry.
+    pub(crate) voids: Vec<(Void, LogIndex)>,
 }
 
 impl Engine {
@@ -111,6 +114,7 @@ impl Engine {
             derived: Vec::new(),
             crowded: BTreeSet::new(),
             has_tried_indexes: false,
+            voids: Vec::new(),
         };
         engine.follow_units();
         engine.follow_indexes();
@@ -140,14 +144,28 @@ impl Engine {
         let recency = Recency::new(CELLS);
         recency.set_policy(self.recency.policy());
         self.recency = Arc::new(recency);
-        self.limits = Limits::of(&store.view());
-        self.room.forget();
         self.watches.events.begin_operation(&store, Db(0));
         self.watches.touch_every_one();
         let old = std::mem::replace(&mut self.store, store);
+        self.voids.clear();
+        self.begin_anew();
+        self.follow_store();
+        old
+    }
+
+    /// Reads anew all that is kept in memory of what the store holds.
+    pub(crate) fn follow_store(&mut self) {
+        self.limits = Limits::of(&self.store.view());
+        self.room.forget();
         self.follow_units();
         self.follow_indexes();
-        old
+    }
+
+    /// Says whether changes are kept from those who watch or listen.
+    pub(crate) fn set_deaf(&mut self, is_deaf: bool) {
+        if std::mem::replace(&mut self.is_deaf, is_deaf) != is_deaf {
+            std::mem::swap(&mut self.watches, &mut self.no_watches);
+        }
     }
 
     /// When encodings change.
@@ -182,8 +200,8 @@ impl Engine {
     /// changes nothing.
     ///
     /// # Errors
-    /// [`Fatal`] when the store is damaged or its medium fails: the operation was not executed, or
-    /// in part, and this replica must apply nothing more.
+    /// [`Fatal`]: the operation may have been executed in part. Nothing more must be applied before its trial is
+    /// taken back, or the engine is [rewound](Self::rewind).
     pub fn apply(&mut self, op: &OpRef<'_>, at: &At, w: &mut Writer<'_>) -> Result<Effects, Fatal> {
         self.apply_hashed(op, None, at, w)
     }
@@ -200,12 +218,65 @@ impl Engine {
         at: &At,
         w: &mut Writer<'_>,
     ) -> Result<Effects, Fatal> {
+        self.apply_in_parts(op, key, at, w, None)
+    }
+
+    /// As [`apply_hashed`](Self::apply_hashed), for a caller that may want the replies of a transaction one by one.
+    pub(crate) fn apply_in_parts(
+        &mut self,
+        op: &OpRef<'_>,
+        key: Option<Key<'_>>,
+        at: &At,
+        w: &mut Writer<'_>,
+        parts: Option<Parts<'_>>,
+    ) -> Result<Effects, Fatal> {
+        self.as_agreed(op, |engine| engine.execute(op, key, at, w, parts))
+    }
+
+    /// Gives an operation the room of one that is agreed on, and makes an error of its panic.
+    #[inline]
+    fn as_agreed(
+        &mut self,
+        op: &OpRef<'_>,
+        run: impl FnOnce(&mut Engine) -> Result<Effects, Fatal>,
+    ) -> Result<Effects, Fatal> {
         self.store.begin_entry();
         // What is only tried out has no claim to room beyond the limit.
         self.store.set_agreed(!self.store.is_on_trial());
-        let applied = self.execute(op, key, at, w);
+        let applied = unless_panic(|| run(self)).unwrap_or_else(|source| {
+            self.break_off();
+            Err(Fatal { command: op.command.spec().name, source })
+        });
         self.store.set_agreed(false);
         applied
+    }
+
+    /// Forgets where an operation was that has failed in its middle.
+    #[cold]
+    pub(crate) fn break_off(&mut self) {
+        self.store.break_off();
+        self.end_exec();
+    }
+
+    /// Passes over a void operation. It takes its numbers, and its stages go.
+    #[cold]
+    pub(crate) fn skip(&mut self, op: &OpRef<'_>, at: &At) -> Result<Effects, Fatal> {
+        let parts: Vec<OpRef<'_>> = match op.command {
+            // One that cannot be read has never had numbers.
+            CommandId::InternalExec => {
+                Transaction::new(op, at).into_iter().flatten().map(|(part, _)| part).collect()
+            }
+            _ => vec![*op],
+        };
+        self.as_agreed(op, |engine| {
+            for part in &parts {
+                engine.is_next_denied();
+                let dropped = drop_stages(&mut engine.context(part.command, Db::STAGE, *at), part);
+                let dropped = dropped.or_else(|failure| write_error(failure).map(drop));
+                dropped.map_err(|source| Fatal { command: part.command.spec().name, source })?;
+            }
+            Ok(Effects::default())
+        })
     }
 
     fn execute(
@@ -214,6 +285,7 @@ impl Engine {
         key: Option<Key<'_>>,
         at: &At,
         w: &mut Writer<'_>,
+        parts: Option<Parts<'_>>,
     ) -> Result<Effects, Fatal> {
         let (spec, argv) = (op.command.spec(), op.argv());
         let is_denied = op.command != CommandId::InternalExec && self.is_next_denied();
@@ -227,7 +299,7 @@ impl Engine {
         let write = match handler(op.command) {
             Handler::Write(write) => write,
             Handler::Read(_) => return self.read_hashed(spec, Db(op.db), argv, key, at, w),
-            Handler::Several => return self.exec(op, at, w),
+            Handler::Several => return self.exec(op, at, w, parts),
             Handler::Units => {
                 let changed = match op.command {
                     CommandId::InternalShardMap => self.change_shard_map(argv, w),
@@ -279,6 +351,8 @@ impl Engine {
         } else {
             write(&mut cx, argv, w)
         };
+        #[cfg(debug_assertions)]
+        crate::trap::pass(argv, cx.store.is_on_trial());
         cx.settle().map_err(fatal)?;
         let mut effects = cx.effects;
         if may_have_block && is_executed {
@@ -304,26 +378,6 @@ impl Engine {
                 Ok(effects)
             }
         }
-    }
-
-    /// Executes the operation of a piece as the only one of its entry. The bytes go into the pool from where they lie.
-    ///
-    /// # Errors
-    /// As [`apply`](Self::apply).
-    pub fn apply_piece(
-        &mut self,
-        piece: Piece<'_>,
-        at: At,
-        w: &mut Writer<'_>,
-    ) -> Result<(), Fatal> {
-        let command = CommandId::InternalStage;
-        self.store.begin_entry();
-        self.store.set_agreed(true);
-        let mut cx = self.context(command, Db::STAGE, at);
-        let staged = piece.with_argv(|argv| internal::stage(&mut cx, argv, w));
-        self.store.set_agreed(false);
-        let answered = staged.or_else(|failure| write_error(failure).map(|error| w.error(&error)));
-        answered.map_err(|source| Fatal { command: command.spec().name, source })
     }
 
     /// The context of a write without staged arguments, in a database that the shard has.
@@ -369,11 +423,19 @@ impl Engine {
         no_room(&self.store, self.evicts.load(Ordering::Relaxed))
     }
 
-    /// Takes note that all operations up to a log entry have been applied, and of its time.
-    pub fn finish_entry(&mut self, term: Term, index: LogIndex, now_ms: u64) {
+    /// Forgets what holds within one entry only.
+    #[inline]
+    pub(crate) fn begin_anew(&mut self) {
         self.number = 0;
         self.version = ENGINE_VERSION_USUAL;
         self.denied.clear();
+    }
+
+    /// Takes note that all operations up to a log entry have been applied, and of its time.
+    pub fn finish_entry(&mut self, term: Term, index: LogIndex, now_ms: u64) {
+        self.begin_anew();
+        let sealed = self.store.sealed_applied().1;
+        self.voids.retain(|(_, logged_at)| *logged_at > sealed);
         let clock_ms = self.store.clock_ms().max(now_ms);
         self.store.set_applied(term, index, clock_ms);
         self.store.end_entry();

@@ -1,39 +1,151 @@
-//! The rules for applying an entry of the log. Every replica follows them: the one that proposed the entry, its
-//! followers, and any that replays its log after a start. A rule that only one of them knew would make that replica
-//! differ.
+//! The one way in which an entry of the log takes effect. Every replica goes it: the one that proposed the entry, its
+//! followers, and any that replays its log. A rule that only one of them knew would make that replica differ.
+//!
+//! The callers differ only in where they have the operations from, and where the replies go.
 
 use std::fmt;
 
+use cairn_protocol::WireError;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::{LogIndex, Term};
 use cairn_protocol::op::{EntryHeader, EntryRef, OpError, OpRef};
 use cairn_protocol::resp::Writer;
+use cairn_store::{Key, StoreError};
 
 use crate::apply::{At, ENGINE_VERSION, Engine};
+use crate::effects::Effects;
 use crate::failure::Fatal;
+use crate::transaction::Parts;
+use crate::void::{Position, Void};
 
-/// The time and the seed that each operation of an entry gets.
+/// An entry that is being applied, and how far that has come.
 #[derive(Clone, Copy, Debug)]
-pub struct Sequence {
-    next: At,
+pub struct Applying {
+    term: Term,
+    /// Of the next operation.
+    position: Position,
+    /// The time of all operations, and the seed of the first.
+    first: At,
+    engine_version: u16,
 }
 
-impl Sequence {
-    /// Begins with the first operation.
-    #[must_use]
-    pub fn new(now_ms: u64, seed: u64) -> Sequence {
-        Sequence { next: At { now_ms, seed } }
+impl Applying {
+    /// Stands before the first operation of an entry.
+    ///
+    /// # Errors
+    /// [`Unapplied::Newer`].
+    pub fn new(term: Term, index: LogIndex, header: &EntryHeader) -> Result<Applying, Unapplied> {
+        let EntryHeader { engine_version, now_ms, seed, .. } = *header;
+        if engine_version > ENGINE_VERSION {
+            return Err(Unapplied::Newer(engine_version));
+        }
+        let (position, first) = (Position { entry: index, op: 0 }, At { now_ms, seed });
+        Ok(Applying { term, position, first, engine_version })
     }
 
-    /// Those of the next operation.
+    /// For reads that are answered as those between operations are, although there is no entry.
+    #[must_use]
+    pub fn without_entry(first: At) -> Applying {
+        let position = Position { entry: LogIndex(0), op: 0 };
+        Applying { term: Term(0), position, first, engine_version: ENGINE_VERSION }
+    }
+
+    /// The term of the entry.
+    #[must_use]
+    pub fn term(&self) -> Term {
+        self.term
+    }
+
+    /// The place of the next operation.
+    #[must_use]
+    pub fn position(&self) -> Position {
+        self.position
+    }
+
+    /// The time and the seed of the next operation.
     #[inline]
     #[must_use]
     pub fn at(&self) -> At {
-        self.next
+        At { seed: self.first.seed.wrapping_add(self.position.op.into()), ..self.first }
     }
 
-    /// The next operation has been executed.
+    /// Executes the next operation, unless it is void, and writes its reply.
+    ///
+    /// # Errors
+    /// [`Unapplied`]. The operation stays the next one, nothing is written into `w`, and nobody is told of its
+    /// changes. It may have been done in part: only [`Engine::rewind`] makes the engine whole again.
     #[inline]
-    pub fn pass(&mut self) {
-        self.next.seed = self.next.seed.wrapping_add(1);
+    pub fn next(
+        &mut self,
+        engine: &mut Engine,
+        op: &OpRef<'_>,
+        key: Option<Key<'_>>,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, Unapplied> {
+        self.next_in_parts(engine, op, key, w, None)
+    }
+
+    /// The same for a caller that wants the replies of a transaction one by one.
+    ///
+    /// # Errors
+    /// As [`next`](Self::next).
+    pub fn next_in_parts(
+        &mut self,
+        engine: &mut Engine,
+        op: &OpRef<'_>,
+        key: Option<Key<'_>>,
+        w: &mut Writer<'_>,
+        parts: Option<Parts<'_>>,
+    ) -> Result<Effects, Unapplied> {
+        if let Some(void) = Void::of(op).filter(|void| !engine.is_void(void.at)) {
+            return Err(Unapplied::Executed(void));
+        }
+        engine.begin_entry(self.engine_version);
+        let (start, told) = (w.position(), engine.watches.events.count());
+        let applied = match self.voided(engine, op) {
+            None => engine.apply_in_parts(op, key, &self.at(), w, parts),
+            Some(reply) => {
+                w.error(&reply);
+                engine.skip(op, &self.at())
+            }
+        };
+        let effects = applied.map_err(|fatal| {
+            w.truncate_to(start);
+            engine.break_off();
+            engine.watches.events.take_back_to(told);
+            Unapplied::Failed(fatal)
+        })?;
+        self.position.op += 1;
+        Ok(effects)
+    }
+
+    /// Counts the next operation as done, for its trial was [kept](Engine::keep_trial).
+    pub fn next_is_kept(&mut self) {
+        self.position.op += 1;
+    }
+
+    /// The reply of the next operation, if it is void.
+    #[inline]
+    pub fn voided(&self, engine: &Engine, op: &OpRef<'_>) -> Option<WireError> {
+        if engine.voids.is_empty() {
+            return None;
+        }
+        let own = engine.voids.iter().find(|(void, _)| void.at == self.position);
+        let spoiled = || self.spoiled(engine).filter(|_| op.command == CommandId::InternalExec);
+        own.map(|(void, _)| void.cause.reply()).or_else(spoiled)
+    }
+
+    /// The reply of a script that comes next, if its trial has seen the writes of a void operation.
+    #[inline]
+    pub fn spoiled(&self, engine: &Engine) -> Option<WireError> {
+        engine.voids.iter().any(|(void, _)| void.spoils(self.position)).then_some(WireError::Static(
+            "TRYAGAIN a command before this one failed inside the server, and nothing of this one was done",
+        ))
+    }
+
+    /// Ends the entry.
+    pub fn finish(&self, engine: &mut Engine) {
+        engine.finish_entry(self.term, self.position.entry, self.first.now_ms);
     }
 }
 
@@ -42,12 +154,12 @@ pub trait Executes {
     /// The engine, locked for writing.
     fn engine(&mut self) -> &mut Engine;
 
-    /// Executes one of its operations.
+    /// Executes the next operation.
     ///
     /// # Errors
-    /// As [`Engine::apply`].
-    fn execute(&mut self, op: &OpRef<'_>, at: &At) -> Result<(), Fatal> {
-        self.engine().apply(op, at, &mut Writer::suppressed()).map(drop)
+    /// As [`Applying::next`].
+    fn execute(&mut self, op: &OpRef<'_>, applying: &mut Applying) -> Result<(), Unapplied> {
+        applying.next(self.engine(), op, None, &mut Writer::suppressed()).map(drop)
     }
 }
 
@@ -66,6 +178,8 @@ pub enum Unapplied {
     Damaged(OpError),
     /// An operation could not be executed.
     Failed(Fatal),
+    /// It declares an operation void that this replica has executed.
+    Executed(Void),
 }
 
 impl fmt::Display for Unapplied {
@@ -77,27 +191,54 @@ impl fmt::Display for Unapplied {
             ),
             Unapplied::Damaged(damage) => damage.fmt(f),
             Unapplied::Failed(fatal) => fatal.fmt(f),
+            Unapplied::Executed(void) => {
+                write!(f, "it declares {} void, which was executed here", void.at)
+            }
         }
     }
 }
 
-/// Executes the operations of an entry, with those in their place that it only named ([`Engine::unfold`]); returns how
-/// many there were. [`Engine::finish_entry`] ends it.
+impl From<Fatal> for Unapplied {
+    fn from(fatal: Fatal) -> Unapplied {
+        Unapplied::Failed(fatal)
+    }
+}
+
+/// Executes the operations of an entry from the next one on, and before the one at `until`. The entry must be
+/// [unfolded](Engine::unfold).
 ///
 /// # Errors
-/// [`Unapplied`]: this replica must apply nothing more.
-pub fn apply_entry(to: &mut impl Executes, entry: &EntryRef<'_>) -> Result<u64, Unapplied> {
-    let EntryHeader { engine_version, now_ms, seed, .. } = *entry.header();
-    if engine_version > ENGINE_VERSION {
-        return Err(Unapplied::Newer(engine_version));
+/// As [`Applying::next`].
+pub fn apply_entry(
+    to: &mut impl Executes,
+    entry: &EntryRef<'_>,
+    applying: &mut Applying,
+    until: Option<Position>,
+) -> Result<(), Unapplied> {
+    for op in entry.ops().skip(applying.position.op as usize) {
+        if until == Some(applying.position) {
+            break;
+        }
+        to.execute(&op.map_err(Unapplied::Damaged)?, applying)?;
     }
-    to.engine().begin_entry(engine_version);
-    let (mut sequence, mut count) = (Sequence::new(now_ms, seed), 0);
-    for op in entry.ops() {
-        let op = op.map_err(Unapplied::Damaged)?;
-        to.execute(&op, &sequence.at()).map_err(Unapplied::Failed)?;
-        sequence.pass();
-        count += 1;
+    Ok(())
+}
+
+impl Engine {
+    /// Goes back to the end of the pool's last epoch. `replay` applies entries from there on, and nobody is told
+    /// of their changes a second time.
+    ///
+    /// # Errors
+    /// As [`Store::rewind`](cairn_store::Store::rewind).
+    pub fn rewind<T>(&mut self, replay: impl FnOnce(&mut Engine) -> T) -> Result<T, StoreError> {
+        self.store.rewind()?;
+        self.begin_anew();
+        self.follow_store();
+        self.set_deaf(true);
+        let replayed = replay(self);
+        // Messages of scripts are noted whether anybody listens or not.
+        drop(self.watches.events.take());
+        self.set_deaf(false);
+        Ok(replayed)
     }
-    Ok(count)
 }

@@ -158,6 +158,8 @@ pub struct Events {
     /// The log entry whose operations are being executed.
     index: AtomicU64,
     pending: Mutex<Pending>,
+    /// How many were ever put there.
+    count: AtomicU64,
     /// Whether there is any.
     has_some: AtomicBool,
     /// How often all were taken, ...
@@ -264,6 +266,20 @@ impl Events {
         }
     }
 
+    /// How many were ever noted.
+    #[inline]
+    pub(crate) fn count(&self) -> u64 {
+        self.count.load(Ordering::Relaxed)
+    }
+
+    /// Forgets those that were noted since there were `count`, as far as they have not been taken.
+    pub(crate) fn take_back_to(&self, count: u64) {
+        let mut pending = self.pending.lock();
+        let later = self.count.swap(count, Ordering::Relaxed).saturating_sub(count);
+        let kept = pending.happenings.len().saturating_sub(later as usize);
+        pending.happenings.truncate(kept);
+    }
+
     fn push(&self, pending: &mut Pending, class: EventClasses, what: Happening) {
         let index = LogIndex(self.index.load(Ordering::Relaxed));
         let happening = Noted { index, class, what };
@@ -274,6 +290,7 @@ impl Events {
         } else {
             pending.bytes += bytes;
             pending.happenings.push(happening);
+            self.count.store(self.count() + 1, Ordering::Relaxed);
         }
         self.has_some.store(true, Ordering::Release);
     }

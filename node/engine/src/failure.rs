@@ -1,9 +1,27 @@
 //! Why a handler stopped, and which of those reasons are replies.
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use cairn_protocol::WireError;
 use cairn_store::StoreError;
+
+/// The reply to a command that has panicked.
+pub const PANICKED: &str = "ERR the command failed inside the server, and nothing of it was done: this is a bug, and the \
+                            server's log says where";
+
+/// Runs code that a client's command steers: a bug there must cost no more than that command.
+///
+/// # Errors
+/// [`StoreError::Panicked`]. The caller must not go on with what `run` has changed.
+#[inline]
+pub fn unless_panic<T>(run: impl FnOnce() -> T) -> Result<T, StoreError> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+        StoreError::Panicked(text.unwrap_or("no message").to_owned())
+    })
+}
 
 /// How a handler ends.
 pub(crate) type Outcome<T = ()> = Result<T, Failure>;
@@ -44,8 +62,8 @@ impl Failure {
     }
 }
 
-/// The replica cannot go on: its pool is damaged or its medium refused, so skipping the operation
-/// would let it diverge. Stop applying, report, repair from a peer.
+/// An operation was broken off, perhaps in its middle: the pool is damaged or has no room, its medium refused, or a
+/// handler panicked. A replica that went on by itself would diverge from the others.
 #[derive(Debug)]
 pub struct Fatal {
     /// Name of the command that could not be executed.

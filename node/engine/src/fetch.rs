@@ -1,6 +1,7 @@
 //! Fetching what commands will touch, so that the cache misses of several overlap instead of following one another.
 
 use cairn_protocol::command::Spec;
+use cairn_protocol::command::spec::Begin;
 use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Key, View};
 
@@ -83,5 +84,14 @@ pub fn fetch_members<'a>(engine: &Engine, members: impl Iterator<Item = Member<'
         if count > 1 {
             engine.store().view().prefetch_members(db, &key, &names[..count]);
         }
+    }
+}
+
+/// The first key of a command, where the table knows its position.
+#[inline]
+pub fn first_key<'a>(spec: &Spec, argv: Argv<'a>) -> Option<&'a [u8]> {
+    match spec.keys.first()?.begin {
+        Begin::Index(position) => argv.get(position.into()),
+        Begin::Keyword { .. } | Begin::SortStore | Begin::GeoStore { .. } | Begin::Unknown => None,
     }
 }

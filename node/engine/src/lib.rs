@@ -51,8 +51,12 @@ mod shard_map;
 mod state;
 pub mod system;
 mod transaction;
+#[cfg(debug_assertions)]
+#[doc(hidden)]
+pub mod trap;
 mod units;
 mod unread;
+mod void;
 mod watch;
 
 pub use apply::{At, ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine, FOURTH_ENGINE};
@@ -71,13 +75,13 @@ pub use commands::snapshots::KEEPS_USERS;
 pub use data::limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};
 pub use demand::{begins_anew, demand_at_most, is_wide, is_wide_with, spare_behind};
 pub use effects::Effects;
-pub use entry::{Executes, Sequence, Unapplied, apply_entry};
+pub use entry::{Applying, Executes, Unapplied, apply_entry};
 pub use events::{EventClasses, Events, Happened, Happening, Noted};
 pub use eviction::{Eviction, EvictionPolicy, Victims};
 pub use expiry::has_passed;
 pub use export::{Exported, export};
-pub use failure::Fatal;
-pub use fetch::{Member, Prefetch, WINDOW, fetch_members, member_of};
+pub use failure::{Fatal, PANICKED, unless_panic};
+pub use fetch::{Member, Prefetch, WINDOW, fetch_members, first_key, member_of};
 pub use keyspace::{Lent, Touch};
 pub use long::{LONG_OPERATIONS, Staged, encode_long, staged_by, staged_for};
 pub use moving::{Bodies, encode_families, encode_key};
@@ -91,8 +95,9 @@ pub use search::backlog::Slice;
 pub use search::inquiry::{Inquiry, Progress};
 pub use shard_map::{encode_shard_map, read_shard_map};
 pub use state::{state_hash, value_hash};
-pub use transaction::{Transaction, encode_exec};
+pub use transaction::{Parts, Transaction, encode_exec};
 pub use units::{
     Holding, Units, UnitsChange, databases_in, encode_put, encode_units, reaches_beyond,
 };
+pub use void::{Position, Void, VoidCause};
 pub use watch::{Watch, Watches};

@@ -12,7 +12,7 @@ use crate::databases;
 use crate::effects::Effects;
 use crate::events::{EventClasses, Named};
 use crate::expiry::exists_at;
-use crate::failure::{Failure, Fatal};
+use crate::failure::{Failure, Fatal, PANICKED, unless_panic};
 use crate::keyspace::{Hold, Lent, ReadContext, Touch};
 use crate::recency::Recency;
 use crate::units::Units;
@@ -185,11 +185,17 @@ fn execute(
         return Ok((Effects::default(), None));
     };
     let start = w.position();
-    let admitted = match cx.view.may_have_block(cx.db) {
-        true => enter(&mut cx, spec),
-        false => Ok(()),
-    };
-    if let Err(failure) = admitted.and_then(|()| read(&mut cx, argv, w)) {
+    let answered = unless_panic(|| {
+        if cx.view.may_have_block(cx.db) {
+            enter(&mut cx, spec)?;
+        }
+        let answered = read(&mut cx, argv, w);
+        #[cfg(debug_assertions)]
+        crate::trap::pass(argv, false);
+        answered
+    });
+    if let Err(failure) = answered.unwrap_or_else(|panic| Err(panic.into())) {
+        cx.lent = None;
         w.truncate_to(start);
         if matches!(failure, Failure::Deferred) {
             // The one who reads it in the end counts what it found.
@@ -219,6 +225,8 @@ fn read_error(failure: Failure) -> Result<WireError, StoreError> {
         Failure::Store(error @ (StoreError::Full | StoreError::TooLong { .. })) => {
             Ok(WireError::Custom(format!("ERR {error}")))
         }
+        // A read has changed nothing.
+        Failure::Store(StoreError::Panicked(_)) => Ok(WireError::Static(PANICKED)),
         Failure::Store(error) => Err(error),
     }
 }

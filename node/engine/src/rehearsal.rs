@@ -211,8 +211,6 @@ impl Rehearsal {
         let at = At { seed: draws.bits(), ..self.at };
         // The entry will ask for this version if an operation does more with it.
         let version = std::mem::replace(&mut engine.version, self.engine_version);
-        // A panic may leave the operation half done.
-        let was_final = std::mem::replace(&mut self.is_final, false);
         let progress = engine.store.trial_progress();
         let applied = engine.apply(&op, &at, w);
         engine.version = version;
@@ -224,7 +222,7 @@ impl Rehearsal {
         let spec = op.command.spec();
         // On trial nobody acts on the limit of a database that has rules.
         let may_have_rules = engine.store.view().may_have_block(Db(op.db));
-        self.is_final = was_final && spec.changes == ChangedKeys::Named && !may_have_rules;
+        self.is_final &= spec.changes == ChangedKeys::Named && !may_have_rules;
         if changed || spec.changes != ChangedKeys::Named || spec.space == Space::Groups {
             self.draws = draws;
         } else {
@@ -294,16 +292,12 @@ impl Engine {
 
     /// Nobody is told of changes that do not last.
     fn enter_trial(&mut self) {
-        if !std::mem::replace(&mut self.is_deaf, true) {
-            std::mem::swap(&mut self.watches, &mut self.no_watches);
-        }
+        self.set_deaf(true);
         self.room.forget();
     }
 
     fn leave_trial(&mut self) {
-        if std::mem::replace(&mut self.is_deaf, false) {
-            std::mem::swap(&mut self.watches, &mut self.no_watches);
-        }
+        self.set_deaf(false);
         // Whoever counts the operations of the next entry begins anew.
         self.number = 0;
         self.room.forget();

@@ -4,11 +4,12 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{OpRef, Ops, encode_op, operations};
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::StoreError;
+use cairn_store::{Db, StoreError};
 
 use crate::apply::{At, Engine};
 use crate::effects::Effects;
 use crate::failure::Fatal;
+use crate::fetch::{Prefetch, WINDOW, first_key};
 use crate::seed::Draws;
 
 /// Appends the operation that executes the operations in `body`, which lie back to back, with
@@ -66,6 +67,14 @@ impl<'a> Iterator for Transaction<'a> {
 
 impl ExactSizeIterator for Transaction<'_> {}
 
+/// How a caller wants the replies of a transaction's operations.
+pub struct Parts<'p> {
+    /// They stand in an array, as the reply of EXEC.
+    pub is_array: bool,
+    /// Is shown each of them, and where it ends in the writer.
+    pub answered: &'p mut dyn FnMut(&[u8], usize),
+}
+
 impl Engine {
     /// Executes a transaction. An operation that answers an error does not keep the others from
     /// being executed.
@@ -74,16 +83,32 @@ impl Engine {
         op: &OpRef<'_>,
         at: &At,
         w: &mut Writer<'_>,
+        mut wanted: Option<Parts<'_>>,
     ) -> Result<Effects, Fatal> {
-        let parts = Transaction::new(op, at)?;
+        let mut parts = Transaction::new(op, at)?;
         if !self.begin_exec(op) {
             w.error(&WireError::Elsewhere);
             return Ok(Effects { elsewhere: 1, ..Effects::default() });
         }
-        w.array(parts.len());
+        if wanted.as_ref().is_none_or(|wanted| wanted.is_array) {
+            w.array(parts.len());
+        }
         let mut effects = Effects::default();
-        for (part, at) in parts {
-            effects += self.apply(&part, &at, w)?;
+        while parts.len() > 0 {
+            let (mut window, mut keys) = ([None; WINDOW], Prefetch::default());
+            for (slot, (part, at)) in window.iter_mut().zip(&mut parts) {
+                let key = first_key(part.command.spec(), part.argv()).map(|key| self.hash(key));
+                keys.extend(key.map(|key| (Db(part.db), key)));
+                *slot = Some((part, at, key));
+            }
+            keys.fetch(self);
+            for (part, at, key) in window.iter().map_while(Option::as_ref) {
+                let start = w.position();
+                effects += self.apply_hashed(part, *key, at, w)?;
+                if let Some(wanted) = &mut wanted {
+                    (wanted.answered)(w.since(start), w.position());
+                }
+            }
         }
         self.end_exec();
         Ok(effects)

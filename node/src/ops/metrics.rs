@@ -76,6 +76,8 @@ counters! {
     expired_subkeys,
     /// Keys removed to make room.
     evicted_keys,
+    /// Operations that were agreed on and that no replica could apply.
+    voided_operations,
     /// Clients closed for too much unparsed input.
     client_query_buffer_limit_disconnections,
     /// Clients closed for replies they did not read.

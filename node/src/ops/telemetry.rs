@@ -99,7 +99,7 @@ pub fn start(level: LogLevel) -> LogControl {
         let thread = std::thread::current();
         let name = thread.name().unwrap_or("<unnamed>");
         let mut text = format!("thread '{name}' {panic}\n");
-        let backtrace = Backtrace::capture();
+        let backtrace = Backtrace::force_capture();
         if backtrace.status() == BacktraceStatus::Captured {
             text.push_str(&backtrace.to_string());
         }

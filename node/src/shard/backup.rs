@@ -306,13 +306,16 @@ impl Replica {
         id: [u8; 16],
         step: BackupStep,
     ) -> Result<Option<Vec<u8>>, String> {
-        if step == BackupStep::Begin {
+        if matches!(step, BackupStep::Begin | BackupStep::BeginBehind) {
             if !self.is_filled() {
                 return Err("this node has yet to be filled with the shard".to_owned());
             }
             // It takes one at a time, so what it had before is over.
             self.backups.lent.lock().take_if(|(node, _)| *node == to);
-            let backup = self.begin_backup(id, Holds::Moment(id)).await?;
+            // The index stands in the lower half of the id.
+            let upto = Holds::Upto(LogIndex(u128::from_le_bytes(id) as u64));
+            let holds = if step == BackupStep::Begin { Holds::Moment(id) } else { upto };
+            let backup = self.begin_backup(id, holds).await?;
             let about = backup.about().encode().to_vec();
             *self.backups.lent.lock() = Some((to, backup));
             return Ok(Some(about));

@@ -18,8 +18,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 
+pub use cairn_engine::first_key;
 use cairn_engine::{Effects, Engine, Staged, Touch, Watch, encode_exec, is_wide, is_wide_with};
-use cairn_protocol::command::spec::{Begin, Effort};
+use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec};
 use cairn_protocol::ids::{NodeId, Term};
 use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations};
@@ -28,6 +29,7 @@ use cairn_protocol::slot::SlotId;
 use cairn_store::{Db, Key};
 use parking_lot::{Mutex, MutexGuard};
 
+pub(crate) use self::execute::Done;
 pub use self::rehearsed::NoteRead;
 use self::rehearsed::{Part, Told};
 pub use self::replies::Ran;
@@ -609,14 +611,6 @@ fn split_off<'a>(bytes: &mut &'a [u8], len: u32) -> &'a [u8] {
     let (head, rest) = bytes.split_at(len as usize);
     *bytes = rest;
     head
-}
-
-/// The first key of a command, where the table knows its position.
-pub fn first_key<'a>(spec: &'static Spec, argv: Argv<'a>) -> Option<&'a [u8]> {
-    match spec.keys.first()?.begin {
-        Begin::Index(position) => argv.get(position.into()),
-        Begin::Keyword { .. } | Begin::SortStore | Begin::GeoStore { .. } | Begin::Unknown => None,
-    }
 }
 
 /// A batch on its way through its shard.

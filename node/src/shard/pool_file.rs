@@ -12,10 +12,14 @@ use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::pool::{Copy, look_at_superblocks};
 use cairn_store::{Committer, Head, Import, Imported, Opened, PoolOptions, Store, resume_path};
 
+use super::stuck_note::StuckNote;
 use crate::raft::types::addresses;
 
 /// What the name of a pool ends in whose replica has left its group.
 pub const LEFT: &str = "left";
+
+/// What the name of the [`StuckNote`] ends in.
+const STUCK: &str = "stuck";
 
 /// The last entry in a pool.
 pub type Applied = (Term, LogIndex);
@@ -66,6 +70,14 @@ pub trait PoolLocation: Send + Sync {
 
     /// Takes note, durably, that it is filled.
     fn end_filling(&self) {}
+
+    /// The operation at which the replica is stuck, or was.
+    fn stuck(&self) -> Option<StuckNote> {
+        None
+    }
+
+    /// Takes note of that operation, or that there is none.
+    fn note_stuck(&self, _note: Option<&StuckNote>) {}
 }
 
 /// A file, or a link to a devdax device, at this path.
@@ -135,6 +147,16 @@ impl PoolFile {
         renamed.map_err(|error| format!("{}: {error}", self.0.display()))
     }
 
+    /// Writes the note of the operation at which the replica is stuck.
+    ///
+    /// # Errors
+    /// It cannot be written.
+    pub fn write_stuck(&self, note: &StuckNote) -> Result<(), String> {
+        let path = self.beside(STUCK);
+        std::fs::write(&path, note.to_string())
+            .map_err(|error| format!("writing {}: {error}", path.display()))
+    }
+
     /// Whether a pool lies here that was left.
     pub fn is_left(&self) -> bool {
         self.beside(LEFT).exists()
@@ -145,6 +167,7 @@ impl PoolFile {
     /// # Errors
     /// The pool cannot be removed.
     pub fn remove_left(&self) -> Result<(), String> {
+        self.note_stuck(None);
         for beside in [self.incoming(), self.note(), self.filling(), resume_path(&self.0)] {
             // Mostly there is none.
             let _ = std::fs::remove_file(beside);
@@ -228,6 +251,21 @@ impl PoolLocation for PoolFile {
     fn forget(&self) {
         // Left there it does no harm: it speaks of a pool that has nothing new.
         let _ = std::fs::remove_file(self.note());
+    }
+
+    fn stuck(&self) -> Option<StuckNote> {
+        StuckNote::parse(&std::fs::read_to_string(self.beside(STUCK)).ok()?)
+    }
+
+    fn note_stuck(&self, note: Option<&StuckNote>) {
+        match note.map(|note| self.write_stuck(note)) {
+            Some(Err(error)) => {
+                tracing::warn!("{error}: `cairn repair` will not know of the operation")
+            }
+            Some(Ok(())) => {}
+            // Mostly there is none, and one that stays names an entry which the pool has.
+            None => drop(std::fs::remove_file(self.beside(STUCK))),
+        }
     }
 
     fn is_filling(&self) -> bool {

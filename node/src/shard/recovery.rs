@@ -8,16 +8,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
-use cairn_engine::{Engine, Unapplied, apply_entry, read_shard_map};
-use cairn_protocol::command::CommandId;
+use cairn_engine::{Engine, read_shard_map};
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId, Term};
-use cairn_protocol::op::{EntryRef as Operations, OpRef, operations};
-use cairn_store::log::{EntryKind, EntryRef, Log, LogId, LogKind, LogOptions, Recovered};
+use cairn_store::log::{Log, LogId, LogKind, LogOptions, Recovered};
 use cairn_store::media::{Medium, medium_in};
 use cairn_store::{Committer, Db, Opened, PoolOptions, Store, pool_bytes};
 
-use super::batch::first_key;
 use super::pool_file::{LEFT, PoolFile, PoolLocation};
+use super::replay::{Behind, Entries, catch_up};
 use super::shares::segment_bytes;
 use crate::ops::config::Durability;
 use crate::ops::{clock, entropy, host};
@@ -55,11 +53,6 @@ pub const LOG_DIR: &str = "log";
 
 /// A lone node's id in its group.
 pub const LONE_NODE: NodeId = NodeId(1);
-
-/// Bytes of entries that a replay holds at once.
-const REPLAY_BYTES: usize = 16 << 20;
-/// Keys for which it is worth starting threads.
-const WARM_KEYS: usize = 256;
 
 /// What is open and replayed, before the replica exists.
 pub struct Recovery {
@@ -208,6 +201,10 @@ fn recover_with(
     options: Options<'_>,
     open: impl FnOnce(&PoolFile, &PoolOptions) -> Result<(Store, Committer, Opened), String>,
 ) -> Result<Recovery, String> {
+    #[cfg(debug_assertions)]
+    if let Some(word) = std::env::var_os("CAIRN_TEST_PANIC_AT") {
+        cairn_engine::trap::panic_at(word.as_encoded_bytes());
+    }
     let mut watch = Watch(clock::now());
     let (location, pool) = open_pool(&options, open)?;
     watch.lap("pool opened");
@@ -270,12 +267,15 @@ pub fn resume(options: &Options<'_>, pair: Pair) -> Result<Recovery, String> {
         engine.begin_with_nothing();
     }
     let alone = options.member.is_none();
-    let replayed = match alone {
-        true => replay(&mut engine, &log, options.shard, opened.applied, &mut found),
-        false => Ok(()),
-    };
-    if found.halted.is_none() {
-        replayed?;
+    if alone {
+        let (replayed, behind) =
+            catch_up(&mut engine, Entries { log: &log, shard: options.shard }, &*location);
+        (found.replayed_entries, found.replayed_ops) = (replayed.entries, replayed.ops);
+        match behind {
+            Some(Behind::Refused(reason)) => return Err(reason),
+            Some(Behind::Halted(reason)) => found.halted = Some(reason),
+            None => {}
+        }
     }
     if let Some(reason) = opened.read_only {
         // What the log holds beyond the pool is read too, and committed never.
@@ -491,119 +491,6 @@ fn notes(opened: &Opened, recovered: &Recovered) -> Vec<String> {
         )
     });
     opened.note.clone().into_iter().chain(cut).collect()
-}
-
-/// An entry on its way from the log into the engine.
-struct Pending {
-    term: Term,
-    index: LogIndex,
-    kind: EntryKind,
-    payload: Vec<u8>,
-}
-
-impl Pending {
-    fn new(entry: &EntryRef<'_>) -> Pending {
-        let EntryRef { term, index, kind, payload, .. } = *entry;
-        Pending { term, index, kind, payload: payload.to_vec() }
-    }
-
-    fn operations(&self) -> Result<Operations<'_>, String> {
-        Operations::decode(&self.payload).map_err(|error| self.failed(&error))
-    }
-
-    fn failed(&self, what: &dyn std::fmt::Display) -> String {
-        format!("log entry {}: {what}", self.index)
-    }
-}
-
-fn replay(
-    engine: &mut Engine,
-    log: &Log,
-    shard: ShardId,
-    applied: (Term, LogIndex),
-    found: &mut Found,
-) -> Result<(), String> {
-    let (mut pending, mut bytes) = (Vec::new(), 0);
-    log.replay(shard, LogIndex(applied.1.0 + 1), |entry| {
-        bytes += entry.payload.len();
-        pending.push(Pending::new(&entry));
-        if bytes < REPLAY_BYTES {
-            return Ok(());
-        }
-        bytes = 0;
-        apply_all(engine, std::mem::take(&mut pending), found)
-    })
-    .map_err(|error| error.to_string())?;
-    apply_all(engine, pending, found)
-}
-
-fn apply_all(engine: &mut Engine, pending: Vec<Pending>, found: &mut Found) -> Result<(), String> {
-    warm(engine, &pending);
-    for entry in &pending {
-        apply(engine, entry, found)?;
-    }
-    Ok(())
-}
-
-/// Touches what the entries will change, on all cores: the first touch of a page of a pool that was
-/// just mapped costs microseconds in the kernel, and that is most of what a replay costs.
-fn warm(engine: &Engine, pending: &[Pending]) {
-    let mut keys: Vec<(Db, &[u8])> = Vec::new();
-    for entry in pending.iter().filter(|entry| entry.kind == EntryKind::Normal) {
-        // Whatever is wrong with an entry, applying it says so.
-        let Ok(operations) = entry.operations() else { return };
-        for op in operations.ops().flatten().flat_map(parts) {
-            keys.extend(first_key(op.command.spec(), op.argv()).map(|key| (Db(op.db), key)));
-        }
-    }
-    if keys.len() < WARM_KEYS {
-        return;
-    }
-    let share = keys.len().div_ceil(host::cores());
-    std::thread::scope(|scope| {
-        for keys in keys.chunks(share) {
-            scope.spawn(move || {
-                for (db, key) in keys {
-                    let _ = engine.store().get(*db, &engine.hash(key));
-                }
-            });
-        }
-    });
-}
-
-/// The operations of a transaction; any other is its own only part.
-fn parts<'a>(op: OpRef<'a>) -> impl Iterator<Item = OpRef<'a>> {
-    let is_transaction = op.command == CommandId::InternalExec;
-    let body = op.argv().get(1).filter(|_| is_transaction).unwrap_or_default();
-    operations(body).flatten().chain((!is_transaction).then_some(op))
-}
-
-fn apply(engine: &mut Engine, entry: &Pending, found: &mut Found) -> Result<(), String> {
-    let mut now_ms = engine.store().clock_ms();
-    if entry.kind == EntryKind::Normal {
-        let whole = engine.unfold(&entry.payload).map_err(|damage| entry.failed(&damage))?;
-        let payload = whole.as_deref().unwrap_or(&entry.payload);
-        let operations = Operations::decode(payload).map_err(|error| entry.failed(&error))?;
-        now_ms = operations.header().now_ms;
-        let applied = apply_entry(&mut &mut *engine, &operations);
-        found.replayed_ops += applied.map_err(|why| {
-            let reason = entry.failed(&why);
-            match why {
-                // Nothing is wrong that a start would not find right once there is room.
-                Unapplied::Failed(fatal) if fatal.source.is_no_room() => {
-                    return format!("{reason}; free space there and start the node again");
-                }
-                Unapplied::Failed(_) => {
-                    found.halted = Some(format!("{reason}; this shard serves no more writes"));
-                }
-                Unapplied::Newer(_) | Unapplied::Damaged(_) => {}
-            }
-            reason
-        })?;
-    }
-    found.replayed_entries += 1;
-    engine.finish_entry(entry.term, entry.index, now_ms);
-    Ok(())
 }
 
 /// The machine's boot, 128 bits; zeros where the kernel tells none.

@@ -11,7 +11,8 @@
 //!
 //! [`start`] starts a replica, [`propose`] makes entries of what is submitted, [`admission`] sees to it
 //! that they find room, [`rehearse`] executes scripts before that, and [`long_script`] those that take
-//! long, [`piece`] stages long arguments without a submission, [`apply`] does what was agreed on, [`leadership`] knows who leads,
+//! long, [`piece`] stages long arguments without a submission, [`apply`] does what was agreed on,
+//! [`stuck`] gets past an operation that fails, [`leadership`] knows who leads,
 //! [`peer_requests`] answers the other members, [`members`] knows who they are, [`change`] changes that,
 //! [`upkeep`] is about the pool, [`full_disk`] about a medium without room. What these keep has types of
 //! its own: [`epoch_pace`] for commits, [`pool_room`] for room, [`log_retention`] for old entries.
@@ -22,6 +23,7 @@
 mod admission;
 mod apply;
 mod change;
+mod engine_lock;
 mod epoch_pace;
 mod feed;
 mod filling;
@@ -37,11 +39,15 @@ mod piece;
 mod pool_room;
 mod progress;
 pub(crate) mod propose;
+mod pull;
 mod rehearse;
+mod run;
 mod start;
+mod stuck;
 #[cfg(test)]
 pub(crate) mod tests;
 mod upkeep;
+mod verdict;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -55,8 +61,9 @@ use cairn_store::log::Log;
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
 use cairn_store::{Committer, PoolOptions, Store};
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLockReadGuard};
 
+use self::engine_lock::EngineLock;
 use self::epoch_pace::EpochPace;
 pub(crate) use self::epoch_pace::EpochSize;
 use self::feed::Feed;
@@ -74,6 +81,7 @@ use self::progress::Progress;
 use self::propose::{Driver, InFlight};
 use self::rehearse::Scripting;
 pub use self::start::{ReplicaConfig, ReplicaParts};
+use self::stuck::Failures;
 use super::backup::Backups;
 use super::batch::{Outcome, Submission};
 use super::message_throttle::MessageThrottle;
@@ -101,7 +109,9 @@ pub struct Replica {
     shard: ShardId,
     /// How far entries have been applied.
     progress: Progress,
-    engine: RwLock<Engine>,
+    engine: EngineLock,
+    /// Operations that could not be applied.
+    failures: Failures,
     location: Arc<dyn PoolLocation>,
     filling: Filling,
     log: Arc<Log>,

@@ -17,8 +17,19 @@ impl Replica {
     /// A text that says what, where, and what to do. The replica has stopped then: openraft, which has
     /// taken the pool for installed, goes on with neither.
     pub fn install(&self, imported: Imported) -> Result<(), String> {
+        let (term, index) = imported.head().applied();
+        match self.has_pulled(index) {
+            true => self.location().discard_arriving(),
+            false => self.put_in_place(imported)?,
+        }
+        self.begin_behind(LogId::new(term, index)).inspect_err(|error| self.stop_halfway(error))
+    }
+
+    /// The same, but the log stays as it is.
+    pub(crate) fn put_in_place(&self, imported: Imported) -> Result<(), String> {
         let brought = imported.head().applied();
-        let options = self.pool_options();
+        let mut options = self.pool_options();
+        options.capacity_bytes = options.capacity_bytes.max(imported.head().pool_bytes());
         let put = self.check_installable(brought.1).and_then(|()| self.location().put(imported));
         put.inspect_err(|error| {
             self.stop(format!(
@@ -27,19 +38,18 @@ impl Replica {
                 self.location().place()
             ));
         })?;
-        let installed = self.location().open(&options).and_then(|(mut store, committer, _)| {
-            store.keep_resumable(boot_id());
-            self.replace(store, committer);
-            let upto = LogId::new(brought.0, brought.1);
-            self.log().purge(self.shard(), upto).map_err(|error| error.to_string())
-        });
-        installed.inspect_err(|error| {
-            self.stop(format!(
-                "a peer's pool took the place of {} and could not be gone on with: {error}; restart \
-                 the node",
-                self.location().place()
-            ));
-        })
+        let opened = self.location().open(&options);
+        let (mut store, committer, _) = opened.inspect_err(|error| self.stop_halfway(error))?;
+        store.keep_resumable(boot_id());
+        self.replace(store, committer);
+        Ok(())
+    }
+
+    fn stop_halfway(&self, error: &str) {
+        self.stop(format!(
+            "a peer's pool took the place of {} and could not be gone on with: {error}; restart the node",
+            self.location().place()
+        ));
     }
 
     fn check_installable(&self, brought: LogIndex) -> Result<(), String> {

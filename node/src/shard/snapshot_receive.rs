@@ -123,6 +123,10 @@ impl Replica {
     /// Gives back the room of a peer's pool that is not needed any more, for the log has brought all
     /// that is in it. What came before this start nobody asks for either once `is_settled`.
     pub fn forget_arrival(&self, is_settled: bool) {
+        if self.stuck().is_some() {
+            // The file may be that of a pool which the replica fetches by itself.
+            return;
+        }
         let mut arriving = self.arriving.lock();
         let is_over = match arriving.as_ref().map(|arriving| &arriving.stage) {
             Some(Stage::Coming(import)) => import.head().applied().1 <= self.applied(),

@@ -1,4 +1,5 @@
-//! `cairn repair`: a log that a start refuses, beside pools that are sound.
+//! `cairn repair`: a log that a start refuses, beside pools that are sound; or an operation at which a shard is
+//! stuck.
 //!
 //! Damage is never cut off by itself: what lay there may have been acknowledged. Here an operator sees
 //! what can be kept and what cannot, and says that he goes on with it. The damaged log stays beside the
@@ -24,7 +25,9 @@ use crate::ops::ownership::{Owner, is_root_here};
 use crate::ops::units::utc_text;
 use crate::raft::types::is_only_member;
 use crate::raft::vote::Vote;
+use crate::shard::pool_file::{PoolFile, PoolLocation};
 use crate::shard::recovery::{LONE_NODE, Pairing, boot_id, pairing};
+use crate::shard::stuck_note::StuckNote;
 
 /// Where a log is written, and then lies until the damaged one is out of its way.
 const UNFINISHED: &str = "log.unfinished";
@@ -37,6 +40,9 @@ const DAMAGED: &str = "log.damaged";
 /// Why nothing can be done, and what to do instead.
 pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
     let place = Place::find(&args.dir)?;
+    if let Some(verdict) = give_up_operations(&place, args.accept_loss)? {
+        return Ok(verdict);
+    }
     let lock = match args.accept_loss {
         true => LockFile::acquire(&args.dir).map(Some),
         false => LockFile::acquire_to_look(&args.dir),
@@ -79,6 +85,38 @@ pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
     give_to_owner(&args.dir)?;
     say(&format!("repaired: start the node. {aside}"));
     Ok(Verdict::Clean)
+}
+
+/// Shows the operations at which shards are stuck, and gives them up if it is told to. None if there are none. The
+/// node may be running: it only reads the notes.
+fn give_up_operations(place: &Place, accept_loss: bool) -> Result<Option<Verdict>, String> {
+    let mut verdict = None;
+    for (shard, path) in place.pools() {
+        let copies = look_at_superblocks(&path).into_iter().flatten();
+        let applied = copies.filter_map(|copy| match copy.content {
+            Copy::Good(superblock) => Some(superblock.applied.1),
+            Copy::Bad(_) => None,
+        });
+        let (applied, pool) = (applied.max().unwrap_or_default(), PoolFile::new(path));
+        let is_open = |note: &StuckNote| note.at.entry > applied && !note.is_given_up;
+        let Some(note) = pool.stuck().filter(is_open) else { continue };
+        say(&format!("problem: shard {shard} is stuck at {}: {}", note.at, note.reason));
+        say(
+            "lost: that operation and the later transactions of its entry, even if they were acknowledged",
+        );
+        if accept_loss {
+            pool.write_stuck(&StuckNote { is_given_up: true, ..note })?;
+        }
+        verdict = Some(if accept_loss { Verdict::Clean } else { Verdict::Damaged });
+    }
+    match verdict {
+        Some(Verdict::Clean) => {
+            say("repaired: a running member goes on by itself; start a lone node anew")
+        }
+        Some(_) => say("nothing was changed. To go on without it: the same with --accept-loss"),
+        None => {}
+    }
+    Ok(verdict)
 }
 
 /// Has a service be able to open what root has written for it.

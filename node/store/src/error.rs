@@ -38,6 +38,8 @@ pub enum StoreError {
     },
     /// A sync failed before: what is durable is unknown, so nothing more is written.
     Stopped(String),
+    /// The code that worked on the pool has panicked, with this message.
+    Panicked(String),
 }
 
 /// Where damage was found.
@@ -97,6 +99,7 @@ impl fmt::Display for StoreError {
                 path.display()
             ),
             StoreError::Io { doing, source } => write!(f, "{doing}: {source}"),
+            StoreError::Panicked(message) => write!(f, "it panicked, which is a bug ({message})"),
             StoreError::Stopped(why) => {
                 write!(f, "the pool stopped after a failed sync ({why}): restart the node")
             }

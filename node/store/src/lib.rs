@@ -37,6 +37,7 @@ pub mod order;
 pub mod persist;
 pub mod pool;
 mod resume;
+mod rewind;
 pub mod snapshot;
 mod ticks;
 pub mod transfer;

@@ -240,6 +240,13 @@ impl Resume {
         !self.is_short
     }
 
+    /// The events up to generation `epoch` are no longer true, so the next process goes by the log until a commit
+    /// has that generation.
+    pub(crate) fn lose_upto(&mut self, epoch: u64) {
+        self.file.lose();
+        (self.lost_upto, self.generation) = (epoch, (0, 0));
+    }
+
     /// Writes down what became of blocks in generation `epoch`, as far as it is not there yet.
     fn note(&mut self, epoch: u64, events: &[u64]) {
         if self.generation.0 != epoch {

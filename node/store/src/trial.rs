@@ -179,7 +179,7 @@ impl Alloc {
 
     /// Frees what was allocated in `events`, which are not the current ones, and forgets what died in
     /// them.
-    fn undo(&mut self, events: &[u64]) -> Result<()> {
+    pub(crate) fn undo(&mut self, events: &[u64]) -> Result<()> {
         for &what in events.iter().rev() {
             let offset = what & OFFSET_MASK;
             match what & event::TAG {

@@ -58,6 +58,9 @@ pub const DELIVERIES: u32 = 1 << 28;
 /// [`Ask::Artifacts`], and in the answer of a build that knows it.
 pub const ARTIFACTS: u32 = 1 << 29;
 
+/// [`Ask::Stuck`], and in the answer of a build that knows it.
+pub const STUCK: u32 = 1 << 30;
+
 /// In an answer: the transaction was not proposed.
 pub const BROKEN: u32 = 1;
 /// In an answer: it is the first piece, and the ticket for the next stands before it.
@@ -100,6 +103,8 @@ pub enum BackupStep {
     Keep = 3,
     /// It is over.
     End = 4,
+    /// It is begun for a replica that cannot apply an entry. The id begins with an index that the pool must reach.
+    BeginBehind = 5,
 }
 
 impl BackupStep {
@@ -109,6 +114,7 @@ impl BackupStep {
             1 => BackupStep::Begin,
             2 => BackupStep::Next,
             3 => BackupStep::Keep,
+            5 => BackupStep::BeginBehind,
             _ => BackupStep::End,
         }
     }
@@ -168,6 +174,9 @@ pub enum Ask {
     Order(Bytes),
     /// Answer a [`Question`](super::artifacts::Question) about artifacts, whoever leads.
     Artifacts(Bytes),
+    /// Whether the replica fails at the operation in this place of the log, or has got past it, whoever leads. The
+    /// answer counts which it is, and its payload is the last entry applied.
+    Stuck(Bytes),
     /// Hand out a backup of the pool, whoever leads: one step of it. The answer counts 1 with the next bytes, and
     /// 0 without any.
     Backup {
@@ -297,6 +306,7 @@ impl From<Ask> for Forward {
             }
             Ask::Order(order) => Forward { count: 0, ..note(0, ORDER, order) },
             Ask::Artifacts(question) => Forward { count: 0, ..note(0, ARTIFACTS, question) },
+            Ask::Stuck(at) => Forward { kind: ForwardKind::Read, count: 0, ..note(0, STUCK, at) },
             Ask::Backup { id, step } => {
                 Forward { count: 0, ..note(step as u64, BACKUP, id.to_vec().into()) }
             }
@@ -339,6 +349,7 @@ impl From<Forward> for Ask {
             () if has(REPORT) => Ask::Report,
             () if has(STANDING) => Ask::Standing,
             () if has(ARTIFACTS) => Ask::Artifacts(payload),
+            () if has(STUCK) => Ask::Stuck(payload),
             () if has(ORDER) => Ask::Order(payload),
             // One that makes no sense asks for nothing, and gets as many answers.
             () if has(SEVERAL) => {
@@ -424,6 +435,8 @@ mod tests {
             (Ask::Backup { id: [7; 16], step: BackupStep::Next }, 1 << 24, 2),
             (Ask::Backup { id: [7; 16], step: BackupStep::Keep }, 1 << 24, 3),
             (Ask::Backup { id: [7; 16], step: BackupStep::End }, 1 << 24, 4),
+            (Ask::Backup { id: [7; 16], step: BackupStep::BeginBehind }, 1 << 24, 5),
+            (Ask::Stuck(Bytes::from_static(b"twelve bytes")), 1 << 30, 0),
             (Ask::Feed { classes: 1 << 31, upto }, 1 << 25, 1 << 31),
             (Ask::Feed { classes: 3, upto: None }, 1 << 25, 3),
             (Ask::Several(vec![waiting.clone(), waiting.clone()]), 1 << 26, 0),

@@ -1074,6 +1074,8 @@ command_ids! {
     InternalUpgrade = 65301,
     /// Answers the slots of database 0 that the shard has
     InternalSlots = 65302,
+    /// Declares an earlier operation void: its place in the log, and why
+    InternalVoid = 65303,
 }
 
 impl CommandId {

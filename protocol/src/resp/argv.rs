@@ -51,6 +51,12 @@ impl<'a> Argv<'a> {
         Self { repr: Repr::Encoded { ends, bytes }, first: 0 }
     }
 
+    /// Whether an argument of an operation is the id of a staged one.
+    pub(crate) fn is_staged(&self, i: usize) -> bool {
+        let Repr::Encoded { ends, .. } = self.repr else { return false };
+        ends.get(self.first + i).is_some_and(|end| u32::from_le_bytes(*end) & STAGED_BIT != 0)
+    }
+
     /// How many arguments there are, the name included.
     #[must_use]
     #[inline]

@@ -36,12 +36,14 @@ pub struct Piece<'a> {
 impl Piece<'_> {
     /// Appends all of its operation but its bytes.
     pub fn encode_head(&self, out: &mut Vec<u8>) {
-        self.with_argv(|argv| encode_op_head(out, CommandId::InternalStage, Db::STAGE.0, argv));
+        self.with_op(|op| encode_op_head(out, op.command, op.db, op.argv()));
     }
 
-    pub(crate) fn with_argv<T>(&self, f: impl FnOnce(Argv<'_>) -> T) -> T {
+    /// Lends its operation, whose bytes stay where they are.
+    pub fn with_op<T>(&self, f: impl FnOnce(&OpRef<'_>) -> T) -> T {
         let (id, offset) = (self.id.to_le_bytes(), self.offset.to_le_bytes());
-        f(Argv::from(&[&b"_stage"[..], &id, &offset, self.bytes]))
+        let words = [&b"_stage"[..], &id, &offset, self.bytes];
+        f(&OpRef::new(CommandId::InternalStage, Db::STAGE.0, Argv::from(&words)))
     }
 }
 
@@ -228,6 +230,12 @@ pub(super) fn upgrade(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>
     Ok(())
 }
 
+/// _VOID position cause. The operation that it names was skipped, so nothing is left to do.
+pub(super) fn void(_: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    w.ok();
+    Ok(())
+}
+
 /// _EVICT only_expiring [key ...]
 pub(super) fn evict(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let only_expiring = &argv[1] == b"1";
@@ -260,7 +268,7 @@ pub(super) fn limits(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 }
 
 /// _STAGE id offset bytes
-pub(crate) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+pub(super) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (offset, bytes) = (number(&argv[2])?, &argv[3]);
     let key = cx.key(&argv[1]);
     let staged = cx.store.get(Db::STAGE, &key)?.map(|r| (r.value().len(), r.bytes()));

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_engine::{
-    At, ENGINE_VERSION, Effects, Engine, Executes, Fatal, apply_entry, encode_upgrade,
+    Applying, At, ENGINE_VERSION, Effects, Engine, Executes, Unapplied, apply_entry, encode_upgrade,
 };
 use cairn_protocol::command::{AnsweredBy, resolve};
 use cairn_protocol::ids::{LogIndex, Term};
@@ -157,11 +157,11 @@ impl Replica {
 
 fn apply(engine: &mut Engine, entry: &[u8], index: u64, w: &mut Writer<'_>) -> Effects {
     let entry = EntryRef::decode(entry).unwrap();
-    let header = *entry.header();
+    let mut applying = Applying::new(Term(1), LogIndex(index), entry.header()).unwrap();
     let mut told = Told { engine, w, effects: Effects::default() };
-    apply_entry(&mut told, &entry).unwrap();
+    apply_entry(&mut told, &entry, &mut applying, None).unwrap();
     let effects = told.effects;
-    engine.finish_entry(Term(1), LogIndex(index), header.now_ms);
+    applying.finish(engine);
     effects
 }
 
@@ -177,8 +177,8 @@ impl Executes for Told<'_, '_> {
         self.engine
     }
 
-    fn execute(&mut self, op: &OpRef<'_>, at: &At) -> Result<(), Fatal> {
-        self.effects += self.engine.apply(op, at, self.w)?;
+    fn execute(&mut self, op: &OpRef<'_>, applying: &mut Applying) -> Result<(), Unapplied> {
+        self.effects += applying.next(self.engine, op, None, self.w)?;
         Ok(())
     }
 }

@@ -137,6 +137,17 @@ impl Executor {
         }
     }
 
+    /// The same for work that other tasks may block on: it begins before any of them runs.
+    pub(crate) async fn aside_at_once<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        match self.clock {
+            Clock::Boot => on_a_thread(work).await,
+            Clock::Simulated { .. } => Some(work()),
+        }
+    }
+
     /// Whether what need not be done aside is to be, now and then: in a simulation.
     pub(crate) fn sets_aside_at_will(&self) -> bool {
         match self.clock {

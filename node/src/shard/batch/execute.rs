@@ -1,218 +1,257 @@
 //! Executes a batch, once what it writes is agreed on: its steps in order, their keys fetched ahead.
 
 use cairn_engine::{
-    At, Effects, Engine, Fatal, Member, Prefetch, Sequence, Touch, Transaction, WINDOW,
+    Applying, At, Effects, Engine, Fatal, Member, Parts, Prefetch, Touch, Unapplied, WINDOW,
     fetch_members, member_of,
 };
 use cairn_protocol::WireError;
-use cairn_protocol::command::{CommandId, Spec};
-use cairn_protocol::op::OpRef;
-use cairn_protocol::resp::Proto;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::Writer;
 use cairn_protocol::slot::SlotId;
 use cairn_store::{Db, Key};
 
-use super::{Batch, REPLY_BYTES, Source, error_code, first_key, is_long, seed_of_read, split_off};
+use super::{
+    Batch, REPLY_BYTES, Source, Step, error_code, first_key, is_long, seed_of_read, split_off,
+};
 use crate::shard::pinned_read::{PinnedRead, PinnedRoot};
 use crate::shard::write_guard::WriteGuard;
 
+/// How much of a batch was applied. After an operation has failed, the batch goes on from there.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Done {
+    steps: usize,
+    /// Commands of those steps.
+    commands: usize,
+    /// Those of the steps that were rehearsed.
+    answers: usize,
+    /// Hand-overs, and operations of the next one.
+    hand_overs: (usize, usize),
+}
+
+/// The bytes of the steps that are left, by their source.
+struct Left<'a> {
+    writes: &'a [u8],
+    reads: &'a [u8],
+    raw: &'a [u8],
+}
+
+impl<'a> Left<'a> {
+    #[inline]
+    fn take(&mut self, step: &Step) -> &'a [u8] {
+        let bytes = match step.source {
+            Source::Write | Source::Rehearsed => &mut self.writes,
+            Source::Read => &mut self.reads,
+            Source::Raw => &mut self.raw,
+        };
+        split_off(bytes, step.len)
+    }
+}
+
 impl Batch {
-    /// Applies the batch; its operations are the next ones of the entry.
-    ///
-    /// # Errors
-    /// When the store is damaged or its medium fails: the replica must stop. Replies up to there
-    /// are in place; whoever stops the replica answers the rest with [`Batch::fail`].
+    /// Applies the batch, but for what is `done`; its operations are the next ones of the entry.
     ///
     /// A read that takes long, or comes after many bytes of replies, is left to
     /// [`Batch::take_deferred`], on the root of this moment.
+    ///
+    /// # Errors
+    /// As [`Applying::next`]. The replies up to there are in place. The batch is applied again, or the rest is
+    /// answered with [`Batch::fail`].
     pub(crate) fn apply(
         &mut self,
         turn: &mut WriteGuard<'_>,
-        sequence: &mut Sequence,
-    ) -> Result<(), Fatal> {
-        let At { now_ms, seed } = sequence.at();
+        applying: &mut Applying,
+        done: &mut Done,
+    ) -> Result<(), Unapplied> {
         turn.engine().watches().set_origin(self.origin);
-        let Batch { steps, writes, reads, raw, replies, split, hand_overs, elsewhere, .. } = self;
-        let (mut writes, mut reads, mut raw) =
-            (writes.as_slice(), reads.as_slice(), raw.as_slice());
-        let mut answers = self.told.answers();
-        let (mut commands, mut number) = (self.commands.iter(), 0);
-        let mut given = hand_overs.iter().peekable();
-        while let Some(next) = given.next_if(|next| next.behind == 0) {
-            self.effects += next.apply(turn, sequence)?;
+        // The steps borrow their bytes while the rest of the batch changes.
+        let bytes = [&mut self.writes, &mut self.reads, &mut self.raw].map(std::mem::take);
+        let left = Left { writes: &bytes[0], reads: &bytes[1], raw: &bytes[2] };
+        let applied = self.apply_steps(turn, applying, done, left);
+        [self.writes, self.reads, self.raw] = bytes;
+        turn.engine().watches().set_origin(0);
+        applied
+    }
+
+    fn apply_steps(
+        &mut self,
+        turn: &mut WriteGuard<'_>,
+        applying: &mut Applying,
+        done: &mut Done,
+        mut left: Left<'_>,
+    ) -> Result<(), Unapplied> {
+        for step in &self.steps[..done.steps] {
+            left.take(step);
         }
-        for steps in steps.chunks(WINDOW) {
-            let mut located = [Located::Raw(&[]); WINDOW];
+        self.hand_over(turn, applying, done)?;
+        while done.steps < self.steps.len() {
+            let steps = &self.steps[done.steps..self.steps.len().min(done.steps + WINDOW)];
+            let (mut located, count) = ([Located::Raw(&[]); WINDOW], steps.len());
             let mut keys = Prefetch::default();
             for (step, at) in steps.iter().zip(&mut located) {
-                let engine = turn.engine();
+                let (engine, bytes) = (turn.engine(), left.take(step));
                 *at = match step.source {
-                    Source::Raw => Located::Raw(split_off(&mut raw, step.len)),
-                    Source::Write => {
-                        let known = self.located.take();
-                        Located::operation_at(engine, split_off(&mut writes, step.len), known)
+                    Source::Raw => Located::Raw(bytes),
+                    Source::Rehearsed if bytes.is_empty() || self.told.is_kept => {
+                        Located::Raw(bytes)
                     }
-                    Source::Rehearsed if step.len == 0 || self.told.is_kept => Located::Raw(&[]),
-                    Source::Rehearsed => {
-                        Located::operation(engine, split_off(&mut writes, step.len))
-                    }
-                    Source::Read => Located::operation(engine, split_off(&mut reads, step.len)),
+                    _ => Located::operation_at(engine, bytes, self.located.take()),
                 };
                 keys.extend(at.key());
             }
             keys.fetch(turn.engine());
             fetch_members(turn.engine(), located.iter().filter_map(Located::member));
-            for (step, located) in steps.iter().zip(located) {
-                let start = replies.len();
-                number += 1;
-                let at = match step.source {
-                    Source::Read => At { now_ms, seed: seed_of_read(seed, number) },
-                    _ => sequence.at(),
-                };
+            for located in &located[..count] {
+                let (step, start) = (self.steps[done.steps], self.replies.len());
                 match located {
                     _ if step.source == Source::Rehearsed => {
-                        let mut has_gone = false;
-                        if let Located::Operation(op, _) = located {
-                            let applied =
-                                turn.engine().apply(&op, &at, &mut Writer::suppressed())?;
-                            turn.ran(op.command.spec(), step.len as usize);
-                            sequence.pass();
-                            has_gone = applied.elsewhere > 0;
-                        }
-                        let answer = answers.next().expect("one for each such step");
-                        let ends = split.as_mut();
-                        let told = answer.give(replies, ends, &mut commands, &mut self.failed);
-                        self.effects += told;
-                        if has_gone || told.elsewhere > 0 {
-                            elsewhere.add(number - 1);
-                        }
-                        if has_gone {
-                            // Since it was rehearsed its keys have gone to another shard.
-                            replies.truncate(start);
-                            split.iter_mut().for_each(Vec::clear);
-                            Writer::new(replies, self.proto).error(&WireError::Elsewhere);
-                        }
+                        self.apply_rehearsed(turn, applying, done, (step, located))?;
                     }
-                    Located::Raw(reply) => replies.extend_from_slice(reply),
+                    Located::Raw(reply) => self.replies.extend_from_slice(reply),
                     Located::Operation(op, _) if op.command == CommandId::InternalExec => {
-                        let parts = Transaction::new(&op, &at)?;
-                        let own = usize::from(split.is_none());
-                        if turn.engine().begin_exec(&op) {
-                            if own > 0 {
-                                Writer::new(replies, self.proto).array(parts.len());
-                            }
-                            let to = Parts {
-                                proto: self.proto,
-                                replies,
-                                ends: split.as_mut(),
-                                commands: &mut commands,
-                                failed: &mut self.failed,
-                            };
-                            self.effects += to.run(turn.engine(), parts)?;
-                            turn.engine().end_exec();
-                            // EXEC itself.
-                            commands.by_ref().take(own).for_each(drop);
-                        } else {
-                            // One error stands for the whole of it.
-                            Writer::new(replies, self.proto).error(&WireError::Elsewhere);
-                            elsewhere.add(number - 1);
-                            commands.by_ref().take(parts.len() + own).for_each(drop);
-                        }
+                        self.apply_transaction(turn.engine(), applying, done, op)?;
                     }
                     Located::Operation(op, key) => {
-                        let engine = turn.engine();
-                        let mut writer = Writer::new(replies, self.proto);
-                        let effects = match step.source {
-                            Source::Read if start >= REPLY_BYTES && !lacks(engine, &op) => {
-                                Effects { deferred: true, ..Effects::default() }
-                            }
-                            Source::Read => read(engine, &op, key, self.touch, &at, &mut writer)?,
-                            _ => engine.apply_hashed(&op, key, &at, &mut writer)?,
-                        };
-                        if effects.deferred {
-                            let command = (op.command.spec(), op.db, op.argv());
-                            let pinned = PinnedRoot::of(engine).touching(self.touch);
-                            let read =
-                                PinnedRead::new(pinned, command, at, self.proto, step.silent);
-                            self.deferred.push((start, read));
-                        } else {
-                            self.effects += effects;
-                        }
-                        if effects.elsewhere > 0 {
-                            elsewhere.add(number - 1);
-                        }
-                        let spec = commands.next();
-                        if let (Some(spec), Some(code)) = (spec, error_code(&replies[start..])) {
-                            self.failed.push((spec, code.into_owned()));
-                        }
+                        self.apply_command(turn.engine(), applying, done, (step, op, *key))?;
                         turn.ran(op.command.spec(), step.len as usize);
                     }
                 }
-                if step.source == Source::Write {
-                    sequence.pass();
-                }
                 if step.silent {
-                    replies.truncate(start);
+                    self.replies.truncate(start);
                 }
-                while let Some(next) = given.next_if(|next| next.behind == number) {
-                    self.effects += next.apply(turn, sequence)?;
-                }
+                done.steps += 1;
+                self.hand_over(turn, applying, done)?;
             }
         }
-        turn.engine().watches().set_origin(0);
         Ok(())
     }
-}
 
-/// Where the replies of a transaction's operations go.
-struct Parts<'a, 'c> {
-    proto: Proto,
-    replies: &'a mut Vec<u8>,
-    ends: Option<&'a mut Vec<usize>>,
-    commands: &'a mut std::slice::Iter<'c, &'static Spec>,
-    failed: &'a mut Vec<(&'static Spec, String)>,
-}
-
-impl Parts<'_, '_> {
-    /// Executes all operations under the hold that there is.
-    fn run(mut self, engine: &mut Engine, mut parts: Transaction<'_>) -> Result<Effects, Fatal> {
-        let mut effects = Effects::default();
-        loop {
-            let mut window = [None; WINDOW];
-            let mut keys = Prefetch::default();
-            for (slot, (op, at)) in window.iter_mut().zip(&mut parts) {
-                let key = first_key(op.command.spec(), op.argv()).map(|key| engine.hash(key));
-                keys.extend(key.map(|key| (Db(op.db), key)));
-                *slot = Some((op, at, key));
-            }
-            keys.fetch(engine);
-            for (op, at, key) in window.into_iter().map_while(|slot| slot) {
-                effects += self.run_one(engine, &op, &at, key)?;
-            }
-            if parts.len() == 0 {
-                return Ok(effects);
-            }
+    /// Executes the hand-overs that stand behind the steps that are done.
+    #[inline]
+    fn hand_over(
+        &mut self,
+        turn: &mut WriteGuard<'_>,
+        applying: &mut Applying,
+        done: &mut Done,
+    ) -> Result<(), Unapplied> {
+        let (given, ops) = &mut done.hand_overs;
+        while let Some(next) = self.hand_overs.get(*given).filter(|next| next.behind == done.steps)
+        {
+            self.effects += next.apply(turn, applying, ops)?;
+            (*given, *ops) = (*given + 1, 0);
         }
+        Ok(())
     }
 
-    fn run_one(
+    #[inline]
+    fn apply_command(
         &mut self,
         engine: &mut Engine,
-        op: &OpRef<'_>,
-        at: &At,
-        key: Option<Key<'_>>,
-    ) -> Result<Effects, Fatal> {
-        let start = self.replies.len();
-        let mut writer = Writer::new(self.replies, self.proto);
-        let effects = engine.apply_hashed(op, key, at, &mut writer)?;
-        if let (Some(spec), Some(code)) = (self.commands.next(), error_code(&self.replies[start..]))
+        applying: &mut Applying,
+        done: &mut Done,
+        (step, op, key): (Step, &OpRef<'_>, Option<Key<'_>>),
+    ) -> Result<(), Unapplied> {
+        let (start, at) = (self.replies.len(), applying.at());
+        let at = At { seed: seed_of_read(at.seed, done.steps + 1), ..at };
+        let mut writer = Writer::new(&mut self.replies, self.proto);
+        let effects = match step.source {
+            Source::Read if start >= REPLY_BYTES && !lacks(engine, op) => {
+                Effects { deferred: true, ..Effects::default() }
+            }
+            Source::Read => read(engine, op, key, self.touch, &at, &mut writer)?,
+            _ => applying.next(engine, op, key, &mut writer)?,
+        };
+        if effects.deferred {
+            let command = (op.command.spec(), op.db, op.argv());
+            let pinned = PinnedRoot::of(engine).touching(self.touch);
+            let read = PinnedRead::new(pinned, command, at, self.proto, step.silent);
+            self.deferred.push((start, read));
+        } else {
+            self.effects += effects;
+        }
+        if effects.elsewhere > 0 {
+            self.elsewhere.add(done.steps);
+        }
+        if let (Some(spec), Some(code)) =
+            (self.commands.get(done.commands), error_code(&self.replies[start..]))
         {
             self.failed.push((spec, code.into_owned()));
         }
-        if let Some(ends) = &mut self.ends {
-            ends.push(self.replies.len());
+        done.commands += 1;
+        Ok(())
+    }
+
+    fn apply_transaction(
+        &mut self,
+        engine: &mut Engine,
+        applying: &mut Applying,
+        done: &mut Done,
+        op: &OpRef<'_>,
+    ) -> Result<(), Unapplied> {
+        let Batch { replies, split, failed, commands, .. } = self;
+        let (is_array, failed_before, mut count) = (split.is_none(), failed.len(), 0);
+        let mut answered = |reply: &[u8], end: usize| {
+            if let (Some(spec), Some(code)) =
+                (commands.get(done.commands + count), error_code(reply))
+            {
+                failed.push((spec, code.into_owned()));
+            }
+            split.iter_mut().for_each(|ends| ends.push(end));
+            count += 1;
+        };
+        let parts = Some(Parts { is_array, answered: &mut answered });
+        let applied =
+            applying.next_in_parts(engine, op, None, &mut Writer::new(replies, self.proto), parts);
+        let effects = applied.inspect_err(|_| {
+            failed.truncate(failed_before);
+            split.iter_mut().for_each(Vec::clear);
+        })?;
+        if count == 0 {
+            // One error may stand for the whole of it.
+            count = operations(op.argv().get(1).unwrap_or_default()).count();
+            (effects.elsewhere > 0).then(|| self.elsewhere.add(done.steps));
         }
-        Ok(effects)
+        self.effects += effects;
+        // EXEC itself is counted with an array.
+        done.commands += count + usize::from(is_array);
+        Ok(())
+    }
+
+    /// Applies what a script has written on trial, and gives the reply that it had then.
+    fn apply_rehearsed(
+        &mut self,
+        turn: &mut WriteGuard<'_>,
+        applying: &mut Applying,
+        done: &mut Done,
+        (step, located): (Step, &Located<'_>),
+    ) -> Result<(), Unapplied> {
+        let mut refusal = applying.spoiled(turn.engine());
+        match located {
+            Located::Operation(op, _) => {
+                refusal = applying.voided(turn.engine(), op);
+                let effects = applying.next(turn.engine(), op, None, &mut Writer::suppressed())?;
+                turn.ran(op.command.spec(), step.len as usize);
+                // Since it was rehearsed its keys may have gone to another shard.
+                refusal = refusal.or((effects.elsewhere > 0).then_some(WireError::Elsewhere));
+            }
+            Located::Raw([]) => {}
+            Located::Raw(_) => applying.next_is_kept(),
+        }
+        let (start, answer) = (self.replies.len(), self.told.answer(done.answers));
+        let mut commands = self.commands.get(done.commands..).unwrap_or_default().iter();
+        let told =
+            answer.give(&mut self.replies, self.split.as_mut(), &mut commands, &mut self.failed);
+        (done.commands, done.answers) = (self.commands.len() - commands.len(), done.answers + 1);
+        self.effects += told;
+        if told.elsewhere > 0 || refusal.as_ref().is_some_and(WireError::is_elsewhere) {
+            self.elsewhere.add(done.steps);
+        }
+        if let Some(refusal) = refusal {
+            self.replies.truncate(start);
+            self.split.iter_mut().for_each(Vec::clear);
+            Writer::new(&mut self.replies, self.proto).error(&refusal);
+        }
+        Ok(())
     }
 }
 

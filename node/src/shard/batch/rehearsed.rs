@@ -293,6 +293,11 @@ impl Told {
         self.steps.iter().map(|known| Answer { told: self, known })
     }
 
+    /// The answer of the rehearsed step with this number.
+    pub(super) fn answer(&self, number: usize) -> Answer<'_> {
+        Answer { told: self, known: &self.steps[number] }
+    }
+
     /// Empties it for the batch's next use.
     fn clear(&mut self) {
         if self.replies.capacity() > KEEP_BYTES {

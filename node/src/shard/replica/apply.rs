@@ -5,59 +5,94 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use cairn_engine::{
-    At, Engine, Executes, Fatal, LOST_STAGE, Prefetch, Sequence, Unapplied, WINDOW, apply_entry,
-    staged_for,
-};
+use cairn_engine::{Applying, Engine, Fatal, Unapplied, staged_for, unless_panic};
 use cairn_protocol::ids::{LogIndex, Term};
-use cairn_protocol::op::{EntryRef as Operations, OpRef};
-use cairn_protocol::resp::Writer;
+use cairn_protocol::op::{EntryHeader, EntryRef as Operations};
 use cairn_store::log::LogId;
 use cairn_store::{Demand, Imported, StoreError};
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
 use super::epoch_pace::EpochSize;
 use super::propose::InFlight;
-use crate::ops::metrics::Counter;
+use super::run::{Run, Source};
+use super::stuck::{Failure, Way};
 use crate::raft::responder::End;
 use crate::raft::snapshot::offer::Offer;
 use crate::raft::state_machine::GroupError;
 use crate::raft::state_machine::{Agreed, Applier, Aside};
-use crate::shard::batch::{Outcome, Submission};
+use crate::shard::batch::Outcome;
 use crate::shard::replica::Replica;
 use crate::shard::room;
-use crate::shard::waiters::Waiters;
-use crate::shard::waiters::hand_over::{self, Address};
+use crate::shard::stuck_note::StuckNote;
 use crate::shard::write_guard::WriteGuard;
+
+/// What is done aside with an entry.
+enum Work {
+    /// All of it; these are its bytes in the log.
+    Begin(Bytes),
+    /// The operation that has failed is taken back.
+    GoBack(Failure),
+    /// The rest of it.
+    GoOn,
+}
 
 impl Replica {
     fn apply_agreed(&self, id: LogId, entry: Agreed) -> Result<Option<Aside>, GroupError> {
+        if self.failures.is_held()
+            && id.index.0 <= self.failures.pulled_upto.load(Ordering::Relaxed)
+        {
+            // A peer's pool has brought it.
+            self.end_hold(id.index);
+            return Ok(None);
+        }
         match entry {
-            Agreed::Operations(payload) => {
-                let operations = self.read_entry(id, &payload)?;
-                self.overtake_script();
-                let own = self.begin_applying(operations.header().seed);
-                if self.goes_aside(own.as_ref(), &operations, payload.len() as u64) {
-                    return Ok(Some(self.apply_aside(id, payload, own)));
-                }
-                match own {
-                    Some(own) => self.apply_own(id, &own)?,
-                    None => {
-                        let payload = self.unfolded(id, payload)?;
-                        self.apply_foreign(id, &self.read_entry(id, &payload)?, payload.len())?;
-                    }
-                }
-                *self.progress.demand.lock() = Demand::default();
-            }
+            Agreed::Operations(payload) => return self.apply_operations(id, payload),
             Agreed::Members(members) => {
                 let set = self.engine.write().store_mut().set_membership(&members);
                 set.map_err(|error| self.halted_at(id.index.0, &error))?;
-                self.apply_blank(id);
             }
-            Agreed::Nothing => self.apply_blank(id),
+            Agreed::Nothing => {}
         }
+        self.engine.write().finish_entry(id.term, id.index, 0);
         self.note_applied(id.term, id.index);
         Ok(None)
+    }
+
+    fn apply_operations(&self, id: LogId, payload: Bytes) -> Result<Option<Aside>, GroupError> {
+        let operations = self.read_entry(id, &payload)?;
+        let applying = self.begin_entry(id, operations.header())?;
+        self.overtake_script();
+        let own = self.begin_applying(operations.header().seed);
+        let goes_aside = self.goes_aside(own.as_ref(), &operations, payload.len() as u64);
+        let source = own.map_or_else(|| Source::Foreign(payload.clone(), None), Source::own);
+        let mut run = Run::new(applying, source);
+        if goes_aside {
+            return Ok(Some(self.apply_aside(run, Work::Begin(payload))));
+        }
+        self.unfold(id, &mut run)?;
+        let failure = match self.is_alone() {
+            true => self.apply_or_go_back(self.engine.write(), &mut run)?,
+            false => self.attempt(self.engine.write(), &mut run)?,
+        };
+        // A replay may take so long that heartbeats must not wait for it.
+        Ok(failure.map(|failure| self.apply_aside(run, Work::GoBack(failure))))
+    }
+
+    /// Stands before the first operation of an entry.
+    pub(super) fn begin_entry(
+        &self,
+        id: LogId,
+        header: &EntryHeader,
+    ) -> Result<Applying, GroupError> {
+        Applying::new(id.term, id.index, header).map_err(|why| self.halted_at(id.index.0, &why))
+    }
+
+    /// Gives another node's entry the operations that it only names. All that were proposed here are at hand.
+    fn unfold(&self, id: LogId, run: &mut Run<'_>) -> Result<(), GroupError> {
+        if let Source::Foreign(payload, _) = &mut run.source {
+            *payload = self.unfolded(id, std::mem::take(payload))?;
+        }
+        Ok(())
     }
 
     pub(super) fn read_entry<'p>(
@@ -98,41 +133,115 @@ impl Replica {
 
     /// Applies an entry where it holds up nobody but those who want the engine. Nothing is proposed
     /// meanwhile: that takes a look at the engine.
-    fn apply_aside(&self, id: LogId, payload: Bytes, own: Option<InFlight>) -> Aside {
+    fn apply_aside(&self, mut run: Run<'static>, mut work: Work) -> Aside {
         let replica = self.itself();
-        let submissions = own.as_ref().map(|own| own.submissions.clone()).unwrap_or_default();
         replica.progress.is_aside.store(true, Ordering::SeqCst);
         Box::pin(async move {
-            let applying = Arc::clone(&replica);
-            let applied = replica.executor.aside(move || applying.apply_blocking(id, payload, own));
-            let applied = applied.await.unwrap_or_else(|| {
-                let halted = replica.halted_at(id.index.0, &"it failed inside; see the node's log");
-                let left = submissions.iter().filter(|submission| !submission.is_done());
-                left.for_each(|submission| replica.leave(submission));
-                Err(halted)
-            });
-            *replica.progress.demand.lock() = Demand::default();
-            replica.progress.is_aside.store(false, Ordering::SeqCst);
-            applied.inspect(|()| replica.note_applied(id.term, id.index))
+            loop {
+                let (applying, is_urgent) = (Arc::clone(&replica), matches!(work, Work::GoBack(_)));
+                let job = move || (applying.work_on(&mut run, work), run);
+                let done = match is_urgent {
+                    true => replica.executor.aside_at_once(job).await,
+                    false => replica.executor.aside(job).await,
+                };
+                replica.progress.is_aside.store(false, Ordering::SeqCst);
+                let failure;
+                (failure, run) =
+                    done.ok_or_else(|| replica.halted_at(0, &"its thread has ended"))?;
+                let Some(failure) = failure.inspect_err(|_| run.abandon(&replica))? else {
+                    return Ok(());
+                };
+                let way = replica.stand(&failure, || run.abandon(&replica)).await;
+                if way.inspect_err(|_| run.abandon(&replica))? == Way::Replaced {
+                    *replica.progress.demand.lock() = Demand::default();
+                    replica.end_hold(failure.at.entry);
+                    return Ok(());
+                }
+                replica.progress.is_aside.store(true, Ordering::SeqCst);
+                work = Work::GoOn;
+            }
         })
     }
 
-    fn apply_blocking(
+    /// Does its part of an entry on a thread that may wait.
+    fn work_on(&self, run: &mut Run<'_>, work: Work) -> Result<Option<Failure>, GroupError> {
+        let id = LogId::new(run.applying.term(), run.applying.position().entry);
+        match work {
+            Work::GoBack(failure) => {
+                self.go_back(&failure);
+                return Ok(Some(failure));
+            }
+            Work::Begin(payload) => {
+                self.unfold(id, run)?;
+                match &run.source {
+                    Source::Foreign(whole, _) => self.await_room(&self.read_entry(id, whole)?),
+                    _ if self.is_medium_full() => self.await_room(&self.read_entry(id, &payload)?),
+                    _ => {}
+                }
+            }
+            Work::GoOn => {}
+        }
+        self.apply_or_go_back(self.engine.write(), run)
+    }
+
+    /// Applies what is left of an entry. If an operation fails, a lone node declares it void and goes on. A member
+    /// goes back to right before it, and returns the failure.
+    pub(super) fn apply_or_go_back(
         &self,
-        id: LogId,
-        payload: Bytes,
-        own: Option<InFlight>,
-    ) -> Result<(), GroupError> {
-        // All operations that were proposed here are at hand.
-        let payload = if own.is_none() { self.unfolded(id, payload)? } else { payload };
-        let operations = self.read_entry(id, &payload)?;
-        if own.is_none() || self.is_medium_full() {
-            self.await_room(&operations);
+        engine: RwLockWriteGuard<'_, Engine>,
+        run: &mut Run<'_>,
+    ) -> Result<Option<Failure>, GroupError> {
+        let mut failed = self.attempt(engine, run)?;
+        while let Some(failure) = failed {
+            self.go_back(&failure);
+            let Some(alone) = self.alone.get() else { return Ok(Some(failure)) };
+            self.void_alone(alone, &failure).inspect_err(|_| run.abandon(self))?;
+            failed = self.attempt(self.engine.write(), run)?;
         }
-        match own {
-            Some(own) => self.apply_own(id, &own),
-            None => self.apply_foreign(id, &operations, payload.len()),
-        }
+        Ok(None)
+    }
+
+    /// Executes what is left of an entry, ends it and answers it: every entry takes effect here. After a failure
+    /// the engine is closed to all until the replica [has gone back](Self::go_back).
+    fn attempt(
+        &self,
+        engine: RwLockWriteGuard<'_, Engine>,
+        run: &mut Run<'_>,
+    ) -> Result<Option<Failure>, GroupError> {
+        let dead_before =
+            run.dead_before.take().unwrap_or_else(|| engine.store().epoch_dead_bytes());
+        let mut turn = WriteGuard::begin(engine, &self.progress.is_halfway, &self.stats);
+        let executed = unless_panic(|| run.execute(self, &mut turn));
+        let (at, term) = (run.applying.position(), run.applying.term());
+        let halted = match executed {
+            Ok(Ok(())) => {
+                self.finish(turn, run, dead_before);
+                return Ok(None);
+            }
+            Ok(Err(why)) => {
+                let failure =
+                    self.begin_failure(turn.engine(), (at, term), &why, run.may_have_scripts());
+                if failure.is_some() {
+                    return Ok(failure);
+                }
+                drop(turn);
+                match why {
+                    Unapplied::Failed(fatal) if self.is_alone() => {
+                        self.location.note_stuck(Some(&StuckNote::new(at, &fatal)));
+                        self.failed_at(at.entry.0, &fatal)
+                    }
+                    Unapplied::Failed(fatal) => self.failed_at(at.entry.0, &fatal),
+                    why => self.halted_at(at.entry.0, &why),
+                }
+            }
+            // No operation is to blame for a panic between two of them.
+            Err(panic) => {
+                drop(turn);
+                self.halted_at(at.entry.0, &panic)
+            }
+        };
+        run.abandon(self);
+        Err(halted)
     }
 
     /// Takes note of the last entry applied, for those who do not want to wait for the engine.
@@ -149,47 +258,12 @@ impl Replica {
         }
     }
 
-    fn apply_blank(&self, id: LogId) {
-        let mut engine = self.engine.write();
-        let clock_ms = engine.store().clock_ms();
-        engine.finish_entry(id.term, id.index, clock_ms);
-    }
-
-    /// Applies an entry that another node proposed, or an earlier run of this one.
-    pub(super) fn apply_foreign(
-        &self,
-        id: LogId,
-        operations: &Operations<'_>,
-        bytes: usize,
-    ) -> Result<(), GroupError> {
-        let header = *operations.header();
-        let turn = WriteGuard::begin(self.engine.write(), &self.progress.is_halfway, &self.stats);
-        let each_bytes = bytes / header.count.max(1) as usize;
-        let mut following = Following { turn, waiters: &self.waiters, next_for: None, each_bytes };
-        let before = following.engine().store().epoch_dead_bytes();
-        let ops = apply_entry(&mut following, operations).map_err(|why| match why {
-            Unapplied::Failed(fatal) => self.failed_at(id.index.0, &fatal),
-            why => self.halted_at(id.index.0, &why),
-        })?;
-        let mut turn = following.turn;
-        turn.lap();
-        self.finish(turn, id, header.now_ms, (ops, bytes as u64), before);
-        Ok(())
-    }
-
-    /// Ends an entry of so many operations and bytes. `before` is what had died in the epoch when it
-    /// began.
-    pub(super) fn finish(
-        &self,
-        mut turn: WriteGuard<'_>,
-        id: LogId,
-        now_ms: u64,
-        (ops, bytes): (u64, u64),
-        before: u64,
-    ) {
+    /// Ends an entry whose operations were all executed. `dead_before` had died in the epoch when it began.
+    fn finish(&self, mut turn: WriteGuard<'_>, run: &Run<'_>, dead_before: u64) {
+        let ((ops, bytes), now_ms) = (run.size, run.applying.at().now_ms);
         // Reading generations begin anew meanwhile, and evacuation leaves dead blocks too: neither counts.
-        let dead_bytes = turn.engine().store().epoch_dead_bytes().saturating_sub(before);
-        turn.engine().finish_entry(id.term, id.index, now_ms);
+        let dead_bytes = turn.engine().store().epoch_dead_bytes().saturating_sub(dead_before);
+        run.applying.finish(turn.engine());
         Replica::follow_limit(turn.engine());
         let tight = turn.engine().store().is_tight();
         self.pool_room.note(turn.engine());
@@ -202,11 +276,18 @@ impl Replica {
             self.waiters.wake();
         }
         self.pace.note_applied(EpochSize { ops, bytes, dead_bytes }, tight);
+        run.answer();
+        *self.progress.demand.lock() = Demand::default();
+        let index = run.applying.position().entry;
+        self.note_applied(run.applying.term(), index);
+        if self.failures.is_held() {
+            self.end_hold(index);
+        }
     }
 
     /// Halts, because an operation of entry `index` failed; ends the node if all that it lacked was room
     /// on a disk: whatever starts it again finds the entry in the log.
-    pub(super) fn failed_at(&self, index: u64, fatal: &Fatal) -> GroupError {
+    fn failed_at(&self, index: u64, fatal: &Fatal) -> GroupError {
         if !fatal.source.is_no_room() {
             return self.halted_at(index, fatal);
         }
@@ -226,102 +307,6 @@ impl Replica {
         self.halt(reason.clone());
         GroupError { reason }
     }
-
-    /// Applies an entry that was proposed here, and answers it.
-    pub(super) fn apply_own(&self, id: LogId, entry: &InFlight) -> Result<(), GroupError> {
-        let engine = self.engine.write();
-        let before = engine.store().epoch_dead_bytes();
-        self.apply_under(engine, id, entry, before)
-    }
-
-    /// The same under a lock that is held already. `before` is what had died in the epoch when the entry began.
-    pub(super) fn apply_under(
-        &self,
-        engine: RwLockWriteGuard<'_, Engine>,
-        id: LogId,
-        entry: &InFlight,
-        before: u64,
-    ) -> Result<(), GroupError> {
-        let (mut bytes, mut ops) = (0, 0);
-        let mut sequence = Sequence::new(entry.now_ms, entry.seed);
-        let mut turn = WriteGuard::begin(engine, &self.progress.is_halfway, &self.stats);
-        turn.engine().begin_entry(entry.engine_version);
-        let has_staged = entry.staged.map_or(Ok(true), |staged| turn.engine().has_staged(staged));
-        let has_staged = has_staged.map_err(|damage| self.halted_at(id.index.0, &damage))?;
-        for (at, submission) in entry.submissions.iter().enumerate() {
-            if at % WINDOW == 0 {
-                prefetch(turn.engine(), &entry.submissions[at..]);
-            }
-            let mut batch = submission.batch();
-            if !has_staged && at + 1 == entry.submissions.len() {
-                // The other replicas have not got these operations either.
-                batch.fail(LOST_STAGE);
-            } else if let Err(fatal) = batch.apply(&mut turn, &mut sequence) {
-                drop(batch);
-                drop(turn);
-                let halted = self.failed_at(id.index.0, &fatal);
-                let (done, left) = entry.submissions.split_at(at);
-                // Theirs is in the log and was applied.
-                done.iter().for_each(|submission| submission.finish());
-                left.iter().for_each(|submission| self.leave(submission));
-                return Err(halted);
-            }
-            bytes += batch.write_bytes() as u64;
-            ops += u64::from(batch.work());
-            if batch.evicted() > 0 {
-                self.stats.count(Counter::evicted_keys, batch.evicted().into());
-            }
-            batch.set_apply_nanos(turn.lap());
-            drop(batch);
-            if at + 1 < entry.submissions.len() {
-                // Lets waiting readers in between two connections' batches.
-                turn.give_way();
-            }
-        }
-        self.finish(turn, id, entry.now_ms, (ops, bytes), before);
-        entry.submissions.iter().for_each(|submission| submission.finish());
-        Ok(())
-    }
-}
-
-/// Applies what another node has proposed, and keeps what it finds for clients that wait.
-struct Following<'f> {
-    turn: WriteGuard<'f>,
-    waiters: &'f Waiters,
-    /// For whom the next operation is.
-    next_for: Option<Address>,
-    each_bytes: usize,
-}
-
-impl Executes for Following<'_> {
-    fn engine(&mut self) -> &mut Engine {
-        self.turn.engine()
-    }
-
-    fn execute(&mut self, op: &OpRef<'_>, at: &At) -> Result<(), Fatal> {
-        match self.next_for.take().and_then(|to| Some((to, to.kept?))) {
-            Some((to, kept)) => {
-                let engine = self.turn.engine();
-                let (found, _) = hand_over::execute(engine, op, to.is_first, kept.proto, at)?;
-                self.waiters.keep_foreign(engine, op, &to, found);
-            }
-            None => drop(self.turn.engine().apply(op, at, &mut Writer::suppressed())?),
-        }
-        self.next_for = Address::decode(op);
-        self.turn.ran(op.command.spec(), self.each_bytes);
-        Ok(())
-    }
-}
-
-/// Starts fetching the keys of the next batches that have one command each: those of clients that wait for
-/// every reply.
-fn prefetch(engine: &Engine, next: &[Arc<Submission>]) {
-    if next.len() < 2 {
-        return;
-    }
-    let mut keys = Prefetch::default();
-    keys.extend(next.iter().take(WINDOW).filter_map(|next| next.batch().locate(engine)));
-    keys.fetch(engine);
 }
 
 impl Applier for Replica {

@@ -54,6 +54,9 @@ impl Replica {
         if let Some(stopped) = self.stop_reason() {
             return Some(stopped.reason.clone());
         }
+        if let Some(stuck) = self.stuck() {
+            return Some(stuck);
+        }
         if self.is_taken_out() {
             return Some("it was taken out of its cluster".to_owned());
         }

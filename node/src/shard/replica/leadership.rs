@@ -267,6 +267,7 @@ impl Replica {
             let who = if leads { "this node" } else { "node" };
             let what = self.among_shards();
             tracing::info!("{who} {} leads{what} in term {term}", leader.unwrap_or_default());
+            self.failures.note_leader(term, leader.unwrap_or_default());
         }
         self.view.note(leads, leader, term.0, until);
     }

@@ -62,9 +62,17 @@ impl Replica {
             self.hear_leader(&request);
             return unavailable(&stopped.reason);
         }
-        if let Request::TransferLeader(_) = request
-            && self.progress.is_aside.load(Ordering::SeqCst)
-        {
+        let is_refused = match request {
+            Request::TransferLeader(_) => {
+                self.progress.is_aside.load(Ordering::SeqCst) || self.stuck().is_some()
+            }
+            // openraft would install it behind the entry that is stuck.
+            Request::SnapshotBegin(_) | Request::SnapshotChunk(_) | Request::SnapshotEnd(_) => {
+                self.stuck().is_some()
+            }
+            _ => false,
+        };
+        if is_refused {
             return unavailable("what is agreed cannot be applied for now");
         }
         if let Request::Append(append) = &request

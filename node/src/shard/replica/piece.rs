@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{At, ENGINE_VERSION_USUAL, Piece, demand_at_most};
+use cairn_engine::{ENGINE_VERSION_USUAL, Piece, demand_at_most};
 use cairn_protocol::ids::Epoch;
 use cairn_protocol::op::{EntryHeader, encode_entry_header};
 use cairn_protocol::resp::Writer;
@@ -14,8 +14,8 @@ use cairn_store::Demand;
 
 use super::Replica;
 use super::propose::{Driver, content_bytes};
+use super::run::{Run, Source};
 use crate::shard::room;
-use crate::shard::write_guard::WriteGuard;
 
 impl Replica {
     /// Has a piece logged and applied, and writes the reply. False when nothing has happened.
@@ -47,17 +47,15 @@ impl Replica {
         encode_entry_header(&mut head, &header);
         piece.encode_head(&mut head);
         let id = alone.agree_now(&[&head, piece.bytes])?;
-        let mut turn =
-            WriteGuard::begin(self.engine.write(), &self.progress.is_halfway, &self.stats);
-        let before = turn.engine().store().epoch_dead_bytes();
-        if let Err(fatal) = turn.engine().apply_piece(piece, At { now_ms, seed }, w) {
-            drop(turn);
-            w.error_text(&format!("MISCONF {}", self.failed_at(id.index.0, &fatal)));
-            return Some(());
+        let applied = self.begin_entry(id, &header).and_then(|applying| {
+            let mut run = Run::new(applying, Source::Piece(piece, Vec::new()));
+            self.apply_or_go_back(self.engine.write(), &mut run).map(|_| run.source)
+        });
+        match applied {
+            Ok(Source::Piece(_, reply)) => w.raw(&reply),
+            Ok(_) => unreachable!("a run keeps its source"),
+            Err(halted) => w.error_text(&format!("MISCONF {halted}")),
         }
-        turn.lap();
-        self.finish(turn, id, now_ms, (1, (head.len() + piece.bytes.len()) as u64), before);
-        self.note_applied(id.term, id.index);
         Some(())
     }
 

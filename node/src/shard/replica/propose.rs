@@ -84,6 +84,12 @@ impl InFlight {
         let (may_take_long, staged) = (false, None);
         InFlight { now_ms, engine_version, seed, submissions, foreseen, may_take_long, staged }
     }
+
+    /// Its header, with `count` operations.
+    pub(super) fn header(&self, count: u32) -> EntryHeader {
+        let InFlight { now_ms, engine_version, seed, .. } = *self;
+        EntryHeader { engine_version, count, now_ms, seed }
+    }
 }
 
 /// What the holder of the driver's lock works with.
@@ -195,6 +201,7 @@ impl Replica {
         let waits = self.pace.is_paused()
             || self.pool_room.is_promised() && (self.is_alone() || self.leads())
             || self.progress.is_aside.load(Ordering::SeqCst)
+            || self.failures.is_held()
             || self.is_running_script()
             || self.has_inherited();
         // Once it has stopped nobody ends a wait: what still comes is refused.
@@ -649,11 +656,9 @@ impl Replica {
         if better_with > entry.engine_version && self.have_all(better_with) {
             entry.engine_version = better_with;
         }
-        let InFlight { now_ms, engine_version, seed, ref submissions, .. } = *entry;
-        let header = EntryHeader { engine_version, count, now_ms, seed };
         let mut payload = Vec::with_capacity(ENTRY_HEADER_BYTES + bytes);
-        encode_entry_header(&mut payload, &header);
-        for submission in submissions {
+        encode_entry_header(&mut payload, &entry.header(count));
+        for submission in &entry.submissions {
             payload.extend_from_slice(&submission.batch().proposed());
         }
         payload

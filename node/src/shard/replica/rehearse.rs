@@ -8,7 +8,7 @@ use std::iter;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use cairn_engine::{At, Engine, Fatal, Rehearsal, Scripts, Sequence, Stage};
+use cairn_engine::{Applying, At, Engine, Fatal, PANICKED, Rehearsal, Scripts, Stage};
 use cairn_protocol::WireError;
 use cairn_protocol::command::{AnsweredBy, Spec};
 use cairn_protocol::ids::Term;
@@ -21,8 +21,8 @@ use super::admission::Admission;
 use super::long_script::LongScript;
 use super::propose::{Driver, ENTRY_BYTES, ENTRY_OPS, InFlight, content_bytes};
 use crate::ops::clock;
-use crate::shard::batch::Submission;
 use crate::shard::batch::rehearsed::Rehearsing;
+use crate::shard::batch::{Done, Submission};
 use crate::shard::eviction;
 use crate::shard::eviction::Foreseen;
 use crate::shard::replica::Replica;
@@ -177,7 +177,7 @@ pub(super) fn log(level: i64, text: &[u8]) {
 #[derive(Default)]
 pub(super) struct Scripting {
     /// The interpreter, and the term in which it looked which scripts there are.
-    machine: Mutex<Option<(Term, Scripts)>>,
+    pub(super) machine: Mutex<Option<(Term, Scripts)>>,
     /// The script that takes long.
     pub(super) long: LongScript,
     count_receivers: OnceLock<CountReceivers>,
@@ -255,9 +255,9 @@ impl Replica {
         let mut tried = entry(submissions);
         // A script that was cut off has left some of its writes in the trial.
         let is_whole = stopped.is_none() && fatal.is_none();
-        if is_whole && let Some(id) = self.log_to_keep(&engine, &mut tried) {
+        if is_whole && let Some(applying) = self.log_to_keep(&engine, &mut tried) {
             driver.script_evictions = 0;
-            self.keep(engine, id, &tried, dead_bytes);
+            self.keep(engine, applying, tried, dead_bytes);
             return Some((entry(Vec::new()), 0));
         }
         if let Err(damage) = engine.end_trial() {
@@ -385,7 +385,9 @@ impl Replica {
             WriteGuard::begin(self.engine.write(), &self.progress.is_halfway, &self.stats);
         for submission in submissions {
             let mut batch = submission.batch();
-            if let Err(fatal) = batch.apply(&mut turn, &mut Sequence::new(at.now_ms, at.seed)) {
+            if let Err(fatal) =
+                batch.apply(&mut turn, &mut Applying::without_entry(at), &mut Done::default())
+            {
                 batch.fail(&format!("CORRUPT {fatal}"));
             }
             batch.set_apply_nanos(turn.lap());
@@ -522,6 +524,7 @@ pub(super) fn why_not(fatal: &Fatal, engine: &Engine) -> String {
     match &fatal.source {
         StoreError::Full => engine.no_room().text().into_owned(),
         StoreError::TooLong { .. } => format!("ERR {}; nothing of it was written", fatal.source),
+        StoreError::Panicked(_) => PANICKED.to_owned(),
         _ => format!("CORRUPT {fatal}"),
     }
 }

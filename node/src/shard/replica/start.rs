@@ -7,8 +7,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use cairn_engine::{ENGINE_VERSION_USUAL, Engine};
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_store::log::{Log, LogError};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
+use super::engine_lock::EngineLock;
 use super::epoch_pace::EpochPace;
 use super::leadership::Leadership;
 use super::log_retention::LogRetention;
@@ -17,6 +18,7 @@ use super::pool_room::PoolRoom;
 use super::progress::Progress;
 use super::propose::Driver;
 use super::rehearse::Scripting;
+use super::stuck::Failures;
 use crate::ops::config::Reads;
 use crate::ops::metrics::Shard as Stats;
 use crate::raft::alone::Alone;
@@ -34,6 +36,7 @@ use crate::raft::vote::Vote;
 use crate::shard::eviction::Reserve;
 use crate::shard::message_throttle::MessageThrottle;
 use crate::shard::pool_file::PoolLocation;
+use crate::shard::replay::Entries;
 use crate::shard::replica::Replica;
 use crate::shard::replica::filling::Filling;
 use crate::shard::room::Patience;
@@ -222,7 +225,8 @@ impl Replica {
             itself: Weak::clone(itself),
             shard,
             progress: Progress::new((term, index)),
-            engine: RwLock::new(engine),
+            engine: EngineLock::new(engine),
+            failures: Failures::new(Entries { log: &log, shard }.end()),
             filling: Filling::new(location.is_filling()),
             location,
             log,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_engine::{ENGINE_VERSION, Eviction, EvictionPolicy, Piece};
 use cairn_protocol::command::CommandId;
-use cairn_protocol::op::{EntryHeader, EntryRef, encode_entry_header, encode_op};
+use cairn_protocol::op::{EntryHeader, encode_entry_header, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::log::LogId;
 use cairn_store::{Db, Demand};
@@ -13,6 +13,7 @@ use cairn_store::{Db, Demand};
 use super::*;
 use crate::ops::config::Durability;
 use crate::ops::metrics::Metrics;
+use crate::raft::state_machine::{Agreed, Applier};
 use crate::shard::commits::Commits;
 use crate::shard::eviction::Foreseen;
 use crate::shard::recovery;
@@ -91,40 +92,6 @@ fn no_epoch_ends_inside_an_entry() {
     assert_eq!(sealed.into_inner(), 1);
 }
 
-#[test]
-fn an_entry_that_runs_out_of_room_halts_the_group() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let group = group(dir.path());
-    let mut index = group.read().store().applied().1.0;
-    let mut halted = None;
-    for number in 0..200u32 {
-        // As another leader's would come that takes no look at the room there is.
-        let mut entry = begun_entry(2, 1_700_000_000_000);
-        let (id, value) = (number.to_le_bytes(), vec![b'v'; 1 << 20]);
-        encode_op(&mut entry, CommandId::Append, 0, Argv::from(&[&b"APPEND"[..], b"k", &value]));
-        encode_op(&mut entry, CommandId::Set, 0, Argv::from(&[&b"SET"[..], &id, b"v"]));
-        index += 1;
-        let id = LogId::new(Term(1), LogIndex(index));
-        // The limit admits it, and would have to answer OOM.
-        group.engine.write().store_mut().set_limit_bytes(0);
-        let operations = EntryRef::decode(&entry).expect("an entry");
-        if let Err(error) = group.apply_foreign(id, &operations, entry.len()) {
-            halted = Some(error);
-            break;
-        }
-    }
-    let halted = halted.expect("twice 64 MiB do not hold 200");
-    assert!(halted.reason.contains(&format!("entry {index} could not be applied")), "{halted}");
-    assert!(halted.reason.contains("the pool is full"), "{halted}");
-    assert_eq!(group.stop_reason(), Some(&halted));
-    let applied = group.read().store().len(Db(0));
-    assert!(applied > 80, "{applied}: the pool grows for what was agreed on, and is served on");
-    let submission = set(b"k", b"v");
-    group.submit(&submission);
-    let reply = reply_to(&submission);
-    assert!(reply.starts_with(b"-MISCONF log entry"), "{}", reply.escape_ascii());
-}
-
 /// Those of its submissions that were applied are answered, the others refused: nobody waits.
 #[test]
 fn an_entry_that_fails_half_way_leaves_nobody_waiting() {
@@ -149,7 +116,11 @@ fn an_entry_that_fails_half_way_leaves_nobody_waiting() {
         staged: None,
     };
     let id = LogId::new(Term(1), LogIndex(group.applied().0 + 1));
-    group.apply_own(id, &entry).expect_err("what it holds cannot be read");
+    let applying = group.begin_entry(id, &entry.header(3)).expect("of this build");
+    let mut run = run::Run::new(applying, run::Source::own(entry));
+    group
+        .apply_or_go_back(group.engine.write(), &mut run)
+        .expect_err("what it holds cannot be read");
     let reply = |submission: &Arc<Submission>| {
         assert!(submission.is_done(), "its client waits for ever");
         reply_to(submission)
@@ -356,9 +327,9 @@ fn pieces_that_are_staged_at_once_are_in_the_log_as_any_others() {
     let entries = entries.expect("they are whole");
     assert_eq!(entries.len(), 3);
     for entry in entries {
-        let operations = EntryRef::decode(&entry.payload).expect("an entry");
-        let id = LogId::new(entry.term, entry.index);
-        other.apply_foreign(id, &operations, entry.payload.len()).expect("applies");
+        let (id, payload) = (LogId::new(entry.term, entry.index), entry.payload.to_vec());
+        let applied = other.apply(id, Agreed::Operations(payload.into())).expect("applies");
+        assert!(applied.is_none(), "nothing is left to do aside");
     }
     for replica in [own, other] {
         let (engine, id) = (replica.read(), 7u64.to_le_bytes());

@@ -4,6 +4,7 @@
 
 use std::sync::atomic::Ordering;
 
+use cairn_protocol::ids::LogIndex;
 use cairn_store::log::LogId;
 use cairn_store::{
     Committer, Evacuation, PoolOptions, Progress, Published, Sealed, Store, StoreError, pool_bytes,
@@ -49,8 +50,8 @@ impl Replica {
     pub(crate) fn seal(&self) -> Option<Sealed> {
         let mut engine = self.engine.write();
         // An epoch ends between two entries: a replay applies the next one from its start.
-        while self.progress.is_halfway.load(Ordering::Relaxed) {
-            if self.stopped.load(Ordering::Acquire) {
+        while self.progress.is_halfway.load(Ordering::Relaxed) || self.failures.is_held() {
+            if self.stopped.load(Ordering::Acquire) || self.failures.is_held() {
                 return None;
             }
             RwLockWriteGuard::bump(&mut engine);
@@ -98,13 +99,26 @@ impl Replica {
         let old = engine.replace_store(store);
         self.pool_room.note(&engine);
         let unused = self.replaced.lock().replace(committer);
-        self.retention.begin_behind(LogId::new(term, index));
         self.waiters.skip_to(index);
         self.note_applied(term, index);
         self.upkeep.hold(Hold::Write, clock::nanos_since(start));
         drop(engine);
         // Unmapping takes its time.
         drop((old, unused));
+    }
+
+    /// Has the log forget the entries up to `upto`, which a peer's pool has brought.
+    pub(crate) fn begin_behind(&self, upto: LogId) -> Result<(), String> {
+        self.retention.begin_behind(upto);
+        if self.failures.is_held() {
+            self.end_hold(upto.index);
+        }
+        self.log.purge(self.shard, upto).map_err(|error| error.to_string())
+    }
+
+    /// Whether the pool is one that the replica has fetched by itself, and has the entries up to `upto`.
+    pub(crate) fn has_pulled(&self, upto: LogIndex) -> bool {
+        upto.0 < self.failures.pulled_upto.load(Ordering::Relaxed)
     }
 
     /// The committer of a pool that took this one's place since it was last asked for.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_engine::{At, Effects, Engine, Fatal, Sequence};
+use cairn_engine::{Applying, Effects, Engine, Unapplied, unless_panic};
 use cairn_protocol::cluster::deliveries::{Found, Received};
 use cairn_protocol::command::blocking::{
     awaited, finds_nothing_without_keys, is_nothing, narrowed, reads_streams,
@@ -60,28 +60,30 @@ impl HandOver {
         HandOver { line, behind, ops, count, waiter, is_first }
     }
 
-    /// Executes its operations, the next of the entry, and takes note of what it found.
+    /// Executes its operations, the next of the entry, and takes note of what it found. `done` counts them.
     ///
     /// # Errors
-    /// As [`Engine::apply`].
+    /// As [`Applying::next`].
     pub(crate) fn apply(
         &self,
         turn: &mut WriteGuard<'_>,
-        sequence: &mut Sequence,
-    ) -> Result<Effects, Fatal> {
+        applying: &mut Applying,
+        done: &mut usize,
+    ) -> Result<Effects, Unapplied> {
         let (mut sum, mut found) = (Effects::default(), None);
-        for op in self.operations() {
-            let at = sequence.at();
+        for op in self.operations().skip(*done) {
             match Address::decode(&op) {
-                Some(_) => sum += turn.engine().apply(&op, &at, &mut Writer::suppressed())?,
+                Some(_) => {
+                    sum += applying.next(turn.engine(), &op, None, &mut Writer::suppressed())?
+                }
                 None => {
                     let proto = self.waiter.proto();
-                    let executed = execute(turn.engine(), &op, self.is_first, proto, &at)?;
+                    let executed = execute(turn.engine(), &op, self.is_first, proto, applying)?;
                     found = executed.0;
                     sum += executed.1;
                 }
             }
-            sequence.pass();
+            *done += 1;
         }
         self.line.settle(turn.engine(), self, found);
         turn.ran(self.waiter.tried().command.spec(), self.ops.len());
@@ -195,25 +197,26 @@ impl Address {
 /// the client waits on.
 ///
 /// # Errors
-/// As [`Engine::apply`].
+/// As [`Applying::next`].
 pub fn execute(
     engine: &mut Engine,
     op: &OpRef<'_>,
     is_first: bool,
     proto: Proto,
-    at: &At,
-) -> Result<(Option<Found>, Effects), Fatal> {
-    // Who waits for a list waits on when the key has come to hold something else.
-    let is_there = is_first
-        || match reads_streams(op.command) {
-            true => engine.finds_entries(op, at.now_ms),
-            false => awaited(op).all(|key| {
-                let held = engine.holds(Db(op.db), &op.argv()[key], at.now_ms);
-                held.is_some_and(|ty| serves(ty, op.command.spec()))
-            }),
-        };
+    applying: &mut Applying,
+) -> Result<(Option<Found>, Effects), Unapplied> {
+    let now_ms = applying.at().now_ms;
+    // A client that waits for a list waits on when the key has come to hold something else.
+    let finds = || match reads_streams(op.command) {
+        true => engine.finds_entries(op, now_ms),
+        false => awaited(op).all(|key| {
+            let held = engine.holds(Db(op.db), &op.argv()[key], now_ms);
+            held.is_some_and(|ty| serves(ty, op.command.spec()))
+        }),
+    };
+    let is_there = is_first || unless_panic(finds).unwrap_or(true);
     let mut reply = Vec::new();
-    let effects = engine.apply(op, at, &mut Writer::new(&mut reply, proto))?;
+    let effects = applying.next(engine, op, None, &mut Writer::new(&mut reply, proto))?;
     let found = match effects.elsewhere {
         0 => (is_there && !is_nothing(&reply)).then(|| Found::Reply(Bytes::from(reply))),
         _ => Some(Found::Elsewhere),

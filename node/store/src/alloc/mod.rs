@@ -572,6 +572,11 @@ impl Alloc {
         self.kept_bytes = bytes;
     }
 
+    /// Bytes of blocks that the live tree uses, after it was exchanged for an earlier one.
+    pub(crate) fn set_live_bytes(&mut self, bytes: u64) {
+        self.live_bytes = bytes;
+    }
+
     /// Goes on with what another process has left.
     pub(crate) fn resume(&mut self, extents: u64, [live, dead]: [u64; 2], slabs: Slabs) {
         let (mem, committed) = (Arc::clone(&self.mem), self.committed.clone());

@@ -28,6 +28,7 @@ use crate::layout::pool::{
 };
 use crate::media::{DeviceMedia, FileMedia, exists, is_device};
 use crate::persist::Mem;
+use crate::rewind::Checkpoint;
 use crate::snapshot::Chains;
 use crate::trial::Trial;
 use cairn_protocol::ids::{Epoch, LogIndex, Term};
@@ -100,7 +101,8 @@ pub struct Store {
     pub(crate) is_amid_entry: bool,
     /// Sealed by read generations since the last commit.
     pub(crate) sealed: Vec<(u64, Vec<u64>)>,
-    sealed_applied: (Term, LogIndex),
+    /// The state at the last seal, or at the open.
+    pub(crate) last_seal: Checkpoint,
     /// Dead blocks on their way back.
     dead: Dead,
     /// The root before the committed one: a damaged superblock falls back to it.
@@ -318,7 +320,7 @@ impl Store {
             ceiling: sb.ceiling + EPOCHS_AHEAD,
             is_amid_entry: false,
             sealed: Vec::new(),
-            sealed_applied: sb.applied,
+            last_seal: Checkpoint::of(sb),
             dead: Dead::default(),
             fallback_epoch: sb.epoch,
             fallback_applied: sb.applied,
@@ -483,7 +485,7 @@ impl Store {
         let _ = self.settle_catalogue();
         let is_new = self.heap.alloc.epoch_events() > 0
             || !self.sealed.is_empty()
-            || self.applied != self.sealed_applied;
+            || self.applied != self.sealed_applied();
         // What died under the last commit comes back with the next, be that empty, and a file that
         // is to become shorter waits for two.
         let is_dead_awaited =
@@ -501,7 +503,7 @@ impl Store {
             return None;
         }
         self.end_generation();
-        self.sealed_applied = self.applied;
+        self.last_seal = self.checkpoint();
         let usage = self.heap.alloc.usage();
         let sealed = Sealed {
             uuid: self.uuid,

@@ -77,4 +77,7 @@ pub(super) const ROWS: &[Spec] = &[
         .engine_version(4),
     // A new shard answers it before its own switch to engine 4. Nodes ask once the first shard has switched.
     Spec::read(Id::InternalSlots, "_slots", 1, Effort::Short, Shards::One),
+    Spec::write(Id::InternalVoid, "_void", 3, Space::Root, Effort::Short, Shards::One)
+        .changes(ChangedKeys::Nothing)
+        .engine_version(4),
 ];

@@ -1,0 +1,298 @@
+//! Applies entries again, from the log: at the start of a lone node, and where a replica goes back after an operation
+//! has failed.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::mpsc;
+
+use cairn_engine::{
+    Applying, Engine, Fatal, Position, Unapplied, Void, VoidCause, apply_entry, first_key,
+    unless_panic,
+};
+use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::{LogIndex, ShardId, Term};
+use cairn_protocol::op::{EntryRef as Operations, OpRef, operations};
+use cairn_store::log::{Entry, EntryKind, Log, LogError, OwnedEntry};
+use cairn_store::{Db, Store, StoreError};
+
+use super::pool_file::PoolLocation;
+use super::stuck_note::StuckNote;
+use crate::ops::config::MEMORY_MIN;
+use crate::ops::host;
+
+/// Bytes of entries that are held at once.
+const REPLAY_BYTES: usize = 16 << 20;
+/// Keys for which it is worth starting threads.
+const WARM_KEYS: usize = 256;
+
+/// A shard's entries in the node's log.
+#[derive(Clone, Copy)]
+pub(crate) struct Entries<'l> {
+    pub(crate) log: &'l Log,
+    pub(crate) shard: ShardId,
+}
+
+/// How much was applied.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Replayed {
+    /// Entries.
+    pub entries: u64,
+    /// Operations in them.
+    pub ops: u64,
+}
+
+/// Why a replay has not come to its end.
+#[derive(Debug)]
+pub(crate) enum Stopped {
+    /// The log cannot be read.
+    Log(LogError),
+    /// The operation in this place, in an entry of this term, cannot be applied.
+    At(Position, Term, Unapplied),
+}
+
+impl std::fmt::Display for Stopped {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Stopped::Log(error) => error.fmt(f),
+            Stopped::At(at, _, why) => write!(f, "log entry {}: {why}", at.entry),
+        }
+    }
+}
+
+/// What lies in the log behind an entry that cannot be applied.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Ahead {
+    /// Void operations, each with the entry that says so.
+    pub(crate) voids: Vec<(Void, LogIndex)>,
+    /// The terms of the entries.
+    pub(crate) terms: BTreeSet<Term>,
+    /// One of them changes the group's members.
+    pub(crate) has_members: bool,
+}
+
+impl Entries<'_> {
+    /// The index behind the last one.
+    pub(crate) fn end(self) -> LogIndex {
+        self.log.last(self.shard).map_or(LogIndex(0), |last| last.index.next())
+    }
+
+    /// Shows those of a range to `visit`, some at a time.
+    fn visit(
+        self,
+        Range { mut start, end }: Range<LogIndex>,
+        mut visit: impl FnMut(&[OwnedEntry]) -> Result<(), Stopped>,
+    ) -> Result<(), Stopped> {
+        while start < end {
+            let some = self.log.read(self.shard, start..end, REPLAY_BYTES).map_err(Stopped::Log)?;
+            start = some.last().map_or(end, |last| last.index.next());
+            visit(&some)?;
+        }
+        Ok(())
+    }
+
+    /// Adds what the entries of a range say to `ahead`.
+    pub(crate) fn look_ahead(
+        self,
+        range: Range<LogIndex>,
+        ahead: &mut Ahead,
+    ) -> Result<(), Stopped> {
+        self.visit(range, |entries| {
+            for entry in entries {
+                ahead.terms.insert(entry.term);
+                ahead.has_members |= entry.kind == EntryKind::Membership;
+                let void =
+                    Void::of_entry(&entry.payload).filter(|_| entry.kind == EntryKind::Normal);
+                ahead.voids.extend(void.map(|void| (void, entry.index)));
+            }
+            Ok(())
+        })
+    }
+
+    /// Applies those that the engine lacks: all, or up to the operation at `until`.
+    pub(crate) fn replay(
+        self,
+        engine: &mut Engine,
+        until: Option<Position>,
+        replayed: &mut Replayed,
+    ) -> Result<(), Stopped> {
+        let end = until.map_or_else(|| self.end(), |until| until.entry.next());
+        self.visit(engine.store().applied().1.next()..end, |entries| {
+            warm(engine, entries);
+            entries.iter().try_for_each(|entry| apply(engine, entry, until, replayed))
+        })
+    }
+
+    /// Has a lone node's log say that an operation is void; returns the entry that does.
+    fn append_void(self, void: &Void) -> Result<LogIndex, String> {
+        let last = self.log.last(self.shard).ok_or("the log is empty")?;
+        let (shard, term, index) = (self.shard, last.term, last.index.next());
+        let (kind, payload) = (EntryKind::Normal, void.entry(0));
+        let (tell, told) = mpsc::channel();
+        let entry = Entry { shard, term, index, kind, payload: &[&payload] };
+        self.log.append(&[entry], Box::new(move |outcome| drop(tell.send(outcome))));
+        let appended = told.recv().map_err(|error| error.to_string())?;
+        appended.map(|()| index).map_err(|error| error.to_string())
+    }
+}
+
+fn apply(
+    engine: &mut Engine,
+    entry: &OwnedEntry,
+    until: Option<Position>,
+    replayed: &mut Replayed,
+) -> Result<(), Stopped> {
+    let OwnedEntry { term, index, .. } = *entry;
+    if entry.kind != EntryKind::Normal {
+        engine.finish_entry(term, index, 0);
+        replayed.entries += 1;
+        return Ok(());
+    }
+    let at_first = |why| Stopped::At(Position { entry: index, op: 0 }, term, why);
+    let whole = engine.unfold(&entry.payload);
+    let whole = whole.map_err(|source| at_first(Fatal { command: "_long", source }.into()))?;
+    let operations = Operations::decode(whole.as_deref().unwrap_or(&entry.payload));
+    let operations = operations.map_err(|damage| at_first(Unapplied::Damaged(damage)))?;
+    let mut applying = Applying::new(term, index, operations.header()).map_err(at_first)?;
+    let applied = apply_entry(&mut &mut *engine, &operations, &mut applying, until);
+    applied.map_err(|why| Stopped::At(applying.position(), term, why))?;
+    if until.is_none_or(|until| until.entry != index) {
+        applying.finish(engine);
+        replayed.entries += 1;
+        replayed.ops += u64::from(applying.position().op);
+    }
+    Ok(())
+}
+
+/// Touches what the entries will change, on all cores: the first touch of a page of a pool that was
+/// just mapped costs microseconds in the kernel, and that is most of what a replay costs.
+fn warm(engine: &Engine, entries: &[OwnedEntry]) {
+    let mut keys: Vec<(Db, &[u8])> = Vec::new();
+    for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Normal) {
+        // Whatever is wrong with an entry, applying it says so.
+        let Ok(operations) = Operations::decode(&entry.payload) else { return };
+        for op in operations.ops().flatten().flat_map(parts) {
+            keys.extend(first_key(op.command.spec(), op.argv()).map(|key| (Db(op.db), key)));
+        }
+    }
+    if keys.len() < WARM_KEYS {
+        return;
+    }
+    let share = keys.len().div_ceil(host::cores());
+    std::thread::scope(|scope| {
+        for keys in keys.chunks(share) {
+            scope.spawn(move || {
+                for (db, key) in keys {
+                    let _ = unless_panic(|| engine.store().get(*db, &engine.hash(key)).is_ok());
+                }
+            });
+        }
+    });
+}
+
+/// The operations of a transaction; any other is its own only part.
+fn parts<'a>(op: OpRef<'a>) -> impl Iterator<Item = OpRef<'a>> {
+    let is_transaction = op.command == CommandId::InternalExec;
+    let body = op.argv().get(1).filter(|_| is_transaction).unwrap_or_default();
+    operations(body).flatten().chain((!is_transaction).then_some(op))
+}
+
+/// Why an operation may be void that has failed in this way; None where the fault is this replica's, or its
+/// medium's. `is_replay` says that an earlier run may have applied it.
+pub(crate) fn cause_of(fatal: &Fatal, store: &Store, is_replay: bool) -> Option<VoidCause> {
+    let is_medium_full = fatal.source.is_no_room() || store.medium_refusal().is_some();
+    let has_outgrown = store.usage().extents_bytes > store.usage().capacity_bytes;
+    let lacks_room = fatal.source.is_no_room() || matches!(fatal.source, StoreError::Full);
+    match fatal.source {
+        StoreError::Panicked(_) => Some(VoidCause::Panic),
+        _ if lacks_room && (!is_medium_full || has_outgrown && !is_replay) => {
+            Some(VoidCause::NoRoom)
+        }
+        _ => None,
+    }
+}
+
+/// Gives the next operation all the room that an empty pool has under the limit. An operation that lacks room even
+/// then was never applied, so nobody has acknowledged it. False when this process cannot map so much.
+pub(crate) fn widen(store: &mut Store) -> bool {
+    let usage = store.usage();
+    // For what is agreed on a pool may grow to twice its capacity.
+    let wanted = store.capacity_under(store.limit_bytes().max(MEMORY_MIN)) + usage.used_bytes / 2;
+    store.set_capacity_bytes(wanted.max(usage.capacity_bytes));
+    2 * wanted <= store.capacity_bytes_max()
+}
+
+/// Why a lone node's pool does not get to the end of its log.
+pub(crate) enum Behind {
+    /// It does not start.
+    Refused(String),
+    /// It serves what can be read.
+    Halted(String),
+}
+
+/// Replays a lone node's log to its end. An operation that fails is declared void, if the fault is its own.
+pub(crate) fn catch_up(
+    engine: &mut Engine,
+    entries: Entries<'_>,
+    location: &dyn PoolLocation,
+) -> (Replayed, Option<Behind>) {
+    let mut widened = None;
+    loop {
+        let mut replayed = Replayed::default();
+        let Err(stopped) = entries.replay(engine, None, &mut replayed) else {
+            location.note_stuck(None);
+            return (replayed, None);
+        };
+        if let Err(behind) = get_past(engine, entries, location, &stopped, &mut widened) {
+            return (replayed, Some(behind));
+        }
+    }
+}
+
+/// Takes the engine back to its last epoch, and sees to it that the next replay does not stop where this one has.
+fn get_past(
+    engine: &mut Engine,
+    entries: Entries<'_>,
+    location: &dyn PoolLocation,
+    stopped: &Stopped,
+    widened: &mut Option<(Position, bool)>,
+) -> Result<(), Behind> {
+    let refused = |why: &dyn std::fmt::Display| Behind::Refused(why.to_string());
+    let Stopped::At(at, term, why @ (Unapplied::Failed(_) | Unapplied::Executed(_))) = stopped
+    else {
+        return Err(refused(stopped));
+    };
+    let mut ahead = Ahead::default();
+    entries.look_ahead(at.entry..entries.end(), &mut ahead).map_err(|why| refused(&why))?;
+    ahead.voids.retain(|(void, _)| !engine.is_void(void.at));
+    if let (Unapplied::Failed(fatal), true) = (why, ahead.voids.is_empty()) {
+        // A run begins a term only after it has applied all that the log held.
+        let was_applied = ahead.terms.iter().any(|later| later > term);
+        let mut cause = cause_of(fatal, engine.store(), true).filter(|_| !was_applied);
+        if matches!(fatal.source, StoreError::Full) && widened.is_none_or(|(last, _)| last != *at) {
+            let has_room = engine.rewind(|engine| {
+                let replayed = entries.replay(engine, Some(*at), &mut Replayed::default());
+                replayed.is_ok() && widen(engine.store_mut())
+            });
+            *widened = Some((*at, has_room.map_err(|why| refused(&why))?));
+            return engine.rewind(|_| ()).map_err(|why| refused(&why));
+        }
+        cause = cause.filter(|cause| *cause != VoidCause::NoRoom || *widened == Some((*at, true)));
+        let is_given_up = location.stuck().is_some_and(|note| note.at == *at && note.is_given_up);
+        let cause = cause.or(is_given_up.then_some(VoidCause::Operator));
+        let Some(cause) = cause.filter(|_| !engine.is_void(*at)) else {
+            location.note_stuck(Some(&StuckNote::new(*at, fatal)));
+            return Err(match fatal.source.is_no_room() {
+                // Nothing is wrong that a start would not find right once there is room.
+                true => {
+                    refused(&format_args!("{stopped}; free space there and start the node again"))
+                }
+                false => Behind::Halted(format!("{stopped}; this shard serves no more writes")),
+            });
+        };
+        let void = Void { at: *at, cause, takes_transactions: true };
+        tracing::error!("{at} is void, and is skipped from now on: {fatal}");
+        ahead.voids.push((void, entries.append_void(&void).map_err(Behind::Refused)?));
+    }
+    ahead.voids.into_iter().for_each(|(void, logged_at)| engine.learn_void(void, logged_at));
+    engine.rewind(|_| ()).map_err(|why| refused(&why))
+}

@@ -1,0 +1,474 @@
+//! An operation that is agreed on, and that this replica cannot apply.
+//!
+//! 1. The replica goes back to its last epoch, replays up to that operation, and stands there. Raft goes on.
+//! 2. The leader asks the members, and logs that the operation is void if the [verdict](super::verdict) allows it.
+//!    A lone node does so at once.
+//! 3. The replica finds that entry ahead in its log, skips the operation, and goes on. If another member has applied
+//!    the operation instead, the replica [takes its pool](super::pull).
+//!
+//! Nothing is proposed and no epoch ends from the failure until the entry with the void is applied. So a pool whose
+//! last entry lies between the two has executed the operation.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_engine::{Engine, Position, Unapplied, Void, VoidCause, unless_panic};
+use cairn_protocol::cluster::forward::{Ask, STUCK};
+use cairn_protocol::cluster::message::Forwarded;
+use cairn_protocol::cluster::{Reply, Request};
+use cairn_protocol::ids::{LogIndex, NodeId, Term};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+
+use super::Replica;
+use super::verdict::{Leaders, Verdict, Witness, Word, judge};
+use crate::ops::metrics::Counter;
+use crate::raft::alone::Alone;
+use crate::raft::consensus::Consensus;
+use crate::raft::runtime::Instant;
+use crate::raft::state_machine::GroupError;
+use crate::shard::batch::Outcome;
+use crate::shard::replay::{Ahead, Entries, Replayed, cause_of, widen};
+use crate::shard::stuck_note::StuckNote;
+use crate::transport::{Call, Class};
+
+/// Between two looks at the log, at first and after a long wait.
+const LOOK: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(200));
+/// How long a member may take to answer. A follower waits so long for the leader's void before it asks by itself.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(300);
+/// After so long a wait is more than a pause: the operator is told, and a lost proposal is made again.
+const LONG: Duration = Duration::from_secs(2);
+/// Terms whose leaders are remembered.
+const TERMS: usize = 64;
+/// The exit code of a process whose memory cannot be trusted (`EX_SOFTWARE`).
+const EXIT_BROKEN: i32 = 70;
+
+/// An operation that has failed.
+#[derive(Clone, Debug)]
+pub(super) struct Failure {
+    pub(super) at: Position,
+    /// The term of its entry.
+    term: Term,
+    /// None where it must not be declared void without an operator.
+    cause: Option<VoidCause>,
+    /// The void that it declares, if the trouble is that this replica has executed the void operation.
+    executed: Option<Void>,
+    /// Later transactions of its entry may be scripts that saw its writes.
+    may_have_scripts: bool,
+    reason: String,
+}
+
+/// How a replica gets on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Way {
+    /// With the operation that has failed: it is void now, or has more room.
+    Again,
+    /// Behind the entries of a peer's pool.
+    Replaced,
+}
+
+/// What a replica knows of operations that fail.
+#[derive(Debug)]
+pub(super) struct Failures {
+    /// Nothing may be proposed, and no epoch may end.
+    is_held: AtomicBool,
+    /// Where it stands, and what it tells the others of that.
+    stands: Mutex<Option<(Failure, Word)>>,
+    /// The pool is a peer's, and has the entries up to here, which openraft has yet to hand over.
+    pub(super) pulled_upto: AtomicU64,
+    /// An earlier run may have applied the entries before this one.
+    new_from: LogIndex,
+    /// The last operation that was given more room, and whether that was all that it can ever have had.
+    widened: Mutex<Option<(Position, bool)>>,
+    leaders: Mutex<VecDeque<(Term, NodeId)>>,
+    /// The last operation that was void, and why.
+    last_void: Mutex<Option<String>>,
+}
+
+impl Failures {
+    pub(super) fn new(new_from: LogIndex) -> Failures {
+        Failures {
+            is_held: AtomicBool::new(false),
+            stands: Mutex::default(),
+            pulled_upto: AtomicU64::new(0),
+            new_from,
+            widened: Mutex::default(),
+            leaders: Mutex::default(),
+            last_void: Mutex::default(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_held(&self) -> bool {
+        self.is_held.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn note_leader(&self, term: Term, leader: NodeId) {
+        let mut leaders = self.leaders.lock();
+        leaders.truncate(TERMS);
+        leaders.push_front((term, leader));
+    }
+
+    /// Who has led since an entry of `term`, behind which the log has `ahead`.
+    fn leaders(&self, term: Term, ahead: &Ahead) -> Leaders {
+        let known = self.leaders.lock();
+        let leader = |term: &Term| known.iter().find(|(led, _)| led == term).map(|(_, node)| *node);
+        match ahead.terms.iter().chain([&term]).map(leader).collect() {
+            Some(leaders) => Leaders::Known(leaders),
+            None if ahead.has_members => Leaders::Unknown,
+            None => Leaders::AmongVoters,
+        }
+    }
+}
+
+impl Replica {
+    pub(super) fn entries(&self) -> Entries<'_> {
+        Entries { log: &self.log, shard: self.shard }
+    }
+
+    /// Locks the engine against all others until [`go_back`](Self::go_back) is done, if that can help. The caller
+    /// holds the write lock.
+    pub(super) fn begin_failure(
+        &self,
+        engine: &Engine,
+        (at, term): (Position, Term),
+        why: &Unapplied,
+        may_have_scripts: bool,
+    ) -> Option<Failure> {
+        let is_replay = at.entry < self.failures.new_from;
+        let (mut cause, executed) = match why {
+            Unapplied::Failed(fatal) if !engine.is_void(at) => {
+                (Some(cause_of(fatal, engine.store(), is_replay)?), None)
+            }
+            Unapplied::Executed(void) if !self.is_alone() => (None, Some(*void)),
+            _ => return None,
+        };
+        let had_all_room = *self.failures.widened.lock() == Some((at, true));
+        cause = cause.filter(|cause| *cause != VoidCause::NoRoom || !is_replay || had_all_room);
+        let reason = why.to_string();
+        tracing::error!("{at}{} could not be applied: {reason}", self.among_shards());
+        let failure = Failure { at, term, cause, executed, may_have_scripts, reason };
+        let word = if cause.is_some() { Word::Fails } else { Word::Stuck };
+        *self.failures.stands.lock() = Some((failure.clone(), word));
+        self.failures.is_held.store(true, Ordering::SeqCst);
+        self.engine.tear();
+        Some(failure)
+    }
+
+    /// Makes the engine what it was right before the operation that has failed. It takes as long as a replay.
+    pub(super) fn go_back(&self, failure: &Failure) {
+        self.engine.mend(|engine| {
+            if let Some(void) = failure.executed {
+                if engine.store().sealed_applied().1 >= void.at.entry {
+                    // An epoch has its writes, so only another pool helps.
+                    return;
+                }
+                engine.learn_void(void, failure.at.entry);
+            }
+            let store = engine.store();
+            let (capacity_bytes, most_bytes) = (store.usage().capacity_bytes, store.capacity_bytes_max());
+            let replay = |engine: &mut Engine| {
+                // Readers may still hold the blocks that these entries took the first time.
+                engine.store_mut().set_capacity_bytes(most_bytes);
+                let replayed = self.entries().replay(engine, Some(failure.at), &mut Replayed::default());
+                engine.store_mut().set_capacity_bytes(capacity_bytes);
+                replayed.map_err(|stopped| stopped.to_string())
+            };
+            let gone_back = unless_panic(|| engine.rewind(replay)).and_then(|rewound| rewound);
+            if let Err(why) = gone_back.unwrap_or_else(|error| Err(error.to_string())) {
+                // The data in memory are older than what was acknowledged, and nobody must see them.
+                eprintln!(
+                    "cairn: shard {} cannot go back to {}: {why}; nothing is lost: start the node again",
+                    self.shard, failure.at
+                );
+                std::process::exit(EXIT_BROKEN);
+            }
+        });
+    }
+
+    /// Has a lone node's log say that the operation is void.
+    pub(super) fn void_alone(
+        &self,
+        alone: &Arc<Alone>,
+        failure: &Failure,
+    ) -> Result<(), GroupError> {
+        let void = failure.void(failure.cause.unwrap_or(VoidCause::Panic));
+        if self.log.refusal().is_none() {
+            alone.propose(Bytes::from(void.entry(0)), false);
+            let is_durable = self.log.wait_durable(self.shard, alone.last()).is_ok();
+            if is_durable && self.stop_reason().is_none() {
+                self.learn_voids(failure, &[(void, alone.last())]);
+                return Ok(());
+            }
+        }
+        let Failure { at, reason, .. } = failure;
+        let reason = format!(
+            "{at} could not be applied ({reason}), and the log has no room to say so: free space there and \
+             start the node again"
+        );
+        self.stop(reason.clone());
+        Err(GroupError { reason })
+    }
+
+    fn learn_voids(&self, failure: &Failure, voids: &[(Void, LogIndex)]) {
+        let mut engine = self.engine.write();
+        for (void, logged_at) in voids {
+            // The void of an earlier operation finds this replica out when its entry is applied.
+            if void.at >= failure.at && !engine.is_void(void.at) {
+                engine.learn_void(*void, *logged_at);
+                self.stats.count(Counter::voided_operations, 1);
+            }
+        }
+        drop(engine);
+        let text = format!("{}{} is void: {}", failure.at, self.among_shards(), failure.reason);
+        tracing::warn!("{text}");
+        *self.failures.last_void.lock() = Some(text);
+        *self.failures.stands.lock() = None;
+    }
+
+    /// Waits until a member can get on. `give_up` is called before it takes another pool. Within the executor.
+    ///
+    /// # Errors
+    /// The replica has stopped.
+    pub(super) async fn stand(
+        self: &Arc<Self>,
+        failure: &Failure,
+        mut give_up: impl FnMut(),
+    ) -> Result<Way, GroupError> {
+        let mut stand = Stand::new(failure, self.executor.now());
+        let mut is_told = false;
+        loop {
+            if let Some(stopped) = self.stop_reason() {
+                return Err(stopped.clone());
+            }
+            if let Some(consensus) = self.consensus.get()
+                && let Some(way) = stand.try_to_end(self, consensus, &mut give_up).await
+            {
+                *self.failures.stands.lock() = None;
+                self.location.note_stuck(None);
+                return Ok(way);
+            }
+            if !self.leads() {
+                let queued = std::mem::take(&mut *self.queue.lock());
+                queued.iter().for_each(|submission| submission.end(Outcome::NotLeader));
+            }
+            let stood = self.executor.now() - stand.since;
+            if stood >= LONG && failure.executed.is_none() {
+                self.keep_note(failure, !std::mem::replace(&mut is_told, true));
+            }
+            self.executor.rest((stood / 16).clamp(LOOK.0, LOOK.1)).await;
+        }
+    }
+
+    /// Leaves the note for `cairn repair`, and hears by it whether an operator gives the operation up.
+    fn keep_note(&self, failure: &Failure, is_first: bool) {
+        if is_first {
+            tracing::error!("{}", self.stuck().unwrap_or_default());
+        }
+        match self.location.stuck().filter(|note| note.at == failure.at) {
+            Some(note) if note.is_given_up => {
+                self.failures.stands.lock().iter_mut().for_each(|(_, word)| *word = Word::GivenUp);
+            }
+            None if is_first => {
+                self.location.note_stuck(Some(&StuckNote::new(failure.at, &failure.reason)))
+            }
+            _ => {}
+        }
+    }
+
+    /// Has an operation tried once more with more room, if it has lacked room and an earlier run may have applied it.
+    fn try_with_more_room(&self, failure: &Failure) -> bool {
+        let mut widened = self.failures.widened.lock();
+        let is_tried = widened.is_some_and(|(at, _)| at == failure.at);
+        if is_tried || failure.cause.is_some() || failure.executed.is_some() {
+            return false;
+        }
+        *widened = Some((failure.at, widen(self.engine.write().store_mut())));
+        true
+    }
+
+    /// Asks all members, until their answers settle something.
+    async fn ask_members(&self, at: Position, leaders: &Leaders) -> Verdict {
+        let Some(transport) = self.transport.get() else { return Verdict::Wait };
+        let own = transport.node();
+        let witness = |member: &super::GroupMember| {
+            let word = if member.node == own { self.word_on(at) } else { Word::Nothing };
+            Witness { node: member.node, is_voter: member.is_voter, word }
+        };
+        let mut members: Vec<Witness> = self.members().iter().map(witness).collect();
+        let ask = |(number, member): (usize, &Witness)| {
+            let request = Request::Forward(Ask::Stuck(at.encode().into()).into());
+            let (to, deadline) = (member.node, self.timeouts.allow(ANSWERED_WITHIN, 2));
+            let call = Call { to, class: Class::Snapshot, shard: self.shard, request, deadline };
+            let reply = transport.call(call);
+            async move { (number, reply.await) }
+        };
+        let others = members.iter().enumerate().filter(|(_, member)| member.node != own);
+        let mut replies: FuturesUnordered<_> = others.map(ask).collect();
+        while judge(&members, leaders) == Verdict::Wait
+            && let Some((number, reply)) = replies.next().await
+        {
+            if let Ok(Reply::Forward(Forwarded::Done { count, flags, payload })) = reply
+                && let (true, Some(applied)) = (flags & STUCK != 0, payload.first_chunk())
+            {
+                members[number].word = Word::of(count, LogIndex(u64::from_le_bytes(*applied)));
+            }
+        }
+        judge(&members, leaders)
+    }
+
+    fn word_on(&self, at: Position) -> Word {
+        // The applied entry is read first: the replica is held before it skips anything.
+        let applied = self.applied();
+        let is_past =
+            applied >= at.entry && !self.failures.is_held() && self.stop_reason().is_none();
+        match &*self.failures.stands.lock() {
+            Some((failure, word)) if failure.at == at => *word,
+            _ if is_past => Word::Past(applied),
+            _ => Word::Nothing,
+        }
+    }
+
+    /// Answers a member that is stuck at the operation in this place.
+    pub(crate) fn tell_of_stuck(&self, at: &[u8]) -> Forwarded {
+        let word = Position::decode(at).map_or(Word::Nothing, |at| self.word_on(at));
+        let applied = if let Word::Past(applied) = word { applied } else { LogIndex(0) };
+        let payload = applied.0.to_le_bytes().to_vec().into();
+        Forwarded::Done { count: word.number(), flags: STUCK, payload }
+    }
+
+    /// Lets epochs end and entries be proposed again, if nothing is left to wait for after entry `index`.
+    pub(super) fn end_hold(&self, index: LogIndex) {
+        let is_ahead = index.0 < self.failures.pulled_upto.load(Ordering::Relaxed);
+        if is_ahead || self.read().awaits_void() {
+            return;
+        }
+        if let Some((_, scripts)) = &mut *self.scripting.machine.lock() {
+            // A void operation may have been about them.
+            scripts.forget();
+        }
+        // Writers wait for a commit, so that the next failure need not go so far back.
+        let waits = self.pace.has_begun();
+        if waits {
+            self.pace.pause();
+        }
+        self.failures.is_held.store(false, Ordering::SeqCst);
+        if waits { self.pace.hurry() } else { self.hurry() }
+    }
+
+    /// The operation at which the replica stands, and what it waits for.
+    pub fn stuck(&self) -> Option<String> {
+        let stands = self.failures.stands.lock();
+        let (Failure { at, reason, .. }, _) = stands.as_ref()?;
+        Some(format!(
+            "{at}{} cannot be applied: {reason}; the shard waits for a member that has applied it, or for \
+             all that have led since to fail there too: start those that are down, or see `cairn repair`",
+            self.among_shards()
+        ))
+    }
+
+    /// The last operation that was void since the start, and why.
+    pub fn last_void(&self) -> Option<String> {
+        self.failures.last_void.lock().clone()
+    }
+}
+
+impl Failure {
+    fn void(&self, cause: VoidCause) -> Void {
+        Void { at: self.at, cause, takes_transactions: self.may_have_scripts }
+    }
+}
+
+/// A member's wait at one operation.
+struct Stand<'f> {
+    failure: &'f Failure,
+    since: Instant,
+    /// What the agreed entries behind it say, up to `seen_upto`.
+    agreed: Ahead,
+    seen_upto: LogIndex,
+    /// When this member has last proposed the void, or failed to get a pool.
+    tried: Option<Instant>,
+}
+
+impl<'f> Stand<'f> {
+    fn new(failure: &'f Failure, since: Instant) -> Stand<'f> {
+        Stand { failure, since, agreed: Ahead::default(), seen_upto: failure.at.entry, tried: None }
+    }
+
+    /// What all entries behind it say, agreed or not.
+    fn look(&mut self, replica: &Replica, consensus: &Consensus) -> Ahead {
+        let committed = consensus.look().committed().unwrap_or_default();
+        let entries = replica.entries();
+        let mut agreed = self.agreed.clone();
+        if entries.look_ahead(self.seen_upto.next()..committed.next(), &mut agreed).is_ok() {
+            (self.agreed, self.seen_upto) = (agreed, self.seen_upto.max(committed));
+        }
+        let mut all = self.agreed.clone();
+        // Entries that another leader replaces meanwhile cannot be read, and then nobody knows who has led.
+        all.has_members |=
+            entries.look_ahead(self.seen_upto.next()..entries.end(), &mut all).is_err();
+        all
+    }
+
+    fn has_void(&self, ahead: &Ahead) -> bool {
+        ahead.voids.iter().any(|(void, _)| void.at == self.failure.at)
+    }
+
+    async fn try_to_end(
+        &mut self,
+        replica: &Arc<Replica>,
+        consensus: &Consensus,
+        give_up: &mut impl FnMut(),
+    ) -> Option<Way> {
+        let (failure, now) = (self.failure, replica.executor.now());
+        if failure.executed.is_some_and(|void| replica.read().is_void(void.at)) {
+            return Some(Way::Again);
+        }
+        let (term, ahead) = (replica.view.term(), self.look(replica, consensus));
+        if self.has_void(&self.agreed) {
+            replica.learn_voids(failure, &self.agreed.voids);
+            return Some(Way::Again);
+        }
+        let is_due = replica.leads() || now - self.since >= ANSWERED_WITHIN;
+        if self.has_void(&ahead) || !is_due || self.tried.is_some_and(|at| now - at < LONG) {
+            return None;
+        }
+        if replica.try_with_more_room(failure) {
+            return Some(Way::Again);
+        }
+        let leaders = replica.failures.leaders(failure.term, &ahead);
+        let verdict = replica.ask_members(failure.at, &leaders).await;
+        // The answers have taken time.
+        let later = self.look(replica, consensus);
+        if self.has_void(&later) {
+            return None;
+        }
+        // The log of this term's leader has the entries of all that have led before it.
+        let last_term = ahead.terms.last().copied().unwrap_or(failure.term);
+        let may_declare = replica.leads() && last_term == term;
+        let cause = match verdict {
+            Verdict::Void if may_declare => failure.cause?,
+            Verdict::GiveUp if may_declare => VoidCause::Operator,
+            // The other member may have skipped it, by a void that has yet to arrive here.
+            Verdict::TakePool(_, upto) if upto > self.seen_upto && now - self.since < LONG => {
+                return None;
+            }
+            Verdict::TakePool(from, _) => {
+                give_up();
+                let is_taken = replica.take_pool_of(from, failure.at.entry).await;
+                self.tried = Some(replica.executor.now());
+                return is_taken.then_some(Way::Replaced);
+            }
+            _ => return None,
+        };
+        let seed = replica.executor.seeds().next_seed();
+        let proposer: Weak<Replica> = Arc::downgrade(replica);
+        consensus.propose(Bytes::from(failure.void(cause).entry(seed)), term, proposer, seed);
+        self.tried = Some(now);
+        None
+    }
+}

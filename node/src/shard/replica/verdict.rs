@@ -1,0 +1,128 @@
+//! What becomes of an operation that a member cannot apply: a pure function of what the members say of it.
+
+use cairn_protocol::ids::{LogIndex, NodeId};
+
+/// What a member says of an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Word {
+    /// It has not come to it yet, is stuck elsewhere, or does not answer.
+    Nothing,
+    /// It fails there, for a reason that may be its own.
+    Stuck,
+    /// It fails there, and the fault is the operation's.
+    Fails,
+    /// It fails there, and its operator gives the operation up.
+    GivenUp,
+    /// It has applied all up to this later entry.
+    Past(LogIndex),
+}
+
+impl Word {
+    /// Its number on the wire. That of [`Word::Past`] comes with the entry.
+    pub(crate) fn number(self) -> u32 {
+        match self {
+            Word::Nothing => 0,
+            Word::Stuck => 1,
+            Word::Fails => 2,
+            Word::GivenUp => 3,
+            Word::Past(_) => 4,
+        }
+    }
+
+    pub(super) fn of(number: u32, applied: LogIndex) -> Word {
+        let words = [Word::Stuck, Word::Fails, Word::GivenUp, Word::Past(applied)];
+        words.into_iter().find(|word| word.number() == number).unwrap_or(Word::Nothing)
+    }
+}
+
+/// A member, and what it says.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Witness {
+    pub(super) node: NodeId,
+    pub(super) is_voter: bool,
+    pub(super) word: Word,
+}
+
+/// Who may have acknowledged the operation, or shown its writes to a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Leaders {
+    /// These have led since it was proposed.
+    Known(Vec<NodeId>),
+    /// Any of the voters.
+    AmongVoters,
+    /// The voters have changed since, so any node.
+    Unknown,
+}
+
+/// What is to be done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// Nothing yet.
+    Wait,
+    /// The leader declares it void: nobody can have acknowledged it.
+    Void,
+    /// The same, for an operator accepts the loss.
+    GiveUp,
+    /// It counts, so the stuck member takes the pool of this one, which has applied so much.
+    TakePool(NodeId, LogIndex),
+}
+
+pub(super) fn judge(members: &[Witness], leaders: &Leaders) -> Verdict {
+    let past = members.iter().find_map(|member| match member.word {
+        Word::Past(applied) => Some(Verdict::TakePool(member.node, applied)),
+        _ => None,
+    });
+    let voters = || members.iter().filter(|member| member.is_voter);
+    let is_majority = |says: fn(Word) -> bool| {
+        2 * voters().filter(|voter| says(voter.word)).count() > voters().count()
+    };
+    let fails = |word| matches!(word, Word::Fails | Word::GivenUp);
+    let fails_at = |node| members.iter().any(|member| member.node == node && fails(member.word));
+    let is_unacknowledged = match leaders {
+        Leaders::Known(leaders) => leaders.iter().copied().all(fails_at),
+        Leaders::AmongVoters => voters().all(|voter| fails(voter.word)),
+        Leaders::Unknown => false,
+    };
+    let is_given_up = members.iter().any(|member| member.word == Word::GivenUp);
+    match past {
+        Some(take) => take,
+        None if is_given_up && is_majority(|word| word != Word::Nothing) => Verdict::GiveUp,
+        None if is_unacknowledged && is_majority(fails) => Verdict::Void,
+        None => Verdict::Wait,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Word::{Fails, GivenUp, Nothing, Past, Stuck};
+    use super::*;
+
+    // Promise: failures.md#a-command-that-fails-inside
+    #[test]
+    fn nothing_is_void_that_anybody_may_have_acknowledged() {
+        let known = |nodes: &[u64]| Leaders::Known(nodes.iter().copied().map(NodeId).collect());
+        let take = Verdict::TakePool(NodeId(3), LogIndex(9));
+        let rows = [
+            ([Fails, Fails, Nothing], known(&[1]), Verdict::Void),
+            ([Fails, Nothing, Nothing], known(&[1]), Verdict::Wait),
+            ([Fails, Stuck, Nothing], known(&[1]), Verdict::Wait),
+            ([Fails, Fails, Nothing], known(&[3, 1]), Verdict::Wait),
+            ([Fails, Fails, Stuck], known(&[3, 1]), Verdict::Wait),
+            ([Fails, Fails, Fails], known(&[4, 1]), Verdict::Wait),
+            ([Fails, Nothing, Fails], known(&[3, 1]), Verdict::Void),
+            ([Fails, Fails, Nothing], Leaders::AmongVoters, Verdict::Wait),
+            ([Fails, Fails, Fails], Leaders::AmongVoters, Verdict::Void),
+            ([Fails, Fails, Fails], Leaders::Unknown, Verdict::Wait),
+            ([Stuck, GivenUp, Nothing], Leaders::Unknown, Verdict::GiveUp),
+            ([GivenUp, Nothing, Nothing], Leaders::Unknown, Verdict::Wait),
+            ([Fails, Fails, Past(LogIndex(9))], known(&[1]), take),
+            ([GivenUp, Fails, Past(LogIndex(9))], known(&[1]), take),
+        ];
+        for (words, leaders, wanted) in rows {
+            let witness = |(node, word)| Witness { node: NodeId(node), is_voter: true, word };
+            let members: Vec<Witness> = (1..).zip(words).map(witness).collect();
+            assert_eq!(judge(&members, &leaders), wanted, "{words:?} {leaders:?}");
+            words.iter().for_each(|word| assert_eq!(Word::of(word.number(), LogIndex(9)), *word));
+        }
+    }
+}

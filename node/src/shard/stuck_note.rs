@@ -1,0 +1,55 @@
+//! The note beside a pool that names the operation at which its replica is stuck. `cairn repair` shows it, and
+//! writes into it that an operator gives the operation up.
+
+use std::fmt;
+
+use cairn_engine::Position;
+use cairn_protocol::ids::LogIndex;
+
+const GIVEN_UP: &str = "given up";
+
+/// Where a replica is stuck, and why.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StuckNote {
+    /// The operation that it cannot apply.
+    pub at: Position,
+    /// Why not, in one line.
+    pub reason: String,
+    /// An operator accepts that the operation is lost.
+    pub is_given_up: bool,
+}
+
+impl StuckNote {
+    pub(crate) fn new(at: Position, reason: &dyn fmt::Display) -> StuckNote {
+        StuckNote { at, reason: reason.to_string().replace(['\n', '\r'], " "), is_given_up: false }
+    }
+
+    /// Reads its text back.
+    pub(crate) fn parse(text: &str) -> Option<StuckNote> {
+        let mut lines = text.lines();
+        let (entry, op) = lines.next()?.split_once(' ')?;
+        let at = Position { entry: LogIndex(entry.parse().ok()?), op: op.parse().ok()? };
+        let reason = lines.next()?.to_owned();
+        Some(StuckNote { at, reason, is_given_up: lines.next() == Some(GIVEN_UP) })
+    }
+}
+
+impl fmt::Display for StuckNote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{} {}\n{}", self.at.entry, self.at.op, self.reason)?;
+        if self.is_given_up { writeln!(f, "{GIVEN_UP}") } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_reason_passes_for_the_word_of_an_operator() {
+        let note = StuckNote::new(Position { entry: LogIndex(7), op: 2 }, &"a key\ngiven up");
+        assert_eq!(StuckNote::parse(&note.to_string()), Some(note.clone()));
+        let given_up = StuckNote { is_given_up: true, ..note };
+        assert_eq!(StuckNote::parse(&given_up.to_string()), Some(given_up));
+    }
+}

@@ -1,0 +1,125 @@
+//! Going back to the end of the last epoch, after an operation was broken off in its middle.
+//!
+//! Sealed blocks never change, and a block that has died keeps its place until a commit has its death. So the
+//! state of the last seal is whole, whatever was done since. The committer is not involved: it may go on with
+//! that very epoch.
+
+use std::collections::BTreeSet;
+
+use cairn_protocol::ids::{LogIndex, Term};
+
+use crate::alloc::{event, slab_of};
+use crate::error::Result;
+use crate::heap::Offset;
+use crate::layout::pool::{OFFSET_MASK, SLABS_PER_EXTENT};
+use crate::pool::{Store, Superblock};
+
+/// The writer's state at the end of an epoch, beside the blocks.
+#[derive(Clone, Debug)]
+pub(crate) struct Checkpoint {
+    root: u64,
+    catalogue: u64,
+    applied: (Term, LogIndex),
+    clock_ms: u64,
+    limit_bytes: u64,
+    features: u32,
+    live_bytes: u64,
+    /// Blocks that a snapshot sees, and whose note had found no room yet.
+    kept: Vec<Offset>,
+}
+
+impl Checkpoint {
+    /// That of a commit.
+    pub(crate) fn of(committed: &Superblock) -> Checkpoint {
+        let Superblock { root, applied, clock_ms, limit_bytes, features, live_bytes, .. } =
+            *committed;
+        let (catalogue, kept) = (committed.snapshots, Vec::new());
+        Checkpoint { root, catalogue, applied, clock_ms, limit_bytes, features, live_bytes, kept }
+    }
+}
+
+impl Store {
+    /// The state of this moment, at which an epoch ends.
+    pub(crate) fn checkpoint(&self) -> Checkpoint {
+        Checkpoint {
+            root: self.root,
+            catalogue: self.catalogue,
+            applied: self.applied(),
+            clock_ms: self.clock_ms(),
+            limit_bytes: self.limit_bytes,
+            features: self.features,
+            live_bytes: self.usage().live_bytes,
+            kept: self.heap.kept.clone(),
+        }
+    }
+
+    /// The last entry of the last epoch: [`rewind`](Self::rewind) goes back to it.
+    pub fn sealed_applied(&self) -> (Term, LogIndex) {
+        self.last_seal.applied
+    }
+
+    /// Forgets where an operation was that has been broken off. Its writes stay, until a trial is taken back or
+    /// the pool is rewound.
+    pub fn break_off(&mut self) {
+        self.entered = None;
+        self.heap.shared_upto = 0;
+        self.heap.left.clear();
+        self.set_agreed(false);
+    }
+
+    /// Takes back all that was written since the last epoch ended, but for the membership. Pinned roots stay
+    /// readable. The work grows with what was written, and not with the data.
+    ///
+    /// # Errors
+    /// [`crate::StoreError::Corrupt`] when the writer's own lists are wrong: the pool must be opened anew.
+    pub fn rewind(&mut self) -> Result<()> {
+        if let Some(resume) = &mut self.heap.resume {
+            resume.lose_upto(self.heap.epoch);
+        }
+        self.break_off();
+        self.is_amid_entry = false;
+        self.undo_generation()?;
+        self.bury_sealed_generations()?;
+        let last = self.last_seal.clone();
+        (self.root, self.catalogue) = (last.root, last.catalogue);
+        (self.limit_bytes, self.features) = (last.limit_bytes, last.features);
+        self.set_applied(last.applied.0, last.applied.1, 0);
+        self.set_clock_ms(last.clock_ms);
+        self.heap.kept = last.kept;
+        self.heap.alloc.set_live_bytes(last.live_bytes);
+        self.heap.alloc.set_kept_bytes(0);
+        self.fruitless = None;
+        self.find_newest_snapshot()
+    }
+
+    /// No reader holds the current generation, so its places are free at once.
+    fn undo_generation(&mut self) -> Result<()> {
+        let alloc = &mut self.heap.alloc;
+        alloc.release_freed();
+        let (mut events, slabs) = (alloc.take_events(), alloc.extents() * SLABS_PER_EXTENT);
+        // Evacuation may have cut off an extent that had become empty again.
+        events.retain(|what| slab_of(what & OFFSET_MASK).is_some_and(|(slab, _)| slab < slabs));
+        alloc.undo(&events)
+    }
+
+    /// Readers may hold the generations that have ended since the last epoch. So their blocks die as any others
+    /// do, and the older blocks that died in them live again.
+    fn bury_sealed_generations(&mut self) -> Result<()> {
+        let (mut born, mut revived) = (BTreeSet::new(), Vec::new());
+        for (_, events) in &mut self.sealed {
+            events.retain(|what| {
+                let (block, tag) = (what & OFFSET_MASK, what & event::TAG);
+                let is_older = match tag {
+                    event::ALLOC | event::ALLOC_SEALED => !born.insert(block),
+                    event::FREE | event::DEAD => !born.remove(&block),
+                    _ => false,
+                };
+                let lives_again = is_older && tag == event::DEAD;
+                revived.extend(lives_again.then_some(block));
+                !lives_again
+            });
+        }
+        revived.into_iter().try_for_each(|block| self.heap.alloc.revive(block))?;
+        born.into_iter().try_for_each(|block| self.heap.alloc.unkeep_dead(block).map(drop))
+    }
+}
