@@ -37,6 +37,11 @@ impl EngineLock {
         self.lock.try_read().filter(|_| !self.is_torn.load(Ordering::Relaxed))
     }
 
+    /// The same, which does not give way to a writer that waits.
+    pub(super) fn try_read_recursive(&self) -> Option<RwLockReadGuard<'_, Engine>> {
+        self.lock.try_read_recursive().filter(|_| !self.is_torn.load(Ordering::Relaxed))
+    }
+
     #[inline]
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, Engine> {
         self.whole(|| self.lock.write())
