@@ -72,7 +72,7 @@ def test_a_branch_is_a_client_like_any(memory: cairn_kv.Client) -> None:
 def test_rules_hold_and_are_listed(memory: cairn_kv.Client) -> None:
     memory.set_rules(max_bytes=10_000, keep=1)
     with pytest.raises(redis.ResponseError, match="may hold 10000 bytes"):
-        memory.set("long", "x" * 20_000)
+        memory.set("long", "x" * 900_000)
     memory.set("short", "x")
     [listed] = [one for one in memory.databases() if one["db"] == memory.number]
     assert (listed["keys"], listed["kind"]) == (1, "database")
