@@ -12,6 +12,9 @@ use crate::data::json::{Document, Layout, Node, Path, escape};
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch};
 
+/// Bytes of the values that one JSON.MGET answers with. A short command can name a long document many times.
+const MGET_BYTES_MAX: u64 = 1 << 30;
+
 /// JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [FORMAT format] [path ...]
 pub(crate) fn get(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let Options { layout, format, mut paths } = Options::parse(argv)?;
@@ -55,7 +58,7 @@ pub(crate) fn get(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) 
 /// JSON.MGET key [key ...] path
 pub(crate) fn mget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (keys, path) = (argv.len() - 2, Path::parse(&argv[argv.len() - 1]));
-    let (mut text, mut bytes) = (Vec::new(), 0);
+    let (mut text, mut matched_bytes, mut passed_bytes) = (Vec::new(), 0, 0);
     w.array(keys);
     for key in argv.iter().skip(1).take(keys) {
         let document = match cx.find(key, Touch::Use)? {
@@ -67,13 +70,15 @@ pub(crate) fn mget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
             continue;
         };
         let nodes = find(cx, &document, path)?;
+        matched_bytes += bytes_of(&nodes)?;
         // The way to the matches counts too.
-        bytes += if path.is_single() {
-            bytes_of(&nodes)?
-        } else {
-            bytes_of(&nodes)? + document.len_bytes() as u64
-        };
-        cx.may_copy(bytes)?;
+        passed_bytes += if path.is_single() { 0 } else { document.len_bytes() as u64 };
+        cx.may_copy(matched_bytes + passed_bytes)?;
+        if matched_bytes > MGET_BYTES_MAX {
+            return Err(Failure::reply(
+                "ERR the matches of JSON.MGET have more than 1 GiB together: ask for fewer keys at a time",
+            ));
+        }
         if nodes.is_empty() && path.is_legacy() {
             w.null();
             continue;

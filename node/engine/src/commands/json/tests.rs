@@ -145,6 +145,14 @@ fn a_command_that_fails_late_changes_nothing() {
     refuses(&mut bench, &["JSON.ARRAPPEND", "k", "$.c", &checkpoint()], "OOM");
 }
 
+// Promise: json.md#limits
+#[test]
+fn a_long_document_cannot_be_asked_for_without_end() {
+    let mut bench = Bench::new();
+    run(&mut bench, &["JSON.SET", "k", "$", &format!(r#""{}""#, "x".repeat(4 << 20))]);
+    refuses(&mut bench, &[&["JSON.MGET"][..], &["k"; 300], &["$"]].concat(), "more than 1 GiB");
+}
+
 #[test]
 fn a_key_that_is_named_twice_gets_both_values() {
     let mut bench = Bench::new();

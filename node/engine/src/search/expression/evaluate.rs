@@ -73,7 +73,10 @@ fn chain(
         left = Cow::Owned(match operator {
             Operator::Or => Value::truth(left.holds() || right.holds(row, budget)?),
             Operator::And => Value::truth(left.holds() && right.holds(row, budget)?),
-            _ => binary(*operator, &left, &*right.read(row, budget)?),
+            _ => {
+                let right = right.read(row, budget)?;
+                binary(*operator, &left, &right)
+            }
         });
         budget.release_to(before);
     }
