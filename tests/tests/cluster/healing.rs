@@ -96,7 +96,7 @@ fn a_node_dies_just_after_the_order_to_spread() {
     await_spread(address, 3, PATIENCE);
     assert_keys(address);
     assert_eq!(cluster.node(leader).info("shards_short_of_replicas"), "3");
-    let (port, to) = (address.port().to_string(), scratch.path().join("backup"));
+    let (port, to) = (address.port().to_string(), scratch.path());
     let backup = Command::new(binary()).args(["backup", "--port", &port, "--to"]).arg(to).output();
     let backup = backup.expect("cairn backup runs");
     assert!(backup.status.success(), "{}", String::from_utf8_lossy(&backup.stderr));
