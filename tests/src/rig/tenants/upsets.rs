@@ -65,8 +65,10 @@ fn add_shards(nodes: &mut Nodes<'_>, rng: &mut Rng) -> Result<Vec<String>, Strin
 
 /// Has a replica move. Returns the node that is to get it, the one that sends it, and the one that steers.
 fn move_replica(nodes: &Nodes<'_>, rng: &mut Rng) -> Result<Vec<String>, String> {
-    let (layout, number) = (nodes.layout()?, 1 + rng.below(nodes.shards));
-    let shard = &layout["shards"][number as usize];
+    let layout = nodes.layout()?;
+    let shard = &layout["shards"][1 + rng.below(nodes.shards) as usize];
+    // A shard that was lost before it had keys is made anew, under another number.
+    let number = &shard["shard"];
     let there = texts(&shard["nodes"]);
     let from = there.get(rng.below(3) as usize);
     let to = members(&layout).into_iter().find(|id| !there.contains(id));
