@@ -122,6 +122,7 @@ with client.write_artifact(key, 5 << 20) as draft:
         sys.exit()
     os.wait()
     if os.fork() == 0:  # This child outlives the block, and writes too late.
+        os.close(tell)
         os.read(go_on, 1)
         draft.buffer[0] = 3
         os._exit(0)
