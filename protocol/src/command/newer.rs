@@ -1,5 +1,5 @@
-//! Forms of writes that came later than the commands themselves. Engines before version 3 answer errors to
-//! them, so a cluster takes them once every member knows them.
+//! Forms of writes that came later than the commands themselves. Older engines answer errors to
+//! them, or stop, so a cluster takes them once every member knows them.
 
 use crate::command::args::Args;
 use crate::number::parse_u64;
@@ -126,6 +126,24 @@ pub(super) fn claiming_read(argv: Argv<'_>) -> bool {
     }
 }
 
+/// A consumer's name that stops engines before version 4.
+pub(super) fn is_long_consumer(name: Option<&[u8]>) -> bool {
+    name.is_some_and(|name| name.len() > 1000)
+}
+
+/// XREADGROUP for such a consumer.
+pub(super) fn reads_for_long_name(argv: Argv<'_>) -> bool {
+    let mut args = Args::new(argv, 1);
+    while !args.is_empty() && !args.keyword("STREAMS") {
+        let is_group = args.keyword("GROUP");
+        let _ = args.take();
+        if is_group && is_long_consumer(args.take().ok()) {
+            return true;
+        }
+    }
+    false
+}
+
 /// XREAD that asks for the last entry of a stream. What waits for it is in the log.
 pub(super) fn newest_read(argv: Argv<'_>) -> bool {
     let streams = (1..argv.len()).find(|at| is_one_of(&argv[*at], &["STREAMS"]));
@@ -137,6 +155,25 @@ pub(super) fn newest_read(argv: Argv<'_>) -> bool {
 mod tests {
     use super::super::resolve;
     use super::*;
+
+    #[test]
+    fn long_names_of_consumers_wait_for_the_fourth_engine() {
+        for command in [
+            "XGROUP CREATECONSUMER s g NAME",
+            "XCLAIM s g NAME 0 1-1",
+            "XAUTOCLAIM s g NAME 0 0",
+            "XREADGROUP GROUP g NAME STREAMS s >",
+            "XREADGROUP NOACK COUNT 1 GROUP STREAMS NAME CLAIM 5 STREAMS s >",
+        ] {
+            for len in [1000, 1001] {
+                let command = command.replace("NAME", &"n".repeat(len));
+                let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+                let argv = Argv::from(&words[..]);
+                let version = resolve(argv).expect("a command").engine_version_of(argv);
+                assert_eq!(version == 4, len > 1000, "{command}");
+            }
+        }
+    }
 
     #[test]
     fn forms_that_older_engines_refuse_need_the_newer_one() {

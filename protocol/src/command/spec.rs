@@ -665,7 +665,7 @@ pub struct Spec {
     /// than [`engine_version`](Spec::engine_version) else; 0 for none.
     pub better_with: u16,
     /// Which of its forms came later, if some did.
-    newer_form: Option<NewerForm>,
+    newer_forms: [Option<NewerForm>; 2],
     /// It is an internal operation that a node sends for a client.
     is_for_client: bool,
     /// Whether rows with subcommands follow.
@@ -782,7 +782,7 @@ impl Spec {
             member: 0,
             engine_version: 1,
             better_with: 0,
-            newer_form: None,
+            newer_forms: [None; 2],
             is_for_client: false,
             has_subcommands: false,
             docs,
@@ -852,7 +852,9 @@ impl Spec {
     /// say. Older builds answer an error to those, and would have other data afterwards.
     #[must_use]
     pub const fn newer_form(mut self, version: u16, is_newer: fn(Argv<'_>) -> bool) -> Self {
-        self.newer_form = Some(NewerForm { version, is_newer });
+        assert!(self.newer_forms[1].is_none(), "a row has two newer forms at most");
+        let next = self.newer_forms[0].is_some() as usize;
+        self.newer_forms[next] = Some(NewerForm { version, is_newer });
         self
     }
 
@@ -860,10 +862,9 @@ impl Spec {
     #[must_use]
     #[inline]
     pub fn engine_version_of(&self, argv: Argv<'_>) -> u16 {
-        match self.newer_form {
-            Some(form) if (form.is_newer)(argv) => form.version.max(self.engine_version),
-            _ => self.engine_version,
-        }
+        let forms = self.newer_forms.iter().map_while(Option::as_ref);
+        let forms = forms.filter(|form| (form.is_newer)(argv));
+        forms.fold(self.engine_version, |version, form| version.max(form.version))
     }
 
     /// The same for a command in that database.

@@ -6,6 +6,7 @@
 //!                                                     | 251 keys, keys with a deadline: how many come
 //!       254 database                                  | 244 slot, keys, keys with a deadline
 //!       245 code of a library of functions            | 247 data of a module
+//!       242 a template of hashes                      | 243 data of modules about the key that comes next
 //!       253 deadline i32, in seconds | 252 deadline u64, in milliseconds | 248 seconds idle | 249 uses u8,
 //!           these of the key that comes next
 //!       kind u8 | key | value
@@ -17,6 +18,7 @@
 use super::modules::{self, Data, Module};
 use super::skip::{skip_module, skip_value};
 use super::strings::{byte, bytes};
+use super::templates::{self, Templates};
 use super::{Crc64, Refused, Source, array, newer, payload, read_length, read_string, write};
 
 #[cfg(test)]
@@ -28,8 +30,9 @@ const VALKEY: &[u8; 9] = b"VALKEY080";
 /// From this version on there is a checksum.
 const SUMMED_SINCE: u32 = 5;
 
-/// What Redis writes since 8.6 for modules, and has yet to write.
-const UNKNOWN: std::ops::RangeInclusive<u8> = 240..=243;
+/// No kind of a value is as high.
+const FIRST_OPCODE: u8 = 240;
+const TEMPLATE: u8 = 242;
 const SLOT: u8 = 244;
 /// What stands before the code of a library.
 pub const LIBRARY: u8 = 245;
@@ -157,6 +160,7 @@ pub struct FileReader<S> {
     is_valkey: bool,
     db: u64,
     is_over: bool,
+    templates: Templates,
     /// For strings that are packed.
     scratch: Vec<u8>,
 }
@@ -175,21 +179,25 @@ impl<S: Source> FileReader<S> {
             return refused("it is shorter than any RDB file".to_owned(), true);
         };
         let is_valkey = head == VALKEY;
-        let (newest, scratch) = (u32::from(newer::REDIS_MAX), Vec::new());
+        let newest = u32::from(newer::REDIS_MAX);
         let digits = std::str::from_utf8(&head[MAGIC.len()..]).ok();
-        let version = digits.and_then(|digits| digits.parse().ok());
+        let version =
+            if is_valkey { Some(newest) } else { digits.and_then(|text| text.parse().ok()) };
         match version {
-            Some(version) if head.starts_with(MAGIC) && (1..=newest).contains(&version) => {
-                Ok(FileReader { source, version, is_valkey, db: 0, is_over: false, scratch })
+            Some(version)
+                if (is_valkey || head.starts_with(MAGIC)) && (1..=newest).contains(&version) =>
+            {
+                let (templates, scratch) = (Templates::default(), Vec::new());
+                Ok(FileReader {
+                    source,
+                    version,
+                    is_valkey,
+                    db: 0,
+                    is_over: false,
+                    templates,
+                    scratch,
+                })
             }
-            _ if is_valkey => Ok(FileReader {
-                source,
-                version: newest,
-                is_valkey,
-                db: 0,
-                is_over: false,
-                scratch,
-            }),
             Some(version) if head.starts_with(MAGIC) => refused(
                 format!(
                     "it is of RDB version {version}, and this build reads up to {newest}: write it with \
@@ -271,7 +279,9 @@ impl<S: Source> FileReader<S> {
                         return Ok(Some(Item::Script(value.to_vec())));
                     }
                 }
-                opcode if UNKNOWN.contains(&opcode) => {
+                TEMPLATE if !self.is_valkey => self.templates.add(source)?,
+                modules::KEY_DATA if !self.is_valkey => modules::skip_key_data(source)?,
+                opcode @ FIRST_OPCODE..SLOT => {
                     return Err(Wrong::Said(format!(
                         "something that only newer servers write, of kind {opcode}"
                     )));
@@ -309,8 +319,10 @@ impl<S: Source> FileReader<S> {
                 }
                 kind => {
                     let name = read_string(source, scratch)?.to_vec();
-                    let kind = (kind, self.is_valkey);
-                    let value = read_file_value(kind, source, &name, scratch)?;
+                    let value = match templates::is_kind(kind) && !self.is_valkey {
+                        true => sealed(self.templates.read_hash(kind, source)?),
+                        false => read_file_value((kind, self.is_valkey), source, &name, scratch)?,
+                    };
                     return Ok(Some(Item::Key(FileKey { db: self.db, name, deadline_ms, value })));
                 }
             }
@@ -344,6 +356,14 @@ impl From<Refused> for Wrong {
     }
 }
 
+/// A value's kind and bytes as a payload, unless no request could hold that.
+fn sealed(content: Vec<u8>) -> FileValue {
+    match content.len() + payload::FOOTER_BYTES {
+        len if len > VALUE_BYTES_MAX => FileValue::TooLong(len as u64),
+        _ => FileValue::Payload(payload::seal(content, payload::VERSION)),
+    }
+}
+
 fn read_file_value<S: Source>(
     (kind, is_valkey): (u8, bool),
     source: &mut Tap<S>,
@@ -363,11 +383,7 @@ fn read_file_value<S: Source>(
                 skip_module(source)?;
                 return Ok(FileValue::Module(module.to_string()));
             }
-            let content = [&[kind][..], &modules::json(&module.read_json(source)?)].concat();
-            Ok(match content.len() + payload::FOOTER_BYTES {
-                len if len > VALUE_BYTES_MAX => FileValue::TooLong(len as u64),
-                _ => FileValue::Payload(payload::seal(content, payload::VERSION)),
-            })
+            Ok(sealed(modules::in_known_form(&module, source)?))
         }
         kind => {
             source.kept = Some((vec![kind], 1 + payload::FOOTER_BYTES as u64));

@@ -15,6 +15,7 @@
 //! This room knows bytes alone: no keys, no store, no files. Sources: Redis's RDB format as its
 //! documentation and the "RDB file format" pages describe it, the listpack specification, LibLZF.
 
+mod cbor;
 mod crc64;
 pub mod fields;
 mod file;
@@ -28,6 +29,7 @@ mod read;
 mod skip;
 pub mod stream;
 mod strings;
+mod templates;
 pub mod write;
 mod ziplist;
 mod zipmap;

@@ -5,24 +5,31 @@
 //! piece:  1 or 2, a length | 3, f32 | 4, f64 | 5, a string
 //! ```
 //!
-//! A document of version 3 is one string with its text. In version 2 a count follows it, and two strings if that is
-//! not 0. Version 0 has a piece for the type of each value, and pieces for what the value holds.
+//! A document of version 4 is one string of [CBOR](super::cbor), and one of version 3 is one string with its text. In
+//! version 2 a count follows the text, and two strings if that is not 0. Version 0 has a piece for the type of each
+//! value, and pieces for what the value holds.
 
 use std::fmt;
 
-use super::skip::skip_module;
+use super::skip::{each, skip, skip_module};
 use super::strings::bytes;
-use super::{Each, Part, Refused, Source, array, read_length, read_string, write};
+use super::{Each, Part, Refused, Source, array, cbor, read_length, read_string, write};
 use crate::data::json::{DEPTH_MAX, Number, escape, print_number};
 
 /// The kind of a module's value.
 pub const KIND: u8 = 7;
+
+/// What stands before the data that modules have attached to a key, and these before the key's kind.
+pub(super) const KEY_DATA: u8 = 243;
 
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const JSON: &str = "ReJSON-RL";
 const INDEXES: &str = "ft_index0";
 /// RediSearch's dictionaries for spell checks. It writes their count even if there are none.
 const DICTIONARIES: &str = "scdtype00";
+
+/// The version of documents that RedisJSON writes since 8.8.
+const CBOR: u64 = 4;
 
 const END: u64 = 0;
 const STRING: u64 = 5;
@@ -64,7 +71,7 @@ impl Module {
 
     /// Whether its values are documents in a version that is known.
     pub(super) fn is_json(&self) -> bool {
-        self.name == JSON && matches!(self.version, 0 | 2 | 3)
+        self.name == JSON && matches!(self.version, 0 | 2 | 3 | CBOR)
     }
 
     /// Reads a document to its end; returns its text.
@@ -72,6 +79,7 @@ impl Module {
         let mut text = Vec::new();
         match self.version {
             0 => read_node(source, 0, &mut text)?,
+            CBOR => text = cbor::to_json(&string(source)?)?,
             _ => text = string(source)?,
         }
         skip_module(source)?;
@@ -101,6 +109,24 @@ pub fn json(text: &[u8]) -> Vec<u8> {
     write::push_string(&mut out, text);
     out.push(END as u8);
     out
+}
+
+/// Whether the bytes behind [`KIND`] are a document in CBOR, which engines before the fourth cannot read.
+pub(crate) fn is_cbor(mut value: &[u8]) -> bool {
+    read_length(&mut value) == Ok(id(JSON, CBOR))
+}
+
+/// Reads a document; returns it with its kind, in the form that all builds read.
+pub(super) fn in_known_form(module: &Module, source: &mut impl Source) -> Result<Vec<u8>, Refused> {
+    Ok([&[KIND][..], &json(&module.read_json(source)?)].concat())
+}
+
+/// Goes past the data that modules have attached to a key: how many have, and a name of four bytes and pieces for each.
+pub(super) fn skip_key_data(source: &mut impl Source) -> Result<(), Refused> {
+    each(source, |source| {
+        skip(source, 4)?;
+        skip_module(source)
+    })
 }
 
 fn id(name: &str, version: u64) -> u64 {

@@ -9,14 +9,22 @@
 //! Redis 27:  the same, and behind the consumers of each group the entries that these have given back: ids
 //! ```
 //!
+//! Hashes with [templates](super::templates) become plain ones, and documents in CBOR become text. Data that modules
+//! have attached to a key are left out.
+//!
 //! The ids of producers are not kept. An entry that was given back is pending for a consumer of its own, so that
 //! XAUTOCLAIM hands it to whoever asks next.
 
+use super::modules::{self, Module};
 use super::skip::{each, skip, skip_lengths, skip_strings};
-use super::{Refused, Source, fields, payload, read_length, read_string, skip_string, write};
+use super::{
+    Refused, Source, fields, payload, read_length, read_string, skip_string, templates, write,
+};
 
-/// The newest version of Redis's format that is read: that of Redis 8.8.
-pub const REDIS_MAX: u16 = 14;
+/// The newest version of Redis's format that is read: that of Redis 8.10.
+pub const REDIS_MAX: u16 = 15;
+/// From this version on a payload that Redis sends to its replicas may have 0 in the place of its checksum.
+const UNSUMMED_SINCE: u16 = 15;
 /// That of Valkey 9, which counts its own.
 pub const VALKEY: u16 = 80;
 
@@ -44,7 +52,15 @@ pub fn in_known_form(given: &[u8]) -> Option<Vec<u8>> {
     if !matches!(version, 13..=REDIS_MAX | VALKEY) {
         return None;
     }
-    let content = payload::open_up_to(given, version)?;
+    let is_unsummed = (UNSUMMED_SINCE..=REDIS_MAX).contains(&version) && given.ends_with(&[0; 8]);
+    let mut content = match is_unsummed {
+        true => &given[..given.len() - payload::FOOTER_BYTES],
+        false => payload::open_up_to(given, version)?,
+    };
+    if version != VALKEY && content.first() == Some(&modules::KEY_DATA) {
+        content = &content[1..];
+        modules::skip_key_data(&mut content).ok()?;
+    }
     let (kind, value) = content.split_first()?;
     let known = known_kind(*kind, version == VALKEY, value).ok()?;
     Some(payload::seal(known.unwrap_or_else(|| content.to_vec()), payload::VERSION))
@@ -66,11 +82,17 @@ fn version_of(given: &[u8]) -> Option<u16> {
 pub(super) fn known_kind(
     kind: u8,
     is_valkey: bool,
-    value: &[u8],
+    mut value: &[u8],
 ) -> Result<Option<Vec<u8>>, Refused> {
     match kind {
         VALKEY_HASH if is_valkey => hash(value).map(Some),
         STREAM_WITH_PRODUCERS | STREAM_WITH_RETURNS => stream(kind, value).map(Some),
+        kind if templates::is_kind(kind) && !is_valkey => {
+            templates::Templates::default().read_hash(kind, &mut value).map(Some)
+        }
+        modules::KIND if modules::is_cbor(value) => {
+            modules::in_known_form(&Module::read(&mut value)?, &mut value).map(Some)
+        }
         _ => Ok(None),
     }
 }
@@ -258,6 +280,50 @@ mod tests {
             assert_eq!(restore(&mut bench, &known), b"+OK\r\n", "{}", payload.escape_ascii());
             bench.check(wanted);
         }
+    }
+
+    /// `{"a":[1,-2],"f":[0.5]}` with typed arrays, as a value of RedisJSON's version 4.
+    const DOCUMENT: &str = "078145e25238df912c04050fa26161d8484201fe6166d85442003800";
+    const SHOWN: (&str, &str) = ("JSON.GET k", r#"$22|{"a":[1,-2],"f":[0.5]}"#);
+
+    // Promise: differences.md#dump-restore-and-distances
+    #[test]
+    fn values_of_version_15_are_restored() {
+        let hash = ("HGETALL k", "*4|$1|a|$1|x|$1|b|$1|7");
+        for (content, wanted) in [
+            (DOCUMENT, SHOWN),
+            ("1f0102016101620178c007", hash),
+            ("1d000d0d0000000200816102816202ff0e0e000000030005018178020701ff", hash),
+            // A module has attached the number 5 to the key.
+            ("f3016b6d6574020500000176", ("GET k", "$1|v")),
+        ] {
+            let sealed = payload::seal(bytes(content), 15);
+            let unsummed = [&sealed[..sealed.len() - 8], &[0; 8]].concat();
+            for given in [sealed, unsummed] {
+                let mut bench = Bench::before_the_switch();
+                bench.engine.begin_entry(3);
+                let known = in_known_form(&given).expect("a newer payload");
+                assert_eq!(restore(&mut bench, &known), b"+OK\r\n", "{content}");
+                bench.check(&[wanted]);
+            }
+        }
+        assert_eq!(in_known_form(b"\x00\x01v\x0e\0\0\0\0\0\0\0\0\0"), None);
+        assert_eq!(
+            in_known_form(&payload::seal(bytes("20050178"), 15)),
+            None,
+            "only files have those"
+        );
+    }
+
+    #[test]
+    fn a_document_in_cbor_is_restored_from_the_switch_on() {
+        let given = payload::seal(bytes(DOCUMENT), payload::VERSION);
+        let mut bench = Bench::new();
+        assert_eq!(restore(&mut bench, &given), b"+OK\r\n");
+        bench.check(&[SHOWN]);
+        let mut bench = Bench::before_the_switch();
+        bench.engine.begin_entry(3);
+        assert!(restore(&mut bench, &given).starts_with(b"-ERR the payload holds a module's type"));
     }
 
     #[test]

@@ -178,7 +178,10 @@ impl Edit<'_> {
     /// Gives a stream a value under a name, in the place of any other; says whether the name is new.
     ///
     /// # Errors
-    /// [`StoreError::Full`] or [`StoreError::TooLong`].
+    /// [`StoreError::Full`].
+    ///
+    /// # Panics
+    /// When both have more than 1,000 bytes beside one name that [`check_name`](super::Store::check_name) has passed.
     pub fn put_named(&mut self, name: &[u8], value: &[u8]) -> Result<bool> {
         self.write_named(name, value, true)
     }
@@ -192,8 +195,8 @@ impl Edit<'_> {
     }
 
     fn write_named(&mut self, name: &[u8], value: &[u8], replaces: bool) -> Result<bool> {
-        assert!(value.len() <= layout::VALUE_MAX, "values under names are short");
-        super::Store::check_name(name)?;
+        let len = name.len() + value.len();
+        assert!(len <= layout::ELEMENT_MAX, "a name and its value have {len} bytes");
         let element = joined(name, value);
         let root = self.store.heap.get(self.order_cell())?;
         let spot = seek_name(&self.store.heap.mem, root, name)?;
@@ -247,7 +250,7 @@ impl Edit<'_> {
 }
 
 impl super::Store {
-    /// Whether something can lie under a name.
+    /// Whether a client's name can be part of a name or a value in a stream. Callers ask before they change anything.
     ///
     /// # Errors
     /// [`StoreError::TooLong`].

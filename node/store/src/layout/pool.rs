@@ -489,10 +489,11 @@ pub mod named {
     #![allow(missing_docs)]
     /// In place of a length: it follows as u16.
     pub const LONG: u8 = 255;
-    /// The longest name: with a value beside it an element lies in one piece.
+    /// The longest name that a client may give. It becomes part of an element's name, or its value.
     pub const NAME_MAX: usize = super::blob::KEY_INLINE_MAX;
-    pub const VALUE_MAX: usize = 1000;
-    const _: () = assert!(super::HEADER + 16 + 3 + NAME_MAX + VALUE_MAX <= super::BLOCK_MAX);
+    /// Name and value together, so that an element lies in one piece.
+    pub const ELEMENT_MAX: usize = NAME_MAX + 1000;
+    const _: () = assert!(super::HEADER + 16 + 3 + ELEMENT_MAX <= super::BLOCK_MAX);
 }
 
 /// Blob: a key and its value.

@@ -204,7 +204,8 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .args(&[Arg::block("group_consumer", &[GROUP, CONSUMER]).token("GROUP"), COUNT, BLOCK, Arg::value("min-idle-time", ArgType::Integer).token("CLAIM").optional(), Arg::flag("noack", "NOACK").optional(), STREAMS])
         .engine_version(2)
-        .newer_form(3, newer::claiming_read),
+        .newer_form(3, newer::claiming_read)
+        .newer_form(4, newer::reads_for_long_name),
     Spec::write(Id::XAck, "xack", -4, Space::Groups, Effort::Deliveries, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
@@ -304,6 +305,7 @@ pub(super) const ROWS: &[Spec] = &[
         .history(&[("6.2.0", "Added the `IDLE` option and exclusive range intervals.")])
         .args(&[Arg::key("key", 0), GROUP, Arg::block("filters", &[Arg::value("min-idle-time", ArgType::Integer).token("IDLE").since("6.2.0").optional(), Arg::value("start", ArgType::String), Arg::value("end", ArgType::String), Arg::value("count", ArgType::Integer), CONSUMER.optional()]).optional()]),
     Spec::write(Id::XClaim, "xclaim", -6, Space::Groups, Effort::Deliveries, Shards::One)
+        .newer_form(4, |argv| newer::is_long_consumer(argv.get(3)))
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -318,6 +320,7 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::key("key", 0), GROUP, CONSUMER, Arg::value("min-idle-time", ArgType::String), ID.multiple(), Arg::value("ms", ArgType::Integer).token("IDLE").optional(), Arg::value("unix-time-milliseconds", ArgType::UnixTime).token("TIME").optional(), Arg::value("count", ArgType::Integer).token("RETRYCOUNT").optional(), Arg::flag("force", "FORCE").optional(), Arg::flag("justid", "JUSTID").optional(), ID.token("LASTID").optional()])
         .engine_version(2),
     Spec::write(Id::XAutoClaim, "xautoclaim", -6, Space::Groups, Effort::Deliveries, Shards::One)
+        .newer_form(4, |argv| newer::is_long_consumer(argv.get(3)))
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
@@ -362,6 +365,7 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::key("key", 0), GROUP_NAME, ID_OR_LAST, Arg::flag("mkstream", "MKSTREAM").optional(), ENTRIES_READ])
         .engine_version(2),
     Spec::write(Id::XGroupCreateConsumer, "xgroup|createconsumer", 5, Space::Groups, Effort::Short, Shards::One)
+        .newer_form(4, |argv| newer::is_long_consumer(argv.get(4)))
         .within(Id::XGroup)
         .flags(Flags::DENYOOM)
         .acl(Categories::STREAM)

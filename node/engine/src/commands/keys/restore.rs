@@ -7,6 +7,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::list::listpack_len;
 use cairn_store::{Edit, Encoding, Key, Meta, Store, Type};
 
+use crate::FOURTH_ENGINE;
 use crate::commands::streams::cost_of_name;
 use crate::data::hash::check_name;
 use crate::data::json::{self, Change};
@@ -36,8 +37,10 @@ pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     }
     let deadline_ms = options.deadline_ms(&argv[2], cx.now_ms)?;
     let content = open(&argv[3], cx.store.fills_limit())?;
-    // Replicas of older builds refuse a module's value.
-    if content.first() == Some(&modules::KIND) && cx.version < WITH_JSON {
+    // Replicas of older builds refuse a module's value, or a document in CBOR.
+    if let [modules::KIND, value @ ..] = content
+        && cx.version < if modules::is_cbor(value) { FOURTH_ENGINE } else { WITH_JSON }
+    {
         return Err(Refused::Unknown("a module's type").into());
     }
     let survey = Survey::of(content, cx.limits, &cx.store)?;
@@ -323,8 +326,9 @@ fn put_stream(
     survey: &Survey,
     meta: Meta,
 ) -> Outcome {
+    let version = cx.version;
     let fill = |edit: &mut StreamEdit<'_, '_>| {
-        let mut maker = Maker::default();
+        let mut maker = Maker::new(version);
         read(content, &mut |part| match part {
             Part::Stream(part) => maker.add(edit, part).map_err(Stop::into_failure),
             _ => Err(Failure::reply(BAD_FORMAT)),

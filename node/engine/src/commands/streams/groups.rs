@@ -116,6 +116,7 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
             pending: 0,
             returned: 0,
         };
+        edit.check_as_before(version, &group_name(name))?;
         edit.put(&group_name(name), &group.encode())?;
         totals.groups += 1;
         totals.next_group += 1;

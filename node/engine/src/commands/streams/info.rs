@@ -296,7 +296,7 @@ mod tests {
     /// They are replicas of the same stream.
     #[test]
     fn beside_older_builds_a_group_has_read_what_clients_say() {
-        let mut bench = Bench::new();
+        let mut bench = Bench::before_the_switch();
         bench.check(&[("XADD s 1 f v", "$3|1-0"), ("XGROUP CREATE s g 1 ENTRIESREAD 9", "+OK")]);
         let reply = bench.run(&[b"XINFO", b"GROUPS", b"s"]);
         let reply = String::from_utf8(reply).unwrap();

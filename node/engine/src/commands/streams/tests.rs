@@ -390,3 +390,66 @@ fn a_stream_forgets_the_oldest_ids_of_its_producers() {
     let tree = stream.groups().expect("in trees").0;
     assert_eq!(crate::data::stream::producers::Producers::stored(tree).expect("sound"), 2);
 }
+
+// Promise: differences.md#limits
+#[test]
+fn names_of_groups_and_consumers_are_served_up_to_their_limit() {
+    for len in [1000, 1001, 14_990, 15_000] {
+        let mut bench = filled(3, 1);
+        let [group, a, b, c, d] = ["g", "a", "b", "c", "d"].map(|letter| letter.repeat(len));
+        let one = |name: &str| format!("*2|${len}|{name}|$1|1");
+        let pending = format!("*4|:3|$3|1-0|$3|3-0|*3|{}|{}|{}", one(&b), one(&c), one(&d));
+        bench.check(&[
+            (&format!("XGROUP CREATE s {group} 0"), "+OK"),
+            (&format!("XGROUP CREATECONSUMER s {group} {a}"), ":1"),
+        ]);
+        let read = format!("XREADGROUP GROUP {group} {b} STREAMS s >");
+        let read: Vec<&[u8]> = read.split(' ').map(str::as_bytes).collect();
+        assert!(bench.run(&read).starts_with(b"*1"));
+        bench.check(&[
+            (&format!("XCLAIM s {group} {c} 0 1-0 JUSTID"), "*1|$3|1-0"),
+            (&format!("XAUTOCLAIM s {group} {d} 0 3-0 JUSTID"), "*3|$3|0-0|*1|$3|3-0|*0"),
+            (&format!("XPENDING s {group}"), &pending),
+        ]);
+        assert_eq!(restored_copy(&mut bench), b"+OK\r\n");
+        bench.check(&[
+            (&format!("XPENDING copy {group}"), &pending),
+            (&format!("XPENDING copy {group} - + 1"), &format!("*1|*4|$3|1-0|${len}|{c}|:0|:1")),
+            (&format!("XACK copy {group} 1-0"), ":1"),
+            (&format!("XGROUP DELCONSUMER copy {group} {b}"), ":1"),
+            (&format!("XGROUP DESTROY copy {group}"), ":1"),
+        ]);
+    }
+    let (mut bench, name) = (filled(1, 1), "n".repeat(15_001));
+    bench.check(&[("XGROUP CREATE s g 0", "+OK")]);
+    for command in [
+        "XGROUP CREATE s NAME 0",
+        "XGROUP CREATECONSUMER s g NAME",
+        "XREADGROUP GROUP g NAME STREAMS s >",
+        "XCLAIM s g NAME 0 1-0 FORCE",
+        "XAUTOCLAIM s g NAME 0 0",
+    ] {
+        bench.check(&[(&command.replace("NAME", &name), TOO_LONG), ("XINFO CONSUMERS s g", "*0")]);
+    }
+}
+
+const TOO_LONG: &str = "-ERR a name of 15001 bytes is longer than the 15000 allowed";
+
+/// Restores what is dumped of `s` as `copy`.
+fn restored_copy(bench: &mut Bench) -> Vec<u8> {
+    let dumped = bench.run(&[b"DUMP", b"s"]);
+    let start = dumped.iter().position(|byte| *byte == b'\n').expect("a line") + 1;
+    bench.run(&[b"RESTORE", b"copy", b"0", &dumped[start..dumped.len() - 2]])
+}
+
+/// The third engine stopped at a consumer's long name, so its log may end with one. What it refused stays refused.
+#[test]
+fn long_names_in_an_older_log_replay() {
+    let mut bench = Bench::before_the_switch();
+    bench.check(&[
+        ("XGROUP CREATE s g $ MKSTREAM", "+OK"),
+        (&format!("XGROUP CREATE s {} $", "g".repeat(15_000)), TOO_LONG),
+        (&format!("XGROUP CREATECONSUMER s g {}", "c".repeat(1001)), ":1"),
+    ]);
+    assert_eq!(restored_copy(&mut bench), b"+OK\r\n");
+}

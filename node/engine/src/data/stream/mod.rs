@@ -21,6 +21,7 @@ use self::id::StreamId;
 pub(crate) use self::progress::Progress;
 use super::members::{Stop, require};
 use super::packed::{Damage, Packed, PackedBuf};
+use crate::FOURTH_ENGINE;
 use crate::failure::Outcome;
 
 /// Bytes that a packed stream keeps beside its entries, at most.
@@ -247,6 +248,14 @@ impl StreamEdit<'_, '_> {
             true => Ok(()),
             false => Err(Stop::Outgrown),
         }
+    }
+
+    /// Refuses a new name as engines before the fourth do: they count its prefix against the limit of a client's name.
+    pub(crate) fn check_as_before(&self, version: u16, name: &[u8]) -> Result<(), Stop> {
+        if version < FOURTH_ENGINE && matches!(self, StreamEdit::Tree(_)) {
+            Store::check_name(name)?;
+        }
+        Ok(())
     }
 
     /// Puts something under a name; says whether there was nothing.

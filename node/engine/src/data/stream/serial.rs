@@ -114,8 +114,9 @@ fn push_consumer(
 }
 
 /// A stream that is made of its parts, in the order in which they are read.
-#[derive(Default)]
 pub(crate) struct Maker {
+    /// The engine version whose rules count.
+    version: u16,
     totals: Totals,
     /// The group whose parts come, with its name, ...
     group: Option<(Vec<u8>, Group)>,
@@ -124,6 +125,10 @@ pub(crate) struct Maker {
 }
 
 impl Maker {
+    pub(crate) fn new(version: u16) -> Maker {
+        Maker { version, totals: Totals::default(), group: None, consumer: None }
+    }
+
     /// Adds the next part.
     pub(crate) fn add(
         &mut self,
@@ -158,6 +163,7 @@ impl Maker {
                     pending: 0,
                     returned: 0,
                 };
+                edit.check_as_before(self.version, &group_name(name))?;
                 // It is written again when all of it is known.
                 is_new(edit.put(&group_name(name), &group.encode())?)?;
                 self.group = Some((name.to_vec(), group));
@@ -170,7 +176,9 @@ impl Maker {
                 group.next_consumer += 1;
                 group.consumers += 1;
                 let consumer = Consumer { number, seen_ms, active_ms, pending: 0 };
-                is_new(edit.put(&consumer_name(group.number, name), &consumer.encode())?)?;
+                let under = consumer_name(group.number, name);
+                edit.check_as_before(self.version, &under)?;
+                is_new(edit.put(&under, &consumer.encode())?)?;
                 edit.put(&number_name(group.number, number), name)?;
                 self.consumer = Some((name.to_vec(), consumer));
                 Ok(())

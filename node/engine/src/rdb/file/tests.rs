@@ -72,8 +72,8 @@ fn files_of_todays_servers_are_read() {
     wanted.extend(["0 array: array", "0 vectors: module vectorset"].map(str::to_owned));
     wanted.sort();
     assert_eq!((ended, keys(&items)), (Ok(()), wanted));
-    let newer = [b"REDIS0015", &REDIS_8[9..]].concat();
-    assert!(read(&newer).1.is_err_and(|error| error.what.contains("version 15")));
+    let newer = [b"REDIS0016", &REDIS_8[9..]].concat();
+    assert!(read(&newer).1.is_err_and(|error| error.what.contains("version 16")));
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn parts_that_are_passed_over_and_what_is_none() {
     let module = [&[0x81][..], &id.to_be_bytes()].concat();
     let values = b"\x01\x05\x02\x40\x80\x03abcd\x04abcdefgh\x05\x03xyz\x00";
     type Wanted = Result<&'static [&'static str], &'static str>;
-    let rows: [(&str, Vec<u8>, Wanted); 9] = [
+    let rows: [(&str, Vec<u8>, Wanted); 11] = [
         ("0009", b"\xf8\x05\xf9\x07\x00\x01k\x01v".to_vec(), Ok(&["0 k: v"])),
         ("0012", b"\xf4\x01\x02\x03\xfe\x05\x00\x01k\xc0\x07".to_vec(), Ok(&["5 k: 7"])),
         ("0006", b"\xfd\x01\x00\x00\x00\x00\x01k\x01v".to_vec(), Ok(&["0 k until 1000: v"])),
@@ -154,7 +154,9 @@ fn parts_that_are_passed_over_and_what_is_none() {
         ("0010", [b"\x07\x01j", &module[..], values].concat(), Ok(&["0 j: module MBbloom--"])),
         ("0010", [b"\xf7", &module[..], b"\x02\x01", values].concat(), Ok(&[])),
         ("0010", b"\x08\x01k\x01v".to_vec(), Err("'k' is of kind 8")),
-        ("0015", Vec::new(), Err("RDB version 15")),
+        ("0015", b"\xf0".to_vec(), Err("of kind 240")),
+        ("0015", b"\x20\x01h\x05\x01x".to_vec(), Err("damaged")),
+        ("0016", Vec::new(), Err("RDB version 16")),
         ("000x", Vec::new(), Err("no RDB file")),
     ];
     for (version, parts, wanted) in rows {
@@ -172,6 +174,27 @@ fn parts_that_are_passed_over_and_what_is_none() {
     }
     let error = read(b"VALKEY081more").1.expect_err("it is newer");
     assert!(error.what.contains("VALKEY081"), "{error}");
+}
+
+// Promise: moving.md#from-a-file
+#[test]
+fn templates_and_documents_of_version_15_become_plain_values() {
+    let parts: [&[u8]; 5] = [
+        b"\xf2\x05\x02\x01a\x01b",
+        b"\x1e\x01p\x0e\x0e\0\0\0\x03\0\x05\x01\x81x\x02\x07\x01\xff",
+        // A module has attached a number to the next key.
+        b"\xf3\x01kmet\x02\x05\x00",
+        b"\x20\x01q\x05\x01x\xc0\x07",
+        b"\x07\x01j\x81\x45\xe2\x52\x38\xdf\x91\x2c\x04\x05\x04\xd8\x40\x41\x01\x00",
+    ];
+    let (items, ended) = read(&[&b"REDIS0015"[..], &parts.concat(), &[END], &[0; 8]].concat());
+    assert_eq!(ended, Ok(()));
+    let hash = b"\x04\x02\x01a\x01x\x01b\x017".to_vec();
+    let document = [&[modules::KIND][..], &modules::json(b"[1]")].concat();
+    let wanted = [("p", hash.clone()), ("q", hash), ("j", document)].map(|(name, content)| {
+        Item::Key(FileKey { db: 0, name: name.into(), deadline_ms: None, value: sealed(content) })
+    });
+    assert_eq!(items, wanted);
 }
 
 #[test]

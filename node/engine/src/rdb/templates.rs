@@ -1,0 +1,133 @@
+//! Hashes that share the names of their fields, as Redis writes them since 8.10. They become plain hashes here.
+//!
+//! ```text
+//! in a file, before its keys: number of the template | how many names | each name
+//! 29: names | listpack         30: listpack                           listpack: the template's number, each value
+//! 31: names | each value       32: number of the template | each value
+//! names: 0, a listpack of them | 1, how many, each name
+//! ```
+//!
+//! Payloads have 29 and 31, which need no template. Files have 30 and 32.
+
+use std::collections::BTreeMap;
+
+use cairn_protocol::number::parse_u64;
+
+use super::{Refused, STRING_BYTES_MAX, Source, listpack, read_length, read_string, write};
+
+const PACKED: u8 = 29;
+const PACKED_BY_NUMBER: u8 = 30;
+const PLAIN: u8 = 31;
+const PLAIN_BY_NUMBER: u8 = 32;
+
+/// Whether values of a kind are such hashes.
+pub(super) fn is_kind(kind: u8) -> bool {
+    (PACKED..=PLAIN_BY_NUMBER).contains(&kind)
+}
+
+/// Strings, one behind the other.
+#[derive(Default)]
+struct Strings {
+    bytes: Vec<u8>,
+    ends: Vec<u32>,
+}
+
+impl Strings {
+    /// So many strings, each for itself.
+    fn read(source: &mut impl Source, count: u64) -> Result<Strings, Refused> {
+        let (mut strings, mut scratch) = (Strings::default(), Vec::new());
+        (0..count).try_for_each(|_| strings.push(read_string(source, &mut scratch)?))?;
+        Ok(strings)
+    }
+
+    /// Those of a listpack.
+    fn read_packed(source: &mut impl Source) -> Result<Strings, Refused> {
+        let (mut strings, mut scratch) = (Strings::default(), Vec::new());
+        for entry in listpack::entries(read_string(source, &mut scratch)?)? {
+            strings.push(entry?.as_bytes())?;
+        }
+        Ok(strings)
+    }
+
+    /// Strings may unpack to many times their length: more than any payload could hold is refused.
+    fn push(&mut self, string: &[u8]) -> Result<(), Refused> {
+        let end = self.bytes.len() + string.len();
+        if end as u64 > STRING_BYTES_MAX {
+            return Err(Refused::Malformed);
+        }
+        self.bytes.extend_from_slice(string);
+        self.ends.push(end as u32);
+        Ok(())
+    }
+
+    fn len(&self) -> u64 {
+        self.ends.len() as u64
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let starts = std::iter::once(&0).chain(&self.ends);
+        starts.zip(&self.ends).map(|(start, end)| &self.bytes[*start as usize..*end as usize])
+    }
+}
+
+/// The names of fields that a file has defined so far, by the number of their template.
+#[derive(Default)]
+pub(super) struct Templates(BTreeMap<u64, Strings>);
+
+impl Templates {
+    /// Reads a definition.
+    pub(super) fn add(&mut self, source: &mut impl Source) -> Result<(), Refused> {
+        let (number, count) = (read_length(source)?, read_length(source)?);
+        self.0.insert(number, Strings::read(source, count)?);
+        Ok(())
+    }
+
+    /// Reads a hash of such a kind; returns the kind and the bytes of a plain one.
+    pub(super) fn read_hash(&self, kind: u8, source: &mut impl Source) -> Result<Vec<u8>, Refused> {
+        let named = |number: Option<u64>| {
+            number.and_then(|number| self.0.get(&number)).ok_or(Refused::Malformed)
+        };
+        let own;
+        let (names, values) = match kind {
+            PACKED => {
+                own = read_names(source)?;
+                (&own, Strings::read_packed(source)?)
+            }
+            PLAIN => {
+                own = read_names(source)?;
+                (&own, Strings::read(source, own.len())?)
+            }
+            PACKED_BY_NUMBER => {
+                let values = Strings::read_packed(source)?;
+                let number = values.iter().next().and_then(parse_u64);
+                (named(number)?, values)
+            }
+            _ => {
+                let names = named(Some(read_length(source)?))?;
+                (names, Strings::read(source, names.len())?)
+            }
+        };
+        let has_number = matches!(kind, PACKED | PACKED_BY_NUMBER);
+        if values.len() != names.len() + u64::from(has_number) {
+            return Err(Refused::Malformed);
+        }
+        let mut out = vec![write::HASH];
+        out.extend_from_slice(write::length(names.len()).as_bytes());
+        for (name, value) in names.iter().zip(values.iter().skip(has_number.into())) {
+            write::push_string(&mut out, name);
+            write::push_string(&mut out, value);
+        }
+        Ok(out)
+    }
+}
+
+fn read_names(source: &mut impl Source) -> Result<Strings, Refused> {
+    match read_length(source)? {
+        0 => Strings::read_packed(source),
+        1 => {
+            let count = read_length(source)?;
+            Strings::read(source, count)
+        }
+        _ => Err(Refused::Malformed),
+    }
+}
