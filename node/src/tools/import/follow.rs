@@ -1,6 +1,7 @@
 //! Moving a running server: first all that it has, then what it is written, until its clients can be pointed
 //! to the target.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +10,6 @@ use std::time::{Duration, Instant};
 use cairn_engine::rdb::{FileReader, Source};
 use cairn_protocol::resp::{Frames, Limits, RequestDecoder, Value};
 
-use super::deadlines;
 use super::link::{self, Link, MARK_BYTES, Progress};
 use super::report::Report;
 use super::spool::{Spool, SpoolReader, Waited};
@@ -17,7 +17,7 @@ use super::stream::Stream;
 use super::target::refusal;
 use super::translate::{Databases, ScriptBodies, Translator};
 use super::writer::Writer;
-use super::{Load, counted};
+use super::{Load, counted, deadlines, indexes};
 use crate::ops::clock;
 use crate::ops::config::{ImportArgs, SourceServer};
 use crate::ops::signals::Signals;
@@ -131,8 +131,8 @@ struct Follower<'a> {
     /// did not answer, as one that executes a long script does.
     behind: Option<u64>,
     was_told: bool,
-    /// Commands that the target does not have, and that are left out.
-    unknown: Vec<String>,
+    /// What people were told of writes that are left out.
+    announced: BTreeSet<String>,
 }
 
 impl<'a> Follower<'a> {
@@ -171,7 +171,7 @@ impl<'a> Follower<'a> {
             written,
             behind: None,
             was_told: false,
-            unknown: Vec::new(),
+            announced: BTreeSet::new(),
         })
     }
 
@@ -266,7 +266,8 @@ impl<'a> Follower<'a> {
                 self.progress.is_asked.store(true, Ordering::Relaxed);
             } else if !is("PING") {
                 let count = self.translator.push(argv, &mut requests)?;
-                sent.extend(std::iter::repeat_n(taken - used..taken, count));
+                let may_fail = indexes::Change::of(argv).is_some_and(|change| !change.deletes_keys);
+                sent.extend(std::iter::repeat_n((taken - used..taken, may_fail), count));
                 if !is("SELECT") {
                     (self.writes, self.written) = (self.writes + 1, clock::now());
                 }
@@ -275,17 +276,21 @@ impl<'a> Follower<'a> {
         if !sent.is_empty() {
             self.target.write(&requests)?;
         }
-        for request in sent {
+        for (request, may_fail) in sent {
             let Value::Error(text) = &self.target.receive()? else { continue };
             let what = shown(&held[request]);
-            // A module's writes go to keys that were left out.
-            if !(self.args.skip_unsupported && text.starts_with("ERR unknown command")) {
+            let news = if may_fail {
+                format!("left out: {what}, which changes no key. The target says: {text}")
+            } else if self.args.skip_unsupported && text.starts_with("ERR unknown command") {
+                // A module's writes go to keys that were left out.
+                let command = what.split(' ').next().unwrap_or_default().trim_matches('\'');
+                format!("left out: all that {command} writes")
+            } else {
                 return Err(refusal(self.target.place(), &what, text));
-            }
-            let command = what.split(' ').next().unwrap_or_default().trim_matches('\'').to_owned();
-            if !self.unknown.contains(&command) {
-                self.report.announce(&format!("left out: all that {command} writes"));
-                self.unknown.push(command);
+            };
+            if !self.announced.contains(&news) {
+                self.report.announce(&news);
+                self.announced.insert(news);
             }
         }
         self.progress.applied.fetch_add(taken as u64, Ordering::Relaxed);

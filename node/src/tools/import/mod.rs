@@ -2,6 +2,7 @@
 
 mod deadlines;
 mod follow;
+mod indexes;
 mod link;
 mod report;
 mod spool;

@@ -6,6 +6,7 @@
 //! | a command with very many arguments | several: older targets refuse it |
 //! | `EVALSHA` | `EVAL`: servers before Redis 7 have their replicas know all scripts, from the file too. |
 //! | `XADD` with a producer | the entry without it, or nothing: the source has said which is new |
+//! | RediSearch's commands for replicas | those for clients, see [`indexes`](super::indexes) |
 //! | deadlines | put off, see [`deadlines`](super::deadlines) |
 //! | what is for a database that the target lacks | nothing, if it may be left out |
 
@@ -18,7 +19,7 @@ use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::encode::push_request;
 
-use super::deadlines;
+use super::{deadlines, indexes};
 use crate::ops::config::HealthArgs;
 use crate::tools::peer::Peer;
 
@@ -131,6 +132,10 @@ impl Translator {
         {
             let words = [&b"EVAL"[..], body].into_iter().chain(write.iter().skip(2));
             push_request(out, words.collect::<Vec<_>>().into_iter());
+            return Ok(1);
+        }
+        if let Some(change) = indexes::Change::of(write) {
+            push_request(out, change.words.into_iter());
             return Ok(1);
         }
         if is(0, &["XADD"])

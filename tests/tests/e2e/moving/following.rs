@@ -158,19 +158,10 @@ fn play_old_server(mut peer: TcpStream, writes: &[u8]) {
     }
 }
 
-#[test]
-fn scripts_that_an_old_server_names_by_their_digests_are_known() {
-    let data = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(data.path()).start();
+/// Imports from a server that sends its replica these writes; whether that ended well, and what was said.
+fn follow_played(node: &Node, requests: &[&[&str]]) -> (bool, String) {
     let mut writes = Vec::new();
-    let digest = "8f4204a710a635f61111385d4d90b55a929428cb";
-    for words in [
-        &["SELECT", "0"][..],
-        &["EVALSHA", digest, "1", "from the file", "x"],
-        &["EVAL", "return redis.call('INCR', KEYS[1])", "1", "count"],
-    ] {
-        cairn_tests::resp::push_request(&mut writes, words);
-    }
+    requests.iter().for_each(|words| cairn_tests::resp::push_request(&mut writes, words));
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address");
     std::thread::spawn(move || {
@@ -179,10 +170,51 @@ fn scripts_that_an_old_server_names_by_their_digests_are_known() {
             std::thread::spawn(move || play_old_server(peer, &writes));
         }
     });
-    let moving = Move::between(address, &node.address().to_string(), &["--until-caught-up"]);
-    let (is_well, said) = moving.end();
+    Move::between(address, &node.address().to_string(), &["--until-caught-up"]).end()
+}
+
+#[test]
+fn scripts_that_an_old_server_names_by_their_digests_are_known() {
+    let data = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(data.path()).start();
+    let digest = "8f4204a710a635f61111385d4d90b55a929428cb";
+    let writes = [
+        &["SELECT", "0"][..],
+        &["EVALSHA", digest, "1", "from the file", "x"],
+        &["EVAL", "return redis.call('INCR', KEYS[1])", "1", "count"],
+    ];
+    let (is_well, said) = follow_played(&node, &writes);
     assert!(is_well, "{said}");
     await_value(&node, "a", "b");
     await_value(&node, "from the file", "x");
     await_value(&node, "count", "1");
+}
+
+// Promise: moving.md#without-stopping
+#[test]
+fn changes_to_indexes_are_followed_and_end_no_import() {
+    let data = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(data.path()).start();
+    let writes = [
+        "SELECT 0",
+        "_FT._CREATEIFNX books PREFIX 1 book: SCHEMA title TEXT",
+        "_FT._CREATEIFNX books PREFIX 1 book: SCHEMA title TEXT",
+        "_FT._ALTERIFNX books SKIPINITIALSCAN SCHEMA ADD year NUMERIC",
+        "_FT._ALIASADDIFNX shelf books",
+        "FT._CREATEIFNX brief SCHEMA title TAG",
+        "HSET book:1 title Emma year 1815",
+        "_FT._DROPIFX brief _FORCEKEEPDOCS",
+        "_FT._ALTERIFNX earlier SCHEMA ADD year NUMERIC",
+        "_FT._DROPINDEXIFX earlier _FORCEKEEPDOCS",
+        "_FT.SYNUPDATE books 1 novel tale",
+        "SET last x",
+    ];
+    let writes = writes.map(|write| write.split(' ').collect::<Vec<_>>());
+    let (is_well, said) = follow_played(&node, &writes.each_ref().map(Vec::as_slice));
+    assert!(is_well && said.contains("left out: '_FT._ALTERIFNX earlier'"), "{said}");
+    await_value(&node, "last", "x");
+    let mut conn = node.connect();
+    let found = ok(&mut conn, &["FT.SEARCH", "shelf", "@year:[1815 1815]", "NOCONTENT"]);
+    assert!(format!("{found:?}").contains("book:1"), "{found:?}");
+    assert!(conn.call(&["FT.INFO", "brief"]).expect("an answer").is_error());
 }
