@@ -186,6 +186,11 @@ impl Watches {
         }
     }
 
+    /// Has a key that is waited for count as changed.
+    pub fn look_again(&self, place: Place) {
+        self.awaited.touch(place);
+    }
+
     /// The keys that are waited for and have changed since the last call, in the order in which they
     /// first did.
     pub fn take_changed(&self) -> Vec<Place> {

@@ -51,7 +51,7 @@ use tokio::sync::futures::Notified;
 
 use self::deliveries::Deliveries;
 use self::gifts::{Gift, Written, add_gifts};
-use self::hand_over::{Address, Addressee, HandOver, serves};
+use self::hand_over::{Address, Addressee, HandOver, Keys, serves};
 use self::queues::{Number, Queues};
 use super::batch::{Batch, Outcome, Submission};
 use crate::raft::runtime::Instant;
@@ -366,21 +366,38 @@ impl Line {
         behind: usize,
     ) -> Vec<HandOver> {
         let (mut given, mut at, mut groups) = (Vec::new(), 0, Groups::new());
+        let tries_all = engine.store().has_fourth_engine();
         while let Some(gift) = gifts.get(at).copied() {
-            at += 1;
-            for _ in 0..gift.count {
-                let Some(waiter) = self.call(&gift, &mut groups) else { break };
-                let key = waiter.places(engine).into_iter().find(|(place, _)| *place == gift.place);
-                let next = HandOver::new(line, waiter, behind, key.map(|(_, at)| at));
-                let mut more = Vec::new();
-                let mut add = |op| add_gifts(engine, &self.queues, &op, written, &mut more);
-                next.operations().for_each(&mut add);
-                gifts.append(&mut more);
-                given.push(next);
-            }
+            let called = if gift.count > 0 { self.call(&gift, &mut groups) } else { None };
+            let Some(waiter) = called else {
+                at += 1;
+                continue;
+            };
+            let places = waiter.places(engine);
+            let called_for = places.iter().position(|(place, _)| *place == gift.place);
+            let (keys, taken) = match called_for {
+                Some(key) if !tries_all => (Keys::One(places[key].1), None),
+                key => (Keys::All, taken_instead(&waiter, &places[..key.unwrap_or(0)], &gifts)),
+            };
+            gifts[taken.unwrap_or(at)].count -= 1;
+            let next = HandOver::new(line, waiter, behind, keys);
+            let mut more = Vec::new();
+            let mut add = |op| add_gifts(engine, &self.queues, &op, written, &mut more);
+            next.operations().for_each(&mut add);
+            gifts.append(&mut more);
+            given.push(next);
         }
         given
     }
+}
+
+/// Which of `gifts` a client takes from, if it is for one of the keys that the client names before the key that it
+/// was called for. That key keeps its element for the next in line then. A reader of streams gets the entries of all.
+fn taken_instead(waiter: &Waiter, before: &[(Place, usize)], gifts: &[Gift]) -> Option<usize> {
+    let command = waiter.tried().command;
+    let serves = |gift: &Gift| gift.count > 0 && gift.may_serve(command.spec());
+    let mut before = before.iter().filter(|_| !reads_streams(command));
+    before.find_map(|(place, _)| gifts.iter().position(|gift| gift.place == *place && serves(gift)))
 }
 
 /// Groups of streams, by the stream's key and the group's name.
@@ -522,7 +539,7 @@ impl Waiters {
             (state.is_tried, state.end) = (true, None);
         }
         let submission = Submission::new();
-        let first = HandOver::new(self, Arc::clone(waiter), 0, None);
+        let first = HandOver::new(self, Arc::clone(waiter), 0, Keys::AllAtFirst);
         submission.batch().set_hand_overs(vec![first]);
         submission
     }
@@ -650,6 +667,10 @@ impl Waiters {
         };
         let number = state.number.filter(|_| is_error);
         let places = number.map_or(Vec::new(), |number| line.queues.places(number).to_vec());
+        // The client may have taken from another key than the one that it was called for, which then has not changed.
+        if let Some(place) = state.number.and_then(|number| line.queues.called_for(number)) {
+            self.watches.look_again(place);
+        }
         self.finish(&mut line, waiter, &mut state, end);
         drop(state);
         // A client that is answered an error has taken nothing: the next one has its turn.

@@ -71,11 +71,6 @@ const SCRIPTS: &[&str] = &[
     "a: BLPOP l 0
      w: MULTI; LPUSH l a; LPUSH l b; LPUSH l c; EXEC
      w: LRANGE l 0 -1",
-    // Both keys become ready at once.
-    "a: BLPOP x y 0
-     b: BLPOP y x 0
-     w: MULTI; RPUSH y 1; RPUSH x 2; EXEC
-     w: EXISTS x y",
     // What brings nothing calls nobody: what comes next is for whoever stood first.
     "a: BLPOP l m 0
      b: BRPOP l m 0
@@ -234,22 +229,81 @@ fn who_waits_is_served_as_by_redis() {
     node.stop();
 }
 
-/// Three keys, five clients that wait and one that writes, in any order.
-fn any_line(rng: &mut Rng, play: &Play) -> String {
+/// What clients wait for, what is written then, and what redis-server 8.8 has answered each; nothing if it waits on.
+const SEVERAL_KEYS: &[(&[&str], &str, &[&str])] = &[
+    (&["BLPOP b a 0"], BOTH, &["b 2"]),
+    (&["BLPOP b a 0"], "RPUSH a 1; RPUSH b 2", &["a 1"]),
+    (&["BLPOP b a 0"], "EVAL redis.call('rpush','a',1)redis.call('rpush','b',2) 0", &["b 2"]),
+    (&["BLPOP b a 0", "BLPOP b 0"], BOTH, &["b 2", ""]),
+    (&["BLPOP b 0", "BLPOP b a 0"], BOTH, &["", "b 2"]),
+    (&["BLPOP b a 0", "BLPOP b a 0", "BLPOP a 0"], BOTH, &["b 2", "a 1", ""]),
+    // The element that the first client leaves is the second's before the writer's next command.
+    (&["BLPOP b a 0", "BLPOP a 0"], "MULTI; RPUSH a 1; RPUSH b 2; EXEC; LPOP a", &["b 2", "a 1"]),
+    (&["BLMOVE a b LEFT LEFT 0", "BLPOP b a 0"], "RPUSH a 1 2", &["1", "b 1"]),
+    (&["BLPOP b a 0"], "SET b 2; RPUSH a 1", &["WRONGTYPE"]),
+    (&["BLPOP a b 0"], "SET b 2; RPUSH a 1", &["a 1"]),
+    (&["BLPOP b a 0"], "SET b 2; LPUSHX a 2", &[""]),
+    (&["BLMPOP 0 2 b a LEFT COUNT 2"], BOTH, &["b 2"]),
+    (&["BZPOPMIN b a 0"], "MULTI; ZADD a 1 x; ZADD b 2 y; EXEC", &["b y 2"]),
+    (&["BZMPOP 0 2 b a MIN"], "MULTI; ZADD a 1 x; ZADD b 2 y; EXEC", &["b y 2"]),
+    (
+        &["XREAD BLOCK 0 STREAMS b a $ $"],
+        "MULTI; XADD a 1-1 f v; XADD b 2-2 f v; EXEC",
+        &["b 2-2 f v a 1-1 f v"],
+    ),
+];
+const BOTH: &str = "MULTI; RPUSH a 1; RPUSH b 2; EXEC";
+
+/// The strings of a reply, or the code of an error.
+fn flat(reply: &Reply) -> String {
+    match reply {
+        Reply::List(_, Some(parts)) => parts.iter().map(flat).collect::<Vec<_>>().join(" "),
+        reply => reply.text().split(' ').next().unwrap_or_default().to_owned(),
+    }
+}
+
+// Promise: consistency.md#clients-that-wait-for-a-key
+#[test]
+fn the_first_key_in_the_clients_order_serves() {
+    let (_scratch, node) = start();
+    let words = |command: &'static str| command.split(' ').collect::<Vec<_>>();
+    for (waits, writes, wanted) in SEVERAL_KEYS {
+        let mut writer = node.connect();
+        writer.call(&["FLUSHALL"]).expect("answered");
+        let waiting: Vec<_> = waits.iter().map(|wait| blocked(&node, &words(wait))).collect();
+        writes.split("; ").for_each(|write| writer.queue(&words(write)));
+        writer.flush().expect("it takes them");
+        writes.split("; ").for_each(|_| assert!(!writer.receive().expect("a reply").is_error()));
+        for ((mut conn, id), wanted) in waiting.into_iter().zip(*wanted) {
+            if wanted.is_empty() {
+                assert_eq!(ask(&node, &["CLIENT", "UNBLOCK", &id]).int(), Some(1), "{waits:?}");
+                conn.receive().expect("a reply");
+            } else {
+                assert_eq!(flat(&conn.receive().expect("a reply")), *wanted, "{waits:?}: {writes}");
+            }
+        }
+    }
+    node.stop();
+}
+
+/// Three keys, five clients that wait and one that writes, in any order. Clients wait for several keys only where
+/// the judge `tries_all_keys`.
+fn any_line(rng: &mut Rng, play: &Play, tries_all_keys: bool) -> String {
     let key = |rng: &mut Rng| *rng.pick(&["k1", "k2", "k3"]);
     let end = |rng: &mut Rng| *rng.pick(&["LEFT", "RIGHT"]);
     let (a, b) = (key(rng), key(rng));
     let free: Vec<char> = ('a'..='e').filter(|client| !play.is_waiting(*client)).collect();
     if !free.is_empty() && rng.once_in(2) {
         let client = rng.pick(&free);
+        let (second, third) = if tries_all_keys { (b, "k1") } else { (a, a) };
         let command = match rng.below(8) {
             0 => format!("BLPOP {a} 0"),
-            1 => format!("BRPOP {a} {b} 0"),
-            2 => format!("BLPOP {a} {b} k1 0"),
+            1 => format!("BRPOP {a} {second} 0"),
+            2 => format!("BLPOP {a} {second} {third} 0"),
             3 => format!("BLMOVE {a} {b} {} {} 0", end(rng), end(rng)),
             4 => format!("BRPOPLPUSH {a} {b} 0"),
-            5 => format!("BLMPOP 0 2 {a} {b} {} COUNT {}", end(rng), 1 + rng.below(3)),
-            6 => format!("BZPOPMIN {a} {b} 0"),
+            5 => format!("BLMPOP 0 2 {a} {second} {} COUNT {}", end(rng), 1 + rng.below(3)),
+            6 => format!("BZPOPMIN {a} {second} 0"),
             _ => format!("BZMPOP 0 1 {a} MAX COUNT 2"),
         };
         return format!("{client}: {command}");
@@ -285,12 +339,16 @@ fn any_line(rng: &mut Rng, play: &Play) -> String {
 fn any_order_of_clients_ends_as_in_redis() {
     let Some(oracle) = Peer::oracle() else { return };
     let (_scratch, node) = start();
+    // Before 7.2 Redis tries only the key that has changed.
+    let about = oracle.connect().call(&["INFO", "server"]).expect("answered").text();
+    let tries_all_keys =
+        !["redis_version:6.", "redis_version:7.0."].iter().any(|old| about.contains(old));
     for seed in seeds(25) {
         println!("CAIRN_SEED={seed}");
         let mut rng = Rng::new(seed);
         let mut play = Play::start([node.address(), oracle.address()], 2 + (seed % 2) as u8);
         for _ in 0..60 {
-            let line = any_line(&mut rng, &play);
+            let line = any_line(&mut rng, &play, tries_all_keys);
             play.step(&line);
         }
         play.end();

@@ -37,24 +37,30 @@ pub struct HandOver {
     pub is_first: bool,
 }
 
+/// For which of a client's keys its operation is tried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keys {
+    /// For all, before the client stands in line.
+    AllAtFirst,
+    /// For all again: as in Redis, the first in the client's order serves that has something.
+    All,
+    /// For the one that this argument names. Replicas of engines before the fourth expect that.
+    One(usize),
+}
+
 impl HandOver {
-    /// Has the operation of `waiter` tried, for the key that its argument `key` names or for all.
-    pub fn new(
-        line: &Arc<Waiters>,
-        waiter: Arc<Waiter>,
-        behind: usize,
-        key: Option<usize>,
-    ) -> HandOver {
-        let (mut ops, is_first) = (Vec::new(), key.is_none());
+    /// Has the operation of `waiter` tried.
+    pub fn new(line: &Arc<Waiters>, waiter: Arc<Waiter>, behind: usize, keys: Keys) -> HandOver {
+        let (mut ops, is_first) = (Vec::new(), keys == Keys::AllAtFirst);
         let is_shared = line.is_shared();
         if is_shared {
             let kept =
                 line.received(&waiter).map(|received| Kept { proto: waiter.proto(), received });
             Address { to: waiter.who(), is_first, kept }.encode(&mut ops);
         }
-        match key {
-            Some(key) => narrowed(&waiter.tried(), key, &mut ops),
-            None => ops.extend_from_slice(waiter.op()),
+        match keys {
+            Keys::One(at) => narrowed(&waiter.tried(), at, &mut ops),
+            Keys::All | Keys::AllAtFirst => ops.extend_from_slice(waiter.op()),
         }
         let (line, count) = (Arc::clone(line), 1 + u32::from(is_shared));
         HandOver { line, behind, ops, count, waiter, is_first }
@@ -206,10 +212,10 @@ pub fn execute(
     applying: &mut Applying,
 ) -> Result<(Option<Found>, Effects), Unapplied> {
     let now_ms = applying.at().now_ms;
-    // A client that waits for a list waits on when the key has come to hold something else.
+    // A client that waits for a list waits on while none of its keys holds one.
     let finds = || match reads_streams(op.command) {
         true => engine.finds_entries(op, now_ms),
-        false => awaited(op).all(|key| {
+        false => awaited(op).any(|key| {
             let held = engine.holds(Db(op.db), &op.argv()[key], now_ms);
             held.is_some_and(|ty| serves(ty, op.command.spec()))
         }),

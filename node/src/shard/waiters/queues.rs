@@ -56,6 +56,11 @@ impl Queues {
         Some(number)
     }
 
+    /// The key for which somebody is called.
+    pub fn called_for(&self, number: Number) -> Option<Place> {
+        self.called.get(&number).copied()
+    }
+
     /// Has somebody stand again who was called in vain.
     pub fn recall(&mut self, number: Number) {
         self.called.remove(&number);
