@@ -130,6 +130,8 @@ function base.unpack(...)
   -- The arguments lie there too.
   if first == 1 and last == #t and last < 8000 then return raw_unpack(t) end
   if not (last - first < 7997) then fail('too many results to unpack') end
+  -- C cuts both ends to 32 bits, which may turn an empty range into the largest.
+  if first > last then return end
   return raw_unpack(t, first, last)
 end
 

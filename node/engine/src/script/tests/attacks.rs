@@ -64,6 +64,8 @@ fn whatever_a_script_tries_it_ends() {
         ("return bit.tohex(65535, -2147483648)", "$8\\r\\n0000FFFF"),
         ("return unpack({1, 2, 3}, -2, 2147483647)", "-ERR too many results to unpack"),
         ("return unpack({}, -2147483648, 2147483647)", "-ERR"),
+        ("return select('#', unpack({1}, 2147483648, 2))", ":0"),
+        ("return select('#', unpack({1}, 0, -2147483649))", ":0"),
         ("return unpack({}, 0, 1e300)", "-ERR"),
         ("return unpack({}, 0/0, 0/0)", ""),
         ("return struct.pack('i4294967295', 1)", "-ERR user_script:1: integral size overflow"),
