@@ -14,6 +14,7 @@ mod databases;
 mod diagnostics;
 mod differential;
 mod direct;
+mod edges;
 mod eviction;
 mod feeds;
 mod http;

@@ -5,6 +5,7 @@
 
 mod damage;
 mod demand;
+mod edges;
 mod eviction;
 mod fields;
 mod harness;

@@ -12,6 +12,21 @@ use super::harness::Rng;
 /// Types of values. A key's name begins with that of its own.
 pub const TYPES: [&str; 8] = ["string", "hash", "list", "set", "zset", "stream", "sketch", "json"];
 
+/// Which of them the commands of a chapter are for; `None` if for any.
+pub fn type_of(group: Group) -> Option<usize> {
+    match group {
+        Group::String | Group::Bitmap => Some(0),
+        Group::Hash => Some(1),
+        Group::List => Some(2),
+        Group::Set => Some(3),
+        Group::SortedSet | Group::Geo => Some(4),
+        Group::Stream => Some(5),
+        Group::HyperLogLog => Some(6),
+        Group::Json => Some(7),
+        _ => None,
+    }
+}
+
 /// What requests are about.
 #[derive(Clone, Copy, Debug)]
 pub struct Style {
@@ -42,11 +57,24 @@ pub fn any_write(rng: &mut Rng, style: Style) -> Vec<Vec<u8>> {
 
 /// A request for the command of `spec`, with some of its options; most make sense.
 pub fn any_request(rng: &mut Rng, spec: &Spec, style: Style) -> Vec<Vec<u8>> {
+    any_described(rng, spec, style).words
+}
+
+/// A request, and what its words stand for.
+pub struct Described {
+    pub words: Vec<Vec<u8>>,
+    /// The row's values and bare words that it has, each with its place among the words.
+    pub args: Vec<(usize, &'static Arg)>,
+}
+
+/// As [`any_request`].
+pub fn any_described(rng: &mut Rng, spec: &Spec, style: Style) -> Described {
     let words = spec.name.split('|').map(|word| word.to_ascii_uppercase().into_bytes()).collect();
     let group = spec.docs.group;
-    let mut request = Request { rng, style, group, words, counted: None, streams: None };
+    let args = Vec::new();
+    let mut request = Request { rng, style, group, words, args, counted: None, streams: None };
     spec.docs.args.iter().for_each(|arg| request.add(arg));
-    request.words
+    Described { words: request.words, args: request.args }
 }
 
 /// What DUMP might answer for a key of any type.
@@ -63,7 +91,7 @@ fn any_payload(rng: &mut Rng, style: Style) -> Vec<u8> {
     let len = 1 + rng.below(most);
     if kind == write::STREAM {
         let pending = if rng.one_in(2) { rng.below(len + 1) } else { 0 };
-        content.extend(stream_of(len, pending, &value(rng)));
+        content.extend(stream_of(len, pending, &value(rng), [b"restored", b"somebody"]));
         return payload::seal(content, payload::VERSION);
     }
     content.extend_from_slice(write::length(len).as_bytes());
@@ -111,7 +139,7 @@ fn any_json(rng: &mut Rng, typical: u64) -> String {
 }
 
 /// A stream of `len` entries, of which one consumer has the first `pending`.
-fn stream_of(len: u64, pending: u64, value: &[u8]) -> Vec<u8> {
+pub fn stream_of(len: u64, pending: u64, value: &[u8], [group, consumer]: [&[u8]; 2]) -> Vec<u8> {
     let mut nodes = Nodes::default();
     (1..=len).for_each(|n| nodes.push((n, 0), &[b"field", value]));
     let mut out = nodes.finish();
@@ -120,7 +148,7 @@ fn stream_of(len: u64, pending: u64, value: &[u8]) -> Vec<u8> {
     };
     lengths(&mut out, &[len, len, 0, 1, 0, 0, 0, len, u64::from(pending > 0)]);
     if pending > 0 {
-        write::push_string(&mut out, b"restored");
+        write::push_string(&mut out, group);
         lengths(&mut out, &[pending, 0, pending, pending]);
         for n in 1..=pending {
             out.extend_from_slice(&raw_bytes((n, 0)));
@@ -128,7 +156,7 @@ fn stream_of(len: u64, pending: u64, value: &[u8]) -> Vec<u8> {
             out.push(1);
         }
         out.push(1);
-        write::push_string(&mut out, b"somebody");
+        write::push_string(&mut out, consumer);
         out.extend_from_slice(&[0; 8]);
         lengths(&mut out, &[pending]);
         (1..=pending).for_each(|n| out.extend_from_slice(&raw_bytes((n, 0))));
@@ -141,6 +169,7 @@ struct Request<'r> {
     style: Style,
     group: Group,
     words: Vec<Vec<u8>>,
+    args: Vec<(usize, &'static Arg)>,
     /// The argument that says how many keys or fields follow, and how many those are.
     counted: Option<(usize, u64)>,
     /// How many keys stand behind STREAMS: as many ids follow.
@@ -148,7 +177,7 @@ struct Request<'r> {
 }
 
 impl Request<'_> {
-    fn add(&mut self, arg: &Arg) {
+    fn add(&mut self, arg: &'static Arg) {
         if arg.optional && !self.rng.one_in(3) {
             return;
         }
@@ -171,7 +200,7 @@ impl Request<'_> {
                 self.words.push(arg.token.into());
             }
             match arg.kind {
-                ArgType::PureToken => {}
+                ArgType::PureToken => self.args.push((self.words.len() - 1, arg)),
                 ArgType::OneOf => {
                     let choice = self.rng.below(arg.args.len() as u64) as usize;
                     self.add(&arg.args[choice]);
@@ -179,6 +208,7 @@ impl Request<'_> {
                 ArgType::Block => arg.args.iter().for_each(|part| self.add(part)),
                 _ => {
                     let word = self.value(arg);
+                    self.args.push((self.words.len(), arg));
                     self.words.push(word);
                 }
             }
@@ -203,18 +233,7 @@ impl Request<'_> {
         let member = |rng: &mut Rng| format!("member:{}", rng.below(members));
         let text = match (arg.kind, arg.name) {
             (ArgType::Key, _) => {
-                let ty = match self.group {
-                    _ if rng.one_in(20) => None,
-                    Group::String | Group::Bitmap => Some(0),
-                    Group::Hash => Some(1),
-                    Group::List => Some(2),
-                    Group::Set => Some(3),
-                    Group::SortedSet | Group::Geo => Some(4),
-                    Group::Stream => Some(5),
-                    Group::HyperLogLog => Some(6),
-                    Group::Json => Some(7),
-                    _ => None,
-                };
+                let ty = if rng.one_in(20) { None } else { type_of(self.group) };
                 let ty = ty.unwrap_or_else(|| rng.below(TYPES.len() as u64) as usize);
                 format!("{}:{}", TYPES[ty], rng.below(keys))
             }

@@ -1,0 +1,453 @@
+//! A replica that has what a request names, and the judge of what the request does there.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use cairn_engine::{
+    Asks, At, ENGINE_VERSION, Inquiry, PANICKED, Progress, Rehearsal, Scripts, encode_exec,
+    encode_memory, spare_behind,
+};
+use cairn_protocol::command::keys::keys_and_flags;
+use cairn_protocol::command::spec::Group;
+use cairn_protocol::command::{AnsweredBy, CommandId, Spec, blocking, resolve};
+use cairn_protocol::op::{OpRef, encode_op};
+use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_store::{Db, Ways};
+
+use crate::harness::Replica;
+
+pub const NOW_MS: u64 = 1_700_000_000_000;
+const LIMIT_BYTES: u64 = 24 << 20;
+/// The pool is checked, and emptied, when it holds so much.
+const CHECKED_BYTES: u64 = 4 << 20;
+/// What a request may allocate beside so many times its own bytes and those of its reply.
+const ALLOCATED_BYTES: u64 = 8 << 20;
+const ALLOCATED_TIMES: u64 = 200;
+
+pub type Words = Vec<Vec<u8>>;
+
+thread_local! {
+    /// Replicas that were checked and emptied. A new one costs as much as a thousand requests.
+    static EMPTIED: RefCell<Vec<Replica>> = const { RefCell::new(Vec::new()) };
+}
+
+/// What the keys of a request hold before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// A few elements in one piece.
+    Small,
+    /// Trees, chunks and parts.
+    Large,
+    /// Numbers, deadlines, producers; hashes and documents are indexed.
+    Special,
+    Missing,
+}
+
+impl Form {
+    pub const ALL: [Form; 4] = [Form::Small, Form::Large, Form::Special, Form::Missing];
+
+    /// Whether keys of a type in this form are given every value in the usual run, and not only some.
+    pub fn is_main(self, ty: &str) -> bool {
+        matches!((self, ty), (Form::Small | Form::Large, _) | (Form::Special, "hash" | "json"))
+    }
+}
+
+/// What went wrong: the first request of each command for each fault.
+#[derive(Default)]
+pub struct Faults {
+    pub seed: u64,
+    found: BTreeMap<(Vec<u8>, String), String>,
+}
+
+impl Faults {
+    pub fn add(&mut self, words: &Words, what: &str) {
+        let shown = words.iter().map(|word| match word.len() {
+            0..=120 => word.escape_ascii().to_string(),
+            len => format!(
+                "{}...{}<{len} bytes>",
+                word[..40].escape_ascii(),
+                word[len - 20..].escape_ascii()
+            ),
+        });
+        let kind = what.chars().filter(|letter| !letter.is_ascii_digit()).take(120).collect();
+        let line =
+            format!("seed {}: {}: {what:.300}", self.seed, shown.collect::<Vec<_>>().join(" "));
+        self.found.entry((words[0].clone(), kind)).or_insert(line);
+    }
+
+    pub fn assert_none(&self) {
+        let lines: Vec<&str> = self.found.values().map(String::as_str).collect();
+        assert!(lines.is_empty(), "{} faults:\n{}", lines.len(), lines.join("\n"));
+    }
+}
+
+/// A replica for the requests of one command.
+pub struct Scene {
+    spec: &'static Spec,
+    pub form: Form,
+    /// Made for the next request, if there is none.
+    held: Option<Held>,
+    /// Requests so far.
+    asked: u64,
+    /// The last one that changed something.
+    last: Words,
+}
+
+struct Held {
+    replica: Replica,
+    scripts: Option<Scripts>,
+    /// The keys that hold what the form says.
+    filled: Words,
+}
+
+impl Scene {
+    pub fn new(spec: &'static Spec, form: Form) -> Scene {
+        Scene { spec, form, held: None, asked: 0, last: vec![spec.name.into()] }
+    }
+
+    /// Has a request answered, and judges that; says whether the answer was no error.
+    pub fn ask(&mut self, words: &Words, faults: &mut Faults) -> bool {
+        self.asked += 1;
+        let judged = self.guarded(words, faults, |scene| scene.judge(words));
+        let Some((has_sense, is_spent)) = judged else { return false };
+        if is_spent {
+            self.check(faults);
+        }
+        has_sense
+    }
+
+    /// What a request is answered.
+    pub fn reply(mut self, words: &Words) -> Vec<u8> {
+        let form = self.form;
+        let held = self.held();
+        held.fill_keys(words, form);
+        held.answer(words)
+    }
+
+    /// Checks every block of the pool, and is done with it.
+    pub fn check(&mut self, faults: &mut Faults) {
+        self.guarded(&self.last.clone(), faults, |scene| {
+            let Some(mut held) = scene.held.take() else { return };
+            held.replica.assert_sound();
+            // FLUSHALL leaves snapshots and branches.
+            if scene.spec.docs.group != Group::Cairn {
+                EMPTIED.with_borrow_mut(|emptied| emptied.push(held.emptied()));
+            }
+        });
+    }
+
+    /// Takes note of a panic, and goes on with another replica: so one run tells of all faults.
+    fn guarded<T>(
+        &mut self,
+        words: &Words,
+        faults: &mut Faults,
+        act: impl FnOnce(&mut Scene) -> T,
+    ) -> Option<T> {
+        let done = catch_unwind(AssertUnwindSafe(|| act(self))).map_err(|panic| {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
+            faults.add(words, &format!("{text:.250} ({:?})", self.form));
+            self.held = None;
+        });
+        done.ok()
+    }
+
+    fn held(&mut self) -> &mut Held {
+        self.held.get_or_insert_with(|| Held::new(self.spec, self.form))
+    }
+
+    /// Whether the answer was no error, and whether the replica is of no use for the next request.
+    fn judge(&mut self, words: &Words) -> (bool, bool) {
+        let (spec, form, asked) = (self.spec, self.form, self.asked);
+        let held = self.held();
+        held.replica.proto = if asked % 2 == 0 { Proto::Resp2 } else { Proto::Resp3 };
+        held.fill_keys(words, form);
+        let before = held.replica.engine.store().content_bytes();
+        // A panic passes the counter by, which would then count the next request as a part of this one.
+        let mut answered = Ok(Vec::new());
+        let allocated = allocation_counter::measure(|| {
+            answered = catch_unwind(AssertUnwindSafe(|| held.answer(words)));
+        });
+        let reply = answered.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let bytes = words.iter().chain([&reply]).map(|word| word.len() as u64).sum::<u64>();
+        let most = ALLOCATED_BYTES + ALLOCATED_TIMES * bytes;
+        assert!(allocated.bytes_max <= most, "{} bytes were allocated", allocated.bytes_max);
+        assert!(
+            reply.ends_with(b"\r\n") && !reply.starts_with(b"-CORRUPT"),
+            "{}",
+            reply.escape_ascii()
+        );
+        let is_bug = reply.starts_with(b"-") && String::from_utf8_lossy(&reply).contains(PANICKED);
+        assert!(!is_bug, "it has panicked");
+        let (is_refused, after) =
+            (reply.starts_with(b"-"), held.replica.engine.store().content_bytes());
+        if spec.answered_by == AnsweredBy::Read {
+            return (!is_refused, false);
+        }
+        if is_refused && spec.answered_by != AnsweredBy::Script {
+            assert!(before == after, "the content changed, and yet: {}", reply.escape_ascii());
+            return (false, after > CHECKED_BYTES);
+        }
+        let is_only_keys =
+            names_its_keys(spec) && !matches!(spec.id, CommandId::Move | CommandId::Copy);
+        if held.replica.effects.changed > 0 || !is_only_keys {
+            held.put_keys_aside(words, asked);
+        }
+        let is_spent = after > CHECKED_BYTES || !is_only_keys && held.settle(spec);
+        self.last.clone_from(words);
+        (!is_refused, is_spent)
+    }
+}
+
+/// Whether a command changes no keys but those that it names.
+fn names_its_keys(spec: &Spec) -> bool {
+    !spec.keys.is_empty() && spec.answered_by != AnsweredBy::Script
+}
+
+fn split(command: &str) -> Words {
+    command.split(' ').map(Vec::from).collect()
+}
+
+fn keys_of(words: &Words) -> Words {
+    let argv: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+    let argv = Argv::from(&argv[..]);
+    let Ok(spec) = resolve(argv) else { return Vec::new() };
+    keys_and_flags(spec, argv).map(|(at, _)| words[at].clone()).collect()
+}
+
+/// The commands that give `KEY` a value of that type and form.
+fn filling(ty: &[u8], form: Form) -> Vec<String> {
+    let is_large = form == Form::Large;
+    let each = |part: &dyn Fn(u64) -> String| {
+        (0..if is_large { 130 } else { 3 }).map(part).collect::<String>()
+    };
+    let mut commands = match (ty, form) {
+        (_, Form::Missing) => return Vec::new(),
+        (b"string", Form::Small) => vec!["SET KEY 10.5".to_owned()],
+        (b"string", Form::Large) => vec!["SETRANGE KEY 20000 v".to_owned()],
+        (b"string", _) => vec!["SET KEY 10".to_owned()],
+        (b"hash", _) => vec![format!("HSET KEY{} v x", each(&|n| format!(" member:{n} {n}")))],
+        (b"list", _) => vec![format!("RPUSH KEY v vv{}", each(&|n| format!(" {n:070}")))],
+        (b"set", Form::Special) => vec!["SADD KEY 1 2 3".to_owned()],
+        (b"set", _) => vec![format!("SADD KEY{}", each(&|n| format!(" member:{n}")))],
+        (b"zset", Form::Special) => {
+            vec!["GEOADD KEY 0 0 member:0 1 1 member:1 180 85 member:2".to_owned()]
+        }
+        (b"zset", _) => vec![format!("ZADD KEY{}", each(&|n| format!(" {n} member:{n}")))],
+        (b"sketch", _) => vec![format!("PFADD KEY{}", each(&|n| format!(" {n}")))],
+        (b"stream", _) => {
+            let value = "v".repeat(if is_large { 900 } else { 1 });
+            (0..5).map(|n| format!("XADD KEY {NOW_MS}-{n} field {value}")).collect()
+        }
+        (b"json", _) => {
+            let text = "v".repeat(if is_large { 17_000 } else { 1 });
+            let list = r#"[2,{"flag":true,"n":1}]"#;
+            let rest = format!(r#""vector":[0,1],"flag":false,"list":{list},"n":3"#);
+            vec![format!(r#"JSON.SET KEY $ {{"text":"{text}",{rest}}}"#)]
+        }
+        _ => return Vec::new(),
+    };
+    let more: &[&str] = match (ty, form) {
+        (b"sketch", Form::Large) => &["PFDEBUG TODENSE KEY"],
+        (b"hash", Form::Special) => &["HEXPIRE KEY 1000 FIELDS 1 member:1"],
+        (b"stream", Form::Large | Form::Special) => &[
+            "XGROUP CREATE KEY group:0 0",
+            "XGROUP CREATE KEY group:1 0",
+            "XREADGROUP GROUP group:0 consumer:0 COUNT 3 STREAMS KEY >",
+            "XADD KEY IDMP producer 1 * field v",
+        ],
+        _ => &[],
+    };
+    commands.extend(more.iter().map(|command| (*command).to_owned()));
+    commands.extend((form == Form::Special).then(|| "EXPIRE KEY 1000".to_owned()));
+    commands
+}
+
+const INDEXES: [&str; 2] = [
+    "FT.CREATE name:0 PREFIX 1 hash: SCHEMA member:0 TAG SORTABLE INDEXMISSING member:1 AS text TEXT SORTABLE \
+     member:2 AS n NUMERIC place GEO v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2",
+    "FT.CREATE name:1 ON JSON PREFIX 1 json: SCHEMA $.text AS text TEXT $.text AS tag TAG $..n AS n NUMERIC \
+     $.vector AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE",
+];
+
+impl Held {
+    fn new(spec: &Spec, form: Form) -> Held {
+        let mut replica = EMPTIED.with_borrow_mut(Vec::pop).unwrap_or_else(|| Replica::new(NOW_MS));
+        replica.propose(|out| encode_memory(out, LIMIT_BYTES), 0);
+        let mut held = Held { replica, scripts: None, filled: Vec::new() };
+        let is_about_all = spec.keys.is_empty() && spec.answered_by != AnsweredBy::Script;
+        if form == Form::Special || is_about_all && form != Form::Missing {
+            INDEXES.iter().for_each(|command| held.prepare(&split(command)));
+        }
+        if is_about_all && form != Form::Missing {
+            held.fill_keys(&split("DEL hash:0 json:0"), form);
+            for n in 1..4 {
+                let mut words = split(&format!(
+                    "HSET hash:{n} member:0 tag,{n} member:2 {n} place 1,{n} v {n} member:1"
+                ));
+                words.push(b"running river and a green tea by the river".to_vec());
+                held.prepare(&words);
+            }
+            held.prepare(&split("FT.ALIASADD name:2 name:0"));
+        }
+        if spec.docs.group == Group::Cairn && form != Form::Missing {
+            for command in [
+                "CAIRN.SNAPSHOT CREATE name:0",
+                "CAIRN.DB SNAPSHOT name:0",
+                "CAIRN.DB BRANCH",
+                "SET new 1",
+            ] {
+                held.prepare(&split(command));
+            }
+        }
+        if spec.answered_by == AnsweredBy::Script {
+            let library = "#!lua name=library\nredis.register_function{function_name='f', \
+                           callback=function(keys, args) return args end, flags={'no-writes'}}";
+            held.prepare(&vec![b"FUNCTION".into(), b"LOAD".into(), library.into()]);
+            held.prepare(&vec![b"SCRIPT".into(), b"LOAD".into(), b"return 1".into()]);
+        }
+        held
+    }
+
+    fn emptied(mut self) -> Replica {
+        self.prepare(&split("FLUSHALL"));
+        if self.scripts.is_some() {
+            self.prepare(&split("FUNCTION FLUSH"));
+        }
+        while self.replica.engine.store_mut().reclaim(8).expect("a sound pool") {}
+        self.replica.commit();
+        self.replica
+    }
+
+    fn prepare(&mut self, words: &Words) {
+        let reply = self.answer(words);
+        assert!(!reply.starts_with(b"-"), "{}: {}", words[0].escape_ascii(), reply.escape_ascii());
+    }
+
+    /// Gives the keys that a request names their values, by the type that each name begins with.
+    fn fill_keys(&mut self, words: &Words, form: Form) {
+        for key in keys_of(words) {
+            if self.filled.contains(&key) || key.len() > cairn_store::layout::pool::blob::KEY_MAX {
+                continue;
+            }
+            let ty = key.split(|byte| *byte == b':').next().unwrap_or_default();
+            for command in filling(ty, form) {
+                let named = |word: Vec<u8>| if word == b"KEY" { key.clone() } else { word };
+                let reply =
+                    self.replica.run(&split(&command).into_iter().map(named).collect::<Words>());
+                assert!(!reply.starts_with(b"-"), "{command:.20}: {}", reply.escape_ascii());
+            }
+            self.filled.push(key);
+        }
+    }
+
+    /// Reads what a request has left in its keys, and keeps that under other names for the check of the pool.
+    fn put_keys_aside(&mut self, words: &Words, asked: u64) {
+        for (n, key) in keys_of(words).into_iter().enumerate() {
+            self.filled.retain(|other| *other != key);
+            let dumped = self.replica.run(&[b"DUMP".into(), key.clone()]);
+            assert!(!dumped.starts_with(b"-"), "DUMP: {}", dumped.escape_ascii());
+            if matches!(&dumped[..], b"$-1\r\n" | b"_\r\n") {
+                continue;
+            }
+            let start = dumped.iter().position(|byte| *byte == b'\n').expect("a line") + 1;
+            let mut restore = split("RESTORE restored 0 PAYLOAD REPLACE");
+            restore[3] = dumped[start..dumped.len() - 2].to_vec();
+            let rename = vec![b"RENAME".into(), key, format!("aside:{asked}:{n}").into()];
+            for words in [restore, rename] {
+                let reply = self.replica.run(&words);
+                assert!(
+                    reply == b"+OK\r\n",
+                    "{}: {}",
+                    words[0].escape_ascii(),
+                    reply.escape_ascii()
+                );
+            }
+        }
+    }
+
+    /// Takes the keys into new indexes; says whether the next request needs a new start.
+    fn settle(&mut self, spec: &Spec) -> bool {
+        while let Some(slice) = self.replica.engine.next_to_index() {
+            let reply = self.replica.propose(|out| slice.encode(out), 0);
+            assert!(!reply.starts_with(b"-"), "indexing: {}", reply.escape_ascii());
+        }
+        // Snapshots and branches may pile up, and scripts change only their keys here.
+        spec.docs.group != Group::Cairn
+            && (spec.answered_by != AnsweredBy::Script || spec.keys.is_empty())
+    }
+
+    /// Answers a request as a node does.
+    fn answer(&mut self, words: &Words) -> Vec<u8> {
+        let argv: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        let argv = Argv::from(&argv[..]);
+        let Ok(spec) = resolve(argv) else { return self.replica.run(words) };
+        let mut op = Vec::new();
+        match (spec.answered_by, blocking::read(spec, 0, argv)) {
+            (_, Some(Err(_))) => return b"-ERR it cannot wait\r\n".to_vec(),
+            (_, Some(Ok(attempt))) => op = attempt.op,
+            (AnsweredBy::Script, _) => return self.rehearse(spec, argv),
+            (AnsweredBy::Read, _) if Inquiry::needs_node(spec, argv) => {
+                return self.inquire(spec, argv);
+            }
+            (AnsweredBy::Read, _) => return self.replica.run(words),
+            _ => encode_op(&mut op, spec.id, 0, argv),
+        }
+        if !self.has_room_for(&op) {
+            self.replica.commit();
+            if !self.has_room_for(&op) {
+                return b"-OOM the leader finds no room\r\n".to_vec();
+            }
+        }
+        self.replica.propose(|out| out.extend_from_slice(&op), 0)
+    }
+
+    /// Asks what a leader asks before it proposes an operation.
+    fn has_room_for(&self, op: &[u8]) -> bool {
+        let (engine, op) = (&self.replica.engine, OpRef::decode(op).expect("encoded"));
+        engine.effort(&op);
+        let demand = engine.demand(&op, &mut Ways::default());
+        engine.store().room_left().takes(&demand, spare_behind(op.command))
+    }
+
+    fn inquire(&mut self, spec: &Spec, argv: Argv<'_>) -> Vec<u8> {
+        let mut inquiry = Inquiry::new(spec, 0, argv, None);
+        loop {
+            let (words, mut part) = (inquiry.words(1), Vec::new());
+            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+            let (at, mut w) =
+                (At { now_ms: NOW_MS, seed: 0 }, Writer::new(&mut part, Proto::Resp2));
+            let asked = CommandId::InternalSearch.spec();
+            self.replica.engine.read(asked, Db(0), Argv::from(&words[..]), &at, &mut w).unwrap();
+            match inquiry.take(&[part], self.replica.proto, 0, 0.0) {
+                Progress::Again => {}
+                Progress::Reply(reply) => return reply,
+                Progress::Pages(_) => return b"+a cursor\r\n".to_vec(),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    fn rehearse(&mut self, spec: &'static Spec, argv: Argv<'_>) -> Vec<u8> {
+        let (replica, mut reply) = (&mut self.replica, Vec::new());
+        let scripts = self.scripts.get_or_insert_with(|| Scripts::new(4 << 20));
+        let mut rehearsal = Rehearsal::new(At { now_ms: NOW_MS, seed: 0 }, ENGINE_VERSION);
+        let asks = Asks {
+            spec,
+            db: Db(0),
+            argv,
+            proto: replica.proto,
+            databases: 16,
+            engine_version: ENGINE_VERSION,
+            user: None,
+            note_read: None,
+        };
+        replica.engine.begin_trial(false);
+        scripts.execute(&mut &mut replica.engine, &mut rehearsal, &asks, &mut reply).unwrap();
+        replica.engine.end_trial().unwrap();
+        replica.propose(|out| encode_exec(out, rehearsal.operations()), 0);
+        scripts.settle();
+        reply
+    }
+}

@@ -1,0 +1,191 @@
+//! The lengths and numbers at which something changes within the store or the engine.
+
+use std::sync::LazyLock;
+
+use cairn_store::layout::pool::{CHUNK_BYTES, blob, list, named};
+
+use crate::harness::Rng;
+
+/// Lengths that are the last of their kind.
+const LIMITS: [usize; 14] = [
+    0,
+    // The longest `embstr`, and the longest element of a listpack.
+    44,
+    64,
+    // Lengths of one byte; names of snapshots, fields and words.
+    253,
+    255,
+    list::INLINE_MAX,
+    blob::PACKED_MAX,
+    4080,
+    // The longest tag, and the longest key that an index takes.
+    4096,
+    14_000,
+    blob::KEY_INLINE_MAX,
+    // Also the longest document in one piece.
+    named::ELEMENT_MAX,
+    CHUNK_BYTES,
+    u16::MAX as usize,
+];
+
+/// More of them, for the thorough run.
+const RARE_LIMITS: [usize; 8] = [32, 127, 900, list::CAPACITY, 3000, 5119, 8192, 2 * CHUNK_BYTES];
+
+/// Lengths for numbers: none, the most of an id and of a long double, and more than a block holds.
+const DIGITS: [usize; 6] = [0, 127, 128, 5119, 5120, CHUNK_BYTES + 1];
+
+/// Numbers at the ends of types, and at limits of counts, offsets and times.
+pub const NUMBERS: [&str; 50] = [
+    "0",
+    "1",
+    "-1",
+    "2",
+    "-2",
+    "63",
+    "64",
+    "65",
+    "127",
+    "128",
+    "255",
+    "256",
+    "1000",
+    "1001",
+    "1024",
+    "4096",
+    "16368",
+    "32768",
+    "32769",
+    "65535",
+    "65536",
+    "-4097",
+    "1000001",
+    "536870911",
+    "536870912",
+    "2147483647",
+    "2147483648",
+    "-2147483648",
+    "-2147483649",
+    "4294967295",
+    "4294967296",
+    "281474976710655",
+    "281474976710656",
+    "9007199254740993",
+    "9223372036854775",
+    "576460752303423487",
+    "4611686018427387904",
+    "-4611686018427387904",
+    "9223372036854775807",
+    "9223372036854775808",
+    "-9223372036854775807",
+    "-9223372036854775808",
+    "18446744073709551615",
+    "18446744073709551616",
+    "0.5",
+    "5e-324",
+    "1.7976931348623157e308",
+    "inf",
+    "-inf",
+    "nan",
+];
+
+/// How often a part of a text is repeated: depths and counts.
+pub const REPEATS: [usize; 14] =
+    [0, 31, 33, 99, 101, 126, 127, 128, 201, 256, 900, 1001, 4096, 4097];
+
+/// Whether the long run is asked for.
+pub fn is_thorough() -> bool {
+    static IS_THOROUGH: LazyLock<bool> =
+        LazyLock::new(|| std::env::var_os("CAIRN_EDGES").is_some());
+    *IS_THOROUGH
+}
+
+/// A header or a key's name may count against a limit, so the thorough run has the lengths below each, too.
+pub fn lengths() -> Vec<usize> {
+    if !is_thorough() {
+        return LIMITS.iter().flat_map(|limit| [*limit, limit + 1]).collect();
+    }
+    let near =
+        LIMITS.iter().chain(&RARE_LIMITS).flat_map(|limit| limit.saturating_sub(48)..limit + 3);
+    near.chain([256 << 10, 1 << 20, blob::KEY_MAX, blob::KEY_MAX + 1]).collect()
+}
+
+/// What stands at a place of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Sort {
+    /// A key's name.
+    Name,
+    Text,
+    Number,
+    /// An end of a range of scores, places or members.
+    Bound,
+    /// The id of a stream's entry.
+    Id,
+    /// A value of a document.
+    Json,
+    /// A part that may stand any number of times.
+    Repeated,
+}
+
+/// Whether an argument of that name is the id of an entry, in a command on streams.
+pub fn is_id(name: &str) -> bool {
+    matches!(name, "start" | "end" | "threshold")
+        || name.ends_with("id") && !matches!(name, "pid" | "iid")
+}
+
+impl Sort {
+    /// The sort of which this is the usual value.
+    pub fn of(usual: &[u8]) -> Sort {
+        let is_number = str::from_utf8(usual).is_ok_and(|text| text.parse::<f64>().is_ok());
+        if is_number { Sort::Number } else { Sort::Text }
+    }
+
+    /// The ways to write a number here, `#` standing for it.
+    fn shapes(self) -> &'static [&'static str] {
+        match self {
+            Sort::Number | Sort::Json => &["#"],
+            Sort::Bound => &["#", "(#"],
+            Sort::Id => &["#", "#-#"],
+            Sort::Name | Sort::Text | Sort::Repeated => &[],
+        }
+    }
+
+    /// A value of `len` bytes that begins as the usual one, so that indexes and parsers take it for that.
+    fn of_length(self, usual: &[u8], len: usize) -> Vec<u8> {
+        let (start, filler): (&[u8], _) = match self {
+            Sort::Json => return [&b"\""[..], &vec![b'v'; len], b"\""].concat(),
+            Sort::Bound => (b"[", b'v'),
+            Sort::Number | Sort::Id => (usual, b'1'),
+            _ => (usual, b'v'),
+        };
+        let start = &start[..start.len().min(len)];
+        [start, &vec![filler; len - start.len()]].concat()
+    }
+
+    /// All values for such a place.
+    pub fn values(self, usual: &[u8]) -> Vec<Vec<u8>> {
+        let is_number = matches!(self, Sort::Number | Sort::Id) && !is_thorough();
+        let lengths = if is_number { DIGITS.to_vec() } else { lengths() };
+        let mut values: Vec<_> =
+            lengths.into_iter().map(|len| self.of_length(usual, len)).collect();
+        for shape in self.shapes() {
+            values.extend(NUMBERS.map(|number| shape.replace('#', number).into_bytes()));
+        }
+        if self == Sort::Text {
+            // Texts that are numbers are kept as such.
+            values.extend([i64::MIN, i64::MAX].map(|number| number.to_string().into_bytes()));
+        }
+        values
+    }
+
+    /// One of them.
+    pub fn any(self, usual: &[u8], rng: &mut Rng) -> Vec<u8> {
+        match self.shapes() {
+            [] => self.of_length(
+                usual,
+                (LIMITS[rng.below(LIMITS.len() as u64) as usize] + 1)
+                    .saturating_sub(rng.below(40) as usize),
+            ),
+            shapes => rng.pick(shapes).replace('#', rng.pick(&NUMBERS)).into_bytes(),
+        }
+    }
+}
