@@ -194,7 +194,7 @@ fn unpack(call: &Call<'_>) -> mlua::Result<MultiValue> {
         return Err(call.bad(3, "offset must be 1 or greater"));
     }
     // A negative one is beyond all data, as it is to C without its sign.
-    let mut position = usize::try_from(position - 1).unwrap_or(usize::MAX / 2);
+    let mut position = usize::try_from(position.saturating_sub(1)).unwrap_or(usize::MAX / 2);
     let too_short = || call.bad(2, "data string too short");
     let mut format = Format::new(call, &format);
     let mut values = MultiValue::new();

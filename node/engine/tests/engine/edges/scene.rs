@@ -25,6 +25,9 @@ const CHECKED_BYTES: u64 = 4 << 20;
 const ALLOCATED_BYTES: u64 = 8 << 20;
 const ALLOCATED_TIMES: u64 = 200;
 
+/// What a command and a script answer when they have panicked.
+const BUGS: [&str; 2] = [PANICKED, "The script met an error of the server"];
+
 pub type Words = Vec<Vec<u8>>;
 
 thread_local! {
@@ -178,7 +181,8 @@ impl Scene {
             "{}",
             reply.escape_ascii()
         );
-        let is_bug = reply.starts_with(b"-") && String::from_utf8_lossy(&reply).contains(PANICKED);
+        let is_bug = reply.starts_with(b"-")
+            && BUGS.iter().any(|bug| String::from_utf8_lossy(&reply).contains(bug));
         assert!(!is_bug, "it has panicked");
         let (is_refused, after) =
             (reply.starts_with(b"-"), held.replica.engine.store().content_bytes());
