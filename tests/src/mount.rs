@@ -47,6 +47,30 @@ impl Mounted {
         Ok(Mounted { at: at.to_owned(), _scratch: None })
     }
 
+    /// An overlayfs whose layers lie in `scratch`.
+    ///
+    /// # Errors
+    /// What `mount` said.
+    pub fn overlay(scratch: Scratch) -> Result<Mounted, String> {
+        let mut layers = Vec::new();
+        for layer in ["lowerdir", "upperdir", "workdir"] {
+            let dir = scratch.path().join(layer);
+            std::fs::create_dir(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+            layers.push(format!("{layer}={}", dir.display()));
+        }
+        let at = scratch.path().join("mounted");
+        mount(&["-t", "overlay", "-o", &layers.join(","), "cairn"], &at)?;
+        Ok(Mounted { at, _scratch: Some(scratch) })
+    }
+
+    /// Has every write to it wait in the kernel, until the result is dropped.
+    ///
+    /// # Errors
+    /// What `fsfreeze` said.
+    pub fn freeze(&self) -> Result<Frozen<'_>, String> {
+        run("fsfreeze", &["--freeze"], &self.at).map(|()| Frozen(self))
+    }
+
     /// Where it is mounted.
     pub fn at(&self) -> &Path {
         &self.at
@@ -59,6 +83,18 @@ impl Drop for Mounted {
         let unmount = || run("umount", &[], &self.at).is_ok();
         if !process::eventually(Duration::from_secs(10), unmount) {
             eprintln!("{} stays mounted", self.at.display());
+        }
+    }
+}
+
+/// A file system that takes no writes for now.
+#[derive(Debug)]
+pub struct Frozen<'m>(&'m Mounted);
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        if let Err(why) = run("fsfreeze", &["--unfreeze"], &self.0.at) {
+            eprintln!("{} stays frozen: {why}", self.0.at.display());
         }
     }
 }

@@ -10,14 +10,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_protocol::artifact::{Artifact, ArtifactId};
 use cairn_store::media::{allocate, has_writers};
-use rustix::fs::{AtFlags, CWD, linkat};
+use rustix::fs::{AtFlags, CWD, fstatfs, linkat};
 
-use super::shelf::{Entry, SEALED_MODE, Shelf, crc32_of, put_in_place};
+use super::checks::{Checks, Sums};
+use super::shelf::{Asked, SEALED_MODE, Shelf, put_in_place};
 use super::tiers::create;
 use crate::ops::entropy;
 
 /// The one place within the node's directory from which files are adopted. That directory is often a mount of its own.
 const INCOMING: &str = "incoming";
+
+/// File systems that hand a mapping on to another one beneath them: overlayfs and FUSE. Their leases do not know of it.
+const STACKED: [u32; 2] = [0x794c_7630, 0x6573_5546];
+
+const HAS_WRITERS: &str =
+    "ERR the file is still open or mapped for writing: close it, and try again";
 
 /// An unfinished file, with its room. Both go when this is dropped.
 #[derive(Debug)]
@@ -159,9 +166,11 @@ impl Draft {
         let mode = file.metadata().map_err(broken)?.permissions();
         // From here on nobody opens it for writing anew.
         file.set_permissions(Permissions::from_mode(SEALED_MODE)).map_err(broken)?;
-        let sealed = self.check_quiet(&file).and_then(|()| {
-            let (id, crc32) = (ArtifactId(entropy::random_16()), crc32_of(&file).map_err(broken)?);
-            self.shelve(&file, id).map(|()| Artifact { id, len_bytes: self.len_bytes, crc32 })
+        let sealed = self.shut_out_writers(&file).and_then(|()| {
+            let sums = File::open(&self.path).and_then(|own| Sums::of(&own)).map_err(broken)?;
+            self.check_len(sums.len_bytes())?;
+            let (id, crc32) = (ArtifactId(entropy::random_16()), sums.crc32());
+            self.finish(id, sums).map(|()| Artifact { id, len_bytes: self.len_bytes, crc32 })
         });
         if sealed.is_err() {
             // A draft that stays read-only refuses further writes, and says so.
@@ -170,40 +179,42 @@ impl Draft {
         sealed
     }
 
-    fn check_quiet(&self, file: &File) -> Result<(), String> {
+    /// Makes sure that nobody can write to the draft any more. Where the kernel cannot tell, a copy takes its place.
+    fn shut_out_writers(&self, file: &File) -> Result<(), String> {
         let broken = |error: io::Error| failed(&self.path, &error);
-        if self.is_shared.load(Ordering::Relaxed) && has_writers(file).map_err(broken)? {
-            return Err(
-                "ERR the file is still open or mapped for writing: close it, and try again"
-                    .to_owned(),
-            );
-        }
-        match file.metadata().map_err(broken)?.len() {
-            len if len == self.len_bytes => Ok(()),
-            len => Err(format!(
-                "ERR the file had {} bytes, and has {len} now: its length must stay",
-                self.len_bytes
-            )),
-        }
+        let is_certain = !self.is_shared.load(Ordering::Relaxed)
+            || match has_writers(file) {
+                Ok(true) => return Err(HAS_WRITERS.to_owned()),
+                Ok(false) => fstatfs(file).is_ok_and(|it| !STACKED.contains(&(it.f_type as u32))),
+                Err(_) => false,
+            };
+        self.check_len(file.metadata().map_err(broken)?.len())?;
+        if is_certain { Ok(()) } else { self.shelf.replace_with_copy(&self.path).map_err(broken) }
     }
 
-    /// Puts a fetched file on the shelf.
-    pub(super) fn finish(&self, id: ArtifactId) -> Result<(), String> {
-        self.shelve(&File::open(&self.path).map_err(|error| failed(&self.path, &error))?, id)
+    fn check_len(&self, len_bytes: u64) -> Result<(), String> {
+        if len_bytes == self.len_bytes {
+            return Ok(());
+        }
+        Err(format!(
+            "ERR the file had {} bytes, and has {len_bytes} now: its length must stay",
+            self.len_bytes
+        ))
     }
 
-    fn shelve(&self, file: &File, id: ArtifactId) -> Result<(), String> {
+    /// Puts the file on the shelf. `sums` are those of all its bytes.
+    pub(super) fn finish(&self, id: ArtifactId, sums: Sums) -> Result<(), String> {
         let broken = |error: io::Error| failed(&self.path, &error);
-        // The long part of the sync holds up nobody else.
+        let file = File::open(&self.path).map_err(broken)?;
         file.sync_data().map_err(broken)?;
-        let placed = put_in_place(file, &self.path, id);
-        let mut index = self.shelf.index.lock();
-        if let Err(error) = placed {
-            index.abandon(self.path.with_file_name(id.to_string()));
+        // A former file of this artifact has left the index, and may still be losing its name.
+        drop(self.shelf.naming.lock());
+        if let Err(error) = put_in_place(&file, &self.path, id) {
+            let named = self.path.with_file_name(id.to_string());
+            self.shelf.abandon(&self.shelf.naming.lock(), &named);
             return Err(broken(error));
         }
-        let tier = index.drafts.remove(&self.path).map_or(0, |(tier, _)| tier);
-        index.files.insert(id, Entry::new(self.len_bytes, tier));
+        self.shelf.enter(&self.path, id, Checks::proven(&file, sums));
         Ok(())
     }
 }
@@ -212,14 +223,14 @@ impl Drop for Draft {
     fn drop(&mut self) {
         let mut index = self.shelf.index.lock();
         if index.drafts.remove(&self.path).is_some() {
-            index.abandon(std::mem::take(&mut self.path));
+            index.abandoned.push(std::mem::take(&mut self.path));
         }
     }
 }
 
 impl Source {
     /// Removes the file's former name, since a key has the file now.
-    pub fn give_up(self) {
+    pub fn give_up(self, shelf: &Shelf, sealed: ArtifactId) {
         let is_same =
             |now: Metadata| (now.dev(), now.ino()) == (self.before.dev(), self.before.ino());
         if fs::symlink_metadata(&self.path).is_ok_and(is_same)
@@ -229,6 +240,12 @@ impl Source {
                 "{} is an artifact now, and cannot be removed: {error}",
                 self.path.display()
             );
+        }
+        // The file's first reader need not read it through again for that.
+        if let Ok(Some((file, checks))) = shelf.open_file(sealed, Asked::ByScrub)
+            && file.metadata().is_ok_and(|now| now.modified().ok() == self.before.modified().ok())
+        {
+            checks.note_renamed(&file);
         }
     }
 

@@ -13,7 +13,8 @@ use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, Stream, StreamExt};
 
-use super::shelf::read_at;
+use super::checks::Sums;
+use super::shelf::Asked;
 use super::{Artifacts, Draft, aside, reason};
 use crate::ops::clock;
 use crate::routing::Way;
@@ -77,12 +78,12 @@ impl Artifacts {
                 }
             };
             match self.fill_from(node, &artifact, &into).await {
-                Ok(()) => return aside(move || into.finish(artifact.id)).await,
+                Ok(sums) => return aside(move || into.finish(artifact.id, sums)).await,
                 Err(why) => refusals.push(why),
             }
             draft = Some(into);
         }
-        Err(unavailable(&artifact, &refusals))
+        Err(self.unavailable(&artifact, &refusals))
     }
 
     async fn fill_from(
@@ -90,19 +91,20 @@ impl Artifacts {
         node: NodeId,
         artifact: &Artifact,
         draft: &Arc<Draft>,
-    ) -> Result<(), String> {
+    ) -> Result<Sums, String> {
         let mut pieces = std::pin::pin!(self.pieces_from(node, artifact, 0..artifact.len_bytes));
-        let (mut sum, mut offset) = (crc32fast::Hasher::new(), 0);
+        let mut sums = Sums::default();
         while let Some(piece) = pieces.next().await {
             let (piece, draft) = (piece?, Arc::clone(draft));
-            (sum, offset) = aside(move || {
-                sum.update(&piece);
-                draft.write(offset, &piece).map(|()| (sum, offset + piece.len() as u64))
+            sums = aside(move || {
+                draft.write(sums.len_bytes(), &piece)?;
+                sums.add(&piece);
+                Ok(sums)
             })
             .await?;
         }
-        match sum.finalize() == artifact.crc32 {
-            true => Ok(()),
+        match sums.crc32() == artifact.crc32 {
+            true => Ok(sums),
             false => Err(format!("the file at node {node} is damaged")),
         }
     }
@@ -125,26 +127,29 @@ impl Artifacts {
         offset: u64,
     ) -> Result<Bytes, String> {
         let due_bytes = (artifact.len_bytes - offset).min(PIECE_BYTES);
-        match self.ask(node, Question::Read(artifact.id, offset)).await? {
+        match self.ask(node, Question::ReadChecked(*artifact, offset)).await? {
             Answer::Piece(piece) if piece.len() as u64 == due_bytes => Ok(piece),
             Answer::Failed(why) => Err(format!("node {node}: {why}")),
             _ => Err(format!("the file at node {node} has another length")),
         }
     }
 
-    /// A read-only descriptor for a client. A node that lacks the file fetches it first.
+    /// A read-only descriptor for a client. A node that lacks the file, or finds it damaged, fetches it first.
     ///
     /// # Errors
     /// The reply for the client.
     pub async fn open(self: &Arc<Self>, artifact: Artifact) -> Result<File, String> {
         let open = || {
-            self.shelf.whole_reader(&artifact, true).map_err(|error| unreadable(&artifact, &error))
+            let shelf = Arc::clone(&self.shelf);
+            aside(move || {
+                shelf.checked_reader(&artifact).map_err(|error| unreadable(&artifact, &error))
+            })
         };
-        if let Some(file) = open()? {
+        if let Some(file) = open().await? {
             return Ok(file);
         }
         self.fetch(artifact, None).await?;
-        open()?.ok_or_else(|| "TRYAGAIN the artifact was removed meanwhile".to_owned())
+        open().await?.ok_or_else(|| "TRYAGAIN the artifact was removed meanwhile".to_owned())
     }
 
     /// So many bytes from `offset` on, or fewer at the end: from this node's file, or else from another node's.
@@ -161,10 +166,9 @@ impl Artifacts {
         let range =
             offset.min(artifact.len_bytes)..offset.saturating_add(count).min(artifact.len_bytes);
         let (shelf, len_bytes) = (Arc::clone(&self.shelf), range.end - range.start);
+        let (wanted, asked) = (range.clone(), if is_use { Asked::ByClient } else { Asked::ByNode });
         let here = aside(move || {
-            let read = shelf
-                .whole_reader(&artifact, is_use)
-                .and_then(|file| file.map(|file| read_at(&file, offset, len_bytes)).transpose());
+            let read = shelf.checked_bytes(&artifact, wanted, asked);
             read.map_err(|error| unreadable(&artifact, &error))
         });
         if let Some(bytes) = here.await? {
@@ -186,7 +190,18 @@ impl Artifacts {
             bytes.truncate(len_bytes as usize);
             return Ok(bytes);
         }
-        Err(unavailable(&artifact, &refusals))
+        Err(self.unavailable(&artifact, &refusals))
+    }
+
+    fn unavailable(&self, artifact: &Artifact, refusals: &[String]) -> String {
+        let others: String = refusals.iter().map(|why| format!("; {}", reason(why))).collect();
+        let own =
+            if self.shelf.is_damaged(artifact.id) { "has found it damaged" } else { "lacks it" };
+        format!(
+            "ERR no node that answers has the file of artifact {}: this node {own}{others}. Start the nodes that are \
+             down, or put the artifact again",
+            artifact.id
+        )
     }
 
     /// Has all replicas of a shard fetch a file of this node, and returns once a majority has it on its medium.
@@ -249,13 +264,4 @@ impl Artifacts {
 
 fn unreadable(artifact: &Artifact, error: &std::io::Error) -> String {
     format!("ERR the file of artifact {} cannot be read: {error}", artifact.id)
-}
-
-fn unavailable(artifact: &Artifact, refusals: &[String]) -> String {
-    let others: String = refusals.iter().map(|why| format!("; {}", reason(why))).collect();
-    format!(
-        "ERR no node that answers has the file of artifact {}: this node lacks it{others}. Start the nodes that are \
-         down, or put the artifact again",
-        artifact.id
-    )
 }

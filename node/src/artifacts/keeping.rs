@@ -9,7 +9,7 @@ use cairn_engine::read_shard_map;
 use cairn_protocol::artifact::ArtifactId;
 use cairn_protocol::cluster::artifacts::Needs;
 use cairn_protocol::ids::{NodeId, ShardId};
-use futures_util::future::join;
+use futures_util::future::join3;
 use tokio::runtime::Handle;
 
 use super::{Artifacts, aside, reason};
@@ -31,7 +31,7 @@ impl Artifacts {
     pub async fn keep(self: &Arc<Self>) {
         // A node serves once.
         let _ = self.runtime.set(Handle::current());
-        join(self.fetch_missing(), self.tidy()).await;
+        join3(self.fetch_missing(), self.tidy(), self.scrub()).await;
     }
 
     async fn fetch_missing(self: &Arc<Self>) {
@@ -96,6 +96,10 @@ impl Artifacts {
         let Some(since) = clock::now().checked_sub(KEPT) else { return Ok(()) };
         let needed: HashSet<_> =
             self.needs(false).await?.artifacts.iter().map(|need| need.artifact.id).collect();
+        // A replica that has yet to catch up may not know the key.
+        if self.shards.here().iter().all(|router| !self.is_behind(router.replica())) {
+            self.shelf.forget_damage(|id| !needed.contains(&id));
+        }
         let shelf = Arc::clone(&self.shelf);
         let mut idle = aside(move || Ok(shelf.idle(since, |id| !needed.contains(&id)))).await?;
         // A key may move to a shard that has answered already. The second round finds it there.

@@ -12,6 +12,7 @@
 //! | file | job |
 //! |---|---|
 //! | [`shelf`] | the files of this node |
+//! | `checks` | the checks before anybody gets a file's bytes |
 //! | `cold` | the directories of the cold tiers |
 //! | `tiers` | room for a file, and its moves between the tiers |
 //! | `draft` | a file until it is sealed |
@@ -19,15 +20,18 @@
 //! | `peers` | questions to other nodes, and answers to theirs |
 //! | `fetch` | bytes from other nodes, and to a majority |
 //! | `keeping` | the periodic work: fetching, removing and promoting files |
+//! | `scrub` | the search for damage that no reader has met |
 //! | `backup` | artifacts in a backup |
 
 mod backup;
+mod checks;
 mod cold;
 mod draft;
 mod fetch;
 mod keeping;
 mod needs;
 mod peers;
+mod scrub;
 pub mod shelf;
 mod tiers;
 
@@ -45,6 +49,7 @@ use crate::routing::Shards;
 use crate::shard::replica::Replica;
 use crate::transport::SharedTransport;
 pub use backup::ArtifactsBackup;
+pub use checks::crc32_of;
 pub use draft::{Draft, Source};
 use fetch::Fetch;
 use needs::Searches;
@@ -54,6 +59,8 @@ use shelf::Shelf;
 pub struct Artifacts {
     /// The files.
     pub shelf: Arc<Shelf>,
+    /// Bytes a second at which the files are scrubbed; 0 for never.
+    scrub_rate: u64,
     shards: Shards,
     /// The way to the other nodes; None on a lone one.
     peers: Option<SharedTransport>,
@@ -79,6 +86,7 @@ impl Artifacts {
     /// Nothing is fetched or removed before [`Artifacts::keep`] runs.
     pub fn new(
         shelf: Shelf,
+        scrub_rate: u64,
         shards: Shards,
         peers: Option<SharedTransport>,
         stats: Arc<Stats>,
@@ -87,6 +95,7 @@ impl Artifacts {
         let (shelf, searches) = (Arc::new(shelf), Mutex::new(Searches::new(stats)));
         Arc::new(Artifacts {
             shelf,
+            scrub_rate,
             shards,
             peers,
             searches,

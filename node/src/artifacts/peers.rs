@@ -1,6 +1,7 @@
 //! Questions about artifacts to the other nodes, and this node's answers to theirs.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use futures_util::future::{join, join_all};
 
 use super::needs::PROVEN_WITHIN;
-use super::shelf::read_at;
+use super::shelf::{Asked, Shelf};
 use super::{Artifacts, aside, reason};
 use crate::transport::{Call, CallError, Class};
 
@@ -79,7 +80,15 @@ impl Artifacts {
                         Err(_) => Ok(Answer::UnderWay),
                     }
                 }
-                Question::Read(id, offset) => self.piece(id, offset).await,
+                Question::Read(id, offset) => {
+                    self.piece(id, move |shelf| shelf.bytes_by_id(id, offset, PIECE_BYTES)).await
+                }
+                Question::ReadChecked(it, offset) => {
+                    let end = offset.saturating_add(PIECE_BYTES).min(it.len_bytes);
+                    let range = offset.min(end)..end;
+                    self.piece(it.id, move |shelf| shelf.checked_bytes(&it, range, Asked::ByNode))
+                        .await
+                }
                 Question::Needs { is_proven } => self.needs(is_proven).await.map(Answer::Needs),
             }
         });
@@ -89,17 +98,17 @@ impl Artifacts {
         Some(Reply::Forward(Forwarded::Done { count, flags: ARTIFACTS, payload }))
     }
 
-    async fn piece(&self, id: ArtifactId, offset: u64) -> Result<Answer, String> {
+    async fn piece(
+        &self,
+        id: ArtifactId,
+        read: impl FnOnce(&Shelf) -> io::Result<Option<Vec<u8>>> + Send + 'static,
+    ) -> Result<Answer, String> {
         let shelf = Arc::clone(&self.shelf);
-        aside(move || {
-            let file = shelf
-                .reader(id, false)
-                .map_err(|error| error.to_string())?
-                .ok_or("it lacks the file")?;
-            let piece = read_at(&file, offset, PIECE_BYTES).map_err(|error| error.to_string())?;
-            Ok(Answer::Piece(piece.into()))
-        })
-        .await
+        match aside(move || read(&shelf).map_err(|error| error.to_string())).await? {
+            Some(piece) => Ok(Answer::Piece(piece.into())),
+            None if self.shelf.is_damaged(id) => Err("its file is damaged".to_owned()),
+            None => Err("it lacks the file".to_owned()),
+        }
     }
 
     /// Refuses while a node that is to leave has artifacts that most of the staying replicas have yet to fetch.

@@ -3,17 +3,19 @@
 //! A file gets its name only when it is whole and on the medium. Each reader gets a descriptor of its own with a
 //! shared lock. The kernel keeps that lock until the reader's last mapping is gone, however the reader ends.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Instant;
 
-use cairn_protocol::artifact::{Artifact, ArtifactId};
+use cairn_protocol::artifact::ArtifactId;
 use cairn_store::media::try_lock;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
+use super::checks::Checks;
 use super::cold;
 use crate::ops::clock;
 
@@ -21,11 +23,13 @@ use crate::ops::clock;
 pub const DIR: &str = "artifacts";
 /// The ending of a file that is not whole yet.
 const UNFINISHED: &str = "draft";
+/// The ending of a file that was found damaged.
+const DAMAGED: &str = "damaged";
 /// Readers under another user open their descriptor anew through /proc. The directory keeps all others out.
 pub const SEALED_MODE: u32 = 0o444;
 
 /// A file on the shelf.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) len_bytes: u64,
     pub(super) tier: usize,
@@ -33,6 +37,18 @@ pub(super) struct Entry {
     pub(super) wanted: Instant,
     /// The last two times that a client here began to read it, the latest first.
     pub(super) used: [Option<Instant>; 2],
+    checks: Arc<Checks>,
+}
+
+/// On whose behalf a file is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Asked {
+    /// A client begins to read it. That counts for its tier.
+    ByClient,
+    /// It is needed for anything else, and stays for now.
+    ByNode,
+    /// It may move or go meanwhile.
+    ByScrub,
 }
 
 #[derive(Debug, Default)]
@@ -41,22 +57,11 @@ pub(super) struct Index {
     /// The tier and length of each unfinished file.
     pub(super) drafts: HashMap<PathBuf, (usize, u64)>,
     /// Files to be removed. That takes a while for a large one, so no connection does it.
-    abandoned: Vec<PathBuf>,
+    pub(super) abandoned: Vec<PathBuf>,
+    /// The artifacts of which a damaged file was set aside, and no good one has come since.
+    damaged: HashSet<ArtifactId>,
     /// The bytes of drafts that their medium has yet to allocate.
     pub(super) promised_bytes: u64,
-}
-
-impl Index {
-    /// Has a file removed soon. It loses its name at once, since the same artifact may be fetched again.
-    pub(super) fn abandon(&mut self, path: PathBuf) {
-        let nameless = unfinished_in(path.parent().unwrap_or(&path));
-        match fs::rename(&path, &nameless) {
-            Ok(()) => self.abandoned.push(nameless),
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            // A full disk may have no room for a name.
-            Err(_) => remove_file(&path),
-        }
-    }
 }
 
 /// The files and bytes of a tier.
@@ -77,6 +82,8 @@ pub struct Usage {
     pub cold: TierUsage,
     /// Files that are being written or fetched.
     pub draft_bytes: u64,
+    /// Artifacts whose files were found damaged, and have not been replaced.
+    pub damaged: u64,
     /// The limit of the hot tier; 0 if its medium is the only one.
     pub hot_limit_bytes: u64,
 }
@@ -90,13 +97,19 @@ pub struct Bounds {
     pub pools_bytes: u64,
 }
 
+/// The hold of [`Shelf::naming`].
+pub(super) type Naming<'s> = MutexGuard<'s, ()>;
+
 /// All files of a node's artifacts.
 #[derive(Debug)]
 pub struct Shelf {
     /// The directory of each tier, the hot one first.
     pub(super) tiers: Vec<PathBuf>,
     pub(super) bounds: Bounds,
+    /// Threads that serve clients take it, so it is never held during a call to the file system.
     pub(super) index: Mutex<Index>,
+    /// Held while a file is opened by its place in the index, or loses that place. It is taken before the index.
+    pub(super) naming: Mutex<()>,
     /// Held by the thread that moves files between tiers, which takes long. It is taken before the other locks.
     pub(super) arranging: Mutex<()>,
     /// Held from a look at the room until a draft has it. It is taken before the index.
@@ -121,18 +134,20 @@ impl Shelf {
                 let is_best = |id: &ArtifactId| {
                     index.files.get(id).is_none_or(|other| other.len_bytes < len_bytes)
                 };
-                match id
-                    .filter(is_best)
-                    .map(|id| (id, index.files.insert(id, Entry::new(len_bytes, tier))))
+                let entry = Entry::new(len_bytes, tier, Checks::default());
+                let surplus = match id.filter(is_best).map(|id| (id, index.files.insert(id, entry)))
                 {
-                    Some((_, None)) => {}
-                    Some((id, Some(cut))) => index.abandon(tiers[cut.tier].join(id.to_string())),
-                    None => index.abandon(path),
-                }
+                    Some((_, None)) => continue,
+                    Some((id, Some(cut))) => tiers[cut.tier].join(id.to_string()),
+                    None => path,
+                };
+                index.abandoned.extend(take_name(&surplus));
             }
+            index.damaged.extend(list_damaged(path));
         }
-        let (index, arranging, reserving) = (Mutex::new(index), Mutex::default(), Mutex::default());
-        Ok(Shelf { tiers, bounds, index, arranging, reserving, _cold_locks: cold_locks })
+        index.damaged.retain(|id| !index.files.contains_key(id));
+        let (index, (naming, arranging, reserving)) = (Mutex::new(index), Default::default());
+        Ok(Shelf { tiers, bounds, index, naming, arranging, reserving, _cold_locks: cold_locks })
     }
 
     pub(super) fn path(&self, tier: usize, id: ArtifactId) -> PathBuf {
@@ -149,57 +164,95 @@ impl Shelf {
         self.index.lock().files.get_mut(&id).map(|entry| entry.wanted = clock::now()).is_some()
     }
 
-    /// A read-only descriptor, which keeps the file where it is; None if the file is not here. A use is a client's
-    /// beginning to read it.
-    pub fn reader(&self, id: ArtifactId, is_use: bool) -> io::Result<Option<File>> {
-        let mut index = self.index.lock();
-        let Some(entry) = index.files.get_mut(&id) else { return Ok(None) };
-        entry.wanted = clock::now();
-        if is_use {
-            entry.used = [Some(entry.wanted), entry.used[0]];
-        }
-        let file = match File::open(self.path(entry.tier, id)) {
+    /// A descriptor that keeps the file where it is; None if the file is not here. Nobody is to get bytes from it.
+    pub fn keeper(&self, id: ArtifactId) -> io::Result<Option<File>> {
+        Ok(self.open_file(id, Asked::ByNode)?.map(|(file, _)| file))
+    }
+
+    /// A read-only descriptor, and what is known of the bytes behind it; None if the file is not here.
+    pub(super) fn open_file(
+        &self,
+        id: ArtifactId,
+        asked: Asked,
+    ) -> io::Result<Option<(File, Arc<Checks>)>> {
+        let _naming = self.naming.lock();
+        let (tier, checks) = {
+            let mut index = self.index.lock();
+            let Some(entry) = index.files.get_mut(&id) else { return Ok(None) };
+            if asked != Asked::ByScrub {
+                entry.wanted = clock::now();
+            }
+            if asked == Asked::ByClient {
+                entry.used = [Some(entry.wanted), entry.used[0]];
+            }
+            (entry.tier, Arc::clone(&entry.checks))
+        };
+        let file = match File::open(self.path(tier, id)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 // An operator has removed it, so that it is fetched anew.
-                index.files.remove(&id);
+                self.index.lock().files.remove(&id);
                 return Ok(None);
             }
             opened => opened?,
         };
-        // It fails only if another reader has made its lock exclusive, and that keeps the file as well.
-        let _ = file.try_lock_shared();
-        Ok(Some(file))
-    }
-
-    /// The same for a file that must have the length of `artifact`. Another length is damage, and the file goes.
-    pub fn whole_reader(&self, artifact: &Artifact, is_use: bool) -> io::Result<Option<File>> {
-        let Some(file) = self.reader(artifact.id, is_use)? else { return Ok(None) };
-        if file.metadata()?.len() == artifact.len_bytes {
-            return Ok(Some(file));
+        if asked != Asked::ByScrub {
+            // It fails only if another reader has made its lock exclusive, and that keeps the file as well.
+            let _ = file.try_lock_shared();
         }
-        self.set_aside(artifact.id);
-        Ok(None)
+        Ok(Some((file, checks)))
     }
 
-    /// Takes a damaged file off the shelf. It stays under another name, since no other node may have the bytes.
-    pub(super) fn set_aside(&self, id: ArtifactId) {
+    pub(super) fn checks_of(&self, id: ArtifactId) -> Option<Arc<Checks>> {
+        self.index.lock().files.get(&id).map(|entry| Arc::clone(&entry.checks))
+    }
+
+    /// Enters the file that the draft at `path` has become. A damaged one of the same artifact is of no more use.
+    pub(super) fn enter(&self, path: &Path, id: ArtifactId, checks: Checks) {
         let mut index = self.index.lock();
-        let Some(entry) = index.files.remove(&id) else { return };
-        let path = self.path(entry.tier, id);
-        let aside = path.with_extension("damaged");
-        match fs::rename(&path, &aside) {
-            Ok(()) => tracing::error!(
-                "an artifact is damaged, and is now {}: remove it when you have looked at it",
-                aside.display()
-            ),
-            Err(error) => {
-                tracing::error!("{} is damaged, and cannot be set aside: {error}", path.display())
-            }
+        let (tier, len_bytes) = index.drafts.remove(path).unwrap_or_default();
+        index.files.insert(id, Entry::new(len_bytes, tier, checks));
+        if index.damaged.remove(&id) {
+            drop(index);
+            tracing::info!("the damaged file of artifact {id} has been replaced");
+            self.damaged_paths(id).for_each(|path| remove_file(&path));
         }
     }
 
-    /// To be asked under the index's lock, since the look takes the file's own lock for a moment.
-    pub(super) fn has_readers(&self, tier: usize, id: ArtifactId) -> bool {
+    /// Takes a damaged file off the shelf, unless another has taken its place. It stays under another name, since no
+    /// other node may have the bytes.
+    pub(super) fn set_aside(&self, id: ArtifactId, checks: &Arc<Checks>, why: &io::Error) {
+        let _naming = self.naming.lock();
+        let mut index = self.index.lock();
+        let same = index.files.get(&id).filter(|entry| Arc::ptr_eq(&entry.checks, checks));
+        let Some(path) = same.map(|entry| self.path(entry.tier, id)) else { return };
+        index.files.remove(&id);
+        index.damaged.insert(id);
+        drop(index);
+        let aside = path.with_extension(DAMAGED);
+        let path = if fs::rename(&path, &aside).is_ok() { aside } else { path };
+        tracing::error!(
+            "{} is damaged, and is served no more: {why}. A member of a cluster fetches the artifact anew; on a lone \
+             node put it again, and remove this file",
+            path.display()
+        );
+    }
+
+    /// Whether this node's file was found damaged, and no good one has come since.
+    pub(super) fn is_damaged(&self, id: ArtifactId) -> bool {
+        self.index.lock().damaged.contains(&id)
+    }
+
+    /// Forgets the damage of artifacts that nobody needs any more. Their files are left to the operator.
+    pub(super) fn forget_damage(&self, is_unneeded: impl Fn(ArtifactId) -> bool) {
+        self.index.lock().damaged.retain(|id| !is_unneeded(*id));
+    }
+
+    fn damaged_paths(&self, id: ArtifactId) -> impl Iterator<Item = PathBuf> {
+        (0..self.tiers.len()).map(move |tier| self.path(tier, id).with_extension(DAMAGED))
+    }
+
+    /// The look takes the file's own lock for a moment, so no reader may come meanwhile.
+    pub(super) fn has_readers(&self, _naming: &Naming<'_>, tier: usize, id: ArtifactId) -> bool {
         File::open(self.path(tier, id)).is_ok_and(|file| try_lock(&file).is_err())
     }
 
@@ -209,27 +262,38 @@ impl Shelf {
         since: Instant,
         is_unneeded: impl Fn(ArtifactId) -> bool,
     ) -> Vec<ArtifactId> {
-        let mut index = self.index.lock();
-        let unneeded = index.files.iter_mut().filter(|(id, _)| is_unneeded(**id));
-        let idle = unneeded.filter_map(|(id, entry)| {
-            if self.has_readers(entry.tier, *id) {
-                entry.wanted = clock::now();
+        let mut unneeded: Vec<_> =
+            self.index.lock().files.keys().copied().filter(|id| is_unneeded(*id)).collect();
+        unneeded.retain(|id| {
+            let naming = self.naming.lock();
+            if self.tier_of(*id).is_some_and(|tier| self.has_readers(&naming, tier, *id)) {
+                self.hold(*id);
             }
-            (entry.wanted < since).then_some(*id)
+            self.index.lock().files.get(id).is_some_and(|entry| entry.wanted < since)
         });
-        idle.collect()
+        unneeded
     }
 
     /// Removes these files, but for those that anybody has asked for `since` then.
     pub(super) fn remove(&self, ids: &[ArtifactId], since: Option<Instant>) {
         for id in ids {
+            let naming = self.naming.lock();
             let mut index = self.index.lock();
-            let is_idle = |entry: &Entry| since.is_none_or(|since| entry.wanted < since);
-            let Some(entry) = index.files.get(id).copied().filter(is_idle) else { continue };
+            let is_idle = |entry: &&Entry| since.is_none_or(|since| entry.wanted < since);
+            let Some(tier) = index.files.get(id).filter(is_idle).map(|it| it.tier) else {
+                continue;
+            };
             index.files.remove(id);
-            index.abandon(self.path(entry.tier, *id));
+            drop(index);
+            self.abandon(&naming, &self.path(tier, *id));
         }
         self.remove_abandoned();
+    }
+
+    /// Has a file with an artifact's name removed soon.
+    pub(super) fn abandon(&self, _naming: &Naming<'_>, path: &Path) {
+        let nameless = take_name(path);
+        self.index.lock().abandoned.extend(nameless);
     }
 
     pub(super) fn remove_abandoned(&self) {
@@ -240,7 +304,7 @@ impl Shelf {
     /// Whether there is no file at all.
     pub(super) fn is_empty(&self) -> bool {
         let index = self.index.lock();
-        index.files.is_empty() && index.abandoned.is_empty()
+        index.files.is_empty() && index.abandoned.is_empty() && index.damaged.is_empty()
     }
 
     /// A child that another test forks would keep the locks of a shelf that is dropped.
@@ -255,6 +319,7 @@ impl Shelf {
         let draft_bytes = index.drafts.values().map(|(_, bytes)| bytes).sum();
         let mut usage = Usage {
             draft_bytes,
+            damaged: index.damaged.len() as u64,
             hot_limit_bytes: self.bounds.hot_limit_bytes.unwrap_or(0),
             ..Usage::default()
         };
@@ -267,13 +332,27 @@ impl Shelf {
 }
 
 impl Entry {
-    pub(super) fn new(len_bytes: u64, tier: usize) -> Entry {
-        Entry { len_bytes, tier, wanted: clock::now(), used: [None; 2] }
+    fn new(len_bytes: u64, tier: usize, checks: Checks) -> Entry {
+        Entry { len_bytes, tier, wanted: clock::now(), used: [None; 2], checks: Arc::new(checks) }
     }
 }
 
+/// Takes its name from a file that is to go, since the same artifact may be fetched again; returns where it lies now.
+fn take_name(path: &Path) -> Option<PathBuf> {
+    let nameless = unfinished_in(path.parent().unwrap_or(path));
+    match fs::rename(path, &nameless) {
+        Ok(()) => return Some(nameless),
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        // A full disk may have no room for a name.
+        Err(_) => remove_file(path),
+    }
+    None
+}
+
 fn remove_file(path: &Path) {
-    if let Err(error) = fs::remove_file(path) {
+    if let Err(error) = fs::remove_file(path)
+        && error.kind() != ErrorKind::NotFound
+    {
         tracing::warn!("{} is not needed any more, and cannot be removed: {error}", path.display());
     }
 }
@@ -302,6 +381,13 @@ pub(super) fn list(tier: &Path) -> io::Result<Vec<(PathBuf, Option<ArtifactId>, 
         }
     }
     Ok(found)
+}
+
+/// The artifacts of which a tier has a damaged file.
+fn list_damaged(tier: &Path) -> impl Iterator<Item = ArtifactId> + use<> {
+    let paths = fs::read_dir(tier).into_iter().flatten().flatten().map(|entry| entry.path());
+    let damaged = paths.filter(|path| path.extension().is_some_and(|ending| ending == DAMAGED));
+    damaged.filter_map(|path| ArtifactId::parse(path.file_stem()?.to_str()?))
 }
 
 /// Makes a tier's directory, if it is not there, so that it survives a power loss.
@@ -333,24 +419,4 @@ pub fn put_in_place(file: &File, from: &Path, id: ArtifactId) -> io::Result<()> 
 /// The note of its cold tiers cannot be read.
 pub fn tiers_of(dir: &Path) -> Result<Vec<PathBuf>, String> {
     Ok([dir.join(DIR)].into_iter().chain(cold::noted(dir)?).collect())
-}
-
-/// The checksum of all of a file.
-///
-/// # Errors
-/// The system's.
-pub fn crc32_of(mut file: &File) -> io::Result<u32> {
-    let (mut sum, mut buffer) = (crc32fast::Hasher::new(), vec![0; 256 << 10]);
-    loop {
-        match cairn_store::media::uninterrupted(|| file.read(&mut buffer))? {
-            0 => return Ok(sum.finalize()),
-            read => sum.update(&buffer[..read]),
-        }
-    }
-}
-
-/// The bytes of a file from `offset` on, `len_bytes` at most.
-pub(super) fn read_at(file: &File, offset: u64, len_bytes: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; file.metadata()?.len().saturating_sub(offset).min(len_bytes) as usize];
-    file.read_exact_at(&mut bytes, offset).map(|()| bytes)
 }

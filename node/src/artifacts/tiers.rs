@@ -8,6 +8,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Instant;
 
 use cairn_protocol::artifact::ArtifactId;
@@ -59,7 +60,7 @@ impl Shelf {
         index.promised_bytes -= len_bytes;
         if made.is_err() {
             index.drafts.remove(&path);
-            index.abandon(path.clone());
+            index.abandoned.push(path.clone());
         }
         made.map(|()| path)
     }
@@ -74,6 +75,30 @@ impl Shelf {
         index.promised_bytes = index.promised_bytes.checked_add(new.0)?;
         index.drafts.insert(path.clone(), (tier, new.0));
         Some(path)
+    }
+
+    /// Puts a copy in the place of the draft at `path`. Nobody else has ever had the copy open.
+    pub(super) fn replace_with_copy(&self, path: &Path) -> io::Result<()> {
+        let (tier, len_bytes) = self.index.lock().drafts.get(path).copied().unwrap_or_default();
+        {
+            let _reserving = self.reserving.lock();
+            if self.spare_bytes(tier) < len_bytes {
+                return Err(io::Error::new(
+                    io::ErrorKind::StorageFull,
+                    "it must be copied to be sealed here",
+                ));
+            }
+            self.index.lock().promised_bytes += len_bytes;
+        }
+        let unfinished = unfinished_in(&self.tiers[tier]);
+        let copied = create(&unfinished).and_then(|mut copy| {
+            io::copy(&mut io::Read::take(File::open(path)?, len_bytes), &mut copy)?;
+            std::fs::rename(&unfinished, path)
+        });
+        let mut index = self.index.lock();
+        index.promised_bytes -= len_bytes;
+        index.abandoned.extend(copied.is_err().then_some(unfinished));
+        copied
     }
 
     /// The bytes that artifacts may still take of a tier's medium.
@@ -156,18 +181,23 @@ impl Shelf {
         bytes: u64,
         give_way: GiveWay,
     ) -> Option<Vec<(ArtifactId, u64)>> {
-        let index = self.index.lock();
         let may_go = |entry: &Entry| match give_way {
             GiveWay::Any => true,
             GiveWay::ReadBefore(then) => entry.used[0].is_none_or(|used| used < then),
         };
-        let mut files: Vec<_> =
-            index.files.iter().filter(|(_, entry)| entry.tier == tier && may_go(entry)).collect();
-        files.sort_by_key(|(_, entry)| entry.used[0].unwrap_or(entry.wanted));
+        let mut files: Vec<_> = {
+            let index = self.index.lock();
+            let files = index.files.iter().filter(|(_, entry)| entry.tier == tier && may_go(entry));
+            files.map(|(id, it)| (it.used[0].unwrap_or(it.wanted), *id, it.len_bytes)).collect()
+        };
+        files.sort_unstable();
         let (mut leaving, mut freed_bytes) = (Vec::new(), 0);
-        for (id, entry) in files.into_iter().filter(|(id, _)| !self.has_readers(tier, **id)) {
-            leaving.push((*id, entry.len_bytes));
-            freed_bytes += entry.len_bytes;
+        for (_, id, len_bytes) in files {
+            if self.has_readers(&self.naming.lock(), tier, id) {
+                continue;
+            }
+            leaving.push((id, len_bytes));
+            freed_bytes += len_bytes;
             if freed_bytes >= bytes {
                 return Some(leaving);
             }
@@ -177,7 +207,7 @@ impl Shelf {
 
     /// Copies a file into another tier, and then removes the former one; false if it stays.
     fn move_to(&self, id: ArtifactId, tier: usize) -> bool {
-        let Some(from) = self.tier_of(id) else { return false };
+        let Some((from, checks)) = self.tier_of(id).zip(self.checks_of(id)) else { return false };
         let (unfinished, old, new) =
             (unfinished_in(&self.tiers[tier]), self.path(from, id), self.path(tier, id));
         let copied = create(&unfinished).and_then(|mut copy| {
@@ -191,14 +221,20 @@ impl Shelf {
                 self.tiers[tier].display()
             );
         }
-        let mut index = self.index.lock();
+        let naming = self.naming.lock();
         // A reader may have come meanwhile. On the way up it goes on with the former file.
-        let moves = copied.is_ok() && (tier < from || !self.has_readers(from, id));
-        let entry = index.files.get_mut(&id).filter(|_| moves);
+        let moves = copied.is_ok() && (tier < from || !self.has_readers(&naming, from, id));
+        let is_same = self.checks_of(id).is_some_and(|now| Arc::ptr_eq(&now, &checks));
+        let mut index = self.index.lock();
+        let entry = index.files.get_mut(&id).filter(|_| moves && is_same);
         let is_moved = entry.map(|entry| (entry.tier, entry.used[1]) = (tier, None)).is_some();
-        index.abandon(unfinished);
-        index.abandon(if is_moved { old } else { new });
+        index.abandoned.push(unfinished);
         drop(index);
+        // A file that was fetched anew meanwhile may have the very name of the copy.
+        if is_moved || self.tier_of(id) != Some(tier) {
+            self.abandon(&naming, if is_moved { &old } else { &new });
+        }
+        drop(naming);
         self.remove_abandoned();
         is_moved
     }
@@ -214,11 +250,11 @@ impl Shelf {
             };
             // It is tried again after its next use.
             let Some(first_use) = entry.used[1].take() else { return };
-            (*id, *entry, first_use)
+            (*id, entry.clone(), first_use)
         };
         let _ = make_tier(&self.tiers[0]);
         // The lock keeps it from giving way itself.
-        let _reader = self.reader(id, false);
+        let _reader = self.keeper(id);
         let has_room = |tier: &usize| {
             self.make_room(*tier, (entry.len_bytes, false), GiveWay::ReadBefore(first_use))
         };
@@ -235,11 +271,9 @@ pub(super) fn create(path: &Path) -> io::Result<File> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::artifacts::Draft;
-    use crate::artifacts::shelf::Bounds;
+    use crate::artifacts::shelf::{Asked, Bounds};
 
     /// A shelf whose hot tier has room for two files of 100 bytes.
     fn shelf(dir: &Path, has_cold: bool) -> Arc<Shelf> {
@@ -257,7 +291,7 @@ mod tests {
     }
 
     fn read(shelf: &Shelf, id: ArtifactId) -> File {
-        shelf.reader(id, true).expect("it opens").expect("it is here")
+        shelf.open_file(id, Asked::ByClient).expect("it opens").expect("it is here").0
     }
 
     /// Another test may fork, and its child would keep the lock for a moment.
@@ -299,10 +333,7 @@ mod tests {
         shelf.promote();
         assert_eq!(tiers(&shelf), [1, 0, 0]);
         for (id, byte) in [(first, 1), (second, 2)] {
-            assert_eq!(
-                crate::artifacts::shelf::read_at(&read(&shelf, id), 0, 200).expect("bytes"),
-                [byte; 100]
-            );
+            assert_eq!(shelf.bytes_by_id(id, 0, 200).expect("bytes"), Some(vec![byte; 100]));
         }
     }
 

@@ -264,6 +264,7 @@ impl Base {
         let shelf = Shelf::open(&settings.dir, &settings.artifacts_cold, bounds)?;
         Ok(Artifacts::new(
             shelf,
+            settings.scrub_mib << 20,
             self.shards.clone(),
             peers.map(|peers| Arc::clone(peers.transport())),
             stats,

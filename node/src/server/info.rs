@@ -525,6 +525,7 @@ fn artifacts(s: &Snapshot, lines: &mut Lines) {
     lines.field("artifacts_cold", s.artifacts.cold.files);
     lines.bytes("artifacts_cold_bytes", s.artifacts.cold.bytes);
     lines.field("artifacts_draft_bytes", s.artifacts.draft_bytes);
+    lines.field("artifacts_damaged", s.artifacts.damaged);
     lines.field("artifacts_missing", s.artifacts_missing);
 }
 

@@ -12,7 +12,8 @@ use cairn_store::log::{Log, LogError, Recovered};
 
 use super::place::{Place, incoming};
 use super::{Verdict, epoch_text, progress_bar, say};
-use crate::artifacts::shelf::{crc32_of, tiers_of};
+use crate::artifacts::crc32_of;
+use crate::artifacts::shelf::tiers_of;
 use crate::cluster::identity;
 use crate::ops::config::CheckArgs;
 use crate::ops::lock_file::LockFile;

@@ -19,6 +19,8 @@ pub enum Question {
     Fetch(Artifact),
     /// Send the piece from this offset on: [`Answer::Piece`] or [`Answer::Failed`].
     Read(ArtifactId, u64),
+    /// The same, and check the piece against this description first. An older build takes it for [`Question::Read`].
+    ReadChecked(Artifact, u64),
     /// Name the artifacts that you need: [`Answer::Needs`].
     Needs {
         /// Each replica first catches up with all that its shard has acknowledged.
@@ -68,6 +70,9 @@ impl Question {
         match self {
             Question::Fetch(artifact) => [&[1][..], &artifact.encode()].concat(),
             Question::Read(id, offset) => [&[2][..], &id.0, &offset.to_le_bytes()].concat(),
+            Question::ReadChecked(artifact, offset) => {
+                [&Question::Read(artifact.id, *offset).encode()[..], &artifact.encode()].concat()
+            }
             Question::Needs { is_proven } => vec![3, u8::from(*is_proven)],
         }
         .into()
@@ -79,8 +84,13 @@ impl Question {
         match bytes.split_first()? {
             (1, rest) => Artifact::decode(rest).map(Question::Fetch),
             (2, rest) => {
-                let (id, offset) = rest.split_first_chunk()?;
-                Some(Question::Read(ArtifactId(*id), u64::from_le_bytes(*offset.first_chunk()?)))
+                let (id, rest) = rest.split_first_chunk()?;
+                let (offset, description) = rest.split_first_chunk()?;
+                let offset = u64::from_le_bytes(*offset);
+                match description {
+                    [] => Some(Question::Read(ArtifactId(*id), offset)),
+                    _ => Artifact::decode(description).map(|it| Question::ReadChecked(it, offset)),
+                }
             }
             (3, [is_proven]) => Some(Question::Needs { is_proven: *is_proven != 0 }),
             _ => None,
@@ -150,6 +160,15 @@ mod tests {
             assert_eq!(Question::decode(&bytes), Some(question));
             assert!((0..bytes.len()).all(|len| Question::decode(&bytes[..len]).is_none()));
         }
+    }
+
+    #[test]
+    fn a_checked_read_begins_as_the_read_that_older_builds_know() {
+        let (checked, plain) = (Question::ReadChecked(ARTIFACT, 7), Question::Read(ARTIFACT.id, 7));
+        let bytes = checked.encode();
+        assert!(bytes.starts_with(&plain.encode()));
+        assert_eq!(Question::decode(&bytes), Some(checked));
+        assert_eq!(Question::decode(&bytes[..bytes.len() - 1]), None);
     }
 
     #[test]

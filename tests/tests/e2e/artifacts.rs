@@ -29,7 +29,7 @@ fn comes_to_have(node: &Node, count: usize) {
     assert!(eventually(PATIENCE, has), "not {count}: {:?}\n{}", files(node.dir()), node.log());
 }
 
-fn mapped(local: &mut Local, key: &str) -> (File, Vec<u8>) {
+pub fn mapped(local: &mut Local, key: &str) -> (File, Vec<u8>) {
     let ((reply, file), mut bytes) = (local.call(&["CAIRN.MAP", key]), Vec::new());
     let mut file = file.unwrap_or_else(|| panic!("no descriptor came with {reply}"));
     file.read_to_end(&mut bytes).expect("readable");
@@ -329,7 +329,8 @@ fn kills_at_any_moment_leave_no_key_without_bytes_and_no_file_without_a_key() {
 #[test]
 fn a_majority_has_the_bytes_at_the_reply_and_damage_is_not_passed_on() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = Cluster::start(scratch.path());
+    let plan = Cluster::plan(scratch.path());
+    let mut cluster = Cluster::of((0..3).map(|at| plan.options(at).damaged()).collect()).started();
     insist(cluster.node(0).address(), &["SET", "a", "1"]);
     cluster.kill9(2);
     insist(cluster.node(0).address(), &["SET", "a", "1"]);
@@ -349,7 +350,6 @@ fn a_majority_has_the_bytes_at_the_reply_and_damage_is_not_passed_on() {
     assert!(eventually(PATIENCE, || is_well(cluster.node(2).address(), &["--ready"])));
     assert_eq!(cluster.node(2).info("artifacts_hot"), "1", "it is ready without the file");
     assert!(mapped(&mut Local::of(cluster.node(2)), "k").1 == content(7));
-    fs::remove_file(&damaged).expect("removed");
     assert!(mapped(&mut Local::of(cluster.node(0)), "k").1 == content(7));
 }
 

@@ -72,9 +72,12 @@ impl Connection {
         let (key, len_bytes) = (checked_key(&argv[1])?, number(&argv[2])?);
         self.session.draft = None;
         let shelf = Arc::clone(&self.thread.shared.artifacts.shelf);
-        let draft = Arc::new(aside(move || Draft::create(&shelf, len_bytes)).await?);
         let passes = self.client.unixsocket.is_some() && !self.session.is_silent();
-        let file = passes.then(|| draft.writer()).transpose()?;
+        let made = aside(move || {
+            let draft = Draft::create(&shelf, len_bytes)?;
+            Ok((passes.then(|| draft.writer()).transpose()?, Arc::new(draft)))
+        });
+        let (file, draft) = made.await?;
         self.session.draft =
             Some(Box::new(OwnDraft { db: self.session.db, key: key.to_vec(), draft }));
         self.writer(&mut scratch.out).ok();
@@ -129,7 +132,7 @@ impl Connection {
         };
         aside(move || {
             match is_set {
-                true => source.give_up(),
+                true => source.give_up(&shelf, artifact.id),
                 false => source.give_back(&shelf, artifact.id),
             }
             Ok(())
@@ -155,7 +158,8 @@ impl Connection {
     ) -> Result<bool, Refusal> {
         let (artifacts, db) = (Arc::clone(&self.thread.shared.artifacts), Db(self.session.db));
         // The file would go while this waits for a leader.
-        let _reader = artifacts.shelf.reader(artifact.id, false);
+        let shelf = Arc::clone(&artifacts.shelf);
+        let _keeper = aside(move || Ok(shelf.keeper(artifact.id))).await?;
         let spec = CommandId::InternalArtifact.spec();
         let push = |step: ArtifactStep| {
             move |batch: &mut Batch| {

@@ -94,6 +94,13 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
              members must reach each other.",
         );
     }
+    if s.artifacts.damaged > 0 {
+        say(
+            Level::Warning,
+            format!("The files of {} artifacts are damaged here.", s.artifacts.damaged),
+            "A member of a cluster fetches them anew. If the number stays, put them again or delete their keys.",
+        );
+    }
     if s.artifacts_missing > 0 {
         say(
             Level::Note,

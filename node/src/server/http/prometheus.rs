@@ -262,6 +262,9 @@ static FAMILIES: &[Family] = &[
         tiers.map(|(name, bytes)| labelled([("tier", name.to_owned())], bytes)).into()
     })
     .by("tier"),
+    gauge("cairn_artifacts_damaged", "Artifacts whose file here was found damaged, and has not been replaced.", |s| {
+        one(s.artifacts.damaged)
+    }),
     gauge("cairn_artifacts_missing", "Artifacts that keys here name and that this node has yet to fetch.", |s| {
         one(s.artifacts_missing)
     }),

@@ -1,0 +1,368 @@
+//! The checks between a file and everybody who gets its bytes.
+//!
+//! A key has one checksum, of the whole file. A pass through the file that ends with that checksum proves the running
+//! checksums on its way, too. They stay in memory, and a read of some bytes then checks only the blocks around them.
+//! A mapping cannot be checked as it is read. So the file is checked before it is handed out.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::{Arc, OnceLock};
+
+use cairn_protocol::artifact::{Artifact, ArtifactId};
+use crc32fast::Hasher;
+use parking_lot::Mutex;
+
+use super::shelf::{Asked, Shelf};
+
+/// The bytes from one running checksum to the next. The checksums of a terabyte take 64 MiB.
+const BLOCK_BYTES: u64 = 64 << 10;
+/// The bytes that a pass reads at once.
+const BUFFER_BYTES: u64 = 256 << 10;
+/// A file up to this length is read through each time that it is handed out: about a millisecond.
+const ALWAYS_CHECKED_BYTES: u64 = 4 << 20;
+
+/// The running checksums of a file's first bytes.
+#[derive(Debug, Default)]
+pub(super) struct Sums {
+    len_bytes: u64,
+    /// At the end of each block that was begun.
+    ends: Vec<u32>,
+}
+
+impl Sums {
+    /// Those of all of a file.
+    pub(super) fn of(file: &File) -> io::Result<Sums> {
+        let mut sums = Sums::default();
+        sums.read_upto(file, file.metadata()?.len()).map(|()| sums)
+    }
+
+    /// The checksum of all bytes so far.
+    pub(super) fn crc32(&self) -> u32 {
+        self.ends.last().copied().unwrap_or(0)
+    }
+
+    pub(super) fn len_bytes(&self) -> u64 {
+        self.len_bytes
+    }
+
+    /// Takes in the next bytes.
+    pub(super) fn add(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            let begun_bytes = self.len_bytes % BLOCK_BYTES;
+            let (part, rest) =
+                bytes.split_at(bytes.len().min((BLOCK_BYTES - begun_bytes) as usize));
+            let sum = crc32_after(self.crc32(), part);
+            if begun_bytes > 0 {
+                self.ends.pop();
+            }
+            self.ends.push(sum);
+            (self.len_bytes, bytes) = (self.len_bytes + part.len() as u64, rest);
+        }
+    }
+
+    fn read_upto(&mut self, file: &File, end: u64) -> io::Result<()> {
+        let mut buffer = vec![0; (end - self.len_bytes).min(BUFFER_BYTES) as usize];
+        while self.len_bytes < end {
+            let next = &mut buffer[..(end - self.len_bytes).min(BUFFER_BYTES) as usize];
+            file.read_exact_at(next, self.len_bytes)?;
+            self.add(next);
+        }
+        Ok(())
+    }
+
+    /// The bytes of a range within the file, if the blocks around it are as they were.
+    fn read(&self, file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (first, behind) = (range.start / BLOCK_BYTES, range.end.div_ceil(BLOCK_BYTES));
+        let (from, to) = (first * BLOCK_BYTES, self.len_bytes.min(behind * BLOCK_BYTES));
+        let mut bytes = vec![0; (to - from) as usize];
+        file.read_exact_at(&mut bytes, from)?;
+        let before = first.checked_sub(1).map_or(0, |block| self.ends[block as usize]);
+        if crc32_after(before, &bytes) != self.ends[behind as usize - 1] {
+            return Err(other_bytes());
+        }
+        bytes.truncate((range.end - from) as usize);
+        bytes.drain(..(range.start - from) as usize);
+        Ok(bytes)
+    }
+}
+
+fn crc32_after(before: u32, bytes: &[u8]) -> u32 {
+    let mut sum = Hasher::new_with_initial(before);
+    sum.update(bytes);
+    sum.finalize()
+}
+
+/// The checksum of all of a file.
+///
+/// # Errors
+/// The system's.
+pub fn crc32_of(file: &File) -> io::Result<u32> {
+    Sums::of(file).map(|sums| sums.crc32())
+}
+
+fn other_bytes() -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, "it has other bytes than were sealed")
+}
+
+/// Whether an error is the file's own, so that another copy may do better.
+fn is_damage(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+        || error.raw_os_error() == Some(libc::EIO)
+}
+
+/// A file's inode, and the time of its last change. No process can set that time back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Stamp(u64, i64, i64);
+
+impl Stamp {
+    fn of(file: &File) -> io::Result<Stamp> {
+        file.metadata().map(|it| Stamp(it.ino(), it.ctime(), it.ctime_nsec()))
+    }
+}
+
+/// The knowledge of one file on the shelf. A file that is fetched anew has its own.
+#[derive(Debug, Default)]
+pub(super) struct Checks {
+    sums: OnceLock<Sums>,
+    /// The file as it was before its last whole pass. Readers that need a pass wait here for the same one.
+    whole: Mutex<Option<Stamp>>,
+}
+
+impl Checks {
+    /// Those of a file that has just been sealed or fetched.
+    pub(super) fn proven(file: &File, sums: Sums) -> Checks {
+        Checks { sums: sums.into(), whole: Stamp::of(file).ok().into() }
+    }
+
+    /// Takes note that the node itself has changed the file's names, and not its bytes.
+    pub(super) fn note_renamed(&self, file: &File) {
+        self.whole.lock().iter_mut().for_each(|it| *it = Stamp::of(file).unwrap_or(*it));
+    }
+
+    /// Reads the file through, unless that was done and the file system has seen no change since.
+    fn check_whole(&self, file: &File, artifact: &Artifact) -> io::Result<&Sums> {
+        let (mut whole, stamp) = (self.whole.lock(), Stamp::of(file)?);
+        let is_known = *whole == Some(stamp) && artifact.len_bytes > ALWAYS_CHECKED_BYTES;
+        if let Some(sums) = self.sums.get().filter(|_| is_known) {
+            return Ok(sums);
+        }
+        let sums = self.take_in(Sums::of(file)?, artifact)?;
+        *whole = Some(stamp);
+        Ok(sums)
+    }
+
+    /// Keeps the sums of a whole pass, if it has ended as it should.
+    fn take_in(&self, sums: Sums, artifact: &Artifact) -> io::Result<&Sums> {
+        match (sums.len_bytes, sums.crc32()) == (artifact.len_bytes, artifact.crc32) {
+            true => Ok(self.sums.get_or_init(|| sums)),
+            false => Err(other_bytes()),
+        }
+    }
+}
+
+/// A pass through one file, step by step.
+#[derive(Debug)]
+pub(super) struct Scrub {
+    artifact: Artifact,
+    checks: Arc<Checks>,
+    stamp: Option<Stamp>,
+    sums: Sums,
+}
+
+impl Scrub {
+    /// Whether this is the file's first pass since the node's start.
+    pub(super) fn is_first(&self) -> bool {
+        self.checks.sums.get().is_none()
+    }
+
+    /// Reads the next bytes; false when the file is through.
+    fn step(&mut self, file: &File, len_bytes: u64) -> io::Result<bool> {
+        let stamp = *self.stamp.get_or_insert(Stamp::of(file)?);
+        self.sums.read_upto(file, self.artifact.len_bytes.min(self.sums.len_bytes + len_bytes))?;
+        if self.sums.len_bytes < self.artifact.len_bytes {
+            return Ok(true);
+        }
+        self.checks.take_in(std::mem::take(&mut self.sums), &self.artifact)?;
+        *self.checks.whole.lock() = Some(stamp);
+        Ok(false)
+    }
+}
+
+/// All of these wait for the medium. They answer None if the file is not here, or was damaged and is not here any more.
+impl Shelf {
+    /// A descriptor of the whole file, for a client.
+    pub(super) fn checked_reader(&self, artifact: &Artifact) -> io::Result<Option<File>> {
+        self.with_file(artifact.id, Asked::ByClient, |file, checks| {
+            check_len(&file, artifact)?;
+            checks.check_whole(&file, artifact).map(|_| file)
+        })
+    }
+
+    /// The bytes of a range within an artifact.
+    pub(super) fn checked_bytes(
+        &self,
+        artifact: &Artifact,
+        range: Range<u64>,
+        asked: Asked,
+    ) -> io::Result<Option<Vec<u8>>> {
+        self.with_file(artifact.id, asked, |file, checks| {
+            check_len(&file, artifact)?;
+            let sums = checks.sums.get().map_or_else(|| checks.check_whole(&file, artifact), Ok)?;
+            sums.read(&file, range)
+        })
+    }
+
+    /// So many bytes at most from `offset` on, for a peer that does not say which checksum the file has. They are
+    /// checked if the file has had a whole pass.
+    pub(super) fn bytes_by_id(
+        &self,
+        id: ArtifactId,
+        offset: u64,
+        len_bytes: u64,
+    ) -> io::Result<Option<Vec<u8>>> {
+        self.with_file(id, Asked::ByNode, |file, checks| {
+            let sums = checks.sums.get();
+            let end = sums.map_or(file.metadata()?.len(), Sums::len_bytes);
+            let range = offset.min(end)..offset.saturating_add(len_bytes).min(end);
+            if let Some(sums) = sums {
+                return sums.read(&file, range);
+            }
+            let mut bytes = vec![0; (range.end - range.start) as usize];
+            file.read_exact_at(&mut bytes, range.start).map(|()| bytes)
+        })
+    }
+
+    /// Begins a pass through a file; None if the file is not here. It waits for nothing.
+    pub(super) fn begin_scrub(&self, artifact: Artifact) -> Option<Scrub> {
+        let checks = self.checks_of(artifact.id)?;
+        Some(Scrub { artifact, checks, stamp: None, sums: Sums::default() })
+    }
+
+    /// Reads so many more bytes; false when the pass is over. No descriptor keeps the file's room between two steps.
+    pub(super) fn go_on_scrubbing(&self, scrub: &mut Scrub, len_bytes: u64) -> io::Result<bool> {
+        let goes_on = self.with_file(scrub.artifact.id, Asked::ByScrub, |file, checks| {
+            check_len(&file, &scrub.artifact)?;
+            Ok(Arc::ptr_eq(checks, &scrub.checks) && scrub.step(&file, len_bytes)?)
+        });
+        Ok(goes_on? == Some(true))
+    }
+
+    fn with_file<T>(
+        &self,
+        id: ArtifactId,
+        asked: Asked,
+        read: impl FnOnce(File, &Arc<Checks>) -> io::Result<T>,
+    ) -> io::Result<Option<T>> {
+        let Some((file, checks)) = self.open_file(id, asked)? else { return Ok(None) };
+        match read(file, &checks) {
+            Err(error) if is_damage(&error) => {
+                self.set_aside(id, &checks, &error);
+                Ok(None)
+            }
+            read => read.map(Some),
+        }
+    }
+}
+
+fn check_len(file: &File, artifact: &Artifact) -> io::Result<()> {
+    if file.metadata()?.len() == artifact.len_bytes { Ok(()) } else { Err(other_bytes()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt;
+    use std::path::Path;
+
+    use super::*;
+    use crate::artifacts::Draft;
+    use crate::artifacts::shelf::Bounds;
+
+    const LEN_BYTES: u64 = 3 * BLOCK_BYTES + 7;
+
+    fn open(dir: &Path) -> Arc<Shelf> {
+        Arc::new(Shelf::open(dir, &[], Bounds::default()).expect("a shelf"))
+    }
+
+    fn seal(shelf: &Arc<Shelf>, len_bytes: u64) -> (Artifact, Vec<u8>) {
+        let bytes: Vec<u8> = (0..len_bytes).map(|at| (at % 251) as u8).collect();
+        let draft = Draft::create(shelf, len_bytes).expect("room");
+        draft.write(0, &bytes).expect("written");
+        (draft.seal().expect("sealed"), bytes)
+    }
+
+    fn spoil(shelf: &Shelf, artifact: &Artifact, at: u64) {
+        let path = shelf.path(0, artifact.id);
+        std::fs::set_permissions(&path, Permissions::from_mode(0o644)).expect("its mode");
+        let file = File::options().write(true).open(path).expect("writable");
+        file.write_all_at(&[255], at).expect("written");
+    }
+
+    #[test]
+    fn every_range_is_read_whole_before_and_after_a_start() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let before = open(dir.path());
+        let (artifact, bytes) = seal(&before, LEN_BYTES);
+        assert_eq!(artifact.crc32, crc32fast::hash(&bytes));
+        let edges = [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, 2 * BLOCK_BYTES + 1, LEN_BYTES];
+        for shelf in [before, open(dir.path())] {
+            for (at, from) in edges.into_iter().enumerate() {
+                for &to in &edges[at..] {
+                    let read = shelf.checked_bytes(&artifact, from..to, Asked::ByNode);
+                    let wanted = &bytes[from as usize..to as usize];
+                    assert!(read.expect("readable").as_deref() == Some(wanted), "{from}..{to}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn sums_do_not_depend_on_the_pieces_in_which_bytes_come() {
+        let bytes: Vec<u8> = (0..LEN_BYTES).map(|at| (at % 253) as u8).collect();
+        let [whole, cut] = [bytes.len(), 9999].map(|piece_bytes| {
+            let mut sums = Sums::default();
+            bytes.chunks(piece_bytes).for_each(|piece| sums.add(piece));
+            sums.ends
+        });
+        assert_eq!((whole.len(), &whole), (4, &cut));
+    }
+
+    #[test]
+    fn each_way_of_reading_finds_a_flipped_byte_and_sets_the_file_aside() {
+        type Way = fn(&Shelf, &Artifact, u64) -> bool;
+        let ways: [Way; 3] = [
+            |shelf, it, _| shelf.checked_reader(it).expect("no error").is_some(),
+            |shelf, it, at| {
+                shelf.checked_bytes(it, at..at + 1, Asked::ByNode).expect("no error").is_some()
+            },
+            |shelf, it, _| {
+                let mut scrub = shelf.begin_scrub(*it).expect("it is here");
+                while shelf.go_on_scrubbing(&mut scrub, 100_000).expect("no error") {}
+                shelf.tier_of(it.id).is_some()
+            },
+        ];
+        let long = ALWAYS_CHECKED_BYTES + 1;
+        for (len_bytes, at, starts) in
+            [(LEN_BYTES, 0, true), (LEN_BYTES, 70_000, false), (long, long - 1, false)]
+        {
+            for serves in ways {
+                let dir = tempfile::tempdir().expect("a directory");
+                let shelf = open(dir.path());
+                let (artifact, _) = seal(&shelf, len_bytes);
+                assert!(serves(&shelf, &artifact, at));
+                // The times of files move in ticks.
+                std::thread::sleep(std::time::Duration::from_millis(20));
+                spoil(&shelf, &artifact, at);
+                let shelf = if starts { open(dir.path()) } else { shelf };
+                assert!(!serves(&shelf, &artifact, at), "byte {at} of {len_bytes}");
+                assert!(shelf.path(0, artifact.id).with_extension("damaged").exists());
+                assert!(open(dir.path()).is_damaged(artifact.id));
+            }
+        }
+    }
+}

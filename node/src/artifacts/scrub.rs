@@ -1,0 +1,53 @@
+//! Reads the files through in the background, so that damage is found while other nodes still have the bytes. A damaged
+//! file leaves the shelf, and is then fetched like any that is missing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_protocol::artifact::Artifact;
+
+use super::{Artifacts, aside};
+
+/// The bytes of one step. A shorter file counts as a sixteenth of that at least.
+const STEP_BYTES: u64 = 2 << 20;
+/// A file's later passes take so many times as long as its first, as those of the pools do.
+const SLOWER: u32 = 20;
+/// The pause between two rounds through all files.
+const PAUSE: Duration = Duration::from_secs(1);
+
+impl Artifacts {
+    /// Goes through the files for ever, at about so many bytes a second; not at all if that is 0.
+    pub(super) async fn scrub(self: &Arc<Self>) {
+        while self.scrub_rate > 0 {
+            tokio::time::sleep(PAUSE).await;
+            if self.shelf.is_empty() {
+                continue;
+            }
+            // A pool that cannot be searched is told of when files are to be removed.
+            for need in self.needs(false).await.unwrap_or_default().artifacts {
+                if let Err(why) = self.scrub_one(need.artifact).await {
+                    tracing::warn!("artifact {} cannot be scrubbed: {why}", need.artifact.id);
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn scrub_one(&self, artifact: Artifact) -> Result<(), String> {
+        let Some(mut scrub) = self.shelf.begin_scrub(artifact) else { return Ok(()) };
+        let step_bytes = artifact.len_bytes.clamp(STEP_BYTES / 16, STEP_BYTES);
+        let pause = Duration::from_secs_f64(step_bytes as f64 / self.scrub_rate as f64);
+        let pause = if scrub.is_first() { pause } else { pause * SLOWER };
+        loop {
+            let shelf = Arc::clone(&self.shelf);
+            let stepped = aside(move || {
+                let goes_on = shelf.go_on_scrubbing(&mut scrub, STEP_BYTES);
+                Ok(goes_on.map_err(|error| error.to_string())?.then_some(scrub))
+            });
+            let rest = stepped.await?;
+            tokio::time::sleep(pause).await;
+            let Some(rest) = rest else { return Ok(()) };
+            scrub = rest;
+        }
+    }
+}
