@@ -5,16 +5,17 @@ use std::collections::BTreeSet;
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::{Shards, Space};
-use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_store::{Db, Role, Store, StoreError, View};
 
 use crate::apply::Engine;
 use crate::eviction::{Eviction, EvictionPolicy, Victims};
 use crate::search::backlog;
 
-/// A read is noted in the log once in this part of the database's time to live...
+/// A use in the log stands for the reads in this part of the database's time to live. A later read waits until its own
+/// use is there. Reads are noted in the background from half that time on, so those of a busy database never wait.
 const TTL_PARTS: u64 = 10;
-/// ... or once in this time, if it has none.
+/// Reads of a database without a deadline are noted once in this time.
 const NOTED_EVERY_MS: u64 = 60_000;
 /// Families that give up keys for one entry, at most.
 const FAMILIES_AT_ONCE: usize = 8;
@@ -51,6 +52,16 @@ fn is_about_selected(spec: &Spec) -> bool {
     !spec.is_upkeep() && !is_for_all && !matches!(spec.id, CommandId::DbList | CommandId::SwapDb)
 }
 
+/// Whether a command may use its database and write nothing, so that the log does not learn of the use by itself.
+pub fn may_use_by_reading(spec: &Spec) -> bool {
+    match spec.answered_by {
+        AnsweredBy::Write => false,
+        AnsweredBy::Server => !spec.keys.is_empty() || spec.id == CommandId::Exec,
+        AnsweredBy::Script | AnsweredBy::Attempt => true,
+        AnsweredBy::Read => is_about_selected(spec) && spec.parent != Some(CommandId::Db),
+    }
+}
+
 /// When a database goes that was last used at `used_ms`. Reads in the first tenth of its time are not in the log.
 pub(crate) fn deadline_ms(used_ms: u64, ttl_ms: u64) -> Option<u64> {
     (ttl_ms > 0).then(|| used_ms.saturating_add(ttl_ms).saturating_add(ttl_ms / TTL_PARTS))
@@ -67,7 +78,7 @@ pub(crate) fn before_read(
     if cx.touch == crate::Touch::Use && spec.parent != Some(CommandId::Db) {
         for db in with_family(cx.db) {
             let Some((used_ms, ttl_ms)) = cx.view.used_and_ttl_ms(db)? else { continue };
-            let every_ms = if ttl_ms > 0 { ttl_ms / TTL_PARTS } else { NOTED_EVERY_MS };
+            let every_ms = if ttl_ms > 0 { ttl_ms / TTL_PARTS / 2 } else { NOTED_EVERY_MS };
             if cx.now_ms > used_ms.saturating_add(every_ms) {
                 cx.recency.note_database(db, ttl_ms > 0);
             }
@@ -109,6 +120,17 @@ pub(crate) fn renew(store: &mut Store, db: Db) -> Result<(), StoreError> {
 }
 
 impl Engine {
+    /// The databases whose uses must be in the log before `db` is read at `now_ms`. They could else go too early.
+    pub fn unlogged_uses(&self, db: Db, now_ms: u64) -> impl Iterator<Item = Db> {
+        let (view, now_ms) = (self.store.view(), now_ms.max(self.store.clock_ms()));
+        // Damage is told by the read.
+        with_family(db).filter(move |db| {
+            view.used_and_ttl_ms(*db).ok().flatten().is_some_and(|(used_ms, ttl_ms)| {
+                ttl_ms > 0 && now_ms > used_ms.saturating_add(ttl_ms / TTL_PARTS)
+            })
+        })
+    }
+
     /// The refusal of a write in a database that may have a root block.
     pub(crate) fn before_write(
         &self,

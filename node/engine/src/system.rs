@@ -7,6 +7,7 @@
 //! | what BITOP makes piece by piece | `keyspace::strings` | gone | no | it never outlives its command |
 //! | users | `server::acl` | as they were before it | the first | no |
 //! | scripts and functions | `rehearsal::scripts` | those of the snapshot | yes | no |
+//! | the numbers that snapshots and branches have had | `member_numbers` | as they were before it | each its own | no |
 //! | the map of the shards | `shard_map` | there is none | the first | no |
 //! | which keys the shard has | `units` | there is none | each its own | no |
 //!
@@ -19,6 +20,8 @@ use cairn_store::{CURSOR_HASH_BITS, Db, Record, View};
 pub const USERS: &[u8] = b"{acl}";
 /// The same of scripts and functions.
 pub const SCRIPTS: &[u8] = b"{script}";
+/// The same of the numbers that snapshots and branches have had.
+pub(crate) const NUMBERS: &[u8] = b"{numbers}";
 /// Under which name the map of the shards lies.
 pub(crate) const SHARD_MAP: &[u8] = b"{cluster}shards";
 /// Under which name lies which keys the shard has.
@@ -35,6 +38,8 @@ pub enum SystemRecord {
     Users,
     /// A script or a function.
     Script,
+    /// Numbers that snapshots and branches have had.
+    Numbers,
     /// Anything else.
     Other,
 }
@@ -46,6 +51,7 @@ impl SystemRecord {
         match name {
             _ if name.starts_with(USERS) => SystemRecord::Users,
             _ if name.starts_with(SCRIPTS) => SystemRecord::Script,
+            _ if name.starts_with(NUMBERS) => SystemRecord::Numbers,
             SHARD_MAP | UNITS | GROWING => SystemRecord::Other,
             _ => match name.try_into() {
                 Ok(number) => SystemRecord::Staged(u64::from_le_bytes(number)),
@@ -56,7 +62,7 @@ impl SystemRecord {
 
     /// Whether a rollback leaves it as it is now, and brings back none of the snapshot's.
     pub(crate) fn outlives_rollback(self) -> bool {
-        self == SystemRecord::Users
+        matches!(self, SystemRecord::Users | SystemRecord::Numbers)
     }
 
     /// Whether a rollback deletes it: nobody will name it any more.

@@ -13,6 +13,7 @@ use cairn_store::{Db, Demand, Meta, Snapshot, SnapshotOutcome, Store, StoreError
 use crate::data::limits::Limits;
 use crate::failure::Outcome;
 use crate::keyspace::{ReadContext, WriteContext};
+use crate::member_numbers::MemberNumbers;
 use crate::shard_map::read_shard_map;
 use crate::system::{SystemRecord, scan_but_users};
 
@@ -104,7 +105,7 @@ fn drop_staged(cx: &mut WriteContext<'_>) -> Outcome {
 /// Records of users by name; None for one that is gone.
 type Users = BTreeMap<Vec<u8>, Option<(Meta, Vec<u8>)>>;
 
-/// The users that have changed since the snapshot `name`.
+/// The users, and the other records that outlive a rollback, that have changed since the snapshot `name`.
 fn changed_users(store: &Store, name: &[u8]) -> Result<Users, StoreError> {
     let mut users = Users::new();
     let Some(pin) = store.pin_snapshot(name)? else { return Ok(users) };
@@ -116,8 +117,13 @@ fn changed_users(store: &Store, name: &[u8]) -> Result<Users, StoreError> {
         &mut |now, then| {
             let Some(record) = now.or(then) else { return Ok(true) };
             let name = record.key()?;
-            if SystemRecord::named(&name).outlives_rollback() {
-                let user = now.map(|now| now.value().to_vec().map(|rules| (now.meta, rules)));
+            let kind = SystemRecord::named(&name);
+            let kept = |bytes: Vec<u8>| match kind {
+                SystemRecord::Numbers => MemberNumbers::decode(&bytes).rolled_back().encode(),
+                _ => bytes,
+            };
+            if kind.outlives_rollback() {
+                let user = now.map(|now| now.value().to_vec().map(|bytes| (now.meta, kept(bytes))));
                 users.insert(name.into_owned(), user.transpose()?);
             }
             Ok(true)

@@ -3,6 +3,7 @@
 pub(crate) mod bitfield;
 pub(crate) mod bits;
 pub(crate) mod digest;
+pub(crate) mod equal;
 pub(crate) mod fields;
 pub(crate) mod gathered;
 pub(crate) mod geo;

@@ -4,10 +4,12 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Facts, Role};
 
-use super::WriteContext;
+use super::{RECORD, WriteContext};
+use crate::apply::FOURTH_ENGINE;
 use crate::databases::{check_writable, limit_of, renew};
 use crate::eviction::EvictionPolicy;
 use crate::failure::{Failure, Outcome};
+use crate::member_numbers::MemberNumbers;
 
 impl WriteContext<'_> {
     /// The database that an argument names.
@@ -75,6 +77,23 @@ impl WriteContext<'_> {
         Ok(renew(self.store.inner, db)?)
     }
 
+    /// Remembers beyond its end that a database's family has given the numbers below `next`.
+    pub(crate) fn note_numbers(&mut self, db: Db, next: u64) -> Outcome {
+        if self.version < FOURTH_ENGINE || next == 0 {
+            return Ok(());
+        }
+        let mut numbers = MemberNumbers::of(&self.store.view(), db)?;
+        if numbers.note(db, next) { self.put_numbers(&numbers) } else { Ok(()) }
+    }
+
+    /// Writes a record of such numbers.
+    pub(crate) fn put_numbers(&mut self, numbers: &MemberNumbers) -> Outcome {
+        let Some(name) = numbers.name() else { return Ok(()) };
+        let key = self.store.key(&name);
+        self.room.forget();
+        Ok(self.store.put_record(&key, RECORD, &numbers.encode())?)
+    }
+
     /// To be asked before anything is changed for a [fork](Self::fork).
     pub(crate) fn may_fork(&self) -> Outcome {
         if self.store.is_on_trial() {
@@ -121,6 +140,8 @@ impl WriteContext<'_> {
 
     /// Deletes one database alone.
     pub(crate) fn forget_one(&mut self, db: Db) -> Outcome {
+        // Only the root block knows of numbers that were given before the switch to engine version 4.
+        self.note_numbers(db, self.facts(db.family())?.next_member)?;
         self.room.forget();
         self.effects.changed += 1;
         self.watches.touch_all(self.store.view(), self.now_ms, db, None)?;

@@ -14,6 +14,7 @@ use cairn_store::{Db, Role, StoreError, View};
 
 use super::encode_key;
 use crate::commands::databases::internal::DatabaseChange;
+use crate::member_numbers::MemberNumbers;
 use crate::search::catalogue::encode_indexes;
 use crate::units::databases_in;
 
@@ -58,6 +59,7 @@ struct Sender<'a, 'b> {
 
 impl<'a> Sender<'a, '_> {
     fn all(&mut self, run: Run) -> Result<(), StoreError> {
+        self.numbers(run)?;
         let now = databases_in(&self.view, run)?;
         let known = self.before.map_or(Ok(Vec::new()), |before| databases_in(&before, run))?;
         let mut arrived = BTreeSet::new();
@@ -71,6 +73,17 @@ impl<'a> Sender<'a, '_> {
         }
         for family in now.chunk_by(|a, b| a.family() == b.family()) {
             self.family(family, &arrived)?;
+        }
+        Ok(())
+    }
+
+    /// Sends which numbers the families have given, those that are gone too.
+    fn numbers(&mut self, run: Run) -> Result<(), StoreError> {
+        let known = self.before.map_or(Ok(Vec::new()), |it| MemberNumbers::within(&it, run))?;
+        for (at, rows) in MemberNumbers::within(&self.view, run)?.iter().enumerate() {
+            if rows.name().is_some() && known.get(at) != Some(rows) {
+                self.change(Db(0), &DatabaseChange::Numbers(rows.encode()))?;
+            }
         }
         Ok(())
     }

@@ -4,13 +4,13 @@ use cairn_protocol::command::Args;
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{WireError, database};
-use cairn_store::{Db, Record, StoreError, View};
+use cairn_store::{Db, Record, View};
 
 use super::{count, snapshot_named};
+use crate::data::equal::same_value;
 use crate::databases::check_exists;
 use crate::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::state::value_hash;
 
 /// Nodes and keys that a page looks at for each key that it may name.
 const STEPS_A_KEY: u64 = 40;
@@ -65,12 +65,6 @@ pub(crate) fn diff(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
 }
 
 /// Whether two keys differ in type, value or deadline.
-fn differ(view: &View<'_>, new: &Record<'_>, old: &Record<'_>) -> Result<bool, StoreError> {
-    if (new.ty(), new.deadline_ms()) != (old.ty(), old.deadline_ms()) {
-        return Ok(true);
-    }
-    match (new.value().as_inline(), old.value().as_inline()) {
-        (Some(new), Some(old)) if new == old => Ok(false),
-        _ => Ok(value_hash(view, new)? != value_hash(view, old)?),
-    }
+fn differ<'a>(view: &View<'a>, new: &Record<'a>, old: &Record<'a>) -> Outcome<bool> {
+    Ok(new.deadline_ms() != old.deadline_ms() || !same_value(view, new, old)?)
 }

@@ -8,9 +8,11 @@ use cairn_store::layout::pool::state::NAME_MAX;
 use cairn_store::{Db, Facts, Role, Rules};
 
 use super::{refusal, snapshot_named, snapshots_of, unsigned};
+use crate::apply::FOURTH_ENGINE;
 use crate::databases::check_exists;
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
+use crate::member_numbers::MemberNumbers;
 
 /// Snapshots and branches of a family: so many are gone through under the shard's lock.
 pub(super) const RELATIVES_MAX: u64 = 1024;
@@ -85,17 +87,33 @@ fn make(cx: &mut WriteContext<'_>, from: Db, facts: Facts, going: u64) -> Outcom
         )));
     }
     let mut first = cx.facts(from.family())?;
-    // A number comes again only after two million others, so that an old one is an error and no other database.
-    let mut member = first.next_member.max(Db::CLASSIC);
-    while view.role(from.relative(member))?.is_some() {
-        member = ((member + 1) % MEMBERS).max(Db::CLASSIC);
-    }
+    let member = free_member(cx, from, first.next_member)?;
     first.next_member = (member + 1) % MEMBERS;
     let (made, made_ms) = (from.relative(member), cx.now_ms);
+    cx.note_numbers(from, first.next_member)?;
     cx.put_facts(from.family(), &first)?;
     cx.put_facts(made, &Facts { origin: from.member(), made_ms, used_ms: made_ms, ..facts })?;
     cx.fork(from, made)?;
     Ok(made)
+}
+
+/// The number in its family for a new relative of `db`. `own` is the count in the family's root block.
+fn free_member(cx: &WriteContext<'_>, db: Db, own: u64) -> Outcome<u64> {
+    let (view, is_final) = (cx.store.view(), cx.version >= FOURTH_ENGINE);
+    let next = if is_final { MemberNumbers::of(&view, db)?.next(db, own) } else { own };
+    let mut member = next.max(Db::CLASSIC);
+    // The last number stays free, so that the count never comes round to 0.
+    while !is_final || member < MEMBERS - 1 {
+        if view.role(db.relative(member))?.is_none() {
+            return Ok(member);
+        }
+        member = ((member + 1) % MEMBERS).max(Db::CLASSIC);
+    }
+    Err(refusal(format!(
+        "SNAPSHOTLIMIT database {} has used up its numbers for snapshots and branches, and none is given twice: go \
+         on in a database with another number",
+        db.family().0
+    )))
 }
 
 /// CAIRN.DB DROP name

@@ -7,9 +7,11 @@ use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Facts, Role, Rules};
 
+use crate::apply::FOURTH_ENGINE;
 use crate::databases::deadline_ms;
 use crate::failure::Outcome;
 use crate::keyspace::WriteContext;
+use crate::member_numbers::MemberNumbers;
 
 /// A change of one database.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,6 +26,8 @@ pub enum DatabaseChange {
     Fork(u64),
     /// It goes, alone.
     Forget,
+    /// These rows say which numbers the families of arriving units have given. They belong to no one database.
+    Numbers(Vec<u8>),
 }
 
 impl DatabaseChange {
@@ -34,6 +38,7 @@ impl DatabaseChange {
             DatabaseChange::Tend => (vec![2], b""),
             DatabaseChange::Fork(member) => (vec![3, *member], b""),
             DatabaseChange::Forget => (vec![4], b""),
+            DatabaseChange::Numbers(rows) => (vec![6], rows),
             DatabaseChange::Put(facts) => {
                 let Facts { role, origin, made_ms, used_ms, inherited_bytes, next_member, .. } =
                     *facts;
@@ -75,6 +80,7 @@ impl DatabaseChange {
                     rules: Rules { ttl_ms, limit_bytes, policy, keep, branches_below },
                 })
             }
+            [6] => DatabaseChange::Numbers(argv.get(2)?.to_vec()),
             _ => return None,
         })
     }
@@ -90,9 +96,17 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         DatabaseChange::Fork(member) => cx.fork(db.relative(member), db)?,
         DatabaseChange::Forget if db.member() == 0 => cx.forget(db)?,
         DatabaseChange::Forget => cx.forget_one(db)?,
+        DatabaseChange::Numbers(rows) => take_over_numbers(cx, &MemberNumbers::decode(&rows))?,
     }
     w.ok();
     Ok(())
+}
+
+fn take_over_numbers(cx: &mut WriteContext<'_>, rows: &MemberNumbers) -> Outcome {
+    let name = rows.name().filter(|_| cx.version >= FOURTH_ENGINE).ok_or(WireError::Syntax)?;
+    let mut numbers = MemberNumbers::at(&cx.store.view(), &name)?;
+    numbers.take_over(rows);
+    cx.put_numbers(&numbers)
 }
 
 fn tend(cx: &mut WriteContext<'_>) -> Outcome {

@@ -1,3 +1,6 @@
+mod equal_values;
+mod numbers;
+
 use cairn_protocol::op::operations;
 use cairn_protocol::slot_map::Run;
 use cairn_store::{Db, Pin};
@@ -145,7 +148,7 @@ fn a_database_stays_while_it_is_read_and_goes_whole_when_it_is_not() {
     bench.check(&[("SET k v", "+OK"), ("CAIRN.DB SET TTL 1000", "+OK")]);
     let snapshot = made(&mut bench, "CAIRN.DB SNAPSHOT s");
     // The first of these reads is too early to be noted.
-    for (db, pause_ms) in [(DB, 99), (DB, 1000), (snapshot, 1000), (DB, 1000)] {
+    for (db, pause_ms) in [(DB, 49), (DB, 1000), (snapshot, 1000), (DB, 1000)] {
         bench.advance_ms(pause_ms);
         tick(&mut bench);
         bench.db = db;
