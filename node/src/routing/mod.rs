@@ -6,7 +6,8 @@
 //! [`together`] sends the short ones of several clients at once, [`serve`] answers what other nodes forward,
 //! [`serve_waits`] has their clients wait, [`feed`] tells them what happens to keys, [`remote_watch`] remembers what
 //! their clients watch, [`reply_parts`] keeps what of a reply is too long for one message.
-//! [`several`] asks several shards at once and makes one answer of theirs.
+//! [`several`] asks several shards at once and makes one answer of theirs. [`uses`] has the log learn of a
+//! database's use before it is read.
 
 pub mod blocking;
 pub mod client;
@@ -26,6 +27,7 @@ pub mod target;
 #[cfg(test)]
 mod three_replicas;
 mod together;
+mod uses;
 
 pub use remote_watch::session_of;
 pub use shards::{Shards, Table, Way};

@@ -14,7 +14,7 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::line::{Again, Line, pack, why_failed};
@@ -57,6 +57,8 @@ pub struct Router {
     /// Requests of other nodes that are being executed.
     pub(super) serving: AtomicUsize,
     pub(super) pending: PendingReplies,
+    /// The last uses of databases that the log did not take in time.
+    pub(super) late_uses: Mutex<Option<Arc<Submission>>>,
 }
 
 /// Places for batches on their way to the leader; who finds none waits until it is its turn.
@@ -88,6 +90,7 @@ impl Router {
             watches: RemoteWatches::default(),
             serving: AtomicUsize::new(0),
             pending: PendingReplies::default(),
+            late_uses: Mutex::default(),
         })
     }
 
@@ -231,6 +234,10 @@ impl Router {
         submission: &Arc<Submission>,
         stats: &Stats,
     ) -> Result<(), Again> {
+        let read = submission.batch().databases_read();
+        if !read.is_empty() {
+            Box::pin(self.log_uses(&read)).await;
+        }
         if submission.batch().is_read_only() {
             return self.read_here(submission, stats).await;
         }

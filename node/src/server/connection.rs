@@ -36,6 +36,7 @@ mod socket;
 mod spread;
 mod tally;
 mod transaction;
+mod uses;
 mod waiting;
 mod whole;
 
@@ -142,6 +143,8 @@ pub(super) struct Connection {
     watched_version: u64,
     /// It has waited for writes since it last sent something.
     has_settled: bool,
+    /// The request at hand has waited for the log to learn of its database's use.
+    has_waited_for_uses: bool,
     /// Which of [`IoThreads::version`](super::io_threads::IoThreads::version) it found its thread under.
     placed_version: u64,
 }
@@ -173,6 +176,7 @@ impl Connection {
             watched: None,
             watched_version: 0,
             has_settled: false,
+            has_waited_for_uses: false,
             placed_version,
         };
         connection.follow_limits();
@@ -366,6 +370,7 @@ impl Connection {
                     at += 1;
                 }
                 Next::Flush => self.socket.flush(&mut scratch.out).await?,
+                Next::LogUses => Box::pin(self.log_uses(requests, at)).await,
                 Next::Newer => {
                     self.settle(scratch).await?;
                     return self.run_in_known_form(scratch, requests, at).await;

@@ -12,6 +12,7 @@ mod execute;
 pub(crate) mod rehearsed;
 pub mod replies;
 pub mod staged;
+mod uses;
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -279,6 +279,51 @@ fn reads_through_a_follower_keep_a_database_alive_on_all_replicas() {
     cluster.assert_equal();
 }
 
+// Promise: databases.md#a-deadline
+#[test]
+fn a_read_keeps_its_database_though_the_leader_ends_right_after_it() {
+    let reads: [&[&str]; 6] = [
+        &["GET k"],
+        &["KEYS *"],
+        &["MULTI", "GET k", "EXEC"],
+        &["EVAL return(redis.call('GET','k')) 0"],
+        &["SELECT 0", "MULTI", "CAIRN.IN DB GET k", "EXEC"],
+        &["SELECT 0", "CAIRN.IN DB AT s GET k"],
+    ];
+    let used_ms = |node: &Node, db: usize| {
+        let info = insist(node.address(), &["CAIRN.IN", &db.to_string(), "CAIRN.DB", "INFO"]);
+        info.items().iter().skip_while(|it| it.text() != "used-ms").nth(1).and_then(Reply::int)
+    };
+    let (one, three) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
+    let lone = Cluster::of(vec![NodeOptions::new(one.path())]).started();
+    let mut clusters = [(lone, 1), (Cluster::start(three.path()), 3)];
+    // Each way of reading has a database of its own at each node.
+    let all = |nodes| (0..nodes * reads.len()).map(move |n| (100 + n, n % nodes, reads[n / nodes]));
+    for (cluster, nodes) in &clusters {
+        for (db, _, _) in all(*nodes) {
+            for line in ["SET k v", "CAIRN.DB SNAPSHOT s", "CAIRN.DB SET TTL 30000"] {
+                let line = format!("CAIRN.IN {db} {line}");
+                insist(cluster.node(0).address(), &line.split(' ').collect::<Vec<_>>());
+            }
+        }
+    }
+    std::thread::sleep(Duration::from_millis(3100));
+    for (cluster, nodes) in &mut clusters {
+        let leader = if *nodes == 1 { 0 } else { cluster.leader() };
+        let before: Vec<_> = all(*nodes).map(|(db, ..)| used_ms(cluster.node(0), db)).collect();
+        for (db, at, lines) in all(*nodes) {
+            let lines =
+                ["SELECT DB"].iter().chain(lines).map(|it| it.replace("DB", &db.to_string()));
+            assert!(!pipeline(&mut cluster.node(at).connect(), lines).iter().any(Reply::is_error));
+        }
+        cluster.kill9(leader);
+        cluster.up(leader);
+        for ((db, at, lines), before) in all(*nodes).zip(before) {
+            assert!(used_ms(cluster.node(0), db) > before, "{lines:?} at node {at} of {nodes}");
+        }
+    }
+}
+
 // Promise: databases.md#in-a-cluster
 #[test]
 fn families_move_between_shards_with_their_history_while_they_are_used() {

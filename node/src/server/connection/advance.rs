@@ -65,6 +65,8 @@ pub(super) enum Next {
     PinnedRead(&'static Spec),
     /// A command that CLIENT PAUSE has wait.
     Pause(&'static Spec),
+    /// The log is to learn that the request at hand uses its database; then go on.
+    LogUses,
     /// RESTORE with a value of a newer server: it is to be had in an older form first.
     Newer,
     /// The request at hand is to read a snapshot, which has to be found by its name.
@@ -91,7 +93,7 @@ impl Connection {
             Some(current) => current.replica(),
         };
         let mut run = Run { thread: &thread, replica, reading: None };
-        let mut ahead = Ahead::default();
+        let (mut ahead, mut checked_db) = (Ahead::default(), 0);
         let exact = self.times_each_command();
         let reply_larger_than = thread.settings().reply_larger_than;
         let is_attended = self.is_attended();
@@ -186,6 +188,10 @@ impl Connection {
                         continue;
                     }
                 }
+            }
+            if self.lacks_use(&run, spec, &mut checked_db) {
+                self.close(&mut run, scratch, requests);
+                return Next::LogUses;
             }
             if is_attended {
                 self.remember_keys(spec, requests.argv(*at));

@@ -1,0 +1,70 @@
+//! Reads that this node answers by itself wait until the log knows of their database's use.
+
+use cairn_engine::{Engine, Touch, may_use_by_reading};
+use cairn_protocol::command::{CommandId, Spec, resolve};
+use cairn_protocol::op::operations;
+use cairn_store::Db;
+
+use super::run::Run;
+use super::{Connection, Requests};
+use crate::routing::Way;
+
+impl Connection {
+    /// Whether the command at hand must wait for [`Connection::log_uses`]. `checked` is the database that the caller
+    /// has asked about last, or 0.
+    #[inline]
+    pub(super) fn lacks_use(&mut self, run: &Run<'_>, spec: &Spec, checked: &mut u64) -> bool {
+        let is_known = self.session.db == 0 || self.session.db == *checked;
+        (!is_known || spec.id == CommandId::Exec) && self.looks_for_use(run, spec, checked)
+    }
+
+    fn looks_for_use(&mut self, run: &Run<'_>, spec: &Spec, checked: &mut u64) -> bool {
+        let counts = self.session.touch == Touch::Use && may_use_by_reading(spec);
+        let Some(replica) = run.replica.filter(|replica| counts && replica.leads()) else {
+            return false;
+        };
+        *checked = self.session.db;
+        // The log may have refused it, and the command goes on all the same.
+        if std::mem::take(&mut self.has_waited_for_uses) {
+            return false;
+        }
+        let mut read = self.databases_at_hand().peekable();
+        if read.peek().is_none() {
+            return false;
+        }
+        let now_ms = replica.wall_ms();
+        let mut lacks =
+            |engine: &Engine| read.any(|db| engine.unlogged_uses(db, now_ms).count() > 0);
+        match &run.reading {
+            Some(reading) => lacks(&reading.engine),
+            None => lacks(&replica.read()),
+        }
+    }
+
+    /// The databases that the command at hand may read, but for database 0. Only EXEC comes here in a transaction.
+    fn databases_at_hand(&self) -> impl Iterator<Item = Db> {
+        let queued = self.session.queue.iter().flat_map(|queue| operations(queue.ops()).flatten());
+        let queued = queued.filter(|op| may_use_by_reading(op.command.spec())).map(|op| op.db);
+        let selected = self.session.queue.is_none().then_some(self.session.db);
+        queued.chain(selected).filter(|db| *db != 0).map(Db)
+    }
+
+    /// Has the uses of the request `at` logged. Those of later requests with CAIRN.IN go into the same entry.
+    pub(super) async fn log_uses(&mut self, requests: Requests<'_>, at: usize) {
+        let mut read: Vec<Db> = self.databases_at_hand().collect();
+        // A user with restrictions may not be allowed what follows.
+        if !self.session.is_restricted {
+            let settings = self.thread.settings();
+            let reads = |at: &usize| {
+                requests.has_prefix(*at)
+                    && resolve(requests.argv(*at)).is_ok_and(may_use_by_reading)
+            };
+            let named = |at| self.session.database(&requests.whole(at)[1], &settings).ok();
+            read.extend((at + 1..requests.len()).filter(reads).filter_map(named).map(Db));
+        }
+        if let Way::Here(router) = &self.current() {
+            router.log_uses(&read).await;
+        }
+        self.has_waited_for_uses = true;
+    }
+}

@@ -1,0 +1,31 @@
+//! The databases that a batch may use without writing to them.
+
+use cairn_engine::{At, Touch, Transaction, may_use_by_reading};
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::{OpRef, operations};
+use cairn_store::Db;
+
+use super::Batch;
+
+impl Batch {
+    /// Those of them that may have a deadline; some more than once.
+    pub(crate) fn databases_read(&self) -> Vec<Db> {
+        let mut read = Vec::new();
+        if self.touch == Touch::Peek {
+            return read;
+        }
+        let mut note = |op: &OpRef<'_>| {
+            let is_new = op.db != 0 && op.db != Db::STAGE.0 && read.last() != Some(&Db(op.db));
+            read.extend((is_new && may_use_by_reading(op.command.spec())).then_some(Db(op.db)));
+        };
+        let writes = if self.scripts || self.inner_count > 0 { &self.writes[..] } else { &[] };
+        for op in operations(&self.reads).chain(operations(writes)).flatten() {
+            if op.command != CommandId::InternalExec {
+                note(&op);
+            } else if let Ok(parts) = Transaction::new(&op, &At { now_ms: 0, seed: 0 }) {
+                parts.for_each(|(op, _)| note(&op));
+            }
+        }
+        read
+    }
+}
