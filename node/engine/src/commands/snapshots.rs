@@ -438,7 +438,7 @@ mod tests {
     /// Members of older builds have applied it so, and so has whoever finds it in a log.
     #[test]
     fn a_rollback_of_an_older_entry_does_what_it_did() {
-        let mut bench = Bench::new();
+        let mut bench = Bench::before_the_switch();
         change_users(&mut bench);
         bench.check(&[
             ("CAIRN.SNAPSHOT ROLLBACK a", "+OK"),

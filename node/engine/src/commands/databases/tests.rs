@@ -227,7 +227,7 @@ fn a_database_gives_up_its_own_unused_keys() {
 
 #[test]
 fn entries_of_older_builds_reach_no_other_database() {
-    let mut bench = Bench::new();
+    let mut bench = Bench::before_the_switch();
     bench.check(&[("SET k v", "+OK"), ("MOVE k 16", "-ERR DB index is out of range")]);
 }
 
