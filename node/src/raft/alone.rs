@@ -15,11 +15,9 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
 
 use super::log_store::LogStore;
-use super::quick_disk::QuickDisk;
 use super::runtime;
 use super::state_machine::{Agreed, Applier, stand_by};
 use super::types::RaftVote;
-use crate::ops::clock;
 
 /// Leads a group of one. What is proposed goes into the log, and once it is durable there, to the engine.
 pub struct Alone {
@@ -27,7 +25,6 @@ pub struct Alone {
     group: Weak<dyn Applier>,
     node: NodeId,
     term: Term,
-    disk: QuickDisk,
     /// Appended and not applied yet, in order.
     appended: Mutex<VecDeque<(LogId, Agreed)>>,
     last: AtomicU64,
@@ -65,12 +62,12 @@ impl Alone {
         let term = Term(vote.map_or(0, |vote| vote.leader_id.term).max(last.term.0) + 1);
         let vote = RaftVote::new_committed(term.0, node);
         log.save_vote(&vote).await.map_err(|error| failed(&error))?;
+        log.queue_appends();
         let alone = Arc::new(Alone {
             log,
             group,
             node,
             term,
-            disk: QuickDisk::default(),
             appended: Mutex::default(),
             last: AtomicU64::new(last.index.0),
             durable: AtomicU64::new(last.index.0),
@@ -82,7 +79,7 @@ impl Alone {
         // The task must not keep alive what would wake it.
         drop(runtime::current().spawn(apply_all(Arc::downgrade(&alone))));
         // Each term has an entry, and by that all know it.
-        alone.append(Agreed::Nothing, false);
+        alone.append(Agreed::Nothing);
         poll_fn(|cx| {
             alone.starter.register(cx.waker());
             match alone.has_ended.load(Ordering::Acquire) {
@@ -95,16 +92,10 @@ impl Alone {
         Ok(alone)
     }
 
-    /// Has operations applied as soon as they are durable. One caller at a time. A caller that `may_wait` writes them
-    /// by itself if the disk is [quick](QuickDisk).
-    pub fn propose(self: &Arc<Self>, operations: Bytes, may_wait: bool) {
-        self.append(Agreed::Operations(operations), may_wait && self.disk.may_be_waited_for());
-    }
-
-    /// Takes note that a client reads, which should not have to wait for a disk.
-    #[inline]
-    pub fn note_read(&self) {
-        self.disk.note_read();
+    /// Has operations applied as soon as they are durable. One caller at a time. The caller serves clients, so it never
+    /// waits for the log's disk: the quickest one may stall.
+    pub fn propose(self: &Arc<Self>, operations: Bytes) {
+        self.append(Agreed::Operations(operations));
     }
 
     /// Whether an entry would be agreed as soon as it is appended, and be the next to be applied.
@@ -123,13 +114,12 @@ impl Alone {
         Some(id)
     }
 
-    fn append(self: &Arc<Self>, entry: Agreed, waits: bool) {
+    fn append(self: &Arc<Self>, entry: Agreed) {
         let id = LogId::new(self.term, LogIndex(self.last().0 + 1));
         self.last.store(id.index.0, Ordering::Relaxed);
-        let (this, start) = (Arc::downgrade(self), (!self.log.is_immediate()).then(clock::now));
+        let this = Arc::downgrade(self);
         let done = move |is_durable| {
             if let Some(this) = this.upgrade() {
-                start.inspect(|start| this.disk.note_write(clock::now() - *start));
                 this.note_appended(id, is_durable);
             }
         };
@@ -137,7 +127,7 @@ impl Alone {
             Agreed::Operations(bytes) => (EntryKind::Normal, &bytes[..]),
             _ => (EntryKind::Blank, &[][..]),
         };
-        self.log.append_one((id, kind, &[payload]), waits, done);
+        self.log.append_one((id, kind, &[payload]), done);
         self.appended.lock().push_back((id, entry));
         if self.is_durable(id) {
             // It was so before the applier could find it.

@@ -161,14 +161,8 @@ impl LogStore {
         [log::Entry { shard: self.shard, term: id.term, index: id.index, kind, payload }]
     }
 
-    /// Appends an entry that no other member is sent; `done` is told whether it is durable. A caller that `waits`
-    /// writes it to a disk by itself, unless the log's thread is at work.
-    pub(super) fn append_one(
-        &self,
-        entry: OwnEntry<'_>,
-        waits: bool,
-        done: impl FnOnce(bool) + Send + 'static,
-    ) {
+    /// Appends an entry that no other member is sent; `done` is told whether it is durable.
+    pub(super) fn append_one(&self, entry: OwnEntry<'_>, done: impl FnOnce(bool) + Send + 'static) {
         let (on_error, index, entry) =
             (Arc::clone(&self.on_error), entry.0.index, self.entry(entry));
         let done = move |outcome: log::Result<()>| {
@@ -177,22 +171,18 @@ impl LogStore {
             }
             done(outcome.is_ok());
         };
-        let appended = match self.log.is_immediate() {
-            true => Some(self.log.append_now(&entry)),
-            false => waits.then(|| self.log.append_if_idle(&entry)).flatten(),
-        };
-        match appended {
-            Some(outcome) => done(outcome),
-            None => self.log.append(&entry, Box::new(done)),
+        match self.log.is_immediate() {
+            true => done(self.log.append_now(&entry)),
+            false => self.log.append(&entry, Box::new(done)),
         }
     }
 
-    /// Whether an entry counts as durable when it is appended.
-    pub(super) fn is_immediate(&self) -> bool {
-        self.log.is_immediate()
+    /// Leaves all writing to a disk to the log's thread.
+    pub(super) fn queue_appends(&self) {
+        self.log.queue_appends();
     }
 
-    /// Whether it is so without any wait for a disk.
+    /// Whether an entry is durable when it is appended, without any wait for a disk.
     pub(super) fn is_in_memory(&self) -> bool {
         self.log.is_immediate() && !self.log.is_lazy()
     }

@@ -13,7 +13,6 @@ pub(crate) mod lease;
 pub mod log_store;
 pub(crate) mod messages;
 pub(crate) mod network;
-mod quick_disk;
 pub(crate) mod quorum_check;
 pub(crate) mod responder;
 pub mod runtime;

@@ -228,12 +228,6 @@ impl Replica {
         self.engine.read()
     }
 
-    /// Takes note that a client reads. On a disk a lone node then leaves all waiting to the log's thread.
-    #[inline]
-    pub fn note_read(&self) {
-        self.alone.get().inspect(|alone| alone.note_read());
-    }
-
     /// The shard's number.
     pub fn shard(&self) -> ShardId {
         self.shard

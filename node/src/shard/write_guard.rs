@@ -35,6 +35,8 @@ pub(crate) struct WriteGuard<'g> {
     before: u64,
     /// When the last lap ended, if that was under this hold.
     lapped: Instant,
+    /// Nanoseconds of all laps so far.
+    work_nanos: u64,
 }
 
 impl<'g> WriteGuard<'g> {
@@ -46,7 +48,8 @@ impl<'g> WriteGuard<'g> {
     ) -> WriteGuard<'g> {
         half_applied.store(true, Ordering::Relaxed);
         let since = clock::now();
-        WriteGuard { engine, half_applied, stats, since, short: 0, before: 0, lapped: since }
+        let (short, before, work_nanos) = (0, 0, 0);
+        WriteGuard { engine, half_applied, stats, since, short, before, lapped: since, work_nanos }
     }
 
     /// What is locked.
@@ -90,13 +93,15 @@ impl<'g> WriteGuard<'g> {
         let lap = self.before + nanos(self.lapped, now);
         self.before = 0;
         self.lapped = now;
+        self.work_nanos += lap;
         lap
     }
 
-    /// Ends the hold, right after a lap; the entry is whole.
-    pub fn end(self) {
+    /// Ends the hold, right after a lap; the entry is whole. Returns the nanoseconds of work in it.
+    pub fn end(self) -> u64 {
         self.half_applied.store(false, Ordering::Relaxed);
         self.stats.hold(Hold::Write, nanos(self.since, self.lapped));
+        self.work_nanos
     }
 }
 

@@ -38,6 +38,7 @@ mod replicas;
 mod scripts;
 mod search;
 mod shards;
+mod slow_disk;
 mod slowlog;
 mod snapshots;
 mod soak;

@@ -114,7 +114,6 @@ impl Run<'_> {
         }
         let Some(replica) = self.replica else { return false };
         let Some(right) = Right::of(replica, session) else { return false };
-        replica.note_read();
         let engine = replica.read();
         // What the shard's clock has seen it never forgets, whatever the machine's says.
         let now_ms = replica.wall_ms().max(engine.store().clock_ms());

@@ -271,11 +271,11 @@ impl Replica {
         if has_waiters {
             self.waiters.note_changed(turn.engine(), now_ms);
         }
-        turn.end();
+        let work_nanos = turn.end();
         if has_waiters {
             self.waiters.wake();
         }
-        self.pace.note_applied(EpochSize { ops, bytes, dead_bytes }, tight);
+        self.pace.note_applied(EpochSize { ops, bytes, dead_bytes, work_nanos }, tight);
         run.answer();
         *self.progress.demand.lock() = Demand::default();
         let index = run.applying.position().entry;

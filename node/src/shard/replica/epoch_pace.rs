@@ -16,11 +16,14 @@ pub(crate) struct EpochSize {
     /// Bytes of blocks that they left dead, which stay so until two commits later. What is written again in the
     /// same epoch leaves none.
     pub dead_bytes: u64,
+    /// The time that it took to apply them, which a replay takes again. One indexed write costs as much as hundreds
+    /// of plain ones.
+    pub work_nanos: u64,
 }
 
 impl EpochSize {
-    fn each(self) -> [u64; 3] {
-        [self.ops, self.bytes, self.dead_bytes]
+    fn each(self) -> [u64; 4] {
+        [self.ops, self.bytes, self.dead_bytes, self.work_nanos]
     }
 }
 
@@ -28,9 +31,9 @@ impl EpochSize {
 #[derive(Default)]
 pub(super) struct EpochPace {
     /// Sums of all that was applied since the start, as [`EpochSize::each`] has it.
-    applied: [AtomicU64; 3],
+    applied: [AtomicU64; 4],
     /// Where that stood when the last epoch was sealed.
-    sealed: [AtomicU64; 3],
+    sealed: [AtomicU64; 4],
     /// A sealed epoch is being made durable.
     is_committing: AtomicBool,
     /// Writers wait for a commit: they are a whole epoch ahead of it, or lack room.
@@ -103,11 +106,6 @@ impl EpochPace {
         }
     }
 
-    /// Whether a sealed epoch is being made durable.
-    pub(super) fn is_committing(&self) -> bool {
-        self.is_committing.load(Ordering::Relaxed)
-    }
-
     /// The commit is over.
     pub(super) fn note_committed(&self) {
         self.is_committing.store(false, Ordering::SeqCst);
@@ -117,7 +115,7 @@ impl EpochPace {
     /// Whoever is a whole epoch ahead of the commit waits; whoever finds space `tight` waits too, for what
     /// has died comes back with a commit.
     pub(super) fn note_applied(&self, more: EpochSize, tight: bool) {
-        let mut holds = [0; 3];
+        let mut holds = [0; 4];
         for (at, more) in more.each().into_iter().enumerate() {
             // Only who applies comes here, one at a time: plain loads and stores do.
             let applied = self.applied[at].load(Ordering::Relaxed) + more;
@@ -142,5 +140,31 @@ impl EpochPace {
                 (epoch.hurry)();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn few_operations_fill_an_epoch_if_they_took_long() {
+        let (pace, hurried) = (EpochPace::default(), Arc::<AtomicU64>::default());
+        let size = EpochSize { ops: 1000, bytes: 1000, dead_bytes: 1000, work_nanos: 100 };
+        let counted = Arc::clone(&hurried);
+        pace.begin(size, Box::new(move || _ = counted.fetch_add(1, Ordering::Relaxed)));
+        let apply = || {
+            pace.note_applied(EpochSize { ops: 1, work_nanos: 50, ..EpochSize::default() }, false);
+            (hurried.load(Ordering::Relaxed), pace.is_paused())
+        };
+        assert_eq!([apply(), apply()], [(0, false), (1, false)]);
+        pace.note_sealed();
+        assert_eq!(
+            [apply(), apply()],
+            [(1, false), (1, true)],
+            "a whole epoch ahead of the commit"
+        );
     }
 }

@@ -34,9 +34,6 @@ pub(super) const ENTRY_BYTES: usize = 1 << 20;
 /// Operations after which it takes none, so that an epoch ends about when it should.
 pub(super) const ENTRY_OPS: u32 = 1024;
 
-/// Bytes up to which an entry is worth waiting for. The log's thread writes a longer one while the next is made.
-const SHORT_ENTRY_BYTES: usize = 16 << 10;
-
 /// By how much the shard's clock may be ahead of what the members' clocks say: by less it waits for
 /// them. Two leaders' may differ by that ([`crate::raft::clock_sync`]).
 const AHEAD_MS: u64 = 2000;
@@ -635,9 +632,7 @@ impl Replica {
         let (payload, seed) = (self.payload_of(&mut entry, count), entry.seed);
         self.in_flight.lock().push_back(entry);
         if let Some(alone) = self.alone.get() {
-            // A commit of the pool keeps the disk busy.
-            let may_wait = payload.len() <= SHORT_ENTRY_BYTES && !self.pace.is_committing();
-            alone.propose(Bytes::from(payload), may_wait);
+            alone.propose(Bytes::from(payload));
         } else if let Some(consensus) = self.consensus.get() {
             // The checks that the entry has passed hold only in this term.
             let replica: Weak<Replica> = Arc::downgrade(self);

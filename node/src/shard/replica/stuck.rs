@@ -198,7 +198,7 @@ impl Replica {
     ) -> Result<(), GroupError> {
         let void = failure.void(failure.cause.unwrap_or(VoidCause::Panic));
         if self.log.refusal().is_none() {
-            alone.propose(Bytes::from(void.entry(0)), false);
+            alone.propose(Bytes::from(void.entry(0)));
             let is_durable = self.log.wait_durable(self.shard, alone.last()).is_ok();
             if is_durable && self.stop_reason().is_none() {
                 self.learn_voids(failure, &[(void, alone.last())]);

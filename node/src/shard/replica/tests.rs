@@ -242,7 +242,8 @@ fn that_there_is_little_room_is_known_after_a_restart_too() {
     assert!(group.is_room_scarce());
     drop((group, committer));
     let (group, _committer) = group_and_committer(dir.path());
-    group.set_pace(EpochSize { ops: 1000, bytes: 1 << 20, dead_bytes: u64::MAX }, Box::new(|| ()));
+    let size = EpochSize { ops: 1000, bytes: 1 << 20, dead_bytes: u64::MAX, work_nanos: u64::MAX };
+    group.set_pace(size, Box::new(|| ()));
     assert!(group.is_room_scarce());
 }
 

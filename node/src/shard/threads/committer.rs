@@ -42,6 +42,8 @@ enum Every {
 enum Ops {
     /// So many.
     Fixed(u64),
+    /// As many as a restart can replay in some tenths of a second.
+    OnFiles,
     /// As many as a restart can replay at once, or, where it replays none, any: then it counts what they
     /// leave dead.
     ByReplay,
@@ -51,6 +53,8 @@ enum Ops {
 const EPOCH_BYTES: u64 = 64 << 20;
 /// Operations of an epoch on files, where a commit costs syncs.
 const OPS_ON_FILES: u64 = 200_000;
+/// The time that it may take to apply them. A restart replays one epoch, and two if a commit was under way.
+const WORK_ON_FILES_NANOS: u64 = 250_000_000;
 /// How long an epoch on files lasts: so many times what the commit before took, within these. (At
 /// 100 ms whatever a commit takes, SETs at pipeline 16 lost a quarter; by this rule nothing.)
 const COMMITS_PER_EPOCH: u32 = 8;
@@ -92,7 +96,7 @@ impl Pace {
     pub fn new(is_memory: bool, every_ms: Option<u64>, ops: Option<u64>) -> Pace {
         let (usual, usual_ops) = match is_memory {
             true => (Every::OnMemory, Ops::ByReplay),
-            false => (Every::ByCost, Ops::Fixed(OPS_ON_FILES)),
+            false => (Every::ByCost, Ops::OnFiles),
         };
         let every = every_ms.map_or(usual, |ms| Every::Fixed(Duration::from_millis(ms)));
         Pace { every, ops: ops.map_or(usual_ops, Ops::Fixed) }
@@ -118,21 +122,23 @@ impl Pace {
     /// replay touches for the first time; longer epochs make writes cheaper.
     fn epoch_size(self, pool_bytes: u64, is_resumable: bool) -> EpochSize {
         let budget = REPLAY_US as f64;
-        let ops = match self.ops {
-            Ops::Fixed(ops) => ops,
+        let (ops, work_nanos) = match self.ops {
+            Ops::Fixed(ops) => (ops, u64::MAX),
+            Ops::OnFiles => (OPS_ON_FILES, WORK_ON_FILES_NANOS),
             Ops::ByReplay if is_resumable => {
                 let (least, most) = DEAD_BYTES;
                 let dead_bytes = (pool_bytes / DEAD_PART).clamp(least, most);
-                return EpochSize { ops: u64::MAX, bytes: RESUMABLE_BYTES, dead_bytes };
+                let (ops, work_nanos) = (u64::MAX, u64::MAX);
+                return EpochSize { ops, bytes: RESUMABLE_BYTES, dead_bytes, work_nanos };
             }
             Ops::ByReplay => {
                 let all_touched = (pool_bytes / FIRST_TOUCH_BYTES) as f64 * FIRST_TOUCH_US;
                 let small_pool = (budget - all_touched) / (2.0 * OPERATION_US);
                 let large_pool = budget / (2.0 * (OPERATION_US + TOUCHES * FIRST_TOUCH_US));
-                small_pool.max(large_pool) as u64
+                (small_pool.max(large_pool) as u64, REPLAY_US * 1000 / 2)
             }
         };
-        EpochSize { ops, bytes: EPOCH_BYTES, dead_bytes: u64::MAX }
+        EpochSize { ops, bytes: EPOCH_BYTES, dead_bytes: u64::MAX, work_nanos }
     }
 }
 

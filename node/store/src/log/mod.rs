@@ -50,6 +50,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -229,8 +230,12 @@ struct Inner {
     spares: Spares,
     /// There are no threads.
     by_hand: bool,
+    /// Only the log's thread writes. It changes under the state's lock.
+    is_queued: AtomicBool,
     /// Something was queued, or the log closes.
     work: Condvar,
+    /// Much was written without a sync, or the log closes.
+    unsynced: Condvar,
     /// Something became durable.
     progress: Condvar,
 }
@@ -321,7 +326,10 @@ impl Log {
         match options.kind {
             LogKind::Memory | LogKind::Dax => {}
             LogKind::File => log.start("cairn-log", Inner::write_all)?,
-            LogKind::FileEverySec => log.start("cairn-log-sync", Inner::sync_all)?,
+            LogKind::FileEverySec => {
+                log.start("cairn-log", Inner::write_all)?;
+                log.start("cairn-log-sync", Inner::sync_all)?;
+            }
         }
         log.inner.spares.hint();
         Ok((log, recovered))
@@ -352,6 +360,16 @@ impl Log {
     /// Whether appends are reported done before the medium has them, which it does within a second.
     pub fn is_lazy(&self) -> bool {
         self.inner.kind == LogKind::FileEverySec
+    }
+
+    /// Leaves all writing to the log's thread from now on, also where it goes only into the page cache: a disk that
+    /// stalls holds that up too. A log on a disk is then [immediate](Self::is_immediate) no more. Call it
+    /// before anybody asks that.
+    pub fn queue_appends(&self) {
+        if self.is_lazy() && !self.inner.by_hand {
+            let _state = self.inner.state.lock();
+            self.inner.is_queued.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Whether appends are durable, in the sense of the log's kind, when they return.
@@ -392,20 +410,6 @@ impl Log {
             _ => state.append(entries)?,
         }
         self.inner.drain(&mut state)
-    }
-
-    /// Appends `entries` in the place of the log's thread, if that has nothing to do: they are durable when it
-    /// returns. All other users of the log wait meanwhile. None when nothing was appended.
-    ///
-    /// # Errors
-    /// As [`append`](Self::append).
-    pub fn append_if_idle(&self, entries: &[Entry<'_>]) -> Option<Result<()>> {
-        let mut state = self.inner.state.lock();
-        let is_idle =
-            state.queue.is_empty() && state.inflight.is_none() && state.inherited.is_none();
-        // To make a segment takes far longer than a write.
-        (is_idle && !self.inner.by_hand && !self.is_short())
-            .then(|| state.append(entries).and_then(|()| self.inner.drain(&mut state)))
     }
 
     /// Saves a shard's vote, at most [`MAX_VOTE_BYTES`](layout::MAX_VOTE_BYTES) long. Synced at
@@ -740,13 +744,15 @@ impl Inner {
             lazy: options.kind == LogKind::FileEverySec,
         };
         let state = Mutex::new(State::new(fixed, found.resume));
-        let (work, progress) = (Condvar::new(), Condvar::new());
+        let (work, unsynced, progress) = Default::default();
         let (kind, by_hand) = (options.kind, !threads);
-        Ok((Self { kind, state, spares, by_hand, work, progress }, found.recovered))
+        let is_queued = AtomicBool::new(kind == LogKind::File);
+        let inner = Self { kind, state, spares, by_hand, is_queued, work, unsynced, progress };
+        Ok((inner, found.recovered))
     }
 
     fn immediate(&self) -> bool {
-        self.kind != LogKind::File
+        !self.is_queued.load(Ordering::Relaxed)
     }
 
     /// Lets `change` queue records, and sees to it that `done` is called.
@@ -796,10 +802,14 @@ impl Inner {
             state.wrote(&chunk, &self.spares);
             state.reuse(chunk.buf);
         }
-        if self.kind == LogKind::FileEverySec && state.dirty_bytes() > SYNC_EARLY_BYTES {
-            self.work.notify_one();
-        }
+        self.sync_early(state);
         Ok(())
+    }
+
+    fn sync_early(&self, state: &State) {
+        if self.kind == LogKind::FileEverySec && state.dirty_bytes() > SYNC_EARLY_BYTES {
+            self.unsynced.notify_one();
+        }
     }
 
     /// Makes durable what earlier runs left, unless that is done, while the lock is held.
@@ -856,6 +866,7 @@ impl Inner {
         if let Some(chunk) = Arc::into_inner(chunk) {
             state.reuse(chunk.buf);
         }
+        self.sync_early(&state);
         self.progress.notify_all();
         drop(state);
         for done in dones.into_iter().chain(failed) {
@@ -867,9 +878,9 @@ impl Inner {
     /// The log's thread: one write in flight, and what arrives meanwhile is the next batch.
     fn write_all(&self) {
         loop {
-            while self.step() {}
+            while !self.immediate() && self.step() {}
             let mut state = self.state.lock();
-            if !state.queue.is_empty() {
+            if !self.immediate() && !state.queue.is_empty() {
                 continue;
             }
             if state.closed {
@@ -885,7 +896,7 @@ impl Inner {
         while !state.closed {
             // Woken early by much to sync, or by the end. No clock is read: what matters is that
             // a sync follows each write within the second.
-            self.work.wait_for(&mut state, SYNC_EVERY);
+            self.unsynced.wait_for(&mut state, SYNC_EVERY);
             if state.durable < state.written && state.poison.is_none() {
                 MutexGuard::unlocked(&mut state, || self.sync());
             }
@@ -905,11 +916,14 @@ impl Inner {
         });
         drop(segment);
         let mut state = self.state.lock();
-        match synced {
+        let mut failed = Vec::new();
+        match &synced {
             Ok(()) => state.synced(position, &self.spares),
-            Err(e) => drop(state.fail(&e)),
+            Err(e) => failed = state.fail(e),
         }
         self.progress.notify_all();
+        drop(state);
+        failed.into_iter().for_each(|done| done(synced.clone()));
     }
 
     fn flush(&self) -> Result<()> {
@@ -917,7 +931,12 @@ impl Inner {
         self.take_over();
         let mut state = self.state.lock();
         if self.kind == LogKind::FileEverySec {
+            let upto = state.head();
             state.usable()?;
+            while !self.immediate() && state.written < upto {
+                self.progress.wait(&mut state);
+                state.usable()?;
+            }
             drop(state);
             self.sync();
             return match &self.state.lock().poison {
@@ -944,7 +963,7 @@ impl Inner {
                 return Ok(());
             }
             state.usable()?;
-            if self.immediate() {
+            if self.kind != LogKind::File {
                 drop(state);
                 self.flush()?;
                 continue;
@@ -961,6 +980,7 @@ impl Inner {
     fn stop(&self) {
         self.state.lock().closed = true;
         self.work.notify_all();
+        self.unsynced.notify_all();
         self.progress.notify_all();
         self.spares.stop();
     }

@@ -392,37 +392,27 @@ fn check_tail(log: &Log, shard: ShardId, range: Range<u64>) {
 }
 
 #[test]
-fn writes_to_a_disk_are_in_the_log_in_order_whoever_waits_for_them() {
+fn queued_appends_to_the_page_cache_are_reported_in_order_and_a_flush_waits_for_them() {
     let dir = tempfile::tempdir().expect("a directory");
-    let options = LogOptions::new(dir.path(), LogKind::File);
+    let mut options = LogOptions::new(dir.path(), LogKind::FileEverySec);
+    options.segment_bytes = crate::layout::log::MIN_SEGMENT_BYTES;
     let (log, _) = Log::open(&options).expect("opens");
+    log.append_now(&[entry(1, 1, &[b"first"])]).expect("appends");
+    log.queue_appends();
+    assert_eq!(log.append_now(&[]), Err(LogError::NotImmediate));
     let (tell, told) = std::sync::mpsc::channel();
-    let (mut by_caller, shard) = (0, ShardId(0));
-    for index in 1..=200u64 {
-        let bytes = index.to_le_bytes();
-        let (term, kind, payload) = (Term(1), EntryKind::Normal, &[&bytes[..]]);
-        let entry = [Entry { shard, term, index: LogIndex(index), kind, payload }];
-        if index % 4 == 0 {
+    for index in 2..=500 {
+        let tell = tell.clone();
+        let done = move |outcome: Result<()>| drop(tell.send(outcome.map(|()| index)));
+        log.append(&[entry(1, index, &[&[7; 500]])], Box::new(done));
+        if index % 100 == 0 {
             log.flush().expect("durable");
-            // The caller writes only while a spare segment lies ready.
-            assert!(log.inner.spares.has_one());
-        }
-        match (index % 4 != 2).then(|| log.append_if_idle(&entry)).flatten() {
-            Some(outcome) => {
-                outcome.expect("durable");
-                assert!(!log.has_queued(), "it has overtaken entry {}", index - 1);
-                by_caller += 1;
-            }
-            None => {
-                let tell = tell.clone();
-                log.append(&entry, Box::new(move |outcome| drop(tell.send(outcome))));
-            }
+            let state = log.inner.state.lock();
+            assert_eq!(state.durable, state.head());
         }
     }
     drop((log, tell));
-    assert_eq!(told.iter().flatten().count(), 200 - by_caller);
-    assert!(by_caller > 0);
-    let (log, _) = Log::open(&options).expect("opens again");
-    let entries = log.read(shard, LogIndex(1)..LogIndex(201), usize::MAX).expect("all are there");
-    assert!(entries.iter().all(|entry| entry.payload == entry.index.0.to_le_bytes()));
+    assert!(told.iter().eq((2..=500).map(Ok)));
+    let (_, found) = Log::open(&options).expect("opens again");
+    assert_eq!(found.shards.values().next().and_then(|it| it.last).map(|it| it.index.0), Some(500));
 }

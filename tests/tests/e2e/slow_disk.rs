@@ -1,0 +1,63 @@
+//! A lone node on a disk: the disk stalls, or a restart has to replay.
+
+use std::time::{Duration, Instant};
+
+use cairn_tests::cluster::open;
+use cairn_tests::mount::Mounted;
+use cairn_tests::node::NodeOptions;
+use cairn_tests::scratch::{Medium, Scratch};
+
+use crate::backup::ok;
+
+const PATIENCE: Duration = Duration::from_secs(20);
+
+// Promise: failures.md#slow-disks-commands-and-networks
+#[test]
+fn reads_are_answered_while_the_disk_stands_still() {
+    ["always", "everysec"].into_iter().for_each(stands_still);
+}
+
+fn stands_still(durability: &str) {
+    let disk = match Mounted::made(Scratch::new(Medium::Memory), "ext4", 256) {
+        Ok(disk) => disk,
+        Err(why) => return eprintln!("skipped: no file system of its own here: {why}"),
+    };
+    let options = NodeOptions::new(&disk.at().join("data"))
+        .set("memory", "16mb")
+        .set("durability", durability);
+    let node = options.set("io-threads", "1").set("epoch-ms", "60000").start();
+    let mut conn = open(node.address(), PATIENCE).expect("it listens");
+    ok(&mut conn, &["CAIRN.IN", "100", "SET", "k", "v"]);
+    ok(&mut conn, &["CAIRN.IN", "100", "CAIRN.DB", "SET", "TTL", "9000"]);
+    (0..200).for_each(|number| drop(ok(&mut conn, &["SET", "k", &number.to_string()])));
+    let frozen = disk.freeze().expect("it freezes");
+    conn.queue(&["SET", "k", "late"]);
+    conn.flush().expect("sent");
+    // From then on the read of the other database has its use to log.
+    std::thread::sleep(Duration::from_secs(1));
+    let mut reader = open(node.address(), PATIENCE).expect("it listens");
+    let asked =
+        [&["PING"][..], &["GET", "k"], &["CAIRN.IN", "100", "GET", "k"], &["INFO", "nothing"]];
+    let answers = asked.map(|words| reader.call(words).map(|reply| reply.text()).ok());
+    drop(frozen);
+    assert_eq!(answers, ["PONG", "199", "v", ""].map(|text| Some(text.to_owned())));
+    assert_eq!(conn.receive().expect("answered").text(), "OK");
+}
+
+// Promise: consistency.md#restart
+#[test]
+fn an_epoch_of_few_indexed_writes_ends_by_their_work() {
+    let (scratch, start) = (Scratch::new(Medium::File), Instant::now());
+    let node =
+        NodeOptions::new(scratch.path()).set("memory", "4gb").set("epoch-ms", "60000").start();
+    let mut conn = node.connect();
+    ok(&mut conn, &["FT.CREATE", "i", "SCHEMA", "t", "TEXT"]);
+    let before = node.info("epoch_committed_index");
+    // All of these together are far below the operations, the bytes and the time that end an epoch.
+    let is_committed = (0..2000).take_while(|_| start.elapsed() < PATIENCE).any(|number| {
+        let words: Vec<String> = (0..1000).map(|word| format!("w{number}x{word}")).collect();
+        ok(&mut conn, &["HSET", "document", "t", &words.join(" ")]);
+        node.info("epoch_committed_index") != before
+    });
+    assert!(is_committed);
+}
