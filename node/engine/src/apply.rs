@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
-use cairn_protocol::command::spec::Space;
 use cairn_protocol::ids::{Epoch, LogIndex, Term};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Writer};
@@ -16,11 +15,10 @@ use cairn_store::{Db, Key, Store, StoreError};
 use crate::commands::{Handler, handler, internal};
 use crate::data::limits::Limits;
 use crate::data::string;
-use crate::demand::begins_anew;
 use crate::effects::Effects;
 use crate::failure::{Failure, Fatal, Outcome, unless_panic};
 use crate::fetch;
-use crate::keyspace::derived::Derived;
+use crate::keyspace::derived::Followers;
 use crate::keyspace::{Door, Room, WriteContext};
 use crate::recency::{CELLS, Recency};
 use crate::running::Running;
@@ -81,11 +79,9 @@ pub struct Engine {
     /// Units that the transaction which is being executed fills.
     pub(crate) puts: Option<Run>,
     /// Data that follow from keys and are kept beside them.
-    pub(crate) derived: Vec<Arc<dyn Derived>>,
+    pub(crate) derived: Followers,
     /// Families that a write has brought above their limit. Only the leader acts on that.
     pub(crate) crowded: BTreeSet<Db>,
-    /// Indexes were changed on a branch that is given up.
-    pub(crate) has_tried_indexes: bool,
     /// Operations to skip, each with the entry that says so. They stay until an epoch holds that entry.
     pub(crate) voids: Vec<(Void, LogIndex)>,
 }
@@ -111,13 +107,11 @@ impl Engine {
             units: Arc::default(),
             begins_with: Holding::Own,
             puts: None,
-            derived: Vec::new(),
+            derived: Followers::default(),
             crowded: BTreeSet::new(),
-            has_tried_indexes: false,
             voids: Vec::new(),
         };
         engine.follow_units();
-        engine.follow_indexes();
         engine
     }
 
@@ -135,7 +129,7 @@ impl Engine {
 
     /// The store, for what changes it beside a client's operation.
     pub(crate) fn door(&mut self) -> Door<'_> {
-        Door::new(&mut self.store, &self.derived)
+        Door::new(&mut self.store, &mut self.derived)
     }
 
     /// Puts another store in the place of this one, as a replica does that gets a peer's; returns the
@@ -305,8 +299,6 @@ impl Engine {
                     CommandId::InternalShardMap => self.change_shard_map(argv, w),
                     _ => self.change_units(argv, w),
                 };
-                // Whole databases may have come or gone, with their indexes.
-                self.follow_indexes();
                 return changed.map_err(|source| Fatal { command: spec.name, source });
             }
             Handler::Rehearsed => {
@@ -361,13 +353,6 @@ impl Engine {
         if op.command == CommandId::SnapshotRollback {
             self.follow_units();
         }
-        let defines =
-            begins_anew(op.command) || matches!(spec.space, Space::Definition | Space::Index);
-        // Commands in a database from 16 on leave the classic ones alone, unless they name them or mean all.
-        if defines && (!db.is_in_table() || matches!(spec.space, Space::All | Space::Tables)) {
-            self.follow_indexes();
-            self.has_tried_indexes |= self.store.is_on_trial();
-        }
         match outcome {
             Ok(()) => Ok(effects),
             Err(failure) => {
@@ -388,7 +373,7 @@ impl Engine {
             now_ms: at.now_ms,
             has_unit: true,
             is_arriving: self.puts.is_some(),
-            store: Door::new(&mut self.store, &self.derived),
+            store: Door::new(&mut self.store, &mut self.derived),
             recency: &self.recency,
             watches: &self.watches,
             command,

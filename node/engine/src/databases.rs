@@ -11,6 +11,7 @@ use cairn_store::{Db, Role, Store, StoreError, View};
 use crate::apply::Engine;
 use crate::eviction::{Eviction, EvictionPolicy, Victims};
 use crate::search::backlog;
+use crate::search::cache::IndexCache;
 
 /// A use in the log stands for the reads in this part of the database's time to live. A later read waits until its own
 /// use is there. Reads are noted in the background from half that time on, so those of a busy database never wait.
@@ -102,19 +103,22 @@ pub(crate) fn limit_of(
 }
 
 /// Has a database be due when its leader next has something to do for it.
-pub(crate) fn renew(store: &mut Store, db: Db) -> Result<(), StoreError> {
+pub(crate) fn renew(store: &mut Store, indexes: &IndexCache, db: Db) -> Result<(), StoreError> {
     let view = store.view().knowing(db);
     let Some((used_ms, ttl_ms)) = view.used_and_ttl_ms(db)? else { return Ok(()) };
     // A limit outlives the deadline. Where nothing else is left, the next write starts the time again.
     let has_only_rules =
         view.family_bytes(db)? == 0 && view.relatives(db)?.0 == 0 && limit_of(&view, db)?.is_some();
     let mut times = vec![deadline_ms(used_ms, ttl_ms).filter(|_| !has_only_rules)];
-    if db.is_in_table() && view.role(db)? != Some(Role::Snapshot) {
+    let is_snapshot = view.role(db)? == Some(Role::Snapshot);
+    if db.is_in_table() && !is_snapshot {
         // Damage is told by whoever reclaims: the database stays due for that.
         for first in [view.deadline(db, 0), view.deadline_of_fields(db, 0)] {
             times.push(first.map_or(Some(0), |first| first.map(|deadline| deadline.ms())));
         }
-        times.push(backlog::waits(&view, db).then_some(0));
+    }
+    if db.is_in_table() && (!is_snapshot || store.has_fourth_engine()) {
+        times.push(backlog::waits(indexes, &view, db).then_some(0));
     }
     store.set_due(db, times.into_iter().flatten().min())
 }
@@ -158,7 +162,7 @@ impl Engine {
             }
         }
         if spec.space == Space::Definition && db.is_in_table() {
-            renew(&mut self.store, db)?;
+            renew(&mut self.store, &self.derived.indexes, db)?;
         }
         if self.store.is_on_trial() || self.puts.is_some() {
             return Ok(());

@@ -162,7 +162,7 @@ impl Engine {
                 self.demand_of_change(op, true, ways)
             }
         };
-        let follows = self.has_derived();
+        let follows = self.has_derived() || self.derived_of_snapshot(Db(op.db)) > 0;
         let derived = if follows { self.demand_of_derived(op, ways) } else { Demand::default() };
         self.store.demand_with_kept(self.with_forks(op, demand.and(derived)))
     }

@@ -5,13 +5,13 @@ use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::spec::{Categories, Space};
 use cairn_protocol::command::{CommandId, databases};
 use cairn_protocol::op::OpRef;
-use cairn_store::{Db, Demand, Record, Store, Ways};
+use cairn_store::{Db, Demand, Record, Role, Store, Ways};
 
 use crate::apply::Engine;
 use crate::commands::search::keys_of_index;
 use crate::data::json::Document;
 use crate::json_room::given_documents;
-use crate::keyspace::derived::{Places, Request, derived_of};
+use crate::keyspace::derived::{Places, Request};
 use crate::search::catalogue;
 
 /// Parts of derived data that an operation may change however few its bytes are, for each of its keys...
@@ -34,7 +34,8 @@ const MAKE_NO_DOCUMENTS: [Categories; 8] = [
 impl Engine {
     /// Whether any database has derived data.
     pub(crate) fn has_derived(&self) -> bool {
-        !self.derived.is_empty() || self.store.view().totals().derived_bytes > 0
+        let view = self.store.view();
+        self.derived.follow_classic(&view) || view.totals().derived_bytes > 0
     }
 
     /// A quick bound on the room that derived data may take for operations of so many bytes.
@@ -43,13 +44,14 @@ impl Engine {
             return Demand::default();
         }
         let count = bytes / BYTES_A_PLACE + ops * FEW_PLACES;
-        self.demand_of_places(Places { count, bytes: count * 32 + 2 * bytes })
+        self.demand_of_places(Places { count, bytes: count * 32 + 2 * bytes }, 0)
     }
 
-    fn demand_of_places(&self, places: Places) -> Demand {
+    /// `uncounted_bytes` of derived data are held beside those in the store's sums.
+    fn demand_of_places(&self, places: Places, uncounted_bytes: u64) -> Demand {
         let databases = Db::classic().map(Db::derived);
         let held: u64 = databases.map(|db| self.store.content_bytes_of(db)).sum();
-        let held = held.saturating_add(self.store.view().totals().derived_bytes);
+        let held = held.saturating_add(self.store.view().totals().derived_bytes + uncounted_bytes);
         Store::demand_of_names(held, places.count, places.bytes)
     }
 
@@ -65,7 +67,17 @@ impl Engine {
         }
         match places.count {
             0 => keys,
-            _ => self.demand_of_places(places).and(keys),
+            _ => self.demand_of_places(places, self.derived_of_snapshot(Db(op.db))).and(keys),
+        }
+    }
+
+    /// The bytes of a snapshot's derived data, which are in no sum; 0 for any other database. A snapshot is written to
+    /// when it comes from another shard, and when its indexes are filled.
+    pub(crate) fn derived_of_snapshot(&self, db: Db) -> u64 {
+        let view = self.store.view();
+        match db.member() >= Db::CLASSIC && matches!(view.role(db), Ok(Some(Role::Snapshot))) {
+            true => view.content_bytes(db.derived()),
+            false => 0,
         }
     }
 
@@ -98,8 +110,10 @@ impl Engine {
     /// The keys that go with an index.
     fn keys_dropped(&self, op: &OpRef<'_>) -> Vec<Vec<u8>> {
         let index = op.argv().get(1).unwrap_or_default();
-        let found = catalogue::find(&self.store.view(), Db(op.db), index);
-        found.ok().and_then(|(_, tree)| keys_of_index(&tree).ok()).unwrap_or_default()
+        let (view, db) = (self.store.view(), Db(op.db));
+        let name = catalogue::resolve(&view, db, index);
+        let found = name.and_then(|name| catalogue::tree(&view, db, &name));
+        found.ok().and_then(|tree| keys_of_index(&tree).ok()).unwrap_or_default()
     }
 
     /// The parts of derived data that an operation may change.
@@ -121,12 +135,9 @@ impl Engine {
         // The copy, or the key itself, may come into another database.
         let dbs = std::iter::once(db).chain(databases::named(spec.id, argv).map(|(_, db)| Db(db)));
         let view = self.store.view();
-        let of_dbs: Vec<_> = dbs.map(|db| (db, derived_of(&self.derived, &view, db))).collect();
-        let following = |name: &[u8]| {
-            let all = of_dbs.iter().flat_map(|(db, all)| all.iter().map(move |one| (*db, one)));
-            all.filter(|(db, one)| one.depends_on(*db, name))
-                .map(|(_, one)| one)
-                .collect::<Vec<_>>()
+        let dbs: Vec<Db> = dbs.collect();
+        let following = |name: &[u8]| -> Vec<_> {
+            dbs.iter().flat_map(|db| self.derived.of(&view, *db, name)).collect()
         };
         let is_followed = |name: &&[u8]| !following(name).is_empty();
         if !names.iter().any(is_followed) {

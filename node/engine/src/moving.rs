@@ -1,19 +1,73 @@
 //! Keys and families of databases as the operations that make them again in another shard.
 
+mod definitions;
 mod families;
 
+pub use definitions::Definitions;
 pub use families::{Bodies, encode_families};
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::IntText;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
-use cairn_store::{Db, Record, Type, View};
+use cairn_protocol::slot_map::{Run, Unit};
+use cairn_store::{Change, Db, Record, StoreError, Type, View};
 
 use crate::commands::artifacts::ArtifactStep;
 use crate::commands::keys::{Dumped, Piece};
 use crate::failure::Failure;
 use crate::rdb::{Crc64, payload};
+
+/// Sends what has changed in some units since `before`, or all of them. Databases that move whole take their indexes
+/// along; those of database 0 are the caller's.
+///
+/// # Errors
+/// A text that says what cannot be read; what `bodies` returns.
+pub fn encode_changes(
+    view: &View<'_>,
+    before: Option<&View<'_>>,
+    run: Run,
+    bodies: &mut dyn Bodies,
+) -> Result<(), String> {
+    for unit in run.units() {
+        let (db, mut before) = (Db(unit.db()), before);
+        if db != Db(0) {
+            let definitions = Definitions::of(view, db);
+            if definitions != before.map(|before| Definitions::of(before, db)).unwrap_or_default() {
+                definitions.encode_anew(db, bodies)?;
+                before = None;
+            }
+        }
+        encode_unit(view, before, unit, bodies)?;
+    }
+    encode_families(view, before, run, bodies)
+}
+
+/// Sends the changed keys that a unit has of one of the databases 0 to 15.
+fn encode_unit(
+    view: &View<'_>,
+    before: Option<&View<'_>>,
+    unit: Unit,
+    bodies: &mut dyn Bodies,
+) -> Result<(), String> {
+    let (db, mut failed) = (Db(unit.db()), None);
+    let read = unit.slots().try_for_each(|slot| {
+        view.changes_in_slot(before, db, slot, &mut |change| {
+            let pushed = bodies.push(&mut |out| match &change {
+                Change::Put(record) => encode_key(out, view, db, record),
+                Change::Gone(name) => {
+                    encode_op(out, CommandId::Del, db.0, Argv::from(&[&b"DEL"[..], name]));
+                    Ok(())
+                }
+            });
+            pushed.map_err(|why| {
+                failed = Some(why);
+                StoreError::Stopped("moving".into())
+            })
+        })
+    });
+    failed.map_or_else(|| read.map_err(|error| error.to_string()), Err)
+}
 
 /// Appends the operation that makes the key of `record`, with its deadline, whatever is there under its name.
 ///

@@ -251,12 +251,14 @@ impl Engine {
     /// Shows readers the data as they were before the trial.
     pub fn pause_trial(&mut self) {
         self.store.pause_trial();
+        self.derived.indexes.forget_tried();
         self.leave_trial();
     }
 
     /// Goes on with the trial.
     pub fn resume_trial(&mut self) {
         self.store.resume_trial();
+        self.derived.indexes.forget_tried();
         self.enter_trial();
     }
 
@@ -265,7 +267,7 @@ impl Engine {
     pub fn may_keep_trial(&self) -> bool {
         // The two are exchanged during a trial.
         let watches = &self.no_watches;
-        self.store.may_keep_trial() && !watches.is_attended() && !self.has_tried_indexes
+        self.store.may_keep_trial() && !watches.is_attended() && !self.derived.indexes.is_tried()
     }
 
     /// Has the trial's writes count as those of an entry, which [`finish_entry`](Self::finish_entry) ends.
@@ -284,9 +286,7 @@ impl Engine {
     pub fn end_trial(&mut self) -> Result<(), Fatal> {
         let undone = self.store.undo_trial();
         self.leave_trial();
-        if std::mem::take(&mut self.has_tried_indexes) {
-            self.follow_indexes();
-        }
+        self.derived.indexes.end_trial();
         undone.map_err(|source| Fatal { command: "script", source })
     }
 

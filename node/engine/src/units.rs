@@ -411,13 +411,8 @@ impl Engine {
             }
             // A search needs all keys of its database. Where they are spread, a node asks each shard for its part.
             _ if spec.shards == Shards::All(Merge::Documents) => !has_whole(&self.units, db),
-            // Definitions come before the keys that they are for.
             _ if spec.docs.group == Group::Search => {
-                let is_wanted = matches!(
-                    self.units.of(Unit::of(db.0, b"")),
-                    Holding::Own | Holding::Awaited(_)
-                );
-                self.units.stand_still() || db != Db(0) && !is_wanted
+                self.units.stand_still() || db != Db(0) && !self.has_definitions(spec, db)
             }
             // What is on its way was read before, and would come back.
             CommandId::FlushAll | CommandId::FlushDb if is_leaving() => true,
@@ -435,6 +430,24 @@ impl Engine {
         }
     }
 
+    /// Whether a command about the definitions of a database from 1 on is for this shard.
+    fn has_definitions(&self, spec: &Spec, db: Db) -> bool {
+        // Builds before the fourth engine send these ahead of the keys, outside the transactions that fill the unit.
+        let is_sent_ahead =
+            !db.is_in_table() && matches!(spec.id, CommandId::FtCreate | CommandId::FtAliasAdd);
+        match self.units.of(Unit::of_family(db.0)) {
+            Holding::Awaited(_) => is_sent_ahead || !self.store.has_fourth_engine(),
+            holding => holding == Holding::Own,
+        }
+    }
+
+    /// Whether a command of a client's transaction is for another shard.
+    fn lacks_part(&self, part: &OpRef<'_>) -> bool {
+        let (spec, db) = (part.command.spec(), Db(part.db));
+        let defines = spec.docs.group == Group::Search && self.store.has_fourth_engine();
+        self.lacks(spec, db, part.argv()) || defines && db != Db(0) && !self.has(db, b"")
+    }
+
     /// Whether this shard has the keys that belong with `key`.
     pub fn has(&self, db: Db, key: &[u8]) -> bool {
         self.units.has_all() || self.units.of(Unit::of(db.0, key)) == Holding::Own
@@ -447,7 +460,7 @@ impl Engine {
         let first = body().next().filter(|first| first.command == CommandId::InternalUnits);
         let is_here = match first.map(|first| UnitsChange::read(first.argv())) {
             None if self.units.has_all() => true,
-            None => !body().any(|part| self.lacks(part.command.spec(), Db(part.db), part.argv())),
+            None => !body().any(|part| self.lacks_part(&part)),
             Some(Some((UnitsChange::Put(attempt), run))) => {
                 self.puts = Some(run);
                 run.units().all(|unit| self.units.of(unit) == Holding::Awaited(attempt))

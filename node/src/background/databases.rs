@@ -26,6 +26,12 @@ pub async fn note_uses(way: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
     while !read.is_empty() {
         let some: Vec<Db> = read.iter().take(DATABASES_AT_ONCE).copied().collect();
         some.iter().for_each(|db| push(way, &DatabaseChange::Use, *db));
+        for &db in some.iter().filter(|db| db.member() >= Db::CLASSIC) {
+            // A snapshot from before the fourth engine is not due although its index waits.
+            if way.replica().read().waits_to_index(db) {
+                push(way, &DatabaseChange::Tend, db);
+            }
+        }
         way.run().await;
         let has_failed = way.is_lost() || !way.batch().failed().is_empty();
         way.batch().take_replies(&mut Vec::new());

@@ -5,13 +5,16 @@
 //! the other shard take them. In between nobody has them, and clients wait: for as long as the last few changes
 //! take. Whoever leads next finds in the shard's own state what was given away and has not arrived, and goes
 //! on with that; [`cairn_engine::UnitsChange`] tells why nothing can come out wrong.
+//!
+//! Database 0 has its indexes in many shards. A shard gets them once, with the first slot that the map gives it, and
+//! takes no other slot before that. From then on clients' commands keep them up ([`cairn_engine::Redefinition`]).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_engine::system::{SystemRecord, scan_but_users};
 use cairn_engine::{
-    Bodies, Holding, Inquiry, Units, UnitsChange, databases_in, encode_families, encode_key,
+    Bodies, Definitions, Holding, Survey, Touch, Units, UnitsChange, databases_in, encode_changes,
     encode_put, encode_units,
 };
 use cairn_protocol::WireError;
@@ -19,16 +22,17 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{ShardId, Term};
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::op::{encode_op, operations};
-use cairn_protocol::resp::Argv;
-use cairn_protocol::resp::frame::reply_end;
+use cairn_protocol::resp::frame::{elements, reply_end};
+use cairn_protocol::resp::{Argv, Proto};
 use cairn_protocol::slot_map::{Run, ShardMap, Unit};
-use cairn_store::{Change, Db, StoreError, View};
+use cairn_store::Db;
 use tokio::sync::mpsc::{Receiver, channel};
 
 use crate::ops::metrics::{Metrics, Shard as Stats};
 use crate::ops::{clock, entropy};
 use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
+use crate::routing::several::Asker;
 use crate::routing::{Shards, Way, staging};
 use crate::shard::batch::{Submission, error_code};
 use crate::shard::pinned_read::PinnedRoot;
@@ -69,6 +73,17 @@ impl Body {
         encode_put(&mut ops, attempt, run);
         Body { ops, count: 0 }
     }
+}
+
+/// Where a run stands among the slots of database 0 that its new shard is to have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Arrival {
+    /// It has the first of them, and brings the definitions of indexes.
+    First,
+    /// It waits for the first.
+    Early,
+    /// The shard has some already, or the run has none.
+    Later,
 }
 
 /// Moves what a shard has to those that are to have it.
@@ -151,7 +166,11 @@ impl Mover {
         if !self.replica().read().store().snapshots().is_ok_and(|all| all.is_empty()) {
             return Err("there are snapshots, which hold them where they are: drop them".to_owned());
         }
-        let moved = self.move_live(run, to).await;
+        let arrival = self.arrival(&self.way(to)?, run).await?;
+        if arrival == Arrival::Early {
+            return Ok(false);
+        }
+        let moved = self.move_live(run, to, arrival).await;
         self.chunk_bytes = next_chunk_bytes(self.chunk_bytes, moved.as_ref().err());
         moved.map(|()| true)
     }
@@ -185,7 +204,7 @@ impl Mover {
     }
 
     /// Moves what clients use meanwhile.
-    async fn move_live(&mut self, run: Run, to: ShardId) -> Result<(), String> {
+    async fn move_live(&mut self, run: Run, to: ShardId, arrival: Arrival) -> Result<(), String> {
         let (way, term) = (self.way(to)?, self.replica().term());
         if !self.told.contains(&to) {
             self.tell_settings(&way).await?;
@@ -193,7 +212,10 @@ impl Mover {
         }
         let attempt = entropy::random_u64();
         if self.change(&way, UnitsChange::Await(attempt), run, 0).await? == 0 {
-            let indexes = self.tell_indexes(&way, run).await?;
+            let told = match arrival {
+                Arrival::First => Some(self.tell_definitions(&way, attempt, run).await?),
+                _ => None,
+            };
             let mut before = None;
             for _ in 0..PASSES {
                 let now = Arc::new(self.replica().pin(&self.stats));
@@ -205,8 +227,8 @@ impl Mover {
             }
             let start = clock::now();
             self.give(run, to).await?;
-            // An index that was defined meanwhile is missing there, so all is copied anew.
-            let before = before.filter(|_| self.indexes_of(run) == indexes);
+            // If the definitions have changed meanwhile, all is copied anew behind those that count.
+            let before = before.filter(|_| told.is_none_or(|told| told == self.definitions()));
             self.bring(run, to, before.map(|before| (attempt, before, term))).await?;
             tracing::debug!("{run} went to shard {to}; nobody had it for {:?}", start.elapsed());
             return Ok(());
@@ -240,7 +262,11 @@ impl Mover {
         let attempt = entropy::random_u64();
         match self.change(&way, UnitsChange::Await(attempt), run, 0).await? {
             0 => {
-                self.tell_indexes(&way, run).await?;
+                match self.arrival(&way, run).await? {
+                    Arrival::First => drop(self.tell_definitions(&way, attempt, run).await?),
+                    Arrival::Early => return Err(format!("shard {to} waits for its first slot")),
+                    Arrival::Later => {}
+                }
                 self.arrive(&way, run, attempt, None).await
             }
             // It has arrived, and only that was not heard here.
@@ -328,13 +354,30 @@ impl Mover {
         before: Option<&Arc<PinnedRoot>>,
         may_rest: bool,
     ) -> Result<usize, String> {
-        let (send, bodies) = channel(4);
         let (now, before) = (Arc::clone(now), before.cloned());
-        let reading = tokio::task::spawn_blocking(move || {
+        let read = move |bodies: &mut dyn Bodies| {
             let before = before.as_ref().map(|before| before.view());
-            read_changes(&now.view(), before.as_ref(), run, attempt, &mut |body| {
-                send.blocking_send(body).map_err(|_| "it was given up".to_owned())
-            })
+            encode_changes(&now.view(), before.as_ref(), run, bodies)
+        };
+        self.fill(way, attempt, run, may_rest, read).await
+    }
+
+    /// Has the other shard execute what `read` makes, in transactions of the attempt; how many steps that were.
+    async fn fill(
+        &self,
+        way: &Way,
+        attempt: u64,
+        run: Run,
+        may_rest: bool,
+        read: impl FnOnce(&mut dyn Bodies) -> Result<(), String> + Send + 'static,
+    ) -> Result<usize, String> {
+        let (send, bodies) = channel(4);
+        let reading = tokio::task::spawn_blocking(move || {
+            let put =
+                &mut |body| send.blocking_send(body).map_err(|_| "it was given up".to_owned());
+            let mut cutter = Cutter { body: Body::begin(attempt, run), attempt, run, put };
+            read(&mut cutter)?;
+            if cutter.body.count > 0 { (cutter.put)(cutter.body) } else { Ok(()) }
         });
         let copied = self.send(way, bodies, may_rest).await?;
         reading.await.map_err(|error| error.to_string())??;
@@ -383,30 +426,67 @@ impl Mover {
         Ok(copied)
     }
 
-    /// The operations that define the indexes of a run's databases.
-    fn indexes_of(&self, run: Run) -> Vec<u8> {
-        let mut databases: Vec<u64> = run.units().map(Unit::db).collect();
-        databases.dedup();
-        let mut ops = Vec::new();
-        for db in databases {
-            self.replica().read().encode_indexes(&mut ops, Db(db));
-        }
-        ops
+    /// Finds out whether a run brings a shard its first slot of database 0.
+    async fn arrival(&self, way: &Way, run: Run) -> Result<Arrival, String> {
+        let to = way.shard();
+        let first = self.shards.table().map.owned().iter().copied().find(|it| it.shard == to);
+        let first = first.filter(|first| first.before != to && run.first.db() == 0);
+        // Builds without search have no definitions, and cannot be asked for them.
+        let has_search = self.replica().takes_version(CommandId::FtCreate.spec().engine_version);
+        let Some(first) = first.filter(|_| has_search) else { return Ok(Arrival::Later) };
+        let question = Survey::question(b"");
+        let words: Vec<&[u8]> = question.iter().map(Vec::as_slice).collect();
+        let reply = self.read(way, CommandId::InternalSearch, &words).await?;
+        let survey = Survey::read(&reply).ok_or_else(|| first_error(&reply).unwrap_or_default())?;
+        Ok(match survey.has_keys() {
+            true => Arrival::Later,
+            false if run.contains(first.run.first) => Arrival::First,
+            false => Arrival::Early,
+        })
     }
 
-    /// Has the other shard execute those, and returns them. It refuses the indexes that it has already.
-    async fn tell_indexes(&self, way: &Way, run: Run) -> Result<Vec<u8>, String> {
-        let ops = self.indexes_of(run);
-        for op in operations(&ops).flatten() {
-            let reply = self.ask(way, |client| {
-                client.batch().push_write(op.command.spec(), op.db, op.argv(), false);
-            });
-            let reply = reply.await?;
-            if let Some(error) = first_error(&reply).filter(|_| !Inquiry::is_duplicate(&reply)) {
-                return Err(error);
-            }
-        }
-        Ok(ops)
+    /// A shard's reply to a read of database 0.
+    async fn read(
+        &self,
+        way: &Way,
+        command: CommandId,
+        words: &[&[u8]],
+    ) -> Result<Vec<u8>, String> {
+        let asker = Asker {
+            shards: &self.shards,
+            stats: &self.stats,
+            session: 0,
+            db: 0,
+            proto: Proto::Resp2,
+            touch: Touch::Peek,
+            takes_stale: false,
+            means_led_here: false,
+        };
+        let asked =
+            asker.ask(way, |batch| batch.push_read(command.spec(), 0, Argv::from(words), false));
+        Ok(asked.await.map_err(|_| format!("shard {} does not answer", way.shard()))?.reply)
+    }
+
+    fn definitions(&self) -> Definitions {
+        Definitions::of(&self.replica().read().store().view(), Db(0))
+    }
+
+    /// Gives a shard without slots the definitions of database 0, in the place of any that it has from before; returns
+    /// them.
+    async fn tell_definitions(
+        &self,
+        way: &Way,
+        attempt: u64,
+        run: Run,
+    ) -> Result<Definitions, String> {
+        let listed = self.read(way, CommandId::FtList, &[b"FT._LIST"]).await?;
+        let leftovers =
+            bulks_in(&listed).ok_or_else(|| first_error(&listed).unwrap_or_default())?;
+        let definitions = self.definitions();
+        let sent = definitions.clone();
+        self.fill(way, attempt, run, false, move |bodies| sent.encode(Db(0), &leftovers, bodies))
+            .await?;
+        Ok(definitions)
     }
 
     /// Tells a shard of the scripts, the functions and the settings that all shards share.
@@ -462,42 +542,6 @@ fn next_chunk_bytes(bytes: u64, failed: Option<&String>) -> u64 {
     }
 }
 
-/// Reads what has changed, in pieces that each are a transaction.
-fn read_changes(
-    view: &View<'_>,
-    before: Option<&View<'_>>,
-    run: Run,
-    attempt: u64,
-    put: &mut dyn FnMut(Body) -> Result<(), String>,
-) -> Result<(), String> {
-    let mut bodies = Cutter { body: Body::begin(attempt, run), attempt, run, put };
-    let mut failed = None;
-    for unit in run.units() {
-        let db = Db(unit.db());
-        for slot in unit.slots() {
-            let read = view.changes_in_slot(before, db, slot, &mut |change| {
-                let pushed = bodies.push(&mut |out| match &change {
-                    Change::Put(record) => encode_key(out, view, db, record),
-                    Change::Gone(name) => {
-                        encode_op(out, CommandId::Del, db.0, Argv::from(&[&b"DEL"[..], name]));
-                        Ok(())
-                    }
-                });
-                pushed.map_err(|why| {
-                    failed = Some(why);
-                    StoreError::Stopped("moving".into())
-                })
-            });
-            if let Some(why) = failed.take() {
-                return Err(why);
-            }
-            read.map_err(|error| error.to_string())?;
-        }
-    }
-    encode_families(view, before, run, &mut bodies)?;
-    if bodies.body.count > 0 { (bodies.put)(bodies.body) } else { Ok(()) }
-}
-
 /// Cuts operations into bodies.
 struct Cutter<'p> {
     body: Body,
@@ -518,6 +562,17 @@ impl Bodies for Cutter<'_> {
         }
         (self.put)(std::mem::replace(&mut self.body, Body::begin(self.attempt, self.run)))
     }
+}
+
+/// The strings of a reply that is an array of them.
+fn bulks_in(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let behind_line = |bytes: &[u8]| Some(bytes.iter().position(|byte| *byte == b'\n')? + 1);
+    let (mut bulks, (_, mut rest)) = (Vec::new(), elements(reply)?);
+    while let Some(end) = reply_end(rest) {
+        bulks.push(rest.get(behind_line(rest)?..end - 2)?.to_vec());
+        rest = &rest[end..];
+    }
+    Some(bulks)
 }
 
 /// The first error among replies, or among the elements of those that are arrays.

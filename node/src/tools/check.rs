@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 
+use cairn_engine::check_indexes;
 use cairn_protocol::artifact::{Artifact, ArtifactId};
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use cairn_store::StoreError;
-use cairn_store::check::{Report, check_file};
+use cairn_store::check::{Report, check_file, look_at_file};
 use cairn_store::log::{Log, LogError, Recovered};
 
 use super::place::{Place, incoming};
@@ -29,13 +30,15 @@ struct Findings {
     problems: Vec<String>,
     /// How much of it is not listed.
     unlisted: u64,
+    /// The indexes that differ from their keys.
+    wrong_indexes: Vec<String>,
     /// The artifacts that keys name.
     artifacts: BTreeMap<ArtifactId, Artifact>,
 }
 
 impl Findings {
     fn verdict(&self) -> Verdict {
-        match (self.problems.is_empty(), self.mends.is_empty()) {
+        match (self.problems.is_empty() && self.wrong_indexes.is_empty(), self.mends.is_empty()) {
             (true, true) => Verdict::Clean,
             (true, false) => Verdict::Mendable,
             (false, _) => Verdict::Damaged,
@@ -48,9 +51,14 @@ impl Findings {
         if self.unlisted > 0 {
             say(&format!("problem: {} more", self.unlisted));
         }
+        self.wrong_indexes.iter().for_each(|wrong| say(&format!("problem: {wrong}")));
         match self.verdict() {
             Verdict::Clean => say("clean"),
             Verdict::Mendable => say("sound; start the node to have this mended"),
+            _ if self.problems.is_empty() => say(
+                "wrong indexes: all keys are whole, but searches do not find them as they are; make \
+                 each index anew as its line says, once for the whole cluster",
+            ),
             _ => say(
                 "damaged: keep a copy of the directory, then restore it from a backup or a peer; \
                  a node started on it serves what is whole and answers CORRUPT for the rest, unless \
@@ -110,6 +118,9 @@ fn check_pool(
         Err(error) => return Err(error.to_string()),
     };
     say(&format!("pool {}: {}", pool.display(), summary(&report)));
+    if deep && report.problem_count == 0 {
+        check_indexes_of(pool, findings)?;
+    }
     let named = report.artifacts.iter().filter(|reference| !reference.is_staged);
     findings.artifacts.extend(named.map(|reference| (reference.artifact.id, reference.artifact)));
     findings.mends.extend(report.note);
@@ -123,6 +134,21 @@ fn check_pool(
         ));
     }
     Ok(Some(report.applied))
+}
+
+/// Holds the indexes of a pool whose blocks are sound against its keys.
+fn check_indexes_of(pool: &Path, findings: &mut Findings) -> Result<(), String> {
+    match look_at_file(pool, check_indexes) {
+        Ok(report) if report.indexes == 0 => {}
+        Ok(report) => {
+            say(&format!("indexes: {} held against their keys", report.indexes));
+            let in_pool = |wrong| format!("{}: {wrong}", pool.display());
+            findings.wrong_indexes.extend(report.wrong.iter().map(in_pool));
+        }
+        Err(error @ StoreError::Corrupt(_)) => findings.problems.push(error.to_string()),
+        Err(error) => return Err(error.to_string()),
+    }
+    Ok(())
 }
 
 fn summary(report: &Report) -> String {

@@ -144,6 +144,38 @@ fn answers_stay_the_same_while_keys_move_and_after_a_leader_dies() {
     assert!(call(&mut conn, "FT.DROPINDEX notes").text().contains("no such index"));
 }
 
+// Promise: search.md#several-shards
+#[test]
+fn indexes_come_change_and_go_while_keys_move() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).start();
+    let (address, mut conn) = (node.address(), open(node.address(), PATIENCE).expect("it listens"));
+    let (create, alter) = ("FT.CREATE i SCHEMA t TAG", "FT.ALTER i SCHEMA ADD u TAG");
+    (0..200).for_each(|n| drop(call(&mut conn, &format!("HSET k{n} t red u blue"))));
+    assert_eq!(call(&mut conn, create).text(), "OK");
+    // The second time, new shards get keys from several others.
+    for shards in [3, 5] {
+        let reply = call(&mut conn, &format!("CAIRN.CLUSTER SHARDS {shards}"));
+        assert!(!reply.is_error(), "{reply:?}");
+        let is_spread = || {
+            let layout = layout(address);
+            layout["is_moving"] == false && layout["shards"][shards]["slots"][0].is_array()
+        };
+        assert!(eventually(PATIENCE, || {
+            let was_spread = is_spread();
+            assert_eq!(call(&mut conn, "FT.DROPINDEX i").text(), "OK");
+            assert!(call(&mut conn, "FT._LIST").items().is_empty());
+            assert!(call(&mut conn, alter).text().contains("no such index"));
+            for command in [create, alter] {
+                assert_eq!(call(&mut conn, command).text(), "OK", "{command}");
+            }
+            was_spread
+        }));
+        let found = || ask(address, "FT.SEARCH i @u:{blue} LIMIT 0 0").items()[0].int();
+        assert!(eventually(PATIENCE, || found() == Some(200)), "{:?}", found());
+    }
+}
+
 // Promise: search.md#cursors
 #[test]
 fn a_cursor_has_the_rows_of_one_moment_for_its_user_alone() {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use cairn_store::{Db, PoolOptions, Store};
 use cairn_tests::cluster::await_spread;
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -108,6 +109,39 @@ fn what_cannot_be_looked_at_is_refused_with_what_to_do() {
         says(tool, &file, REFUSED, &["is a file", "--dir"]);
     }
     assert_eq!(fs::read_dir(&empty).expect("still there").count(), 0, "looking leaves nothing");
+}
+
+// Promise: search.md#checking-indexes
+#[test]
+fn a_deep_check_holds_indexes_against_their_keys() {
+    let scratch = Scratch::new(Medium::Memory);
+    let (dir, create) = (scratch.path(), "FT.CREATE i SCHEMA t TAG");
+    let send = |options: NodeOptions, lines: &[&str]| {
+        let node = options.start();
+        for line in lines {
+            let reply = node.connect().call(&line.split(' ').collect::<Vec<_>>());
+            assert!(!reply.expect("a reply").is_error(), "{line}");
+        }
+        node.stop().0
+    };
+    let options = send(NodeOptions::new(dir), &[create, "HSET k t red", "CAIRN.SNAPSHOT CREATE s"]);
+    says(&["check", "--deep"], dir, CLEAN, &["indexes: 2 held against their keys"]);
+    take_out_of_index(&dir.join("shard-0.pool"), b"k");
+    let told = ["the index 'i' of database 0 lacks 1 of its keys", create, "all keys are whole"];
+    says(&["check", "--deep"], dir, DAMAGED, &told);
+    send(options, &["FT.DROPINDEX i", create]);
+    says(&["check", "--deep"], dir, CLEAN, &["clean"]);
+}
+
+/// Has the index `i` of database 0 forget a key, in blocks that are sound.
+fn take_out_of_index(pool: &Path, key: &[u8]) {
+    let kept = PoolOptions { capacity_bytes: 1 << 30, new_hash_key: [0; 2], new_uuid: [0; 16] };
+    let (mut store, mut committer, _) = Store::open_file(pool, &kept).expect("it opens");
+    let (elements, name) = (store.key(b"ei"), [b"k", key].concat());
+    let removed = store.edit(Db(0).derived(), &elements, |edit| edit.remove_named(&name));
+    assert_eq!(removed.expect("sound"), Some(true));
+    let sealed = store.seal().expect("something has changed");
+    store.release(committer.commit(sealed).expect("it is committed"));
 }
 
 #[test]

@@ -59,7 +59,7 @@ impl WriteContext<'_> {
         self.room.forget();
         self.effects.changed += 1;
         self.store.inner.put_facts(db, facts)?;
-        Ok(renew(self.store.inner, db)?)
+        Ok(renew(self.store.inner, &self.store.derived.indexes, db)?)
     }
 
     /// Removes a database that has no keys, no rules and no relatives.
@@ -74,7 +74,7 @@ impl WriteContext<'_> {
 
     /// Has a database be due when its leader next has something to do for it.
     pub(crate) fn renew(&mut self, db: Db) -> Outcome {
-        Ok(renew(self.store.inner, db)?)
+        Ok(renew(self.store.inner, &self.store.derived.indexes, db)?)
     }
 
     /// Remembers beyond its end that a database's family has given the numbers below `next`.
@@ -113,6 +113,7 @@ impl WriteContext<'_> {
         if !matches!(self.command, CommandId::DbBranch | CommandId::DbSnapshot) {
             self.watches.touch_all(self.store.view(), self.now_ms, to, Some(from))?;
         }
+        self.store.forget_indexes(to);
         self.store.inner.fork_db(from, to)?;
         self.renew(to)
     }
@@ -145,6 +146,7 @@ impl WriteContext<'_> {
         self.room.forget();
         self.effects.changed += 1;
         self.watches.touch_all(self.store.view(), self.now_ms, db, None)?;
+        self.store.forget_indexes(db);
         Ok(self.store.inner.forget_db(db)?)
     }
 
@@ -157,6 +159,7 @@ impl WriteContext<'_> {
         let keys = u32::try_from(view.all_keys()).unwrap_or(u32::MAX);
         self.effects.changed = self.effects.changed.saturating_add(keys.max(1));
         self.watches.touch_every_one();
+        self.store.forget_all_indexes();
         Ok(self.store.inner.forget_all()?)
     }
 }

@@ -8,8 +8,8 @@
 //! there, and once the operation is done. Keys that stay as they are cost nothing. Without derived data a change costs
 //! one look at a length.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use cairn_protocol::resp::Argv;
@@ -18,19 +18,12 @@ use cairn_store::{Change, Db, Key, Record, Store, View};
 
 use super::WriteContext;
 use super::door::Door;
+use crate::apply::FOURTH_ENGINE;
 use crate::data::json::Document;
-use crate::search::catalogue;
+use crate::search::cache::IndexCache;
 
 /// Something that follows from users' keys.
 pub(crate) trait Derived: Send + Sync {
-    /// Whether clients have defined it, so that it comes and goes with its definition.
-    fn is_index(&self) -> bool {
-        false
-    }
-
-    /// Whether it depends on a key of this name.
-    fn depends_on(&self, db: Db, name: &[u8]) -> bool;
-
     /// The data derived from a key as it is stored, or from its absence. The key may have expired.
     fn of(&self, view: &View<'_>, record: Option<&Record<'_>>) -> cairn_store::Result<Vec<u8>>;
 
@@ -75,19 +68,31 @@ pub(crate) struct Places {
     pub(crate) bytes: u64,
 }
 
-/// Keys that the operation has changed, by what follows from them: what that was before.
-pub(super) type Followed = BTreeMap<(usize, Db, Vec<u8>), (Arc<dyn Derived>, Vec<u8>)>;
+/// The keys that the operation has changed, each with what follows from it and what that was before.
+pub(super) type Followed = BTreeMap<(Db, Vec<u8>), Vec<(Arc<dyn Derived>, Vec<u8>)>>;
 
-/// A database's derived data. `classic` has the indexes of the databases 0 to 15. Those of the others
-/// are read when they are needed, since there may be millions.
-pub(crate) fn derived_of<'d>(
-    classic: &'d [Arc<dyn Derived>],
-    view: &View<'_>,
-    db: Db,
-) -> Cow<'d, [Arc<dyn Derived>]> {
-    match db.is_in_table() {
-        true => Cow::Owned(catalogue::followers(view, db)),
-        false => Cow::Borrowed(classic),
+/// All that follows from the keys of a shard.
+#[derive(Default)]
+pub(crate) struct Followers {
+    pub(crate) indexes: IndexCache,
+    /// Data that no client defines. They follow from all keys of the databases 0 to 15.
+    fixed: Vec<Arc<dyn Derived>>,
+}
+
+impl Followers {
+    /// Whether anything follows from the keys of the databases 0 to 15.
+    pub(crate) fn follow_classic(&self, view: &View<'_>) -> bool {
+        let has_indexes = |db| self.indexes.with(view, db, |set| !set.is_empty());
+        !self.fixed.is_empty() || Db::classic().any(has_indexes)
+    }
+
+    /// The data that follow from a key.
+    pub(crate) fn of(&self, view: &View<'_>, db: Db, key: &[u8]) -> Vec<Arc<dyn Derived>> {
+        let mut all: Vec<Arc<dyn Derived>> = self.indexes.with(view, db, |set| {
+            set.covering(key).into_iter().map(|index| Arc::clone(index) as _).collect()
+        });
+        all.extend(self.fixed.iter().filter(|_| db.0 < Db::CLASSIC).cloned());
+        all
     }
 }
 
@@ -95,7 +100,7 @@ impl WriteContext<'_> {
     /// To be called before a key is changed.
     #[inline]
     pub(super) fn follow(&mut self, db: Db, key: &Key<'_>) -> cairn_store::Result<()> {
-        match self.store.derived.is_empty() && !db.is_in_table() {
+        match self.store.derived.indexes.has_none(db) && self.store.derived.fixed.is_empty() {
             true => Ok(()),
             false => self.look_before(db, key),
         }
@@ -103,14 +108,19 @@ impl WriteContext<'_> {
 
     #[cold]
     fn look_before(&mut self, db: Db, key: &Key<'_>) -> cairn_store::Result<()> {
-        let all = derived_of(self.store.derived, &self.store.inner.view(), db);
-        for (number, derived) in all.iter().enumerate() {
-            let place = (number, db, key.bytes.to_vec());
-            if derived.depends_on(db, key.bytes) && !self.store.followed.contains_key(&place) {
-                let view = self.store.inner.view();
-                let before = derived.of(&view, view.get(db, key)?.as_ref())?;
-                self.store.followed.insert(place, (Arc::clone(derived), before));
-            }
+        let view = self.store.inner.view();
+        // Before the fourth engine, snapshots were followed only while another database from 16 on had an index.
+        if self.version < FOURTH_ENGINE && db.is_in_table() && view.totals().derived_bytes == 0 {
+            return Ok(());
+        }
+        let all = self.store.derived.of(&view, db, key.bytes);
+        if all.is_empty() {
+            return Ok(());
+        }
+        if let Entry::Vacant(entry) = self.store.followed.entry((db, key.bytes.to_vec())) {
+            let record = view.get(db, key)?;
+            let look = |one: Arc<dyn Derived>| one.of(&view, record.as_ref()).map(|was| (one, was));
+            entry.insert(all.into_iter().map(look).collect::<cairn_store::Result<_>>()?);
         }
         Ok(())
     }
@@ -129,11 +139,13 @@ impl WriteContext<'_> {
     fn look_behind(&mut self) -> cairn_store::Result<()> {
         // Derived data grow without asking for room.
         self.room.forget();
-        for ((_, db, name), (derived, before)) in std::mem::take(&mut self.store.followed) {
-            let view = self.store.inner.view();
-            let now = derived.of(&view, view.get(db, &view.key(&name))?.as_ref())?;
-            if now != before {
-                derived.change(self.store.inner, (db, &name), &before, &now)?;
+        for ((db, name), all) in std::mem::take(&mut self.store.followed) {
+            for (derived, before) in all {
+                let view = self.store.inner.view();
+                let now = derived.of(&view, view.get(db, &view.key(&name))?.as_ref())?;
+                if now != before {
+                    derived.change(self.store.inner, (db, &name), &before, &now)?;
+                }
             }
         }
         Ok(())
@@ -143,23 +155,36 @@ impl WriteContext<'_> {
 impl Door<'_> {
     /// Has what follows from the keys of a slot go, before they do.
     pub(super) fn unfollow_slot(&mut self, db: Db, slot: SlotId) -> cairn_store::Result<()> {
-        for derived in self.derived {
-            let (mut all, view) = (Vec::new(), self.inner.view());
-            view.changes_in_slot(None, db, slot, &mut |change| {
-                if let Change::Put(record) = change {
-                    let name = record.key()?.into_owned();
-                    if derived.depends_on(db, &name) {
-                        all.push((name, derived.of(&view, Some(record))?));
-                    }
+        let (mut all, view) = (Vec::new(), self.inner.view());
+        if !self.derived.follow_classic(&view) {
+            return Ok(());
+        }
+        view.changes_in_slot(None, db, slot, &mut |change| {
+            if let Change::Put(record) = change {
+                let name = record.key()?;
+                for derived in self.derived.of(&view, db, &name) {
+                    let values = [derived.of(&view, Some(record))?, derived.of(&view, None)?];
+                    all.push((name.to_vec(), derived, values));
                 }
-                Ok(())
-            })?;
-            let nothing = derived.of(&view, None)?;
-            for (name, before) in all.iter().filter(|(_, before)| *before != nothing) {
-                derived.change(self.inner, (db, name), before, &nothing)?;
+            }
+            Ok(())
+        })?;
+        for (name, derived, [before, nothing]) in all {
+            if before != nothing {
+                derived.change(self.inner, (db, &name), &before, &nothing)?;
             }
         }
         Ok(())
+    }
+
+    /// To be called when a database is emptied, or gets what another has.
+    pub(super) fn forget_indexes(&mut self, db: Db) {
+        self.derived.indexes.forget(self.inner, db);
+    }
+
+    /// The same for all databases.
+    pub(super) fn forget_all_indexes(&mut self) {
+        self.derived.indexes.forget_all(self.inner);
     }
 }
 
@@ -182,7 +207,7 @@ mod tests {
 
     const RECORD: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 
-    /// How many keys of each database have which size, of those whose names begin with `k`.
+    /// How many keys of each database have which size.
     struct Sizes;
 
     const SIZES: &[u8] = b"sizes";
@@ -209,10 +234,6 @@ mod tests {
     }
 
     impl Derived for Sizes {
-        fn depends_on(&self, db: Db, name: &[u8]) -> bool {
-            db != Db::STAGE && name.starts_with(b"k")
-        }
-
         fn of(&self, view: &View<'_>, record: Option<&Record<'_>>) -> cairn_store::Result<Vec<u8>> {
             Ok(record.map_or(Vec::new(), |record| size(view, record).to_le_bytes().to_vec()))
         }
@@ -245,9 +266,7 @@ mod tests {
         for db in Db::classic() {
             let mut sizes = BTreeMap::new();
             view.scan(db, 0, &mut |record| {
-                if record.key()?.starts_with(b"k") {
-                    *sizes.entry(size(&view, record)).or_default() += 1;
-                }
+                *sizes.entry(size(&view, record)).or_default() += 1;
                 Ok(true)
             })
             .expect("sound");
@@ -291,7 +310,7 @@ mod tests {
         for seed in 0..20 {
             println!("seed {seed}");
             let (mut draws, mut bench) = (Draws::new(seed), Bench::new());
-            bench.engine.derived.push(Arc::new(Sizes));
+            bench.engine.derived.fixed.push(Arc::new(Sizes));
             for step in 0..600 {
                 bench.advance_ms(draws.below(4));
                 let words = any(&mut draws);
@@ -333,7 +352,7 @@ mod tests {
     #[test]
     fn keys_that_leave_with_their_slot_leave_nothing_behind() {
         let mut bench = Bench::new();
-        bench.engine.derived.push(Arc::new(Sizes));
+        bench.engine.derived.fixed.push(Arc::new(Sizes));
         bench.check(&[("SET k1 value", "+OK"), ("SET k2 value", "+OK"), ("SET other v", "+OK")]);
         let slot = bench.engine.store().key(b"k1").slot;
         bench.engine.door().drop_slot(Db(0), slot).expect("sound");

@@ -4,13 +4,12 @@
 //! that wait or cache) are told behind it.
 
 use std::ops::Deref;
-use std::sync::Arc;
 
 use cairn_protocol::slot::SlotId;
 use cairn_store::{Db, Edit, Encoding, Key, Meta, Record, Store, StoreError};
 
 use super::WriteContext;
-use super::derived::{Derived, Followed};
+use super::derived::{Followed, Followers};
 use crate::events::Named;
 use crate::expiry::has_passed;
 use crate::failure::Outcome;
@@ -19,7 +18,7 @@ use crate::recency::in_db;
 /// The store, as handlers have it: to look at.
 pub(crate) struct Door<'a> {
     pub(super) inner: &'a mut Store,
-    pub(super) derived: &'a [Arc<dyn Derived>],
+    pub(super) derived: &'a mut Followers,
     pub(super) followed: Followed,
 }
 
@@ -35,7 +34,7 @@ fn ordered<'e, 's>(edit: &'e mut Edit<'s>, engine_version: u16) -> &'e mut Edit<
 }
 
 impl<'a> Door<'a> {
-    pub(crate) fn new(store: &'a mut Store, derived: &'a [Arc<dyn Derived>]) -> Door<'a> {
+    pub(crate) fn new(store: &'a mut Store, derived: &'a mut Followers) -> Door<'a> {
         Door { inner: store, derived, followed: Followed::default() }
     }
 }
@@ -58,6 +57,7 @@ impl Door<'_> {
 
     /// The same of a database.
     pub(crate) fn drop_db(&mut self, db: Db) -> cairn_store::Result<()> {
+        self.forget_indexes(db);
         self.inner.drop_db(db)
     }
 
@@ -65,7 +65,10 @@ impl Door<'_> {
     pub(crate) fn forget_db(&mut self, db: Db) -> cairn_store::Result<()> {
         match db {
             Db(0) => self.inner.put_facts(db, &cairn_store::Facts::default()),
-            _ => self.inner.forget_db(db),
+            _ => {
+                self.forget_indexes(db);
+                self.inner.forget_db(db)
+            }
         }
     }
 }
@@ -266,6 +269,8 @@ impl WriteContext<'_> {
         }
         self.settle()?;
         self.room.forget();
+        self.store.forget_indexes(first);
+        self.store.forget_indexes(second);
         self.store.inner.swap_db(first, second)?;
         self.renew(first)?;
         self.renew(second)

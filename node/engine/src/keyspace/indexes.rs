@@ -6,13 +6,23 @@ use super::WriteContext;
 use crate::failure::Outcome;
 
 impl WriteContext<'_> {
-    /// Changes definitions of indexes, or what they keep of keys.
+    /// Changes the database's indexes. `names` are the indexes and aliases that come, go, change or become full.
     pub(crate) fn change_indexes<T>(
         &mut self,
+        names: &[impl AsRef<[u8]>],
         change: impl FnOnce(&mut Store) -> cairn_store::Result<T>,
     ) -> Outcome<T> {
         self.room.forget();
         self.effects.changed += 1;
-        Ok(change(self.store.inner)?)
+        let done = change(self.store.inner);
+        if !names.is_empty() {
+            self.store.derived.indexes.refresh(self.store.inner, self.db, names);
+        }
+        Ok(done?)
+    }
+
+    /// The aliases of an index of the database, in order.
+    pub(crate) fn aliases_of(&self, index: &[u8]) -> Vec<Vec<u8>> {
+        self.store.derived.indexes.with(&self.store.view(), self.db, |set| set.aliases_of(index))
     }
 }

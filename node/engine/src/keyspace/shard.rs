@@ -66,6 +66,7 @@ impl Door<'_> {
 
     /// Brings back all there was then, and what is derived from it.
     pub(crate) fn roll_back(&mut self, name: &[u8], drop_later: bool) -> Result<SnapshotOutcome> {
+        self.forget_all_indexes();
         self.inner.roll_back(name, drop_later)
     }
 }

@@ -12,10 +12,9 @@ use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Run;
 use cairn_store::{Db, Role, StoreError, View};
 
-use super::encode_key;
+use super::{Definitions, encode_key};
 use crate::commands::databases::internal::DatabaseChange;
 use crate::member_numbers::MemberNumbers;
-use crate::search::catalogue::encode_indexes;
 use crate::units::databases_in;
 
 /// Takes operations, and sends them on in order.
@@ -142,27 +141,17 @@ impl<'a> Sender<'a, '_> {
         facts: &DatabaseChange,
     ) -> Result<(), StoreError> {
         let view = self.view;
-        let indexes_of = |view: &View<'_>, of: Db| {
-            let mut ops = Vec::new();
-            encode_indexes(&mut ops, view, of, db);
-            ops
-        };
-        let indexes = indexes_of(&view, db);
+        let definitions = Definitions::of(&view, db);
         let is_new = old.is_none_or(|(_, of)| of != db);
         if is_new && db.member() >= Db::CLASSIC {
             self.change(db, facts)?;
         }
-        let old = old.filter(|(view, of)| indexes_of(view, *of) == indexes);
+        let old = old.filter(|(view, of)| Definitions::of(view, *of) == definitions);
         match old {
             Some((_, of)) if of != db => self.change(db, &DatabaseChange::Fork(of.member()))?,
             Some(_) => {}
-            None => self.push(&mut |out| {
-                if !is_new {
-                    encode_op(out, CommandId::FlushDb, db.0, Argv::from(&[&b"FLUSHDB"[..]]));
-                }
-                out.extend_from_slice(&indexes);
-                Ok(())
-            })?,
+            None if is_new => self.send(|bodies| definitions.encode(db, &[], bodies))?,
+            None => self.send(|bodies| definitions.encode_anew(db, bodies))?,
         }
         let old = old.unwrap_or((view.emptied(), db));
         let walked = view.differences(db, old, 0, u64::MAX, &mut |new, old| {
@@ -192,8 +181,15 @@ impl<'a> Sender<'a, '_> {
         &mut self,
         encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,
     ) -> Result<(), StoreError> {
+        self.send(|bodies| bodies.push(encode))
+    }
+
+    fn send(
+        &mut self,
+        steps: impl FnOnce(&mut dyn Bodies) -> Result<(), String>,
+    ) -> Result<(), StoreError> {
         self.pushed += 1;
-        self.bodies.push(encode).map_err(|why| {
+        steps(self.bodies).map_err(|why| {
             self.failed = Some(why);
             StoreError::Stopped("moving".into())
         })

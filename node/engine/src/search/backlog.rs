@@ -1,15 +1,21 @@
 //! Keys that were there before an index, or before some of its fields: they become documents in slices, which the leader
 //! chooses and proposes while clients go on.
+//!
+//! The database may have become another by the time that a slice is applied: by FT.ALTER, a rollback, ADOPT or SWAPDB.
+//! So a slice only names keys. How far the index has come is found by a walk of its own when the slice is applied.
+
+use std::collections::BTreeSet;
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, View};
+use cairn_store::{CURSOR_HASH_BITS, Db, Record, Tree, View};
 
+use super::cache::IndexCache;
 use super::catalogue;
 use super::document::is_of;
-use super::index::{State, number_of};
-use crate::apply::Engine;
+use super::index::{Index, State, document, number_of};
+use crate::apply::{Engine, FOURTH_ENGINE};
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 
@@ -26,13 +32,21 @@ pub struct Slice {
     db: Db,
     index: Vec<u8>,
     identity: u64,
-    /// Where the next slice begins; 0 when this is the last.
+    /// Where the leader's walk has ended, or 0 at the end, and the keys that it saw. Entries before the fourth engine go
+    /// by these.
     next: u64,
     seen: u64,
     keys: Vec<Vec<u8>>,
 }
 
 impl Slice {
+    /// The same with so many of its keys at most.
+    #[cfg(test)]
+    pub(crate) fn first(mut self, keys: usize) -> Slice {
+        self.keys.truncate(keys);
+        self
+    }
+
     /// Appends the operation that has the keys taken in.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let numbers = [self.identity, self.next, self.seen].map(u64::to_le_bytes);
@@ -44,49 +58,99 @@ impl Slice {
 }
 
 /// Whether an index of the database waits for keys.
-pub(crate) fn waits(view: &View<'_>, db: Db) -> bool {
-    let waits = |name: &Vec<u8>| {
-        let state =
-            catalogue::find(view, db, name).ok().and_then(|(_, tree)| State::of(&tree).ok());
-        state.is_some_and(|state| state.looked_at != 0)
-    };
-    catalogue::indexes(view, db).unwrap_or_default().iter().any(waits)
+pub(crate) fn waits(cache: &IndexCache, view: &View<'_>, db: Db) -> bool {
+    // Taking a snapshot must not parse all definitions.
+    cache.peek(db, |set| set.filling().next().is_some()).unwrap_or_else(|| {
+        catalogue::indexes(view, db).unwrap_or_default().iter().any(|name| {
+            matches!(catalogue::state(view, db, name), Ok(Some(state)) if state.is_filling())
+                && catalogue::find(view, db, name).is_ok()
+        })
+    })
+}
+
+/// The cursor at which a walk through a database comes to a key.
+pub(crate) fn position(view: &View<'_>, db: Db, name: &[u8]) -> u64 {
+    let key = view.key(name);
+    let slot = if db.is_flat() { 0 } else { u64::from(key.slot.get()) };
+    slot << CURSOR_HASH_BITS | key.hash >> (64 - CURSOR_HASH_BITS)
+}
+
+/// Whether a key is for the slices of an index. A longer name is no document's, and may not fit into an operation.
+fn is_for(index: &Index, key: &[u8], record: &Record<'_>) -> bool {
+    let definition = &index.definition;
+    definition.covers(key) && is_of(definition.source, record) && key.len() as u64 <= BYTES_MAX
 }
 
 impl Engine {
     /// The next keys to index, if any index waits for keys. Damage is reported by the commands that meet it.
     pub fn next_to_index(&self) -> Option<Slice> {
-        if self.derived.is_empty() {
-            return None;
-        }
         Db::classic().find_map(|db| self.next_to_index_in(db))
     }
 
     /// The same in one database. Those from 16 on are due while their indexes wait.
     pub fn next_to_index_in(&self, db: Db) -> Option<Slice> {
-        let names = catalogue::indexes(&self.store.view(), db).unwrap_or_default();
-        names.into_iter().find_map(|name| self.slice_of(db, name).ok().flatten())
+        if !self.waits_to_index(db) {
+            return None;
+        }
+        let view = self.store.view().knowing(db);
+        self.derived.indexes.with(&view, db, |set| {
+            set.filling().find_map(|index| slice_of(&view, index).ok().flatten())
+        })
     }
 
-    fn slice_of(&self, db: Db, name: Vec<u8>) -> Outcome<Option<Slice>> {
-        let view = self.store.view();
-        let (index, tree) = catalogue::find(&view, db, &name)?;
-        let state = State::of(&tree)?;
-        if state.looked_at == 0 {
-            return Ok(None);
-        }
-        let (mut keys, mut seen, mut bytes) = (Vec::new(), 0, 0);
-        let next = view.scan(db, state.cursor, &mut |record| {
-            seen += 1;
-            let key = record.key()?;
-            if index.definition.covers(&key) && is_of(index.definition.source, record) {
-                bytes += record.bytes();
-                keys.push(key.into_owned());
-            }
-            Ok(seen < SEEN_MAX && keys.len() < KEYS_MAX && bytes < BYTES_MAX)
-        })?;
-        Ok(Some(Slice { db, index: name, identity: state.identity, next, seen, keys }))
+    /// Whether an index of a database waits for keys.
+    pub fn waits_to_index(&self, db: Db) -> bool {
+        waits(&self.derived.indexes, &self.store.view().knowing(db), db)
     }
+}
+
+fn slice_of(view: &View<'_>, index: &Index) -> cairn_store::Result<Option<Slice>> {
+    let db = index.db;
+    let Some(state) = catalogue::state(view, db, &index.name)? else { return Ok(None) };
+    let (mut keys, mut seen, mut bytes) = (Vec::new(), 0, 0);
+    let next = view.scan(db, state.cursor, &mut |record| {
+        seen += 1;
+        let key = record.key()?;
+        if is_for(index, &key, record) {
+            bytes += record.bytes();
+            keys.push(key.into_owned());
+        }
+        Ok(seen < SEEN_MAX && keys.len() < KEYS_MAX && bytes < BYTES_MAX)
+    })?;
+    Ok(Some(Slice { db, index: index.name.clone(), identity: state.identity, next, seen, keys }))
+}
+
+/// Walks on from `cursor` up to the first key that the index still waits for, beside those that are `named`. Returns
+/// where the next walk begins, or None at the end, and the keys that were passed. Neither depends on the shape of the
+/// tries, so all replicas agree.
+fn walk_on(
+    view: &View<'_>,
+    (index, tree): (&Index, &Tree<'_>),
+    cursor: u64,
+    named: &BTreeSet<&[u8]>,
+) -> cairn_store::Result<(Option<u64>, u64)> {
+    let waits_for = |key: &[u8]| -> cairn_store::Result<bool> {
+        let Some(number) = number_of(tree, key)? else {
+            return Ok(!index.definition.skips_existing);
+        };
+        let fields = index.definition.fields.len();
+        Ok(document(tree, number)?.is_some_and(|(_, known)| known.fields < fields))
+    };
+    let (mut next, mut seen) = (None, 0);
+    view.scan(index.db, cursor, &mut |record| {
+        if next.is_none() {
+            let key = record.key()?;
+            // The leader's walk goes on to the end of a leaf, and this one must come as far.
+            let is_far = seen >= SEEN_MAX + SEEN_MAX / 8;
+            if is_far || is_for(index, &key, record) && !named.contains(&*key) && waits_for(&key)? {
+                next = Some(position(view, index.db, &key));
+            } else {
+                seen += 1;
+            }
+        }
+        Ok(next.is_none())
+    })?;
+    Ok((next, seen))
 }
 
 /// `_index index identity+next+seen key ...`
@@ -102,8 +166,8 @@ pub(crate) fn take_in(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         w.ok();
         return Ok(());
     };
-    let mut state = State::of(&tree)?;
-    if state.identity != identity || state.looked_at == 0 {
+    let state = State::of(&tree)?;
+    if state.identity != identity || !state.is_filling() {
         w.ok();
         return Ok(());
     }
@@ -116,15 +180,18 @@ pub(crate) fn take_in(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
             documents.push((key, values));
         }
     }
-    state.cursor = next;
-    state.looked_at = if next == 0 { 0 } else { state.looked_at.saturating_add(seen) };
-    cx.change_indexes(|store| {
+    let (next, seen) = match cx.version >= FOURTH_ENGINE {
+        true => walk_on(&view, (&index, &tree), state.cursor, &argv.iter().skip(3).collect())?,
+        false => ((next != 0).then_some(next), seen),
+    };
+    let (cursor, looked_at) =
+        next.map_or((0, 0), |next| (next, state.looked_at.saturating_add(seen)));
+    cx.change_indexes(next.is_none().then_some(&index.name).as_slice(), |store| {
         index.edit(store, |edit| {
             for (key, values) in &documents {
                 index.take_in(edit, key, values)?;
             }
             let now = State::of(&edit.tree()?)?;
-            let State { cursor, looked_at, .. } = state;
             edit.set_words(State { cursor, looked_at, ..now }.words())
         })
     })?;

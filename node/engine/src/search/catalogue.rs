@@ -7,18 +7,14 @@
 //! | `e` and a name | its [elements](super::postings) |
 //! | `a` and an alias | the name that it stands for |
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
-use cairn_protocol::command::CommandId;
-use cairn_protocol::op::encode_op;
-use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Encoding, Meta, Record, Store, Tree, Type, View};
 
 use super::definition::{Definition, words};
 use super::index::{Index, State};
 use crate::apply::Engine;
 use crate::failure::{Failure, Outcome};
-use crate::keyspace::derived::Derived;
 
 const DEFINITION: u8 = b'd';
 const ELEMENTS: u8 = b'e';
@@ -32,6 +28,12 @@ pub(crate) const UNFINISHED: &str = "send the same command again until it answer
 
 const TEXT: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 const LISTS: Meta = Meta { ty: Type::Stream, encoding: Encoding::Stream, deadline_ms: None };
+
+#[cfg(test)]
+thread_local! {
+    /// How many definitions were read from the pool and parsed.
+    pub(crate) static PARSED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
 
 fn record_name(kind: u8, name: &[u8]) -> Vec<u8> {
     [&[kind], name].concat()
@@ -95,10 +97,17 @@ pub(crate) fn definition(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Vec<u8
 pub(crate) fn find<'a>(view: &View<'a>, db: Db, name: &[u8]) -> Outcome<(Index, Tree<'a>)> {
     let name = resolve(view, db, name)?;
     let kept = definition(view, db, &name)?;
+    #[cfg(test)]
+    PARSED.set(PARSED.get() + 1);
     let definition = Definition::decode(&kept)?;
-    let tree = elements(view, db, &name)?.and_then(|record| view.tree(&record));
-    let tree = tree.ok_or_else(|| unknown(&name))?;
+    let tree = tree(view, db, &name)?;
     Ok((Index { db, name, definition, kept }, tree))
+}
+
+/// The elements of an index.
+pub(crate) fn tree<'a>(view: &View<'a>, db: Db, index: &[u8]) -> Outcome<Tree<'a>> {
+    let tree = elements(view, db, index)?.and_then(|record| view.tree(&record));
+    tree.ok_or_else(|| unknown(index))
 }
 
 /// The names of a database's indexes, or of its aliases, in order.
@@ -129,18 +138,25 @@ pub(crate) fn indexes(view: &View<'_>, db: Db) -> cairn_store::Result<Vec<Vec<u8
     names(view, db, DEFINITION)
 }
 
+/// All aliases of a database, each with the index that it stands for.
+pub(crate) fn all_aliases(view: &View<'_>, db: Db) -> Outcome<BTreeMap<Vec<u8>, Vec<u8>>> {
+    let mut all = BTreeMap::new();
+    for alias in names(view, db, ALIAS)? {
+        all.extend(of_alias(view, db, &alias)?.map(|index| (alias, index)));
+    }
+    Ok(all)
+}
+
 /// The aliases of an index, in order.
 pub(crate) fn aliases(view: &View<'_>, db: Db, index: &[u8]) -> Outcome<Vec<Vec<u8>>> {
-    let mut aliases = names(view, db, ALIAS)?;
-    let mut failure = None;
-    aliases.retain(|alias| match of_alias(view, db, alias) {
-        Ok(name) => name.as_deref() == Some(index),
-        Err(other) => {
-            failure = Some(other);
-            false
-        }
-    });
-    failure.map_or(Ok(aliases), Err)
+    let own = all_aliases(view, db)?.into_iter().filter(|(_, name)| name == index);
+    Ok(own.map(|(alias, _)| alias).collect())
+}
+
+/// The state of an index, whose definition is not read for that.
+pub(crate) fn state(view: &View<'_>, db: Db, index: &[u8]) -> cairn_store::Result<Option<State>> {
+    let tree = elements(view, db, index)?.and_then(|record| view.tree(&record));
+    tree.map(|tree| State::of(&tree)).transpose()
 }
 
 /// The words of the FT.CREATE that makes an index with a definition that was kept.
@@ -202,41 +218,9 @@ pub(crate) fn put_alias(
     }
 }
 
-/// Appends the operations that define a database's indexes in another shard, which may have them: then they are
-/// refused and change nothing. They are for the database `to`.
-pub(crate) fn encode_indexes(out: &mut Vec<u8>, view: &View<'_>, db: Db, to: Db) {
-    // Damage is told by the commands that meet it.
-    for name in indexes(view, db).unwrap_or_default() {
-        let Ok(kept) = definition(view, db, &name) else { continue };
-        encode_op(out, CommandId::FtCreate, to.0, Argv::from(&creation(&name, &kept)[..]));
-        for alias in aliases(view, db, &name).unwrap_or_default() {
-            let argv = [&b"FT.ALIASADD"[..], &alias, &name];
-            encode_op(out, CommandId::FtAliasAdd, to.0, Argv::from(&argv));
-        }
-    }
-}
-
-/// The indexes of a database, to be told of changes. One that cannot be read is reported by the commands that name it.
-pub(crate) fn followers(view: &View<'_>, db: Db) -> Vec<Arc<dyn Derived>> {
-    if db.is_in_table() && view.totals().derived_bytes == 0 {
-        return Vec::new();
-    }
-    let view = &view.knowing(db);
-    let names = indexes(view, db).unwrap_or_default().into_iter();
-    let found = names.filter_map(|name| find(view, db, &name).ok());
-    found.map(|(index, _)| Arc::new(index) as Arc<dyn Derived>).collect()
-}
-
 impl Engine {
-    /// [`encode_indexes`] of the live data.
-    pub fn encode_indexes(&self, out: &mut Vec<u8>, db: Db) {
-        encode_indexes(out, &self.store.view(), db, db);
-    }
-
-    /// Reads again which indexes the databases 0 to 15 have: to be called when that may have changed.
+    /// To be called when the store was changed otherwise than by an operation: the definitions are read anew.
     pub(crate) fn follow_indexes(&mut self) {
-        let view = self.store.view();
-        self.derived.retain(|derived| !derived.is_index());
-        self.derived.extend(Db::classic().flat_map(|db| followers(&view, db)));
+        self.derived.indexes.forget_all(&self.store);
     }
 }

@@ -19,6 +19,8 @@ use crate::failure::{Failure, Outcome};
 pub(crate) const FIELDS_MAX: usize = 255;
 /// The tables by which text becomes terms: letter case, separators, stems. Replicas must have the same ones.
 const TEXT_VERSION: u8 = 1;
+/// Stands between two fields where the name of the second would be read as an option of the first.
+pub(crate) const SEAM: [&[u8]; 2] = [b"SCHEMA", b"ADD"];
 
 /// An index as FT.CREATE and FT.ALTER have defined it.
 #[derive(Clone, Debug)]
@@ -31,6 +33,8 @@ pub(crate) struct Definition {
     /// Keys that are there already are left out.
     pub(crate) skips_existing: bool,
     pub(crate) fields: Vec<Field>,
+    /// Its words have a [`SEAM`], which builds before the fourth engine cannot read.
+    pub(crate) has_seam: bool,
 }
 
 /// Which type its keys have.
@@ -150,6 +154,18 @@ pub(crate) fn push(bytes: &mut Vec<u8>, arguments: Argv<'_>) {
     for word in arguments.iter() {
         bytes.extend_from_slice(&(word.len() as u32).to_le_bytes());
         bytes.extend_from_slice(word);
+    }
+}
+
+/// The same with a [`SEAM`] before them where they need one to be read as `extended` has them.
+pub(crate) fn push_apart(bytes: &mut Vec<u8>, arguments: Argv<'_>, extended: &Definition) {
+    let len = bytes.len();
+    push(bytes, arguments);
+    let names = |it: &Definition| it.fields.iter().map(|it| it.name.clone()).collect::<Vec<_>>();
+    if !Definition::decode(bytes).is_ok_and(|read| names(&read) == names(extended)) {
+        bytes.truncate(len);
+        push(bytes, Argv::from(&SEAM));
+        push(bytes, arguments);
     }
 }
 

@@ -38,6 +38,11 @@ impl State {
         Ok(State { last, documents, words, failures, cursor, looked_at, identity })
     }
 
+    /// Whether keys that were there before the index, or before some of its fields, are still being taken in.
+    pub(crate) fn is_filling(self) -> bool {
+        self.looked_at != 0
+    }
+
     pub(crate) fn words(self) -> [u64; STREAM_WORDS] {
         let State { last, documents, words, failures, cursor, looked_at, identity } = self;
         [last, documents, words, failures, cursor, looked_at, identity]
@@ -112,15 +117,6 @@ pub(crate) struct Index {
 }
 
 impl Derived for Index {
-    fn is_index(&self) -> bool {
-        true
-    }
-
-    #[inline]
-    fn depends_on(&self, db: Db, name: &[u8]) -> bool {
-        db == self.db && self.definition.covers(name)
-    }
-
     fn of(&self, view: &View<'_>, record: Option<&Record<'_>>) -> cairn_store::Result<Vec<u8>> {
         values(&self.definition, view, record)
     }

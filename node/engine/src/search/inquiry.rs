@@ -18,6 +18,7 @@ use super::gather::gather;
 use super::part::{Body, Part, Question, decode, encode};
 use super::request::{Asks, Form, Request};
 use super::score::Counts;
+use super::survey::{self, SURVEY};
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
 use crate::units::{Holding, Units};
@@ -143,35 +144,20 @@ impl Inquiry {
         Ok(answer(&request, (&definition, bodies), moment, w)?.map(Progress::Pages))
     }
 
-    /// The FT.CREATE that gives other shards an index, from one shard's reply to an inquiry of FT.INFO.
-    pub fn creation(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
-        let Part { definition, body: Body::Facts(facts), .. } = part_in(reply)? else {
-            return None;
-        };
-        Some(
-            catalogue::creation(&facts.name, &definition).into_iter().map(<[u8]>::to_vec).collect(),
-        )
-    }
-
-    /// Whether one shard's reply to an inquiry of FT.INFO says that keys are still being taken in.
-    pub fn is_indexing(reply: &[u8]) -> bool {
-        matches!(part_in(reply), Some(Part { body: Body::Facts(facts), .. }) if facts.state.looked_at > 0)
-    }
-
     /// Whether a reply to FT.DROPINDEX says that keys are left to be deleted.
-    pub fn is_unfinished(reply: &[u8]) -> bool {
+    pub(super) fn is_unfinished(reply: &[u8]) -> bool {
         reply
             .strip_suffix(b"\r\n")
             .is_some_and(|text| text.ends_with(catalogue::UNFINISHED.as_bytes()))
     }
 
     /// Whether a reply says that an index or an alias of this name is there already.
-    pub fn is_duplicate(reply: &[u8]) -> bool {
+    pub(super) fn is_duplicate(reply: &[u8]) -> bool {
         reply.starts_with(b"-ERR") && reply.ends_with(b" already exists\r\n")
     }
 
     /// Whether a reply says that there is no such index.
-    pub fn is_unknown(reply: &[u8]) -> bool {
+    pub(super) fn is_unknown(reply: &[u8]) -> bool {
         reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(catalogue::UNKNOWN.as_bytes()))
     }
 }
@@ -182,7 +168,7 @@ fn foreign() -> WireError {
     )
 }
 
-fn part_in(reply: &[u8]) -> Option<Part> {
+pub(super) fn part_in(reply: &[u8]) -> Option<Part> {
     let line = reply.iter().position(|&byte| byte == b'\n')?;
     decode(reply.get(line + 1..)?.strip_suffix(b"\r\n")?)
 }
@@ -194,7 +180,7 @@ fn units_of(db: u64) -> (u16, u16) {
 }
 
 /// Whether runs of units have each unit of a database once.
-fn are_all(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
+pub(super) fn are_all(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
     runs.sort_unstable();
     let (first, last) = units_of(db);
     let follows =
@@ -203,7 +189,7 @@ fn are_all(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
 }
 
 /// The runs of a database's units that a shard answers for.
-fn own_units(units: &Units, db: Db) -> Vec<(u16, u16)> {
+pub(super) fn own_units(units: &Units, db: Db) -> Vec<(u16, u16)> {
     let (first, last) = units_of(db.0);
     let own = units.runs().filter(|(_, holding)| *holding == Holding::Own);
     let cut = own.map(|(run, _)| (run.first.get().max(first), run.last.get().min(last)));
@@ -217,6 +203,10 @@ pub(crate) fn has_whole(units: &Units, db: Db) -> bool {
 
 /// `_search command question argument ...`
 pub(crate) fn answer_part(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    if &argv[3] == SURVEY {
+        w.bulk(&encode(&survey::answer(cx, &argv[4])?));
+        return Ok(());
+    }
     let number = argv[1].try_into().map(u16::from_le_bytes).ok();
     let spec = TABLE.iter().find(|spec| Some(spec.id.number()) == number);
     let (spec, question) = spec.zip(decode::<Question>(&argv[2])).ok_or_else(foreign)?;

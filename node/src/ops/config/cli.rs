@@ -315,12 +315,9 @@ fn check_command() -> Command {
         .about("Verify the pool and log of a stopped node")
         .after_help(EXIT_CODES)
         .arg(dir_arg())
-        .arg(
-            Arg::new("deep")
-                .long("deep")
-                .action(ArgAction::SetTrue)
-                .help("Read every value too and verify its checksum"),
-        )
+        .arg(Arg::new("deep").long("deep").action(ArgAction::SetTrue).help(
+            "Read every value too, verify its checksum, and hold each index against its keys",
+        ))
 }
 
 fn inspect_command() -> Command {

@@ -109,6 +109,22 @@ pub fn check(mem: Arc<Mem>, deep: bool, progress: &mut dyn FnMut(u64, u64)) -> R
     Ok(walk.report)
 }
 
+/// Shows `look` the last commit of the pool on a medium, which is not changed.
+///
+/// # Errors
+/// What keeps the pool from being opened; what `look` returns.
+pub fn look_at<T>(mem: Arc<Mem>, look: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
+    look(&Store::look(mem)?.0)
+}
+
+/// The same for the pool at `path`.
+///
+/// # Errors
+/// As [`look_at`].
+pub fn look_at_file<T>(path: &Path, look: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
+    look_at(Arc::new(Mem::new(media::inspect(path)?)), look)
+}
+
 /// A slab of a pool that has just arrived in which more is marked than is needed.
 pub(crate) struct Arrived {
     /// Which slab.

@@ -1,10 +1,11 @@
 //! What a failure leaves of a pool is one epoch and nothing else: all that its root leads to is sound
-//! and counted right, is marked as in use, and nothing besides is.
+//! and counted right, is marked as in use, and nothing besides is. Its indexes agree with its keys.
 
 use std::sync::Arc;
 
+use cairn_engine::check_indexes;
 use cairn_protocol::ids::NodeId;
-use cairn_store::check::check;
+use cairn_store::check::{check, look_at};
 use cairn_store::persist::Mem;
 
 use super::{Result, Violation};
@@ -16,12 +17,15 @@ use super::{Result, Violation};
 pub fn look(id: NodeId, pool: Arc<Mem>) -> Result {
     let violation =
         |what| Err(Violation { invariant: "what a failure leaves of a pool is whole", what });
-    match check(pool, true, &mut |_, _| {}) {
+    match check(Arc::clone(&pool), true, &mut |_, _| {}) {
         Err(error) => violation(format!("the pool of {id} cannot be opened: {error}")),
         Ok(report) if !report.is_clean() => violation(format!(
             "the pool of {id} at epoch {}: {} blocks leaked, {} problems: {:?}",
             report.epoch, report.leaked_blocks, report.problem_count, report.problems
         )),
-        Ok(_) => Ok(()),
+        Ok(_) => match look_at(pool, check_indexes) {
+            Ok(report) if report.wrong.is_empty() => Ok(()),
+            found => violation(format!("the indexes in the pool of {id}: {found:?}")),
+        },
     }
 }

@@ -4,10 +4,11 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Store, Tree};
 
+use crate::apply::FOURTH_ENGINE;
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 use crate::search::catalogue;
-use crate::search::definition::{Definition, encode, push};
+use crate::search::definition::{Definition, encode, push, push_apart};
 use crate::search::index::State;
 use crate::search::postings::DOCUMENT;
 
@@ -23,6 +24,15 @@ fn check_name(name: &[u8]) -> Outcome {
     }
 }
 
+fn check_readable(cx: &WriteContext<'_>, definition: &Definition) -> Outcome {
+    match definition.has_seam && cx.version < FOURTH_ENGINE {
+        true => Err(Failure::reply(
+            "ERR a member of an older build could not read this definition: finish the upgrade",
+        )),
+        false => Ok(()),
+    }
+}
+
 fn rest<'a>(argv: Argv<'a>, from: usize) -> Vec<&'a [u8]> {
     (from..argv.len()).filter_map(|at| argv.get(at)).collect()
 }
@@ -33,6 +43,7 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     check_name(name)?;
     let arguments = Argv::from(&words[..]);
     let definition = Definition::parse(arguments)?;
+    check_readable(cx, &definition)?;
     let view = cx.store.view();
     if catalogue::has_index(&view, cx.db, name)?
         || catalogue::of_alias(&view, cx.db, name)?.is_some()
@@ -45,7 +56,7 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let has_keys = !definition.skips_existing && !cx.store.is_empty(cx.db);
     let state = State { looked_at: has_keys.into(), identity: cx.seed, ..State::default() };
     let db = cx.db;
-    cx.change_indexes(|store| catalogue::create(store, db, name, &kept, state))?;
+    cx.change_indexes(&[name], |store| catalogue::create(store, db, name, &kept, state))?;
     w.ok();
     Ok(())
 }
@@ -67,12 +78,16 @@ pub(crate) fn alter(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     let mut kept = index.kept.clone();
     let words = rest(argv, args.position());
     index.definition.extend(Argv::from(&words[..]))?;
-    push(&mut kept, Argv::from(&words[..]));
+    check_readable(cx, &index.definition)?;
+    match cx.version >= FOURTH_ENGINE {
+        true => push_apart(&mut kept, Argv::from(&words[..]), &index.definition),
+        false => push(&mut kept, Argv::from(&words[..])),
+    }
     cx.reserve(Store::cost(index.name.len() + 1, kept.len() as u64))?;
     if !cx.store.is_empty(cx.db) {
         (state.cursor, state.looked_at) = (0, 1);
     }
-    cx.change_indexes(|store| {
+    cx.change_indexes(&[&index.name], |store| {
         catalogue::put_definition(store, index.db, &index.name, &kept)?;
         index.edit(store, |edit| edit.set_words(state.words()))
     })?;
@@ -86,13 +101,19 @@ pub(crate) fn drop_index(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
     let deletes = args.keyword("DD");
     args.expect_end()?;
     let view = cx.store.view();
-    let (index, tree) = catalogue::find(&view, cx.db, &argv[1])?;
+    let (db, name) = (cx.db, catalogue::resolve(&view, cx.db, &argv[1])?);
+    // An index goes even if its definition cannot be read: nothing else helps then.
+    let tree = match cx.version >= FOURTH_ENGINE {
+        true => catalogue::tree(&view, db, &name)?,
+        false => catalogue::find(&view, db, &name)?.1,
+    };
     let keys = if deletes { keys_of_index(&tree)? } else { Vec::new() };
     let left = State::of(&tree)?.documents.saturating_sub(keys.len() as u64);
     let is_done = !deletes || left == 0;
     if is_done {
-        let aliases = catalogue::aliases(&view, cx.db, &index.name)?;
-        cx.change_indexes(|store| catalogue::remove(store, index.db, &index.name, &aliases))?;
+        let aliases = cx.aliases_of(&name);
+        let names: Vec<_> = aliases.iter().chain([&name]).collect();
+        cx.change_indexes(&names, |store| catalogue::remove(store, db, &name, &aliases))?;
     }
     for key in &keys {
         let key = cx.key(key);
@@ -142,7 +163,7 @@ pub(crate) fn alias_update(
     }
     let index = catalogue::resolve(&view, db, &argv[2])?;
     cx.reserve(Store::cost(alias.len() + 1, index.len() as u64))?;
-    cx.change_indexes(|store| catalogue::put_alias(store, db, alias, Some(&index)))?;
+    cx.change_indexes(&[alias], |store| catalogue::put_alias(store, db, alias, Some(&index)))?;
     w.ok();
     Ok(())
 }
@@ -153,7 +174,7 @@ pub(crate) fn alias_del(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
     if catalogue::of_alias(&cx.store.view(), db, &argv[1])?.is_none() {
         return Err(Failure::reply("ERR Alias does not exist"));
     }
-    cx.change_indexes(|store| catalogue::put_alias(store, db, &argv[1], None))?;
+    cx.change_indexes(&[&argv[1]], |store| catalogue::put_alias(store, db, &argv[1], None))?;
     w.ok();
     Ok(())
 }

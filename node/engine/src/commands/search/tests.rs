@@ -2,8 +2,10 @@
 
 mod bounds;
 mod documents;
+mod filling;
 mod follow;
 mod libraries;
+mod moves;
 mod recorded;
 mod scores;
 mod shards;

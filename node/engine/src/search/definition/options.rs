@@ -4,7 +4,7 @@ use cairn_protocol::command::args::Args;
 use cairn_protocol::resp::Argv;
 
 use super::vector::vector;
-use super::{Definition, FIELDS_MAX, Field, Kind, Source};
+use super::{Definition, FIELDS_MAX, Field, Kind, SEAM, Source};
 use crate::failure::{Failure, Outcome};
 use crate::search::arguments::{counted, unknown};
 use crate::search::document::Place;
@@ -38,6 +38,7 @@ pub(super) fn definition(arguments: Argv<'_>) -> Outcome<Definition> {
         score: 1.0,
         skips_existing: false,
         fields: Vec::new(),
+        has_seam: false,
     };
     while !args.keyword("SCHEMA") {
         let Some(word) = args.peek() else {
@@ -91,6 +92,11 @@ pub(super) fn fields(definition: &mut Definition, arguments: Argv<'_>) -> Outcom
 fn fields_from(definition: &mut Definition, arguments: Argv<'_>, from: usize) -> Outcome {
     let mut args = Args::new(arguments, from);
     while !args.is_empty() {
+        let at = args.position();
+        if at > from && [arguments.get(at), arguments.get(at + 1)] == SEAM.map(Some) {
+            definition.has_seam = true;
+            args = Args::new(arguments, at + SEAM.len());
+        }
         let field = field(&mut args, definition.source)?;
         if definition.field(&field.name).is_some() {
             let name = field.name.escape_ascii();

@@ -1,0 +1,315 @@
+//! An index that is being filled ends up whole, whatever happens to it and to its database meanwhile.
+
+use std::collections::VecDeque;
+
+use cairn_protocol::command::resolve;
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_store::Db;
+
+use crate::apply::At;
+use crate::commands::databases::internal::DatabaseChange;
+use crate::commands::test::Bench;
+use crate::search::postings::tag_name;
+use crate::search::{catalogue, index};
+use crate::seed::Draws;
+use crate::{Slice, check_indexes, encode_exec, state_hash};
+
+pub(super) fn say(bench: &mut Bench, line: &str) -> String {
+    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+    String::from_utf8_lossy(&bench.run(&words)).trim_end().replace("\r\n", "|")
+}
+
+/// The slice that a leader would choose now.
+fn next_slice(bench: &Bench) -> Option<Slice> {
+    let engine = &bench.engine;
+    let due = engine.due_databases(bench.now_ms(), usize::MAX);
+    engine.next_to_index().or_else(|| due.into_iter().find_map(|db| engine.next_to_index_in(db)))
+}
+
+/// Does a leader's work until no index of any database waits.
+pub(super) fn fill_all(bench: &mut Bench) {
+    while let Some(slice) = next_slice(bench) {
+        assert_eq!(bench.internal(|out| slice.encode(out)), b"+OK\r\n");
+    }
+}
+
+pub(super) fn wrong(bench: &Bench) -> Vec<String> {
+    check_indexes(bench.engine.store()).expect("sound").wrong
+}
+
+/// An engine before the switch to the fourth, or after it, in a database with so many hashes.
+pub(super) fn with_keys(is_switched: bool, db: Db, keys: u32) -> Bench {
+    let mut bench = if is_switched { Bench::new() } else { Bench::before_the_switch() };
+    bench.engine.begin_entry(3);
+    bench.db = db;
+    (0..keys).for_each(|n| drop(say(&mut bench, &format!("HSET k{n} t red u blue"))));
+    bench
+}
+
+pub(super) fn count(bench: &mut Bench, query: &str) -> String {
+    say(bench, &format!("FT.SEARCH i {query} LIMIT 0 0"))
+}
+
+// Promise: search.md#when-something-is-missing
+#[test]
+fn a_slice_that_was_chosen_before_a_change_leaves_no_key_out() {
+    let cases: [(&[&str], &[&str]); 4] = [
+        (&[], &["FT.ALTER i SCHEMA ADD u TAG"]),
+        (&["CAIRN.DB SNAPSHOT s"], &["CAIRN.DB ROLLBACK s"]),
+        (&["CAIRN.SNAPSHOT CREATE s"], &["CAIRN.SNAPSHOT ROLLBACK s"]),
+        (&["CAIRN.DB BRANCH"], &["CAIRN.DB ADOPT BRANCH"]),
+    ];
+    for ((before, meanwhile), db) in cases.iter().flat_map(|it| [(it, Db(0)), (it, Db(42))]) {
+        // Entries from before the switch replay as they did, with the hole.
+        for is_switched in [false, true] {
+            let mut bench = with_keys(is_switched, db, 300);
+            say(&mut bench, "FT.CREATE i SCHEMA t TAG");
+            before.iter().for_each(|line| drop(say(&mut bench, line)));
+            let first = next_slice(&bench).expect("keys wait");
+            bench.internal(|out| first.encode(out));
+            let second = next_slice(&bench).expect("keys wait");
+            for line in *meanwhile {
+                let line = line.replace("BRANCH", &db.relative(16).0.to_string());
+                assert_eq!(say(&mut bench, &line), "+OK");
+            }
+            bench.internal(|out| second.encode(out));
+            fill_all(&mut bench);
+            let query = if before.is_empty() { "@u:{blue}" } else { "@t:{red}" };
+            assert_eq!(count(&mut bench, query) == "*1|:300", is_switched, "{meanwhile:?} in {db}");
+            assert_eq!(wrong(&bench).is_empty(), is_switched, "{meanwhile:?} in {db}");
+        }
+    }
+}
+
+#[test]
+fn a_slice_does_not_pass_over_keys_that_a_rollback_has_brought_back() {
+    let mut bench = with_keys(true, Db(0), 20);
+    bench.check(&[("FT.CREATE i SCHEMA t TAG", "+OK"), ("CAIRN.SNAPSHOT CREATE s", "+OK")]);
+    bench.check(&[("DEL k1 k2", ":2")]);
+    let slice = next_slice(&bench).expect("keys wait");
+    bench.check(&[("CAIRN.SNAPSHOT ROLLBACK s", "+OK")]);
+    bench.internal(|out| slice.encode(out));
+    fill_all(&mut bench);
+    assert_eq!(count(&mut bench, "*"), "*1|:20");
+}
+
+// Promise: search.md#when-something-is-missing
+#[test]
+fn a_snapshot_gets_the_rest_of_an_index_that_was_being_filled() {
+    let mut bench = with_keys(true, Db(42), 10);
+    for line in ["FT.CREATE i SCHEMA t TAG", "CAIRN.DB SNAPSHOT s", "FLUSHDB"] {
+        say(&mut bench, line);
+    }
+    fill_all(&mut bench);
+    bench.db = Db(42).relative(16);
+    assert_eq!(count(&mut bench, "*"), "*1|:10");
+    bench.internal(|out| DatabaseChange::Tend.encode(out, Db(42).relative(16)));
+    assert!(!bench.engine.due_databases(bench.now_ms(), 10).contains(&bench.db));
+}
+
+#[test]
+fn a_new_field_may_have_the_name_of_an_option() {
+    for field in ["weight NUMERIC", "sortable TAG", "noindex AS n TAG", "SEPARATOR TEXT"] {
+        let mut bench = with_keys(true, Db(0), 3);
+        let alter = format!("FT.ALTER i SCHEMA ADD {field}");
+        bench.check(&[("FT.CREATE i SCHEMA t TEXT", "+OK"), (&alter, "+OK")]);
+        fill_all(&mut bench);
+        assert_eq!(count(&mut bench, "red"), "*1|:3", "{field}");
+    }
+    // Such a definition of an earlier build cannot be read. It is found, and can be dropped.
+    let mut bench = with_keys(false, Db(0), 3);
+    let alter = ("FT.ALTER i SCHEMA ADD weight NUMERIC", "+OK");
+    bench.check(&[("FT.CREATE i SCHEMA t TEXT", "+OK"), alter]);
+    assert!(wrong(&bench)[0].contains("cannot be read"));
+    assert!(say(&mut bench, "FT.DROPINDEX i").starts_with("-ERR"));
+    bench.engine.store_mut().begin_fourth_engine();
+    bench.check(&[("FT.DROPINDEX i", "+OK"), ("FT._LIST", "*0")]);
+}
+
+// Promise: search.md#checking-indexes
+#[test]
+fn the_check_finds_each_way_in_which_an_index_differs_from_its_keys() {
+    type Fault = fn(&mut cairn_store::Edit<'_>) -> cairn_store::Result<()>;
+    let faults: [(Fault, &str); 5] = [
+        (|edit| edit.remove_named(b"kk1").map(drop), "lacks 1 of its keys, such as 'k1'"),
+        (
+            |edit| edit.remove_named_between(&tag_name(0, b"red"), &tag_name(0, b"ree")),
+            "has other values than 2 of its keys",
+        ),
+        (|edit| edit.list_remove(0, 1), "has other values than 1 of its keys, such as 'k1'"),
+        (
+            |edit| edit.put_named(b"gone", b"").map(drop),
+            "has 8 entries, and its keys account for 7",
+        ),
+        (
+            |edit| {
+                let state = index::State::of(&edit.tree()?)?;
+                edit.set_words(index::State { documents: 3, ..state }.words())
+            },
+            "counts 3 documents",
+        ),
+    ];
+    let create = "FT.CREATE i SCHEMA t TAG v VECTOR FLAT 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2";
+    for (fault, told) in faults {
+        let mut bench = with_keys(true, Db(42), 2);
+        bench.check(&[(create, "+OK"), ("HSET k1 v ab", ":1"), ("HSET refused v abc", ":1")]);
+        fill_all(&mut bench);
+        say(&mut bench, "CAIRN.DB SNAPSHOT right");
+        assert_eq!(wrong(&bench), [""; 0]);
+        let (index, _) = catalogue::find(&bench.engine.store().view(), Db(42), b"i").unwrap();
+        index.edit(bench.engine.store_mut(), fault).expect("sound");
+        for line in ["CAIRN.DB SNAPSHOT s", "CAIRN.DB BRANCH", "CAIRN.SNAPSHOT CREATE all"] {
+            say(&mut bench, line);
+        }
+        let found = wrong(&bench);
+        assert_eq!(found.len(), 6, "{found:#?}");
+        assert!(found.iter().all(|it| it.contains(told) && it.contains(create)), "{found:#?}");
+        assert!(found[1].contains("of the snapshot 's' of database 42"), "{found:#?}");
+        assert!(found[5].contains("of the branch") && found[5].contains("'all'"), "{found:#?}");
+        // The advice helps.
+        bench.check(&[("FT.DROPINDEX i", "+OK"), (create, "+OK")]);
+        fill_all(&mut bench);
+        assert_eq!(wrong(&bench).len(), 5);
+    }
+}
+
+#[test]
+fn a_definition_is_parsed_when_it_changes_and_not_for_other_commands() {
+    const INDEXES: usize = 200;
+    for db in [Db(0), Db(42)] {
+        let mut bench = with_keys(true, db, 1);
+        let before = catalogue::PARSED.get();
+        for n in 0..INDEXES {
+            bench.check(&[(&format!("FT.CREATE i{n} PREFIX 1 p{n}: SCHEMA t TAG"), "+OK")]);
+            bench.check(&[(&format!("HSET p{n}:1 t red"), ":1")]);
+            fill_all(&mut bench);
+            say(&mut bench, "CAIRN.DB SNAPSHOT s REPLACE");
+        }
+        (0..INDEXES).for_each(|n| bench.check(&[(&format!("FT.DROPINDEX i{n}"), "+OK")]));
+        let parsed = catalogue::PARSED.get() - before;
+        assert!(parsed <= 4 * INDEXES, "{parsed} in {db}");
+    }
+}
+
+const DATABASES: [Db; 7] = [
+    Db(0),
+    Db(1),
+    Db(0).relative(16),
+    Db(42),
+    Db(42).relative(1),
+    Db(42).relative(16),
+    Db(42).relative(17),
+];
+
+/// Any command that may concern an index of the database.
+fn any(draws: &mut Draws, db: Db) -> String {
+    let (key, other, n) = (draws.below(16), draws.below(16), draws.below(4));
+    let (name, beside) = (["i", "j"][draws.below(2) as usize], db.relative(0).0);
+    let second = if db.is_flat() { db.relative(1).0 } else { 1 };
+    match draws.below(48) {
+        0..=13 => format!("HSET k{key} t t{n} f{n} w{other} v {n}{}", draws.below(11)),
+        14 => format!("HDEL k{key} t f{n}"),
+        15 | 16 => format!("DEL k{key}"),
+        17 => format!("RENAME k{key} k{other}"),
+        18 => format!("MOVE k{key} {second}"),
+        19 => format!("PEXPIRE k{key} {other}"),
+        20 => format!("HPEXPIRE k{key} {other} FIELDS 1 t"),
+        21..=23 => "FT.CREATE i PREFIX 2 k k1 SCHEMA t TAG INDEXMISSING".to_owned(),
+        24 | 25 => format!(
+            "FT.CREATE j{} SCHEMA v VECTOR FLAT 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2",
+            if n == 0 { " SKIPINITIALSCAN" } else { "" }
+        ),
+        26..=29 => format!(
+            "FT.ALTER {name} SCHEMA ADD f{n} {}",
+            ["TEXT", "TAG", "TAG", "NUMERIC"][n as usize]
+        ),
+        30 => format!("FT.DROPINDEX {name}{}", if n == 0 { " DD" } else { "" }),
+        31 => format!("FT.ALIASUPDATE a{n} {name}"),
+        32 => format!("FT.ALIASDEL a{n}"),
+        33 | 34 => format!("CAIRN.DB SNAPSHOT s{} REPLACE", n % 2),
+        35..=37 => format!("CAIRN.DB ROLLBACK s{}", n % 2),
+        38 if n < 2 => "CAIRN.DB BRANCH".to_owned(),
+        39 | 40 => format!("CAIRN.DB ADOPT {}", db.relative(16 + n).0),
+        41 | 42 => format!("SWAPDB {beside} {second}"),
+        43 if key < 4 => {
+            ["FLUSHDB", "FLUSHDB", "CAIRN.DB FORGET", "FLUSHALL"][n as usize].to_owned()
+        }
+        44 => ["CAIRN.SNAPSHOT CREATE s", "CAIRN.SNAPSHOT DROP s"][usize::from(n == 0)].to_owned(),
+        45 => "CAIRN.SNAPSHOT ROLLBACK s".to_owned(),
+        _ => format!("HSET k{key} t t{n}"),
+    }
+}
+
+fn encode(out: &mut Vec<u8>, db: Db, line: &str) {
+    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+    let argv = Argv::from(&words[..]);
+    encode_op(out, resolve(argv).expect("a command").id, db.0, argv);
+}
+
+/// Executes commands on trial, with a pause in which the leader looks for work, and takes them back.
+fn try_out(bench: &mut Bench, db: Db, lines: &[String]) {
+    bench.engine.begin_trial(true);
+    for line in lines.iter().filter(|line| !line.starts_with("CAIRN.")) {
+        let (mut op, at) = (Vec::new(), At { now_ms: bench.now_ms(), seed: 0 });
+        encode(&mut op, db, line);
+        let op = cairn_protocol::op::OpRef::decode(&op).expect("an operation");
+        bench.engine.apply(&op, &at, &mut Writer::suppressed()).expect("sound");
+        bench.engine.pause_trial();
+        next_slice(bench);
+        bench.engine.resume_trial();
+    }
+    bench.engine.end_trial().expect("sound");
+}
+
+/// A leader whose slices are applied late, and a replica that has to read all definitions anew for each operation.
+// Promise: search.md#the-index-is-part-of-the-data
+#[test]
+fn every_index_agrees_with_its_keys_whatever_happens_while_it_fills() {
+    let seeds = std::env::var("CAIRN_SEEDS").ok().and_then(|it| it.parse().ok()).unwrap_or(6);
+    for seed in 0..seeds {
+        println!("seed {seed}");
+        let (mut draws, mut leader, mut replica) = (Draws::new(seed), Bench::new(), Bench::new());
+        let mut proposed = VecDeque::new();
+        let databases = &DATABASES[[0..3, 3..7, 0..7][seed as usize % 3].clone()];
+        for step in 0..600 {
+            let db = databases[draws.below(databases.len() as u64) as usize];
+            let (lines, mut op) = ([any(&mut draws, db), any(&mut draws, db)], Vec::new());
+            match draws.below(16) {
+                0..=2 => proposed.extend(next_slice(&leader).map(|it| it.first(1 + step % 4))),
+                3..=5 => proposed.pop_front().iter().for_each(|it| it.encode(&mut op)),
+                6 if step % 2 == 0 => try_out(&mut leader, db, &lines),
+                6 => crate::encode_reclaim(&mut op, 3),
+                7 if lines.iter().all(|line| !line.starts_with("CAIRN.SNAPSHOT")) => {
+                    let mut body = Vec::new();
+                    lines.iter().for_each(|line| encode(&mut body, db, line));
+                    encode_exec(&mut op, &body);
+                }
+                8 if step % 2 == 0 => DatabaseChange::Tend.encode(&mut op, db),
+                _ => encode(&mut op, db, &lines[0]),
+            }
+            if op.is_empty() {
+                continue;
+            }
+            replica.engine.follow_indexes();
+            let replies = [&mut leader, &mut replica].map(|bench| {
+                bench.advance_ms(1);
+                bench.internal(|out| out.extend_from_slice(&op))
+            });
+            assert_eq!(replies[0], replies[1], "step {step} in {db}: {lines:?}");
+            if step % 10 == 0 {
+                assert_eq!(wrong(&leader), [""; 0], "step {step}");
+            }
+        }
+        let hashes = [&leader, &replica].map(|it| state_hash(it.engine.store().view()).unwrap());
+        assert_eq!(hashes[0], hashes[1]);
+        fill_all(&mut leader);
+        assert_eq!(wrong(&leader), [""; 0]);
+        leader.engine.follow_indexes();
+        let waits = &mut |db, _: &_| {
+            assert!(!leader.engine.waits_to_index(db), "an index of {db} is never filled");
+            Ok(true)
+        };
+        leader.engine.store().view().databases(0, waits).expect("sound");
+    }
+}

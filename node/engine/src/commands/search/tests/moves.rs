@@ -1,0 +1,374 @@
+//! Indexes and their definitions while keys move between shards.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use cairn_protocol::command::resolve;
+use cairn_protocol::ids::ShardId;
+use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_protocol::slot_map::{Run, Unit};
+use cairn_store::{Db, Pin};
+
+use super::filling::{count, fill_all, say, with_keys, wrong};
+use crate::commands::test::Bench;
+use crate::search::catalogue;
+use crate::seed::Draws;
+use crate::{
+    At, Bodies, Definitions, Order, Plan, Redefinition, Survey, UnitsChange, encode_changes,
+    encode_exec, encode_put, encode_units,
+};
+
+const ATTEMPT: u64 = 7;
+
+fn change(shard: &mut Bench, change: UnitsChange, run: Run) {
+    let reply = shard.internal(|out| encode_units(out, change, run, 0));
+    assert!(reply.starts_with(b":"), "{change:?}: {}", reply.escape_ascii());
+}
+
+/// Has a shard execute each step in a transaction that fills a run.
+struct Filling<'a>(&'a mut Bench, Run);
+
+impl Bodies for Filling<'_> {
+    fn push(
+        &mut self,
+        encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let mut body = Vec::new();
+        encode_put(&mut body, ATTEMPT, self.1);
+        encode(&mut body)?;
+        let reply = self.0.internal(|out| encode_exec(out, &body));
+        let is_refused = reply.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"-"));
+        if is_refused { Err(reply.escape_ascii().to_string()) } else { Ok(()) }
+    }
+}
+
+fn copy(from: &mut Bench, to: &mut Bench, run: Run, before: Option<Pin>) -> Pin {
+    let (now, before) = (from.engine.store_mut().pin(), before.as_ref().map(Pin::view));
+    encode_changes(&now.view(), before.as_ref(), run, &mut Filling(to, run)).unwrap();
+    now
+}
+
+fn without_keys(is_switched: bool, db: Db) -> Bench {
+    let mut shard = with_keys(is_switched, db, 0);
+    shard.engine.begin_with_nothing();
+    shard
+}
+
+fn run_of(db: Db) -> Run {
+    Run { first: Unit::of_family(db.0), last: Unit::of_family(db.0) }
+}
+
+// Promise: databases.md#in-a-cluster
+#[test]
+fn an_index_that_only_a_snapshot_has_arrives_with_its_documents() {
+    // Entries from before the switch replay as they did, without them.
+    for (db, is_switched) in [(Db(42), false), (Db(42), true), (Db(3), true)] {
+        let (mut here, mut there) = (with_keys(is_switched, db, 0), without_keys(is_switched, db));
+        for line in
+            ["FT.CREATE i SCHEMA t TAG", "HSET k t red", "CAIRN.DB SNAPSHOT s", "FT.DROPINDEX i"]
+        {
+            say(&mut here, line);
+        }
+        change(&mut there, UnitsChange::Await(ATTEMPT), run_of(db));
+        copy(&mut here, &mut there, run_of(db), None);
+        change(&mut there, UnitsChange::Take(ATTEMPT), run_of(db));
+        there.check(&[("FT._LIST", "*0"), ("CAIRN.DB ROLLBACK s", "+OK")]);
+        assert_eq!(count(&mut there, "*") == "*1|:1", is_switched, "{db}");
+        assert_eq!(wrong(&there).is_empty(), is_switched, "{db}");
+    }
+}
+
+#[test]
+fn a_database_that_has_yet_to_arrive_has_no_definitions_for_clients() {
+    for db in [Db(3), Db(42)] {
+        let mut there = without_keys(true, db);
+        change(&mut there, UnitsChange::Await(ATTEMPT), run_of(db));
+        for line in ["FT.DROPINDEX i", "FT.ALTER i SCHEMA ADD u TAG", "FT._LIST"] {
+            assert!(say(&mut there, line).starts_with("-ELSEWHERE"), "{line} in {db}");
+        }
+    }
+}
+
+/// A run on its way from the first shard, as a leader moves it.
+struct Move {
+    run: Run,
+    to: usize,
+    step: u32,
+    copied: Option<Pin>,
+    told: Option<Definitions>,
+}
+
+/// Shards, and the moves that are left.
+struct Cluster {
+    shards: [Bench; 3],
+    moves: VecDeque<Move>,
+}
+
+impl Cluster {
+    fn new() -> Cluster {
+        let runs = [(0, 3999, 1), (8000, 11_999, 2), (4000, 7999, 1), (12_000, 16_383, 2)];
+        let runs = runs.map(|(first, last, to)| (Run::new(first, last).expect("units"), to));
+        let moves = runs.into_iter().chain([(run_of(Db(3)), 1)]);
+        let moves = moves.map(|(run, to)| Move { run, to, step: 0, copied: None, told: None });
+        let others = || without_keys(true, Db(0));
+        Cluster { shards: [Bench::new(), others(), others()], moves: moves.collect() }
+    }
+
+    /// Takes the next step of a move. A leader that `is_new` knows nothing of the copies so far.
+    fn move_on(&mut self, is_new: bool) {
+        let Some(it) = self.moves.front_mut() else { return };
+        let [from, to] = self.shards.get_disjoint_mut([0, it.to]).expect("two shards");
+        let definitions = Definitions::of(&from.engine.store().view(), Db(0));
+        let is_stale = it.step == 4 && it.told.as_ref().is_some_and(|told| *told != definitions);
+        if it.step == 0 || is_stale || is_new && it.step < 5 {
+            change(to, UnitsChange::Await(ATTEMPT), it.run);
+            let has_keys =
+                Survey::read(&survey(to, Db(0), &Survey::question(b""))).unwrap().has_keys();
+            (it.copied, it.told) =
+                (None, (it.run.first.db() == 0 && !has_keys).then_some(definitions));
+            if let Some(told) = &it.told {
+                let leftovers = catalogue::indexes(&to.engine.store().view(), Db(0)).unwrap();
+                told.encode(Db(0), &leftovers, &mut Filling(to, it.run)).unwrap();
+            }
+        }
+        match it.step {
+            0 => {}
+            1 | 2 | 4 => it.copied = Some(copy(from, to, it.run, it.copied.take())),
+            3 => change(from, UnitsChange::Give(ShardId(it.to as u32)), it.run),
+            5 => change(to, UnitsChange::Take(ATTEMPT), it.run),
+            _ => change(from, UnitsChange::Clear, it.run),
+        }
+        it.step += 1;
+        if it.step == 7 {
+            self.moves.pop_front();
+        }
+    }
+
+    /// The reply of the shard that has a command's keys, unless they are on their way.
+    fn say(&mut self, db: Db, line: &str) -> Option<String> {
+        self.shards.iter_mut().find_map(|shard| {
+            shard.db = db;
+            Some(say(shard, line)).filter(|reply| !reply.starts_with("-ELSEWHERE"))
+        })
+    }
+
+    /// What a name stands for in each shard that has keys of a database.
+    fn meanings(&mut self, db: Db, name: &str) -> Vec<Option<(Vec<u8>, Vec<u8>)>> {
+        let holds = |shard: &&Bench| {
+            let question = Survey::question(name.as_bytes());
+            Survey::read(&survey(shard, db, &question)).expect("a survey").has_keys()
+        };
+        self.shards.iter().filter(holds).map(|shard| meaning(shard, db, name)).collect()
+    }
+}
+
+fn meaning(shard: &Bench, db: Db, name: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+    let found = catalogue::find(&shard.engine.store().view(), db, name.as_bytes());
+    found.ok().map(|(index, _)| (index.name, index.kept))
+}
+
+fn survey(shard: &Bench, db: Db, question: &[Vec<u8>]) -> Vec<u8> {
+    let words: Vec<&[u8]> = question.iter().map(Vec::as_slice).collect();
+    let (at, mut reply) = (At { now_ms: shard.now_ms(), seed: 0 }, Vec::new());
+    let spec = cairn_protocol::command::CommandId::InternalSearch.spec();
+    let w = &mut Writer::new(&mut reply, Proto::Resp2);
+    shard.engine.read(spec, db, Argv::from(&words[..]), &at, w).expect("sound");
+    reply
+}
+
+/// A client's change of a definition, of which one message arrives at a time.
+struct Client {
+    db: Db,
+    line: String,
+    change: Redefinition,
+    replies: Vec<(ShardId, Vec<u8>)>,
+    orders: Vec<Order>,
+}
+
+impl Client {
+    fn new(db: Db, line: String) -> Client {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let argv = Argv::from(&words[..]);
+        let change = Redefinition::new(resolve(argv).expect("a command").id, db.0, argv);
+        Client { db, line, change, replies: Vec::new(), orders: Vec::new() }
+    }
+
+    /// The reply, once there is one.
+    fn step(&mut self, cluster: &mut Cluster, draws: &mut Draws) -> Option<String> {
+        let text = |reply: Vec<u8>| String::from_utf8_lossy(&reply).trim_end().to_owned();
+        if let Some(order) = self.orders.pop() {
+            let shard = &mut cluster.shards[order.shard.0 as usize];
+            shard.db = self.db;
+            let reply = shard.run(&order.words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+            if !reply.starts_with(b"-ELSEWHERE") {
+                self.change.note(order, reply);
+            }
+            return self.change.outcome().map(text);
+        }
+        let is_unasked = |shard: &u32| self.replies.iter().all(|(asked, _)| asked.0 != *shard);
+        let unasked: Vec<u32> = (0..3).filter(is_unasked).collect();
+        let shard = unasked[draws.below(unasked.len() as u64) as usize];
+        let reply = survey(&cluster.shards[shard as usize], self.db, &self.change.question());
+        self.replies.push((ShardId(shard), reply));
+        if unasked.len() > 1 {
+            return None;
+        }
+        self.replies.sort();
+        match self.change.plan(&std::mem::take(&mut self.replies), &BTreeSet::from([ShardId(0)])) {
+            Plan::Wait => {}
+            Plan::Tell(orders) => self.orders = orders,
+            Plan::Done(reply) => return Some(text(reply)),
+        }
+        None
+    }
+
+    fn finish(mut self, cluster: &mut Cluster) -> String {
+        let mut draws = Draws::new(0);
+        std::iter::repeat_with(|| self.step(cluster, &mut draws)).flatten().next().expect("a reply")
+    }
+}
+
+const DATABASES: [Db; 3] = [Db(0), Db(3), Db(42)];
+const NAMES: [&str; 3] = ["i", "j", "a"];
+
+fn any_definition(draws: &mut Draws) -> String {
+    let (name, n) = (NAMES[draws.below(3) as usize], draws.below(4));
+    match draws.below(10) {
+        0..=2 => format!("FT.CREATE {} SCHEMA t TEXT f{n} TAG", NAMES[n as usize % 2]),
+        3..=5 => {
+            format!("FT.ALTER {name} SCHEMA ADD {} TAG", ["f0", "f1", "f2", "weight"][n as usize])
+        }
+        6 | 7 => format!("FT.DROPINDEX {name}{}", if n == 0 { " DD" } else { "" }),
+        8 => format!("FT.ALIASUPDATE a {name}"),
+        _ => "FT.ALIASDEL a".to_owned(),
+    }
+}
+
+fn any_write(draws: &mut Draws, db: Db) -> String {
+    let (key, n) = (draws.below(30), draws.below(3));
+    match draws.below(12) {
+        0 | 1 if db != Db(0) => format!("CAIRN.DB SNAPSHOT s{n} REPLACE"),
+        2 if db != Db(0) => format!("CAIRN.DB ROLLBACK s{n}"),
+        3 if db != Db(0) && n == 0 => "FLUSHDB".to_owned(),
+        4 => format!("DEL k{key}"),
+        _ => format!("HSET k{key} t w{n} f{n} x"),
+    }
+}
+
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("CAIRN_SEEDS").ok().and_then(|it| it.parse().ok()).unwrap_or(6)
+}
+
+fn assert_right(cluster: &mut Cluster) {
+    for shard in &mut cluster.shards {
+        fill_all(shard);
+        assert_eq!(wrong(shard), [""; 0]);
+    }
+}
+
+// Promise: search.md#several-shards
+#[test]
+fn definitions_change_as_on_one_shard_while_keys_move() {
+    for seed in seeds() {
+        println!("seed {seed}");
+        let (mut draws, mut cluster, mut whole) = (Draws::new(seed), Cluster::new(), Bench::new());
+        let mut client = None::<Client>;
+        while !cluster.moves.is_empty() || client.is_some() {
+            let db = DATABASES[draws.below(5).saturating_sub(2) as usize];
+            match (draws.below(24), &mut client) {
+                (0, _) => cluster.move_on(draws.below(8) == 0),
+                (1..=16, None) => {
+                    let line = any_write(&mut draws, db);
+                    whole.db = db;
+                    if let Some(reply) = cluster.say(db, &line) {
+                        assert_eq!(reply, say(&mut whole, &line), "{line} in {db}");
+                    }
+                }
+                (_, None) => {
+                    // DD deletes the documents that an index has by then.
+                    cluster.shards.iter_mut().chain([&mut whole]).for_each(fill_all);
+                    client = Some(Client::new(db, any_definition(&mut draws)));
+                }
+                (_, Some(it)) => {
+                    let Some(reply) = it.step(&mut cluster, &mut draws) else { continue };
+                    whole.db = it.db;
+                    assert_eq!(reply, say(&mut whole, &it.line), "{} in {}", it.line, it.db);
+                    client = None;
+                }
+            }
+        }
+        assert_right(&mut cluster);
+        for (db, name) in DATABASES.iter().flat_map(|db| NAMES.map(|name| (*db, name))) {
+            let (found, wanted) = (cluster.meanings(db, name), meaning(&whole, db, name));
+            assert!(found.iter().all(|it| *it == wanted), "{name} in {db}: {found:?}");
+            let keys = cluster.shards.iter().map(|shard| shard.engine.store().len(db));
+            assert_eq!(keys.sum::<u64>(), whole.engine.store().len(db), "{db}");
+        }
+    }
+}
+
+// Promise: search.md#several-shards
+#[test]
+fn changes_that_cross_leave_all_shards_alike() {
+    for seed in seeds() {
+        println!("seed {seed}");
+        let (mut draws, mut cluster) = (Draws::new(seed), Cluster::new());
+        let mut clients = Vec::<Client>::new();
+        while !cluster.moves.is_empty() || !clients.is_empty() {
+            let at = draws.below(3) as usize;
+            match draws.below(40) {
+                0 => cluster.move_on(draws.below(8) == 0),
+                1..=3 => drop(cluster.say(Db(0), &any_write(&mut draws, Db(0)))),
+                _ if at < clients.len() => {
+                    if clients[at].step(&mut cluster, &mut draws).is_some() {
+                        clients.swap_remove(at);
+                    }
+                }
+                4..=9 if !cluster.moves.is_empty() => {
+                    clients.push(Client::new(Db(0), any_definition(&mut draws)))
+                }
+                _ => {}
+            }
+        }
+        assert_right(&mut cluster);
+        for name in NAMES {
+            let found = cluster.meanings(Db(0), name);
+            assert_eq!(found[0], found[1], "{name}");
+        }
+    }
+}
+
+fn spread() -> Cluster {
+    let mut cluster = Cluster::new();
+    while !cluster.moves.is_empty() {
+        cluster.move_on(false);
+    }
+    cluster
+}
+
+// Promise: search.md#several-shards
+#[test]
+fn a_change_that_was_interrupted_is_completed_by_sending_it_again() {
+    let mut cluster = spread();
+    for (line, reply) in [
+        ("FT.CREATE i SCHEMA t TEXT", "+OK"),
+        ("FT.ALTER i SCHEMA ADD weight TAG", "-ERR Duplicate field in schema - weight"),
+        ("FT.ALIASADD a i", "-ERR Alias already exists"),
+        ("FT.DROPINDEX i", "+OK"),
+    ] {
+        assert_eq!(say(&mut cluster.shards[1], line), "+OK");
+        assert_eq!(Client::new(Db(0), line.to_owned()).finish(&mut cluster), reply);
+        for name in NAMES {
+            let found = cluster.meanings(Db(0), name);
+            assert_eq!(found[0], found[1], "{name} after {line}");
+        }
+    }
+}
+
+#[test]
+fn no_shard_keeps_a_new_index_for_which_one_has_no_room() {
+    let mut cluster = spread();
+    cluster.shards[2].engine.store_mut().set_limit_bytes(1);
+    let reply = Client::new(Db(0), "FT.CREATE i SCHEMA t TAG".to_owned()).finish(&mut cluster);
+    assert!(reply.starts_with("-OOM"), "{reply}");
+    assert_eq!(cluster.meanings(Db(0), "i"), [None, None]);
+}

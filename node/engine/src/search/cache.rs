@@ -1,0 +1,136 @@
+//! The parsed indexes of the databases that are in use. The pool alone says which indexes there are: no result depends
+//! on what is kept here. The verbs of `keyspace` that change definitions, or whole databases, say so.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+
+use cairn_store::{Db, Store, View};
+use parking_lot::Mutex;
+
+use super::set::IndexSet;
+
+/// The memory for the indexes of the databases from 16 on, of which there may be millions. One database may take more.
+const HEAP_BYTES_MAX: usize = 32 << 20;
+/// About the bytes that a database takes here beside its indexes.
+const DATABASE_BYTES: usize = 1024;
+
+#[derive(Default)]
+pub(crate) struct IndexCache {
+    classic: [OnceLock<IndexSet>; Db::CLASSIC as usize],
+    others: Mutex<Others>,
+    /// The trial that is under way has changed definitions.
+    is_tried: bool,
+}
+
+#[derive(Default)]
+struct Others {
+    sets: BTreeMap<Db, IndexSet>,
+    heap_bytes: usize,
+}
+
+impl Others {
+    fn take(&mut self, db: Db) -> Option<IndexSet> {
+        let set = self.sets.remove(&db)?;
+        self.heap_bytes -= set.heap_bytes() + DATABASE_BYTES;
+        Some(set)
+    }
+
+    fn put(&mut self, db: Db, set: IndexSet) -> &IndexSet {
+        self.heap_bytes += set.heap_bytes() + DATABASE_BYTES;
+        // Neighbours make room. A fixed end of the map would never keep the databases that lie there.
+        while self.heap_bytes > HEAP_BYTES_MAX
+            && let Some((&other, _)) = self.sets.range(db..).chain(&self.sets).next()
+        {
+            self.take(other);
+        }
+        self.sets.entry(db).or_insert(set)
+    }
+}
+
+impl IndexCache {
+    /// Whether one of the databases 0 to 15 is known to have no index.
+    #[inline]
+    pub(crate) fn has_none(&self, db: Db) -> bool {
+        self.cell(db).and_then(OnceLock::get).is_some_and(IndexSet::is_empty)
+    }
+
+    #[inline]
+    fn cell(&self, db: Db) -> Option<&OnceLock<IndexSet>> {
+        self.classic.get(usize::try_from(db.0).ok()?)
+    }
+
+    /// What `look` makes of the indexes of a database, which are read if they are not known.
+    pub(crate) fn with<T>(&self, view: &View<'_>, db: Db, look: impl FnOnce(&IndexSet) -> T) -> T {
+        if let Some(cell) = self.cell(db) {
+            return look(cell.get_or_init(|| IndexSet::read(view, db)));
+        }
+        let totals = view.totals();
+        // The sum of derived data leaves out snapshots.
+        let has_none = totals.derived_bytes == 0 && totals.snapshots == 0;
+        if has_none || !db.is_in_table() || view.is_empty(db.derived()) {
+            return look(&IndexSet::default());
+        }
+        let mut others = self.others.lock();
+        match others.sets.get(&db) {
+            Some(set) => look(set),
+            None => look(others.put(db, IndexSet::read(view, db))),
+        }
+    }
+
+    /// The same only if they are known.
+    pub(crate) fn peek<T>(&self, db: Db, look: impl FnOnce(&IndexSet) -> T) -> Option<T> {
+        match self.cell(db) {
+            Some(cell) => cell.get().map(look),
+            None => self.others.lock().sets.get(&db).map(look),
+        }
+    }
+
+    fn take(&mut self, store: &Store, db: Db) -> Option<IndexSet> {
+        self.is_tried |= store.is_on_trial();
+        match db.0 < Db::CLASSIC {
+            true => self.classic[db.0 as usize].take(),
+            false => self.others.get_mut().take(db),
+        }
+    }
+
+    /// To be called when these names of a database have changed their meaning, or an index of such a name is full.
+    pub(crate) fn refresh<N: AsRef<[u8]>>(&mut self, store: &Store, db: Db, names: &[N]) {
+        let view = store.view().knowing(db);
+        let mut set = self.take(store, db).unwrap_or_else(|| IndexSet::read(&view, db));
+        names.iter().for_each(|name| set.refresh(&view, db, name.as_ref()));
+        if db.0 < Db::CLASSIC {
+            self.classic[db.0 as usize] = set.into();
+        } else if !view.is_empty(db.derived()) {
+            self.others.get_mut().put(db, set);
+        }
+    }
+
+    /// To be called when a database is emptied, or gets what another has.
+    pub(crate) fn forget(&mut self, store: &Store, db: Db) {
+        self.take(store, db);
+    }
+
+    /// The same for all databases.
+    pub(crate) fn forget_all(&mut self, store: &Store) {
+        let is_tried = store.is_on_trial();
+        *self = IndexCache { is_tried, ..IndexCache::default() };
+    }
+
+    /// Whether the trial that is under way has changed definitions.
+    pub(crate) fn is_tried(&self) -> bool {
+        self.is_tried
+    }
+
+    /// To be called when a trial's changes are hidden, shown again, or taken back.
+    pub(crate) fn forget_tried(&mut self) {
+        if self.is_tried {
+            *self = IndexCache { is_tried: true, ..IndexCache::default() };
+        }
+    }
+
+    /// To be called when a trial is over.
+    pub(crate) fn end_trial(&mut self) {
+        self.forget_tried();
+        self.is_tried = false;
+    }
+}

@@ -1,0 +1,282 @@
+//! Holds each index against its keys: in every database, branch and snapshot of a pool.
+
+use std::collections::BTreeMap;
+
+use cairn_store::{Db, Record, Result, Role, Store, Tree, View};
+
+use super::backlog::position;
+use super::catalogue;
+use super::document::{Fields, is_of, values};
+use super::index::{Index, State, document, number_of};
+use super::postings::{ERROR, KEY_MAX, Number, Postings};
+use super::set::IndexSet;
+use super::vector::codes;
+use crate::failure::Failure;
+
+/// Bytes of a key's name that a finding shows.
+const SHOWN_BYTES: usize = 100;
+
+/// The findings of [`check_indexes`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct IndexReport {
+    /// The indexes that were looked at. Each snapshot and branch has its own.
+    pub indexes: u64,
+    /// A sentence for each index that is wrong: where it is, what is wrong, and what to do.
+    pub wrong: Vec<String>,
+}
+
+/// Computes what each index should hold from its keys, and compares. An index that is still being filled may lack the
+/// keys that it has not come to. Reads all keys of the databases that have indexes.
+///
+/// # Errors
+/// [`cairn_store::StoreError::Corrupt`] when something on the way is not what it should be.
+pub fn check_indexes(store: &Store) -> Result<IndexReport> {
+    let mut snapshots = Vec::new();
+    for snapshot in store.snapshots()? {
+        snapshots.extend(store.pin_snapshot(&snapshot.name)?.map(|pin| (snapshot.name, pin)));
+    }
+    let mut check = Check::default();
+    check.root(store.view(), None)?;
+    for (name, pin) in &snapshots {
+        check.root(pin.view(), Some(name))?;
+    }
+    Ok(check.report)
+}
+
+#[derive(Default)]
+struct Check<'a> {
+    report: IndexReport,
+    /// Databases whose indexes are right, by the place of their first index in the pool. A snapshot in which nothing
+    /// differs from one of them is not read again.
+    right: BTreeMap<u64, (View<'a>, Db)>,
+}
+
+impl<'a> Check<'a> {
+    /// All databases of the live data, or of a snapshot of everything.
+    fn root(&mut self, view: View<'a>, snapshot: Option<&[u8]>) -> Result<()> {
+        Db::classic().try_for_each(|db| self.database(view, db, snapshot))?;
+        view.databases(0, &mut |db, view| {
+            if db.is_in_table() {
+                self.database(*view, db, snapshot)?;
+            }
+            Ok(true)
+        })
+    }
+
+    fn database(&mut self, view: View<'a>, db: Db, snapshot: Option<&[u8]>) -> Result<()> {
+        let names = catalogue::indexes(&view, db)?;
+        let Some(first) = names.first() else { return Ok(()) };
+        self.report.indexes += names.len() as u64;
+        let place = catalogue::elements(&view, db, first)?.map_or(0, |record| record.offset());
+        if let Some(&(other, other_db)) = self.right.get(&place)
+            && is_shared((view, db), (other, other_db))?
+            && is_shared((view, db.derived()), (other, other_db.derived()))?
+        {
+            return Ok(());
+        }
+        let faults = faults(&view, db, &names)?;
+        if faults.is_empty() {
+            self.right.insert(place, (view, db));
+        }
+        for (name, fault) in faults {
+            self.report.wrong.push(finding(&view, (db, snapshot), name, &fault)?);
+        }
+        Ok(())
+    }
+}
+
+/// Whether two databases have the very same records.
+fn is_shared<'a>((view, db): (View<'a>, Db), other: (View<'a>, Db)) -> Result<bool> {
+    let mut differs = false;
+    view.differences(db, other, 0, u64::MAX, &mut |_, _| {
+        differs = true;
+        Ok(false)
+    })?;
+    Ok(!differs)
+}
+
+/// The indexes of a database that are wrong, and how.
+fn faults<'n>(view: &View<'_>, db: Db, names: &'n [Vec<u8>]) -> Result<Vec<(&'n [u8], String)>> {
+    let (mut faults, mut tallies) = (Vec::new(), BTreeMap::new());
+    for name in names {
+        match catalogue::find(view, db, name) {
+            Ok((_, tree)) => drop(tallies.insert(&name[..], Tally::new(tree)?)),
+            Err(Failure::Store(error)) => return Err(error),
+            Err(_) => faults.push((&name[..], "has a definition that cannot be read".to_owned())),
+        }
+    }
+    let set = IndexSet::read(view, db);
+    view.scan(db, 0, &mut |record| {
+        let key = record.key()?;
+        for index in set.covering(&key) {
+            if let Some(tally) = tallies.get_mut(&index.name[..]) {
+                tally.add(view, index, &key, record)?;
+            }
+        }
+        Ok(true)
+    })?;
+    for (name, tally) in tallies {
+        faults.extend(tally.fault()?.map(|fault| (name, fault)));
+    }
+    Ok(faults)
+}
+
+/// Keys with one kind of fault.
+#[derive(Default)]
+struct Keys {
+    count: u64,
+    first: String,
+}
+
+impl Keys {
+    fn add(&mut self, key: &[u8]) {
+        if self.count == 0 {
+            self.first = key[..key.len().min(SHOWN_BYTES)].escape_ascii().to_string();
+        }
+        self.count += 1;
+    }
+}
+
+/// An index, and what the keys so far account for.
+struct Tally<'a> {
+    tree: Tree<'a>,
+    state: State,
+    missing: Keys,
+    differing: Keys,
+    documents: u64,
+    elements: u64,
+    vectors: u64,
+    words: u64,
+}
+
+impl<'a> Tally<'a> {
+    fn new(tree: Tree<'a>) -> Result<Tally<'a>> {
+        let (state, missing, differing) = (State::of(&tree)?, Keys::default(), Keys::default());
+        let (documents, elements, vectors, words) = (0, 0, 0, 0);
+        Ok(Tally { tree, state, missing, differing, documents, elements, vectors, words })
+    }
+
+    fn add(&mut self, view: &View<'_>, index: &Index, key: &[u8], of: &Record<'_>) -> Result<()> {
+        let definition = &index.definition;
+        if !is_of(definition.source, of) || key.len() > KEY_MAX {
+            return Ok(());
+        }
+        let values = values(definition, view, Some(of))?;
+        let postings = |number, fields: usize| -> Option<Vec<Postings>> {
+            let each = Fields(&values).take(fields).enumerate();
+            each.map(|(at, values)| Postings::of(definition, number, at, values).ok()).collect()
+        };
+        let (all, is_ahead) = (
+            definition.fields.len(),
+            self.state.is_filling() && position(view, index.db, key) >= self.state.cursor,
+        );
+        let Some(number) = number_of(&self.tree, key)? else {
+            // A key with a value of the wrong type is no document.
+            if !is_ahead && !definition.skips_existing && postings(0, all).is_some() {
+                self.missing.add(key);
+            }
+            return Ok(());
+        };
+        let known = document(&self.tree, number)?
+            .filter(|(name, known)| *name == key && known.fields <= all)
+            .filter(|(_, known)| known.fields == all || is_ahead);
+        let is_right = match known.and_then(|(_, it)| Some((it, postings(number, it.fields)?))) {
+            Some((known, postings)) => self.has(number, known.words, &postings)?,
+            None => false,
+        };
+        if !is_right {
+            self.differing.add(key);
+        }
+        Ok(())
+    }
+
+    /// Whether the index has all postings of a document, which are counted.
+    fn has(&mut self, number: Number, words: u32, fields: &[Postings]) -> Result<bool> {
+        let len: u64 = fields.iter().map(|postings| u64::from(postings.len)).sum();
+        self.documents += 1;
+        self.words += len;
+        // Its key leads to its number, and its number to its key.
+        self.elements += 2;
+        // Huge weights overflow the count of a document's words.
+        let mut has_all = u64::from(words) == len || len > i32::MAX as u64;
+        for (at, postings) in fields.iter().enumerate() {
+            self.elements += postings.elements.len() as u64;
+            for (name, value) in &postings.elements {
+                has_all &= self.tree.named(name)? == Some(&value[..]);
+            }
+            if !postings.codes.is_empty() {
+                self.vectors += 1;
+                let head = codes::head(at, number);
+                let there = self.tree.element(codes::seek(&self.tree, &head)?.place)?;
+                let there = there.map(|element| element.to_vec()).transpose()?;
+                has_all &= there.is_some_and(|it| it.strip_prefix(&head) == Some(&postings.codes));
+            }
+        }
+        Ok(has_all)
+    }
+
+    /// The fault that all keys together show.
+    fn fault(&self) -> Result<Option<String>> {
+        let Tally { tree, state, missing, differing, .. } = self;
+        let notes = tree.names_before(&[ERROR + 1])? - tree.names_before(&[ERROR])?;
+        let entries = tree.names_before(&[0xff])? - notes + tree.len();
+        let wanted = self.elements + self.vectors;
+        Ok(Some(if missing.count > 0 {
+            format!("lacks {} of its keys, such as '{}'", missing.count, missing.first)
+        } else if differing.count > 0 {
+            let Keys { count, first } = differing;
+            format!("has other values than {count} of its keys, such as '{first}'")
+        } else if entries != wanted {
+            format!("has {entries} entries, and its keys account for {wanted}")
+        } else if (state.documents, state.words) != (self.documents, self.words) {
+            format!(
+                "counts {} documents with {} words, and has {} with {}",
+                state.documents, state.words, self.documents, self.words
+            )
+        } else {
+            return Ok(None);
+        }))
+    }
+}
+
+/// Says where an index is, what is wrong with it, and what to do.
+fn finding(
+    view: &View<'_>,
+    (db, snapshot): (Db, Option<&[u8]>),
+    name: &[u8],
+    fault: &str,
+) -> Result<String> {
+    let facts = view.facts(db)?.unwrap_or_default();
+    let mut place = match facts.role {
+        Role::Plain => db.to_string(),
+        Role::Branch => format!("the branch {} of {}", db.0, db.family()),
+        Role::Snapshot => {
+            format!("the snapshot '{}' of {}", facts.name.escape_ascii(), db.relative(facts.origin))
+        }
+    };
+    if let Some(snapshot) = snapshot {
+        place += &format!(" in the snapshot '{}' of all data", snapshot.escape_ascii());
+    }
+    let when = match facts.role == Role::Snapshot || snapshot.is_some() {
+        true => "a snapshot cannot be changed, so drop it, or after going back to it",
+        false => "start the node, and in that database",
+    };
+    let kept = catalogue::definition(view, db, name).unwrap_or_default();
+    let creation = catalogue::creation(name, &kept).into_iter().map(quoted);
+    Ok(format!(
+        "the index '{}' of {place} {fault}: {when} send FT.DROPINDEX {} (without DD), then {}, and add its \
+         aliases again",
+        name.escape_ascii(),
+        quoted(name),
+        creation.collect::<Vec<_>>().join(" ")
+    ))
+}
+
+/// A word as redis-cli reads it.
+fn quoted(word: &[u8]) -> String {
+    let escaped = word.escape_ascii().to_string();
+    match word.is_empty() || word.contains(&b' ') || escaped.len() > word.len() {
+        true => format!("\"{escaped}\""),
+        false => escaped,
+    }
+}

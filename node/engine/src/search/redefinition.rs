@@ -1,0 +1,261 @@
+//! A change of an index or an alias, as a node leads the shards through it: [`Redefinition::question`] is sent to each,
+//! [`Redefinition::plan`] makes orders of their replies, and so on until nothing is left to do.
+//!
+//! Only shards that have keys of the database count. The lowest of them decides: it executes the client's command, and
+//! the others are made to agree with it. So commands that cross leave all shards alike, and one that was interrupted is
+//! completed by the next one with its name.
+//!
+//! Keys may move meanwhile. A shard gets the definitions with its first keys, as they are when these are given away.
+//! A change is over once a survey has found every key in a shard that agrees. Any shard that gets its first keys after
+//! that gets them from one that agrees.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::ShardId;
+use cairn_protocol::resp::Argv;
+
+use super::catalogue;
+use super::definition::{self, Definition, SEAM};
+use super::inquiry::{Inquiry, are_all};
+use super::survey::{Meaning, Survey};
+
+/// Rounds of repairs after which a change gives up: other clients undo it all the time.
+const ROUNDS_MAX: u32 = 100;
+const OK: &[u8] = b"+OK\r\n";
+const CONTENDED: &[u8] =
+    b"-TRYAGAIN other clients keep changing this index, and some shards may lack this change: send it again\r\n";
+
+/// A command for one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Order {
+    /// The shard.
+    pub shard: ShardId,
+    /// The command.
+    pub command: CommandId,
+    /// Its words, from its name on.
+    pub words: Vec<Vec<u8>>,
+    /// It makes the shard agree, and is not the client's command itself.
+    is_repair: bool,
+}
+
+/// The next step of a change.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Plan {
+    /// Keys are on their way: the shards are to be asked again in a moment.
+    Wait,
+    /// These are to be executed, and [noted](Redefinition::note). Then the shards are asked again.
+    Tell(Vec<Order>),
+    /// The client's reply.
+    Done(Vec<u8>),
+}
+
+/// A shard with keys, and what the name stands for there.
+type Holder = (ShardId, Option<Meaning>);
+
+/// A client's command, and how far it has come.
+#[derive(Debug)]
+pub struct Redefinition {
+    db: u64,
+    command: CommandId,
+    words: Vec<Vec<u8>>,
+    /// The shards that have executed the command itself.
+    told: BTreeSet<ShardId>,
+    reply: Option<Vec<u8>>,
+    /// The reply is final, whatever the shards have.
+    is_over: bool,
+    /// The survey before this one.
+    seen: BTreeMap<ShardId, Option<Meaning>>,
+    /// Repairs that have failed once. That is no fault if another client was quicker.
+    failed: Vec<Order>,
+    rounds: u32,
+}
+
+impl Redefinition {
+    /// For FT.CREATE, FT.ALTER, FT.DROPINDEX or a change of an alias, whose arity was checked.
+    pub fn new(command: CommandId, db: u64, argv: Argv<'_>) -> Redefinition {
+        Redefinition {
+            db,
+            command,
+            words: argv.iter().map(<[u8]>::to_vec).collect(),
+            told: BTreeSet::new(),
+            reply: None,
+            is_over: false,
+            seen: BTreeMap::new(),
+            failed: Vec::new(),
+            rounds: 0,
+        }
+    }
+
+    fn name(&self) -> &[u8] {
+        &self.words[1]
+    }
+
+    /// The arguments of `_search` for each shard that may have keys of the database.
+    pub fn question(&self) -> Vec<Vec<u8>> {
+        Survey::question(self.name())
+    }
+
+    /// The client's reply, if no shard need be asked for it any more.
+    pub fn outcome(&mut self) -> Option<Vec<u8>> {
+        self.reply.take_if(|_| self.is_over)
+    }
+
+    /// Takes the shards' replies to the question, in the order of their ids. `givers` have keys of the database that
+    /// are to go elsewhere.
+    pub fn plan(&mut self, replies: &[(ShardId, Vec<u8>)], givers: &BTreeSet<ShardId>) -> Plan {
+        let (mut holders, mut units) = (Vec::<Holder>::new(), Some(Vec::new()));
+        for (shard, reply) in replies {
+            let Some(survey) = Survey::read(reply) else { return Plan::Done(reply.clone()) };
+            if survey.has_keys() {
+                holders.push((*shard, survey.meaning));
+                units = units.zip(survey.units).map(|(all, own)| [all, own].concat());
+            }
+        }
+        if holders.is_empty() || units.is_some_and(|units| !are_all(self.db, units)) {
+            return Plan::Wait;
+        }
+        let by_alias = matches!(self.command, CommandId::FtAlter | CommandId::FtDropIndex);
+        if let Some(Meaning { index, .. }) = &holders[0].1
+            && by_alias
+            && self.told.is_empty()
+            && index != self.name()
+        {
+            self.words[1] = index.clone();
+            return Plan::Tell(Vec::new());
+        }
+        let before = std::mem::replace(&mut self.seen, holders.iter().cloned().collect());
+        let orders = self.own_orders(&holders, givers);
+        if orders.is_empty() { self.repairs(&holders, &before) } else { Plan::Tell(orders) }
+    }
+
+    /// The client's command, for the shards whose turn it is.
+    fn own_orders(&self, holders: &[Holder], givers: &BTreeSet<ShardId>) -> Vec<Order> {
+        let (command, decider) = (self.command, holders[0].0);
+        let order = |shard| Order { shard, command, words: self.words.clone(), is_repair: false };
+        if command != CommandId::FtDropIndex {
+            // The shard that decided may have given its last keys away before it executed the command.
+            let is_due = self.reply.as_deref().is_none_or(|reply| reply == OK);
+            let is_due = is_due && !self.told.contains(&decider);
+            return is_due.then(|| order(decider)).into_iter().collect();
+        }
+        // With DD each shard deletes its own documents. Those that give keys come first, or a key could arrive where
+        // the index has gone.
+        let turn = |shard: &ShardId| (!givers.contains(shard), *shard == decider);
+        let has_it = |(shard, meaning): &&Holder| {
+            !self.told.contains(shard) && (meaning.is_some() || self.told.is_empty())
+        };
+        let left = || holders.iter().filter(has_it).map(|(shard, _)| *shard);
+        let first = left().map(|shard| turn(&shard)).min();
+        left().filter(|shard| Some(turn(shard)) == first).map(order).collect()
+    }
+
+    /// The next step for each shard that differs from the one that decides.
+    fn repairs(&mut self, holders: &[Holder], before: &BTreeMap<ShardId, Option<Meaning>>) -> Plan {
+        let (wanted, mut orders, mut differs) = (holders[0].1.as_ref(), Vec::new(), false);
+        for (shard, has) in &holders[1..] {
+            let Some((command, words)) = self.repair(wanted, has.as_ref()) else { continue };
+            differs = true;
+            // A shard that was asked later than the decider may be ahead of it, but not if it said the same before.
+            if before.get(shard) == Some(has) {
+                orders.push(Order { shard: *shard, command, words, is_repair: true });
+            }
+        }
+        self.rounds += 1;
+        match differs {
+            false => Plan::Done(self.reply.take().unwrap_or_else(|| CONTENDED.to_vec())),
+            true if self.rounds > ROUNDS_MAX => Plan::Done(CONTENDED.to_vec()),
+            true => Plan::Tell(orders),
+        }
+    }
+
+    /// The command that brings what a shard `has` nearer to what is `wanted`; None if they agree.
+    fn repair(
+        &self,
+        wanted: Option<&Meaning>,
+        has: Option<&Meaning>,
+    ) -> Option<(CommandId, Vec<Vec<u8>>)> {
+        let name = self.name();
+        let is_alias = |meaning: &Meaning| meaning.index != name;
+        let drop_index = (CommandId::FtDropIndex, vec![&b"FT.DROPINDEX"[..], name]);
+        let (command, words) = match (wanted, has) {
+            (None, None) => return None,
+            (Some(wanted), Some(has)) if is_alias(wanted) && wanted.index == has.index => {
+                return None;
+            }
+            (Some(wanted), _) if is_alias(wanted) && has.is_none_or(is_alias) => {
+                (CommandId::FtAliasUpdate, vec![&b"FT.ALIASUPDATE"[..], name, &wanted.index])
+            }
+            (_, Some(has)) if is_alias(has) => {
+                (CommandId::FtAliasDel, vec![&b"FT.ALIASDEL"[..], name])
+            }
+            (None, Some(_)) if self.command == CommandId::FtDropIndex => {
+                return Some((self.command, self.words.clone()));
+            }
+            (None, Some(_)) => drop_index,
+            (Some(wanted), None) => (CommandId::FtCreate, catalogue::creation(name, &wanted.kept)),
+            (Some(wanted), Some(has)) if wanted == has => return None,
+            (Some(wanted), Some(has)) => match further_fields(&has.kept, &wanted.kept) {
+                Some(fields) if !is_alias(wanted) => {
+                    (CommandId::FtAlter, [&[&b"FT.ALTER"[..], name][..], &SEAM, &fields].concat())
+                }
+                _ => drop_index,
+            },
+        };
+        Some((command, words.into_iter().map(<[u8]>::to_vec).collect()))
+    }
+
+    /// Takes a shard's reply to an order. One that says that the shard lacks the keys is not noted.
+    pub fn note(&mut self, order: Order, reply: Vec<u8>) {
+        if self.is_over || Inquiry::is_unfinished(&reply) {
+            return;
+        }
+        if order.is_repair {
+            return self.note_repair(order, reply);
+        }
+        self.told.insert(order.shard);
+        let is_drop = self.command == CommandId::FtDropIndex;
+        let has_failed = is_drop && reply != OK && !Inquiry::is_unknown(&reply);
+        // Any other database lies whole in one shard.
+        self.is_over = has_failed || self.db != 0;
+        let was_unknown = self.reply.as_deref().is_some_and(Inquiry::is_unknown);
+        if self.reply.is_none() || has_failed || is_drop && was_unknown {
+            self.reply = Some(reply);
+        }
+    }
+
+    fn note_repair(&mut self, order: Order, reply: Vec<u8>) {
+        let is_own_index = self.command == CommandId::FtCreate
+            && order.command == self.command
+            && order.words[1..] == self.words[1..];
+        let was_overtaken = Inquiry::is_duplicate(&reply)
+            || order.command != CommandId::FtAliasUpdate && Inquiry::is_unknown(&reply);
+        if reply == OK {
+            self.failed.retain(|failed| failed.shard != order.shard);
+            if is_own_index && self.reply.as_deref().is_some_and(Inquiry::is_duplicate) {
+                // The same command was interrupted before, and is whole now.
+                self.reply = Some(reply);
+            }
+        } else if was_overtaken {
+            // The next survey shows what is left to do.
+        } else if !self.failed.contains(&order) {
+            self.failed.push(order);
+        } else if is_own_index && self.reply.as_deref() == Some(OK) {
+            // A shard has no room for the new index, so none keeps it.
+            let words = [&b"FT.DROPINDEX"[..], self.name()];
+            *self = Redefinition::new(CommandId::FtDropIndex, self.db, Argv::from(&words));
+            self.reply = Some(reply);
+        } else {
+            (self.reply, self.is_over) = (Some(reply), true);
+        }
+    }
+}
+
+/// The words with which FT.ALTER makes one definition of another, if it can.
+fn further_fields<'a>(has: &'a [u8], wanted: &'a [u8]) -> Option<Vec<&'a [u8]>> {
+    let (has_words, words) = (definition::words(has)?, definition::words(wanted)?);
+    let behind = words.strip_prefix(&has_words[..])?;
+    let fields = behind.strip_prefix(&SEAM).unwrap_or(behind);
+    Definition::decode(has).ok()?.extend(Argv::from(fields)).ok()?;
+    Some(fields.to_vec())
+}

@@ -1,0 +1,82 @@
+//! What a name stands for in a shard, and for which keys that shard answers: the question that comes before and after
+//! each change of a definition.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::CommandId;
+
+use super::catalogue;
+use super::inquiry::{Inquiry, own_units, part_in};
+use super::part::{Body, Facts, Part, Question, encode};
+use crate::failure::{Failure, Outcome};
+use crate::keyspace::ReadContext;
+
+/// Stands in an inquiry for the name of the command. Builds before the fourth engine take it for FT.INFO.
+pub(super) const SURVEY: &[u8] = b"_survey";
+
+/// A shard's answer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Survey {
+    /// The units of the database that the shard has. None: it has some, and is of a build that does not say which.
+    pub(super) units: Option<Vec<(u16, u16)>>,
+    pub(super) meaning: Option<Meaning>,
+    is_filling: bool,
+}
+
+/// The index that a name stands for. The name is an alias unless it is that of the index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Meaning {
+    pub(super) index: Vec<u8>,
+    /// The definition as it is kept.
+    pub(super) kept: Vec<u8>,
+}
+
+impl Survey {
+    /// The arguments of the `_search` that asks about a name.
+    pub fn question(name: &[u8]) -> Vec<Vec<u8>> {
+        let number = CommandId::FtInfo.number().to_le_bytes();
+        let words: [&[u8]; 5] = [b"_search", &number, &encode(&Question::default()), SURVEY, name];
+        words.map(<[u8]>::to_vec).into()
+    }
+
+    /// Reads a shard's reply; None if that is an error.
+    pub fn read(reply: &[u8]) -> Option<Survey> {
+        if reply.starts_with(b"-") {
+            return Inquiry::is_unknown(reply).then(Survey::default);
+        }
+        let (Part { units, definition: kept, body }, mut survey) =
+            (part_in(reply)?, Survey::default());
+        if let Body::Facts(Facts { name: index, state, .. }) = body {
+            (survey.meaning, survey.is_filling) =
+                (Some(Meaning { index, kept }), state.is_filling());
+        }
+        Some(Survey { units: Some(units), ..survey })
+    }
+
+    /// Whether the shard answers for any keys of the database. If not, its definitions count for nothing.
+    pub fn has_keys(&self) -> bool {
+        self.units.as_ref().is_none_or(|units| !units.is_empty())
+    }
+
+    /// Whether the index is still taking in the keys that were there before it.
+    pub fn is_filling(&self) -> bool {
+        self.is_filling
+    }
+}
+
+/// This shard's answer. It reads neither the definition nor other names.
+pub(super) fn answer(cx: &ReadContext<'_>, name: &[u8]) -> Outcome<Part> {
+    if cx.units.stand_still() {
+        return Err(WireError::Elsewhere.into());
+    }
+    let mut part = Part { units: own_units(cx.units, cx.db), ..Part::default() };
+    match catalogue::resolve(&cx.view, cx.db, name) {
+        Ok(name) if !part.units.is_empty() => {
+            part.definition = catalogue::definition(&cx.view, cx.db, &name)?;
+            let state = catalogue::state(&cx.view, cx.db, &name)?.unwrap_or_default();
+            part.body = Body::Facts(Facts { name, state, ..Facts::default() });
+        }
+        Ok(_) | Err(Failure::Reply(_)) => {}
+        Err(failure) => return Err(failure),
+    }
+    Ok(part)
+}
