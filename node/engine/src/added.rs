@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 use std::iter::once;
 
+use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::spec::Space;
 use cairn_protocol::command::{CommandId, newer};
@@ -13,6 +14,7 @@ use cairn_store::layout::pool::blob::ARTIFACT_VALUE_BYTES;
 use cairn_store::layout::pool::blob::KEY_INLINE_MAX;
 use cairn_store::{Db, Demand, PACKED_MAX, Record, Store, Type};
 
+use crate::admission::Gauge;
 use crate::apply::{At, Engine};
 use crate::commands::keys::Survey;
 use crate::commands::{bits, geo, sort};
@@ -25,6 +27,7 @@ use crate::data::packed::Packed;
 use crate::data::stream::producers::{ID_PLACES, cost_of_id};
 use crate::data::stream::{TOTALS_BYTES, entry};
 use crate::data::string;
+use crate::failure::Failure;
 use crate::keyspace::{Hold, ReadContext, Touch};
 use crate::rdb::payload;
 
@@ -390,10 +393,15 @@ impl Engine {
         let payload = payload.unwrap_or_default();
         let content = payload.split_last_chunk::<{ payload::FOOTER_BYTES }>();
         // The command itself refuses a payload that cannot be restored.
-        let Some(Ok(survey)) =
-            content.map(|(content, _)| Survey::of(content, self.limits(), &self.store))
-        else {
-            return Made::default();
+        let survey = content.map(|(content, _)| Survey::of(content, self.limits(), &self.store));
+        let survey = match survey {
+            Some(Ok(survey)) => survey,
+            // It unpacks to more than the limit, so its transaction cannot be done whole.
+            Some(Err(Failure::Reply(WireError::OutOfMemory))) => {
+                let most_bytes = Gauge::of_shard(&self.store).map_or(0, |it| it.ceiling_bytes());
+                return Made { content_bytes: most_bytes.saturating_add(1), ..Made::default() };
+            }
+            _ => return Made::default(),
         };
         let content_bytes = survey.content_bytes(name.len());
         let demand = match survey.is_tree() {

@@ -12,6 +12,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::Run;
 use cairn_store::{Db, Key, Store, StoreError};
 
+use crate::admission::Room;
 use crate::commands::{Handler, handler, internal};
 use crate::data::limits::Limits;
 use crate::data::string;
@@ -19,7 +20,7 @@ use crate::effects::Effects;
 use crate::failure::{Failure, Fatal, Outcome, unless_panic};
 use crate::fetch;
 use crate::keyspace::derived::Followers;
-use crate::keyspace::{Door, Room, WriteContext};
+use crate::keyspace::{Door, WriteContext};
 use crate::recency::{CELLS, Recency};
 use crate::running::Running;
 use crate::transaction::{Parts, Transaction};
@@ -326,11 +327,14 @@ impl Engine {
         if may_have_block && refusal.is_none() {
             refusal = self.before_write(spec, db).map_err(fatal)?;
         }
+        if refusal.is_none() {
+            refusal = self.admit(op).map_err(fatal)?;
+        }
         let is_executed = !is_elsewhere && refusal.is_none() && !is_denied;
         let (start, evicts) = (w.position(), self.evicts.load(Ordering::Relaxed));
         let has_unit = !may_have_block || self.has(db, b"");
         let mut cx = self.context(op.command, db, At { now_ms, ..*at });
-        (cx.has_unit, cx.hashed) = (has_unit, key);
+        (cx.has_unit, cx.hashed, cx.op) = (has_unit, key, Some(*op));
         cx.staged = (op.has_staged() && spec.space.adopts_values()).then_some(*op);
         let outcome = if is_elsewhere {
             drop_stages(&mut cx, op).and(Err(WireError::Elsewhere.into()))
@@ -382,8 +386,10 @@ impl Engine {
             room: &mut self.room,
             denied: &mut self.denied,
             version,
+            entry_version: self.version,
             db,
             seed: at.seed,
+            op: None,
             staged: None,
             hashed: None,
             effects: Effects::default(),

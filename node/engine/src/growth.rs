@@ -1,23 +1,17 @@
 //! How much operations may add to the content: what they will ask the limit for, told before they are
 //! proposed, so that as much is given up for them where keys may be, and no more.
 
-use std::collections::BTreeSet;
-
 use cairn_protocol::command::Flags;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::spec::Space;
 use cairn_protocol::op::{OpRef, Ops, operations};
-use cairn_store::{Db, Record, Store, Type};
+use cairn_store::{Db, Store, Type};
 
 use crate::added::{Added, stays_packed};
 use crate::apply::Engine;
-use crate::demand::begins_anew;
 
 /// What an argument costs beside its bytes, at most.
 const ARGUMENT_BYTES: u64 = 128;
-/// What a single operation may ask for beyond what it adds: a number is taken for as long as one can
-/// be, and a string that grows moves to a block of the next size.
-const ASKED_BEYOND_BYTES: u64 = 8 << 10;
 
 impl Engine {
     /// The room that operations may ask for: an estimate from above for nearly all of them. One
@@ -28,23 +22,8 @@ impl Engine {
         needs.fold(0, u64::saturating_add)
     }
 
-    /// The most that the transactions among `ops` will want at any moment, what is replaced or deleted
-    /// before being given back.
-    pub fn room_for_transactions(&self, ops: Ops<'_>) -> u64 {
-        let mut balance = Balance::default();
-        for op in ops.flatten() {
-            match op.command.spec().space {
-                Space::Operations => {
-                    let parts = operations(op.argv().get(1).unwrap_or_default());
-                    parts.flatten().for_each(|part| balance.add(self, &part, true));
-                }
-                _ => balance.add(self, &op, false),
-            }
-        }
-        u64::try_from(balance.most).unwrap_or(0)
-    }
-
-    fn room_for_one(&self, op: &OpRef<'_>) -> u64 {
+    /// What one operation may ask for. It is never 0 for one that a full shard refuses.
+    pub(crate) fn room_for_one(&self, op: &OpRef<'_>) -> u64 {
         let (spec, argv) = (op.command.spec(), op.argv());
         match spec.space {
             Space::Operations => {
@@ -75,7 +54,7 @@ impl Engine {
             let bytes = bytes + kept;
             bytes + bytes / 4 + argv.len() as u64 * ARGUMENT_BYTES + staged
         };
-        let asked = own.saturating_add(self.made(op).content_bytes);
+        let asked = own.saturating_add(self.made(op).content_bytes).max(1);
         // Indexes grow without asking. Their bound must not make an operation count as one that can never fit.
         match self.growth_of_derived(op) {
             0 => asked,
@@ -112,82 +91,6 @@ impl Engine {
     }
 }
 
-/// What operations one after the other come to.
-#[derive(Default)]
-struct Balance<'a> {
-    /// Content that is there more than before; less when it is negative.
-    more: i64,
-    most: i64,
-    given_back: i64,
-    /// Keys that were met: what they hold now is not known.
-    met: BTreeSet<(u64, &'a [u8])>,
-    /// Databases hold something else than they did.
-    is_lost: bool,
-}
-
-impl<'a> Balance<'a> {
-    fn add(&mut self, engine: &Engine, op: &OpRef<'a>, counts: bool) {
-        let need = signed(engine.room_for_one(op));
-        if counts && need > 0 {
-            self.most = self.most.max(self.more.saturating_add(need + signed(ASKED_BEYOND_BYTES)));
-        }
-        let stays = need.min(signed(lasting_bytes(op)));
-        let given_back = match op.command.spec().space {
-            _ if self.is_lost => 0,
-            Space::Deleted | Space::DeletedString => self.held(engine, op),
-            // One that replaces nothing after all adds nothing either.
-            Space::Value | Space::Values | Space::ExpiringValues => {
-                self.held(engine, op).min(stays)
-            }
-            Space::All => self.left(engine, Db::classic()),
-            Space::Database => self.left(engine, std::iter::once(Db(op.db))),
-            _ => 0,
-        };
-        self.given_back = self.given_back.saturating_add(given_back);
-        self.more = self.more.saturating_add(stays).saturating_sub(given_back);
-        self.is_lost |= begins_anew(op.command);
-        let keys = keys_of(op.command.spec(), op.argv()).filter_map(|at| op.argv().get(at));
-        self.met.extend(keys.map(|name| (op.db, name)));
-    }
-
-    /// What databases hold for sure of what they held before.
-    fn left(&self, engine: &Engine, databases: impl Iterator<Item = Db>) -> i64 {
-        let held = databases.map(|db| engine.store.content_bytes_of(db)).sum();
-        signed(held).saturating_sub(self.given_back).max(0)
-    }
-
-    /// What the keys of an operation hold for sure when it comes to them.
-    fn held(&self, engine: &Engine, op: &OpRef<'a>) -> i64 {
-        let keys = keys_of(op.command.spec(), op.argv()).filter_map(|at| op.argv().get(at));
-        let unmet: BTreeSet<&[u8]> =
-            keys.filter(|name| !self.met.contains(&(op.db, *name))).collect();
-        let records = unmet.into_iter().filter_map(|name| engine.record(Db(op.db), name));
-        let only_strings = op.command.spec().space == Space::DeletedString;
-        let goes = |record: &Record<'_>| !only_strings || record.ty() == Type::String;
-        signed(records.filter(goes).map(|record| Store::counted_bytes(&record)).sum())
-    }
-}
-
-/// What is left of what an operation asks for once it is done, where that is known.
-fn lasting_bytes(op: &OpRef<'_>) -> u64 {
-    let argv = op.argv();
-    match op.command.spec().space {
-        _ if op.has_staged() => u64::MAX,
-        // Its options may keep it from being written.
-        Space::Value if argv.len() > 3 => u64::MAX,
-        Space::Value | Space::Values => {
-            let pairs = (1..argv.len()).step_by(2);
-            let len = |at: usize| argv.get(at).map_or(0, <[u8]>::len);
-            pairs.map(|at| Store::lasting_cost(len(at), len(at + 1) as u64)).sum()
-        }
-        _ => u64::MAX,
-    }
-}
-
-fn signed(bytes: u64) -> i64 {
-    i64::try_from(bytes).unwrap_or(i64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use cairn_protocol::command::CommandId;
@@ -196,7 +99,6 @@ mod tests {
 
     use super::*;
     use crate::commands::test::Bench;
-    use crate::transaction::encode_exec;
 
     fn encoded(words: &[&[u8]]) -> Vec<u8> {
         let argv = Argv::from(words);
@@ -291,37 +193,6 @@ mod tests {
             let need = bench.engine.room_needed(operations(&encoded(&words)));
             let limit = 10_000 * most + (8 << 10);
             assert!(need < limit, "{command}: {need}");
-        }
-    }
-
-    #[test]
-    fn a_transaction_is_given_back_what_it_replaces() {
-        let (mut bench, value) = (Bench::new(), vec![b'v'; 100_000]);
-        for name in ["a", "b", "c"] {
-            bench.run(&[b"SET", name.as_bytes(), &value]);
-        }
-        bench.run(&[b"RPUSH", b"list", &value]);
-        let set = |name: &[u8]| encoded(&[b"SET", name, &value]);
-        let del = |name: &[u8]| encoded(&[b"DEL", name]);
-        let rows = [
-            // One after the other takes the place of what it replaces, and each is there twice a while.
-            (vec![set(b"a"), set(b"b"), set(b"c")], 1),
-            (vec![set(b"a"), set(b"a"), set(b"a")], 2),
-            (vec![del(b"a"), set(b"new")], 0),
-            (vec![set(b"new"), del(b"a")], 1),
-            (vec![del(b"a"), del(b"a"), set(b"new"), set(b"other")], 1),
-            (vec![encoded(&[b"GETDEL", b"list"]), set(b"new")], 1),
-            (vec![encoded(&[b"RENAME", b"a", b"x"]), set(b"a"), set(b"y")], 2),
-            (vec![encoded(&[b"SWAPDB", b"0", b"1"]), set(b"a"), set(b"b")], 2),
-            (vec![encoded(&[b"FLUSHDB"]), set(b"a"), set(b"b"), set(b"c"), set(b"d")], 0),
-            (vec![set(b"a"), encoded(&[b"FLUSHALL"]), set(b"b")], 1),
-        ];
-        for (number, (ops, values)) in rows.into_iter().enumerate() {
-            let mut exec = Vec::new();
-            encode_exec(&mut exec, &ops.concat());
-            let most = bench.engine.room_for_transactions(operations(&exec));
-            let range = values * 100_000..values * 110_000 + 20_000;
-            assert!(range.contains(&most), "row {number}: {most}");
         }
     }
 }

@@ -31,12 +31,12 @@ pub(crate) use zsets::{Missing, ZSetPlan};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Writer;
-use cairn_store::{Db, Key, LongValue, Record, Store, Type, View};
+use cairn_store::{Db, Key, LongValue, Record, Type, View};
 
+use crate::admission::Room;
 use crate::apply::At;
 use crate::data::limits::Limits;
 use crate::data::members::Members;
@@ -262,8 +262,10 @@ pub(crate) struct WriteContext<'a> {
     pub(crate) room: &'a mut Room,
     /// Operations of this entry that are not to be executed, by number.
     pub(crate) denied: &'a mut BTreeSet<u32>,
-    /// The engine that the entry asks for.
+    /// The engine by whose rules it is executed, ...
     pub(crate) version: u16,
+    /// ... and the one that its entry asks for.
+    pub(crate) entry_version: u16,
     pub(crate) db: Db,
     /// The shard has the database. Only a leader's own operations are executed where it does not.
     pub(crate) has_unit: bool,
@@ -272,48 +274,13 @@ pub(crate) struct WriteContext<'a> {
     pub(crate) now_ms: u64,
     /// Where the operation's choices come from.
     pub(crate) seed: u64,
+    /// The operation as the log has it; None where it is skipped.
+    pub(crate) op: Option<OpRef<'a>>,
     /// The operation, when some of its arguments are to be taken over from the stage.
     pub(crate) staged: Option<OpRef<'a>>,
     /// A key that was hashed before.
     pub(crate) hashed: Option<Key<'a>>,
     pub(crate) effects: Effects,
-}
-
-/// How much content is known to be admitted without asking the store again.
-///
-/// What is handed out is never more than what the store would admit at that moment, and when this
-/// runs out the store decides: whether a write is admitted depends on content and limit alone,
-/// though this differs between replicas.
-#[derive(Debug, Default)]
-pub(crate) struct Room(u64);
-
-impl Room {
-    /// Asking takes a look at every database, so it is done for this many bytes at once.
-    const AHEAD_BYTES: u64 = 1 << 20;
-
-    /// Whether `bytes` more of content are admitted.
-    #[inline]
-    fn take(&mut self, bytes: u64, store: &Store) -> bool {
-        match self.0.checked_sub(bytes) {
-            Some(left) => {
-                self.0 = left;
-                true
-            }
-            None => self.ask(bytes, store),
-        }
-    }
-
-    #[cold]
-    fn ask(&mut self, bytes: u64, store: &Store) -> bool {
-        let ahead = store.room_for(bytes.saturating_add(Self::AHEAD_BYTES));
-        self.0 = if ahead { Self::AHEAD_BYTES } else { 0 };
-        ahead || store.room_for(bytes)
-    }
-
-    /// For changes that add content without having asked.
-    pub(crate) fn forget(&mut self) {
-        self.0 = 0;
-    }
 }
 
 impl WriteContext<'_> {
@@ -401,21 +368,6 @@ impl WriteContext<'_> {
     /// As [`exists`](Self::exists), in another database.
     pub(crate) fn exists_in(&mut self, db: Db, key: &Key<'_>) -> Outcome<bool> {
         Ok(self.find_in(db, key, |_, _| Ok(()))?.is_some())
-    }
-
-    /// Makes sure that `bytes` more of content are admitted, or answers that memory is full.
-    #[inline]
-    pub(crate) fn reserve(&mut self, bytes: u64) -> Outcome {
-        self.reserve_in(self.db, bytes)
-    }
-
-    /// The same for another database.
-    #[inline]
-    pub(crate) fn reserve_in(&mut self, db: Db, bytes: u64) -> Outcome {
-        if self.store.view().may_have_block(db) {
-            self.admit_to_family(db, bytes)?;
-        }
-        if self.room.take(bytes, &self.store) { Ok(()) } else { Err(WireError::OutOfMemory.into()) }
     }
 
     /// Says how the changes that follow are called for whoever wants to be told, where the command alone

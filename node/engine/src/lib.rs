@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 mod added;
+mod admission;
 mod apply;
 mod awaited;
 mod census;
@@ -31,6 +32,7 @@ mod export;
 mod failure;
 mod fetch;
 mod followers;
+mod forecast;
 mod growth;
 mod json_room;
 mod keyspace;
@@ -60,6 +62,7 @@ mod unread;
 mod void;
 mod watch;
 
+pub use admission::trial::Shortage;
 pub use apply::{At, ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine, FOURTH_ENGINE};
 pub use awaited::Place;
 pub use census::Census;
@@ -84,6 +87,7 @@ pub use expiry::has_passed;
 pub use export::{Exported, export};
 pub use failure::{Fatal, PANICKED, unless_panic};
 pub use fetch::{Member, Prefetch, WINDOW, fetch_members, first_key, member_of};
+pub use forecast::{Forecast, Outlook, can_be_tried};
 pub use keyspace::{Lent, Touch};
 pub use long::{LONG_OPERATIONS, Staged, encode_long, staged_by, staged_for};
 pub use moving::{Bodies, Definitions, encode_changes, encode_families, encode_key};

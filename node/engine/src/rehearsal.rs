@@ -8,6 +8,7 @@
 //! A leader that needs nobody's agreement may keep the trial, and then applies nothing a second time.
 
 mod calls;
+mod limits;
 mod scripts;
 mod stage;
 
@@ -18,6 +19,7 @@ pub(crate) use scripts::{function_counts, library_codes};
 pub use stage::Stage;
 
 use calls::Calls;
+use limits::Admission;
 
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::{AnsweredBy, ChangedKeys, Effort, Space};
@@ -25,12 +27,14 @@ use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, StoreError};
 
+use crate::admission::{Room, Verdict};
 use crate::apply::{At, Engine};
 use crate::effects::Effects;
 use crate::failure::Fatal;
 use crate::keyspace::Touch;
 use crate::long::LONG_OPERATIONS;
 use crate::seed::{Draws, mix};
+use crate::transaction::{encode_admitted, encode_exec};
 
 /// Bytes of operations that a script may come to, ...
 const OPERATIONS_BYTES_MAX: usize = 1 << 30;
@@ -55,6 +59,7 @@ pub struct Rehearsal {
     effects: Effects,
     /// Its operations would do nothing more if they were applied.
     is_final: bool,
+    admission: Admission,
 }
 
 impl Rehearsal {
@@ -74,6 +79,7 @@ impl Rehearsal {
             engine_version,
             effects: Effects::default(),
             is_final: true,
+            admission: Admission::default(),
         }
     }
 
@@ -101,10 +107,17 @@ impl Rehearsal {
         Rehearsal { now_us, ..self }
     }
 
-    /// The operations that changed something, back to back, as [`encode_exec`](crate::encode_exec)
-    /// takes them.
+    /// The operations that changed something, back to back.
     pub fn operations(&self) -> &[u8] {
         &self.ops
+    }
+
+    /// Appends the one operation that executes them.
+    pub fn encode_all(&self, out: &mut Vec<u8>) {
+        match self.admission.is_logged {
+            true => encode_admitted(out, &self.ops),
+            false => encode_exec(out, &self.ops),
+        }
     }
 
     /// What all commands did.
@@ -207,14 +220,19 @@ impl Rehearsal {
             command: "script",
             source: StoreError::Stopped(error.to_string()),
         })?;
+        let verdict = self.admission.before_write(&engine.store, &op)?;
         let mut draws = self.draws.clone();
         let at = At { seed: draws.bits(), ..self.at };
         // The entry will ask for this version if an operation does more with it.
         let version = std::mem::replace(&mut engine.version, self.engine_version);
         let progress = engine.store.trial_progress();
+        let reply_start = w.position();
+        engine.room.verdict = verdict;
         let applied = engine.apply(&op, &at, w);
+        engine.room.verdict = Verdict::Open;
         engine.version = version;
         let effects = applied?;
+        self.admission.after_write(&engine.store, w.since(reply_start));
         let expired = effects.expired > 0 || effects.expired_fields > 0;
         let changed = effects.changed > 0 || expired || effects.evicted > 0;
         // What changes other than named keys may not count them, and that a consumer has asked for something is
@@ -300,7 +318,7 @@ impl Engine {
         self.set_deaf(false);
         // Whoever counts the operations of the next entry begins anew.
         self.number = 0;
-        self.room.forget();
+        self.room = Room::default();
     }
 }
 

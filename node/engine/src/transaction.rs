@@ -12,10 +12,23 @@ use crate::failure::Fatal;
 use crate::fetch::{Prefetch, WINDOW, first_key};
 use crate::seed::Draws;
 
+const ADMITTED: &[u8] = b"admitted";
+
 /// Appends the operation that executes the operations in `body`, which lie back to back, with
 /// nothing between them.
 pub fn encode_exec(out: &mut Vec<u8>, body: &[u8]) {
     encode_op(out, CommandId::InternalExec, 0, Argv::from(&[&b"_exec"[..], body]));
+}
+
+/// The same for operations that their leader has admitted on trial: no limit refuses them any more. Only the
+/// fourth engine knows this form.
+pub(crate) fn encode_admitted(out: &mut Vec<u8>, body: &[u8]) {
+    encode_op(out, CommandId::InternalExec, 0, Argv::from(&[&b"_exec"[..], body, ADMITTED]));
+}
+
+/// Whether a transaction has that form.
+pub(crate) fn is_admitted(op: &OpRef<'_>) -> bool {
+    op.argv().get(2) == Some(ADMITTED)
 }
 
 /// The operations of a transaction in order, each with what it may know beside the data.

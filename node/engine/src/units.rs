@@ -22,6 +22,7 @@ use cairn_protocol::slot::{hash_tag, slot_of};
 use cairn_protocol::slot_map::{Run, Unit};
 use cairn_store::{CURSOR_HASH_BITS, Db, Demand, Record, Store, StoreError, View};
 
+use crate::admission::Verdict;
 use crate::apply::Engine;
 use crate::effects::Effects;
 use crate::keyspace::RECORD;
@@ -475,11 +476,15 @@ impl Engine {
             // To clients nothing happens to keys that move.
             std::mem::swap(&mut self.watches, &mut self.no_watches);
         }
+        if is_here {
+            self.admit_transaction(op);
+        }
         is_here
     }
 
     /// Ends it.
     pub fn end_exec(&mut self) {
+        self.room.verdict = Verdict::Open;
         if self.puts.take().is_some() && !self.is_deaf {
             std::mem::swap(&mut self.watches, &mut self.no_watches);
         }

@@ -32,7 +32,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) use self::execute::Done;
 pub use self::rehearsed::NoteRead;
-use self::rehearsed::{Part, Told};
+use self::rehearsed::{Part, Told, Trial};
 pub use self::replies::Ran;
 use self::staged::Ahead;
 use super::pinned_read::PinnedRead;
@@ -110,6 +110,8 @@ pub struct Batch {
     /// ... and what they answered.
     told: Told,
     rehearsal_nanos: u64,
+    /// What its leader has to find out on trial, and has found out.
+    trial: Trial,
     /// Who wants to know what they read.
     note_read: Option<NoteRead>,
     /// What decides whether its transaction is proposed at all.
@@ -544,8 +546,9 @@ impl Batch {
         } else {
             out.extend_from_slice(&self.replies);
         }
-        if std::mem::take(&mut self.scripts) {
+        if std::mem::take(&mut self.scripts) || self.trial.is_asked_for {
             self.unrehearse();
+            self.trial = Trial::default();
             self.note_read = None;
         }
         self.steps.clear();

@@ -178,10 +178,10 @@ pub(crate) fn evict(
     }
 }
 
-/// The room that a batch may need.
+/// The room that a batch may need, with what it tries for clients that wait.
 pub(crate) fn need(engine: &Engine, batch: &Batch) -> u64 {
     let ahead = batch.ahead().map(|ahead| ahead.need_bytes);
-    ahead.unwrap_or_else(|| engine.room_needed(operations(batch.writes())))
+    ahead.unwrap_or_else(|| engine.room_needed(operations(&batch.logged())))
 }
 
 /// Has a batch evict `victims`.

@@ -1,6 +1,7 @@
 //! Whole nodes under test: real processes, real sockets, real kills.
 #![forbid(unsafe_code)]
 
+mod admission;
 mod artifact_damage;
 mod artifacts;
 mod backup;

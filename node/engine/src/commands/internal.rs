@@ -279,8 +279,10 @@ pub(super) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     };
     let len = len.saturating_add(bytes.len() as u64);
     // What the leader stages itself it has held against the limit.
-    if cx.version < LONG_OPERATIONS {
+    if cx.entry_version < LONG_OPERATIONS {
         cx.reserve(Store::cost(key.bytes.len(), len).saturating_sub(content_bytes))?;
+    } else {
+        cx.room.forget();
     }
     match offset {
         0 => cx.store.put_record(&key, RECORD, bytes)?,

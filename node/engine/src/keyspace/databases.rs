@@ -6,8 +6,7 @@ use cairn_store::{Db, Facts, Role};
 
 use super::{RECORD, WriteContext};
 use crate::apply::FOURTH_ENGINE;
-use crate::databases::{check_writable, limit_of, renew};
-use crate::eviction::EvictionPolicy;
+use crate::databases::{check_writable, renew};
 use crate::failure::{Failure, Outcome};
 use crate::member_numbers::MemberNumbers;
 
@@ -26,26 +25,6 @@ impl WriteContext<'_> {
     pub(crate) fn database_to_write(&self, text: &[u8]) -> Outcome<Db> {
         let db = self.database(text)?;
         check_writable(&self.store.view(), db)?.map_or(Ok(db), |refusal| Err(refusal.into()))
-    }
-
-    /// Makes sure that the family of a database admits `bytes` more. Where it can give up keys it does so afterwards.
-    #[inline(never)]
-    pub(crate) fn admit_to_family(&self, db: Db, bytes: u64) -> Outcome {
-        let view = self.store.view().knowing(db.family());
-        let Some((limit_bytes, policy)) = limit_of(&view, db)? else { return Ok(()) };
-        let evicts = match policy {
-            EvictionPolicy::NoEviction => false,
-            policy => !policy.only_expiring() || view.expires(db) > 0,
-        };
-        let stays_bytes = if evicts { 0 } else { view.family_bytes(db)? };
-        if self.is_arriving || stays_bytes.saturating_add(bytes) <= limit_bytes {
-            return Ok(());
-        }
-        Err(WireError::Custom(format!(
-            "OOM this database may hold {limit_bytes} bytes, and the write needs more: delete keys, or raise its \
-             limit (CAIRN.DB SET MAXMEMORY)"
-        ))
-        .into())
     }
 
     /// The facts in a database's root block; those of a new one where there is none.

@@ -61,7 +61,7 @@ impl WriteContext<'_> {
             let value = string::bytes(&record)?.into_owned();
             return self.put_string(key, &value, string::encoding_of(&value), deadline_ms);
         }
-        self.admit_to_family(self.db, record.bytes())?;
+        self.admit_staged(record.bytes())?;
         self.adopt(&stage, key, Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms })
     }
 

@@ -22,6 +22,8 @@ use crate::failure::Fatal;
 pub struct Rights {
     /// It may write.
     pub writes: bool,
+    /// No limit refuses its first write: it was admitted as a whole, or has the flag `allow-oom`.
+    pub is_admitted: bool,
     /// Databases that there are.
     pub databases: u64,
     /// The newest engine that every member has: what a newer one brought it may not write.
@@ -98,7 +100,7 @@ impl Calls<'_> {
 
     /// Executes what is tried for a command that waits elsewhere.
     fn attempt(
-        &self,
+        &mut self,
         rehearsal: &mut Rehearsal,
         stage: &mut dyn Stage,
         (spec, argv): (&'static Spec, Argv<'_>),
@@ -126,7 +128,7 @@ impl Calls<'_> {
 
     /// Executes a command that the engine answers, if the shard has its keys.
     fn execute(
-        &self,
+        &mut self,
         rehearsal: &mut Rehearsal,
         stage: &mut dyn Stage,
         (spec, argv): (&'static Spec, Argv<'_>),
@@ -136,7 +138,13 @@ impl Calls<'_> {
             w.error_text(NOT_LOCAL);
         } else if self.is_for_all(spec) && !stage.has_all() {
             w.error_text(NOT_ALL);
+        } else if !self.rights.is_admitted
+            && let Some(refusal) = rehearsal.admit(stage, (spec, self.db, argv))?
+        {
+            w.error(&refusal);
         } else {
+            // As in Redis, a script that has called any write goes on, whatever came of that write.
+            self.rights.is_admitted |= spec.is_write();
             if let Some(note) = self.note_read.filter(|_| spec.answered_by == AnsweredBy::Read) {
                 note(spec, argv);
             }

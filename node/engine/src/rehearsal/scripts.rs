@@ -253,7 +253,7 @@ impl Scripts {
         out: &mut Vec<u8>,
     ) -> Outcome {
         let is_read = matches!(asks.spec.id, CommandId::EvalRo | CommandId::EvalShaRo);
-        let rights = rights(stage, script.flags()?, is_read, asks)?;
+        let rights = rights(stage, rehearsal, script.flags()?, is_read, asks)?;
         let mut host = Asked::new(stage, rehearsal, asks.db, rights, asks.user);
         host.note_reads(asks.note_read);
         self.machine.run(&mut host, script, keys, args, asks.proto, out);
@@ -262,17 +262,27 @@ impl Scripts {
 }
 
 /// What a script or function may do that says this of itself.
-fn rights(stage: &mut dyn Stage, flags: Flags, is_read: bool, asks: &Asks<'_>) -> Outcome<Rights> {
+fn rights(
+    stage: &mut dyn Stage,
+    rehearsal: &mut Rehearsal,
+    flags: Flags,
+    is_read: bool,
+    asks: &Asks<'_>,
+) -> Outcome<Rights> {
     if is_read && flags.declared && !flags.no_writes {
         let text = "ERR Can not execute a script with write flag using *_ro command.";
         return Err(WireError::Static(text).into());
     }
     let writes = !is_read && !flags.no_writes;
-    if writes && flags.declared && !flags.allow_oom && stage.is_full() {
-        return Err(WireError::OutOfMemory.into());
+    if writes
+        && flags.declared
+        && !flags.allow_oom
+        && let Some(refusal) = rehearsal.admit_script(stage, asks.db)?
+    {
+        return Err(refusal.into());
     }
     let Asks { databases, engine_version, .. } = *asks;
-    Ok(Rights { writes, databases, engine_version })
+    Ok(Rights { writes, is_admitted: flags.declared, databases, engine_version })
 }
 
 /// The keys that a script is given, and the other arguments.

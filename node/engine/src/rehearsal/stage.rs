@@ -6,10 +6,11 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Proto, Writer};
-use cairn_store::{Db, Store, View};
+use cairn_store::{Db, View};
 
 use super::scripts::NoteRead;
 use super::{Calls, Rehearsal, Rights};
+use crate::admission::trial::Shortage;
 use crate::apply::{At, Engine};
 use crate::failure::Fatal;
 use crate::script::Host;
@@ -30,8 +31,8 @@ pub trait Stage {
     /// Executes an operation that is not the script's, but comes before others in their entry.
     ///
     /// # Errors
-    /// As [`Engine::apply`].
-    fn apply(&mut self, op: &OpRef<'_>, at: &At) -> Result<(), Fatal>;
+    /// As [`Engine::try_out`].
+    fn try_out(&mut self, op: &OpRef<'_>, at: &At) -> Result<Option<Shortage>, Fatal>;
 
     /// Whether a command names a key that another shard has.
     fn lacks(&mut self, command: (&'static Spec, Db, Argv<'_>)) -> bool;
@@ -42,8 +43,17 @@ pub trait Stage {
     /// Has `look` see what is there now.
     fn look(&mut self, look: &mut dyn FnMut(View<'_>));
 
-    /// Whether the limit admits no more keys, be they small.
-    fn is_full(&mut self) -> bool;
+    /// The engine as the trial has left it so far.
+    ///
+    /// # Errors
+    /// The trial is over. The script is to end then.
+    fn engine(&mut self) -> Result<&Engine, Fatal>;
+
+    /// Takes note that the shard's limit is in the way.
+    ///
+    /// # Errors
+    /// Keys will be evicted. The script is to end, and is executed again afterwards.
+    fn make_room(&mut self) -> Result<(), Fatal>;
 
     /// Whether the script may go on.
     ///
@@ -95,8 +105,8 @@ impl Stage for &mut Engine {
         rehearsal.execute(self, spec, db, argv, w)
     }
 
-    fn apply(&mut self, op: &OpRef<'_>, at: &At) -> Result<(), Fatal> {
-        Engine::apply(self, op, at, &mut Writer::suppressed()).map(drop)
+    fn try_out(&mut self, op: &OpRef<'_>, at: &At) -> Result<Option<Shortage>, Fatal> {
+        Engine::try_out(self, op, at)
     }
 
     fn lacks(&mut self, (spec, db, argv): (&'static Spec, Db, Argv<'_>)) -> bool {
@@ -111,8 +121,12 @@ impl Stage for &mut Engine {
         look(self.store.view());
     }
 
-    fn is_full(&mut self) -> bool {
-        !self.store.room_for(Store::cost(0, 0))
+    fn engine(&mut self) -> Result<&Engine, Fatal> {
+        Ok(self)
+    }
+
+    fn make_room(&mut self) -> Result<(), Fatal> {
+        Ok(())
     }
 
     fn check(&mut self) -> Result<(), String> {

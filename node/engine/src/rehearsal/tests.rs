@@ -102,8 +102,9 @@ fn nobody_is_told_of_changes_that_do_not_last() {
 }
 
 #[test]
-fn memory_that_is_full_is_full_on_the_branch_too() {
-    let mut bench = Bench::full_at(3 << 20);
+fn before_the_switch_each_write_of_a_trial_meets_the_limit() {
+    let mut bench = Bench::before_the_switch();
+    bench.admit_no_more_than(3 << 20);
     let value = "x".repeat(1 << 20);
     let at = At { now_ms: bench.now_ms(), seed: 1 };
     let commands: Vec<String> = (0..5).map(|n| format!("SET k{n} {value}")).collect();
@@ -114,6 +115,26 @@ fn memory_that_is_full_is_full_on_the_branch_too() {
     assert_eq!(recorded(&ops).len(), stored);
     let replies = apply(&mut bench, &at, &ops);
     assert_eq!(replies, format!("*{stored}\r\n{}", "+OK\r\n".repeat(stored)).into_bytes());
+}
+
+#[test]
+fn before_the_switch_a_write_without_room_spoils_its_trial() {
+    let mut bench = Bench::before_the_switch();
+    bench.check(&[("RPUSH jobs a", ":1")]);
+    bench.admit_no_more_than(100_000);
+    let mut rehearsal = Rehearsal::new(At { now_ms: bench.now_ms(), seed: 1 }, 3);
+    bench.engine.begin_trial(false);
+    for (command, is_spoiled) in [("RPOP jobs", false), ("SETRANGE k 200000 x", true)] {
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let (argv, mut reply) = (Argv::from(&words[..]), Vec::new());
+        let (spec, mut w) = (resolve(argv).unwrap(), Writer::new(&mut reply, Proto::Resp2));
+        rehearsal.execute(&mut bench.engine, spec, Db(0), argv, &mut w).expect("a sound pool");
+        let shortage = rehearsal.shortage(bench.engine.store(), false).expect("a sound pool");
+        assert_eq!(shortage.is_some_and(|it| it.spoils_trial), is_spoiled, "{command}");
+    }
+    let mut op = Vec::new();
+    rehearsal.encode_all(&mut op);
+    assert_eq!(OpRef::decode(&op).unwrap().argv().len(), 2, "older builds know no other form");
 }
 
 #[test]

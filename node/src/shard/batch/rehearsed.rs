@@ -3,14 +3,17 @@
 //! Each script, and each transaction that holds some, becomes one operation, which does what the script
 //! did, and a reply that is known. Should the batch not be proposed after all, or not be agreed on, it
 //! is again what its client sent.
+//!
+//! A batch without scripts has a trial too, if only that can tell whether it stays within the memory limits. A step
+//! that does not is refused whole: the trial is taken back, and the batch is rehearsed again without it.
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_engine::{
-    Asks, At, Effects, Engine, Fatal, Prefetch, Rehearsal, Scripts, Stage, Staged, WINDOW,
-    encode_exec,
+    Asks, At, Effects, Engine, Fatal, Prefetch, Rehearsal, Scripts, Shortage, Stage, Staged, WINDOW,
 };
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
@@ -32,6 +35,30 @@ pub(crate) struct Rehearsing<'a> {
     pub(crate) engine_version: u16,
 }
 
+impl Rehearsing<'_> {
+    /// What a step is answered that has to be refused whole for a shortage, unless keys are evicted for it.
+    fn refusal_for(&mut self, shortage: Option<Shortage>) -> Result<Option<WireError>, Fatal> {
+        let Some(shortage) = shortage else { return Ok(None) };
+        if shortage.yields_to_eviction {
+            self.stage.make_room()?;
+        }
+        Ok(shortage.spoils_trial.then_some(shortage.refusal))
+    }
+
+    /// Drops the long arguments of a command that is refused.
+    fn drop_stages(&mut self, rehearsal: &mut Rehearsal, op: &OpRef<'_>) -> Result<(), Fatal> {
+        if !op.has_staged() {
+            return Ok(());
+        }
+        let spec = CommandId::InternalDropStages.spec();
+        let staged = op.argv().iter().enumerate().filter(|(at, _)| op.staged(*at).is_some());
+        let mut words = vec![spec.name.as_bytes()];
+        words.extend(staged.map(|(_, id)| id));
+        let command = (spec, Db::STAGE, Argv::from(&words[..]));
+        self.stage.execute(rehearsal, command, &mut Writer::suppressed())
+    }
+}
+
 /// Is called with each command by which a script is about to read, for a client that keeps what it reads.
 #[derive(Clone)]
 pub struct NoteRead(pub Arc<Note>);
@@ -42,6 +69,26 @@ impl std::fmt::Debug for NoteRead {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("NoteRead")
     }
+}
+
+/// How a rehearsal has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// With the batch's last step.
+    Whole,
+    /// With a step that has to be refused. The trial is to be taken back, and the batch rehearsed again.
+    Again,
+}
+
+/// What a batch keeps from one trial to the next.
+#[derive(Debug, Default)]
+pub(super) struct Trial {
+    /// It needs one even without scripts.
+    pub(super) is_asked_for: bool,
+    /// The step that was rehearsed last.
+    last_step: usize,
+    /// The steps that found no room, with what they are answered.
+    refused: BTreeMap<usize, WireError>,
 }
 
 /// The answers that a batch's scripts have given on trial.
@@ -97,6 +144,21 @@ impl Batch {
         self.scripts && self.sent.is_none()
     }
 
+    /// Whether it has to be rehearsed before it is proposed.
+    pub(crate) fn needs_trial(&self) -> bool {
+        (self.scripts || self.trial.is_asked_for) && self.sent.is_none()
+    }
+
+    /// Has it rehearsed, though it may hold no scripts.
+    pub(crate) fn ask_for_trial(&mut self) {
+        self.trial.is_asked_for = true;
+    }
+
+    /// Has the step refused at which its last rehearsal has ended. False if that step was refused already.
+    pub(crate) fn refuse_last_step(&mut self, refusal: WireError) -> bool {
+        self.trial.refused.insert(self.trial.last_step, refusal).is_none()
+    }
+
     /// Has `note` called with what its scripts read, if they are executed on this node.
     pub fn set_note_read(&mut self, note: Option<NoteRead>) {
         self.note_read = note;
@@ -121,7 +183,7 @@ impl Batch {
     ///
     /// # Errors
     /// As [`Rehearsal::execute`]; nothing has changed then.
-    pub(crate) fn rehearse(&mut self, with: &mut Rehearsing<'_>, at: &At) -> Result<(), Fatal> {
+    pub(crate) fn rehearse(&mut self, with: &mut Rehearsing<'_>, at: &At) -> Result<Ending, Fatal> {
         let start = clock::now();
         let mut made = Part {
             steps: Vec::with_capacity(self.steps.len()),
@@ -131,7 +193,7 @@ impl Batch {
         let mut told = Told { is_final: true, ..mem::take(&mut self.told) };
         let mut buffer = Vec::with_capacity(OPERATIONS_BYTES);
         let (mut writes, mut needed) = (&self.writes[..], self.engine_version);
-        for step in &self.steps {
+        for (number, step) in self.steps.iter().enumerate() {
             if step.source != Source::Write {
                 // A read has to see the data between two writes.
                 told.is_final &= step.source == Source::Raw;
@@ -141,8 +203,14 @@ impl Batch {
             let bytes = split_off(&mut writes, step.len);
             let op = OpRef::decode(bytes).expect("encode_op and OpRef::decode agree");
             let at = At { seed: at.seed.wrapping_add(made.write_count.into()), ..*at };
-            if !holds_scripts(&op) {
-                with.stage.apply(&op, &at)?;
+            self.trial.last_step = number;
+            let refusal = self.trial.refused.get(&number);
+            if refusal.is_none() && !holds_scripts(&op) {
+                let shortage = with.stage.try_out(&op, &at)?;
+                if let Some(refusal) = with.refusal_for(shortage)? {
+                    self.refuse_last_step(refusal);
+                    return Ok(Ending::Again);
+                }
                 told.is_final = false;
                 made.writes.extend_from_slice(bytes);
                 made.steps.push(*step);
@@ -152,11 +220,17 @@ impl Batch {
             let now_us = with.scripts.moment_us(at.now_ms, clock::wall_us());
             let mut rehearsal =
                 Rehearsal::new(at, with.engine_version).by_clock(now_us).in_buffer(buffer);
-            self.tell(with, &mut rehearsal, &op, &mut told)?;
+            self.tell(with, &mut rehearsal, &op, refusal, &mut told)?;
+            let is_transaction = op.command == CommandId::InternalExec;
+            let shortage = rehearsal.shortage(with.stage.engine()?.store(), is_transaction)?;
+            if let Some(refusal) = with.refusal_for(shortage)? {
+                self.refuse_last_step(refusal);
+                return Ok(Ending::Again);
+            }
             let from = made.writes.len();
             let body = rehearsal.operations();
             if !body.is_empty() {
-                encode_exec(&mut made.writes, body);
+                rehearsal.encode_all(&mut made.writes);
                 made.write_count += 1;
                 for part in operations(body).flatten() {
                     made.inner_count += 1;
@@ -179,7 +253,7 @@ impl Batch {
         self.told = told;
         self.sent = Some(made);
         self.rehearsal_nanos = clock::nanos_since(start);
-        Ok(())
+        Ok(Ending::Whole)
     }
 
     /// Whether its trial has done all that applying it would do.
@@ -192,12 +266,14 @@ impl Batch {
         self.told.is_kept = true;
     }
 
-    /// Executes a script, or a transaction with some, and notes what its client will be told.
+    /// Executes a script, or a transaction with some, and notes what its client will be told. With a `refusal`
+    /// only its reads are executed.
     fn tell(
         &self,
         with: &mut Rehearsing<'_>,
         rehearsal: &mut Rehearsal,
         op: &OpRef<'_>,
+        refusal: Option<&WireError>,
         told: &mut Told,
     ) -> Result<(), Fatal> {
         let Told { replies, ends, steps, .. } = told;
@@ -211,7 +287,13 @@ impl Batch {
         }
         let from = replies.len();
         for part in parts().chain((!is_transaction).then_some(*op)) {
-            self.tell_one(with, rehearsal, &part, replies)?;
+            match refusal.filter(|_| part.command.spec().answered_by != AnsweredBy::Read) {
+                Some(refusal) => {
+                    with.drop_stages(rehearsal, &part)?;
+                    Writer::new(replies, self.proto).error(refusal);
+                }
+                None => self.tell_one(with, rehearsal, &part, replies)?,
+            }
             ends.push(replies.len());
         }
         let (ends, effects) = (first..ends.len(), rehearsal.effects());
@@ -238,7 +320,12 @@ impl Batch {
         if spec.answered_by == AnsweredBy::Script {
             return self.tell_script(with, rehearsal, op, None, reply);
         }
-        with.stage.execute(rehearsal, (spec, db, argv), &mut Writer::new(reply, proto))
+        let mut w = Writer::new(reply, proto);
+        if let Some(refusal) = rehearsal.admit(with.stage, (spec, db, argv))? {
+            w.error(&refusal);
+            return Ok(());
+        }
+        with.stage.execute(rehearsal, (spec, db, argv), &mut w)
     }
 
     /// Executes a script; `user` is who asks, unless that is somebody who may do everything.

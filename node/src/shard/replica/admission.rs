@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_engine::Engine;
+use cairn_engine::{Engine, Forecast, Outlook, can_be_tried};
 use cairn_protocol::op::{EntryRef as Operations, operations};
 use cairn_store::{Demand, Spare, StoreError};
 
 use super::long_entry::demand_of_stage;
-use super::propose::Driver;
+use super::propose::{Driver, InFlight};
 use crate::ops::config::MEMORY_MIN;
 use crate::shard::batch::{Batch, Outcome, Submission};
 use crate::shard::eviction;
@@ -34,6 +34,15 @@ pub(super) enum Admission {
     Evicts(Arc<Submission>, Foreseen),
     /// There is none for these of its operations.
     Denied(Vec<u32>, Demand),
+}
+
+/// Why a batch may overshoot a memory limit by more than the margin.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Doubt {
+    /// A trial will tell.
+    NeedsTrial,
+    /// Its transactions ask for too much, and can have no trial.
+    IsFull,
 }
 
 impl Replica {
@@ -128,36 +137,40 @@ impl Replica {
         waits
     }
 
-    /// Whether the limit admits no more content than there is, and is on its way, without what a batch's
-    /// operations may add; `ahead_bytes` of others come before them in their entry.
-    pub(super) fn is_full_for(
+    /// Whether a batch stays within the margins of its memory limits, behind what is on its way and what its entry has
+    /// `ahead` of it. `ahead_bytes` is what those operations may add.
+    pub(super) fn doubt(
         &self,
         engine: &Engine,
         batch: &Batch,
         ahead: &Foreseen,
         ahead_bytes: u64,
-    ) -> bool {
-        let in_flight = self.in_flight.lock();
-        let coming: u64 = in_flight.iter().map(|entry| entry.foreseen.need).sum();
-        let going: u64 = in_flight.iter().map(|entry| entry.foreseen.freed).sum();
-        let store = engine.store();
-        // Far from the limit no key has to be looked at: content never exceeds the blocks that it lies in.
-        let is_far = room::at_most(engine, batch).is_some_and(|most| {
-            let more = most.bytes.saturating_add(ahead.need.max(ahead_bytes));
-            store.overflow_bytes(store.limit_bytes(), more.saturating_add(coming)) == 0
-        });
-        if is_far {
-            return false;
+    ) -> Option<Doubt> {
+        if !batch.has_transaction() && !engine.forecasts_commands() {
+            return None;
         }
-        // Of the entry's other batches all is known where keys are evicted for them.
-        let others = ahead.need.saturating_sub(eviction::need(engine, batch)).max(ahead_bytes);
-        let is_full = |need: u64| {
-            let more = need.saturating_add(others).saturating_add(coming);
-            store.overflow_bytes(store.limit_bytes(), more) > going + ahead.freed
+        // Content never exceeds the blocks that it lies in.
+        let most_bytes = match batch.ahead() {
+            Some(known) => Some(known.need_bytes),
+            None => room::at_most(engine, batch).map(|most| most.bytes),
         };
-        // What is given back meanwhile takes long to find out of a long one.
-        batch.ahead().is_none_or(|known| is_full(known.need_bytes))
-            && is_full(engine.room_for_transactions(operations(batch.writes())))
+        // The stage of a long transaction is dropped ahead of it.
+        let going_bytes = ahead.freed + batch.staged().map_or(0, |staged| staged.len_bytes);
+        let mut outlook = Outlook { most_bytes, coming_bytes: ahead_bytes, going_bytes };
+        for InFlight { foreseen, may_take_long, .. } in self.in_flight.lock().iter() {
+            let wide_bytes = if *may_take_long { foreseen.demand.bytes } else { 0 };
+            outlook.coming_bytes =
+                outlook.coming_bytes.saturating_add(foreseen.need.max(wide_bytes));
+            outlook.going_bytes += foreseen.freed;
+        }
+        let ops = operations(batch.writes());
+        match engine.forecast(ops.clone(), &outlook) {
+            Forecast::Fits => None,
+            // The trial of a long one would keep its stage, and stage it a second time.
+            _ if batch.staged().is_none() && can_be_tried(ops) => Some(Doubt::NeedsTrial),
+            Forecast::Unknown => None,
+            Forecast::Overshoots => Some(Doubt::IsFull),
+        }
     }
 
     /// Whether a batch's operations will find room in the pool, behind what is in flight and what the

@@ -10,20 +10,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_engine::{At, Engine, Fatal, Rehearsal, Running, Stage};
+use cairn_engine::{At, Engine, Fatal, Rehearsal, Running, Shortage, Stage};
 use cairn_protocol::WireError;
 use cairn_protocol::command::{AnsweredBy, Spec};
 use cairn_protocol::ids::Term;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, Store, StoreError, View};
+use cairn_store::{Db, StoreError, View};
 use parking_lot::{Mutex, RwLockWriteGuard};
 
 use super::long_entry::RECORD_BYTES;
 use super::propose::{Driver, InFlight};
-use super::rehearse::{HOLD, log, refuse, why_not};
+use super::rehearse::{Grown, HOLD, log, refuse, why_not};
 use crate::ops::clock;
-use crate::shard::batch::rehearsed::Rehearsing;
+use crate::shard::batch::rehearsed::{Ending, Rehearsing};
 use crate::shard::batch::{Outcome, Submission};
 use crate::shard::replica::Replica;
 
@@ -66,9 +66,13 @@ struct Ended {
 #[derive(Debug)]
 enum How {
     /// What it wrote can be agreed on.
-    Rehearsed,
+    Rehearsed(Grown),
     /// It found memory full, and keys may be evicted for it.
-    Full,
+    Full(Grown),
+    /// It has filled the pool.
+    NoRoom(Grown),
+    /// It has overshot a limit, and is refused the next time.
+    Again,
     /// With an error that is no answer of its own.
     Refused(String),
     /// Others have changed the data.
@@ -129,21 +133,15 @@ impl Stage for InSlices<'_> {
         (spec, db, argv): (&'static Spec, Db, Argv<'_>),
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
-        let start = w.position();
         rehearsal.execute(self.hold()?, spec, db, argv, w)?;
         self.give_way();
-        if self.evicts && w.since(start).starts_with(b"-OOM") {
-            self.is_full = true;
-            let source = StoreError::Stopped("keys are evicted for the script first".to_owned());
-            return Err(Fatal { command: "script", source });
-        }
         Ok(())
     }
 
-    fn apply(&mut self, op: &OpRef<'_>, at: &At) -> Result<(), Fatal> {
-        self.hold()?.apply(op, at, &mut Writer::suppressed())?;
+    fn try_out(&mut self, op: &OpRef<'_>, at: &At) -> Result<Option<Shortage>, Fatal> {
+        let shortage = self.hold()?.try_out(op, at)?;
         self.give_way();
-        Ok(())
+        Ok(shortage)
     }
 
     fn lacks(&mut self, (spec, db, argv): (&'static Spec, Db, Argv<'_>)) -> bool {
@@ -162,8 +160,17 @@ impl Stage for InSlices<'_> {
         }
     }
 
-    fn is_full(&mut self) -> bool {
-        self.hold().is_ok_and(|engine| !engine.store().room_for(Store::cost(0, 0)))
+    fn engine(&mut self) -> Result<&Engine, Fatal> {
+        Ok(self.hold()?)
+    }
+
+    fn make_room(&mut self) -> Result<(), Fatal> {
+        if !self.evicts {
+            return Ok(());
+        }
+        self.is_full = true;
+        let source = StoreError::Stopped("keys are evicted for the script first".to_owned());
+        Err(Fatal { command: "script", source })
     }
 
     fn check(&mut self) -> Result<(), String> {
@@ -268,11 +275,11 @@ impl Replica {
     }
 
     fn run_long(&self, submission: &Submission, at: At, evicts: bool) -> How {
-        let (running, mut scripts) = {
+        let (running, mut scripts, before_bytes) = {
             let mut engine = self.engine.write();
             engine.begin_trial(true);
             engine.pause_trial();
-            (Arc::clone(engine.running()), self.scripts(&engine))
+            (Arc::clone(engine.running()), self.scripts(&engine), engine.store().content_bytes())
         };
         let mut batch = submission.batch();
         let asked = batch.ran();
@@ -298,6 +305,8 @@ impl Replica {
         let mut with =
             Rehearsing { scripts: &mut scripts, stage: &mut stage, databases, engine_version };
         let rehearsed = batch.rehearse(&mut with, &at);
+        let grown =
+            stage.hold().map_or(Grown::default(), |engine| Grown::since(before_bytes, engine));
         stage.let_go();
         let (mut is_overtaken, is_full) = (stage.is_overtaken, stage.is_full);
         let is_killed = running.is_killed();
@@ -310,21 +319,23 @@ impl Replica {
                 self.halt(format!("{damage}; this shard serves no more writes"));
             }
         }
-        if rehearsed.is_ok() && batch.write_bytes() > RECORD_BYTES {
+        if matches!(rehearsed, Ok(Ending::Whole)) && batch.write_bytes() > RECORD_BYTES {
             self.weigh_long(&mut batch);
         }
         let how = match rehearsed {
             _ if is_overtaken => How::Overtaken,
-            Err(_) if is_full => How::Full,
+            Err(_) if is_full => How::Full(grown),
             // Nothing that it wrote remains.
-            Ok(()) if is_killed => How::Refused(batch.last_error().unwrap_or(KILLED.to_owned())),
-            Ok(()) => How::Rehearsed,
-            Err(fatal) => How::Refused(why_not(&fatal, &self.engine.read())),
+            Ok(_) if is_killed => How::Refused(batch.last_error().unwrap_or(KILLED.to_owned())),
+            Ok(Ending::Whole) => How::Rehearsed(grown),
+            Ok(Ending::Again) => How::Again,
+            Err(Fatal { source: StoreError::Full, .. }) => How::NoRoom(grown),
+            Err(fatal) => How::Refused(why_not(&fatal)),
         };
         match how {
-            How::Rehearsed => scripts.settle(),
+            How::Rehearsed(_) => scripts.settle(),
             How::Overtaken => scripts.forget(),
-            How::Refused(_) | How::Full => scripts.give_up(),
+            How::Refused(_) | How::Full(_) | How::NoRoom(_) | How::Again => scripts.give_up(),
         }
         how
     }
@@ -336,15 +347,18 @@ impl Replica {
         }
         let ended = self.scripting.long.ended.lock().take();
         let Some(Ended { submission, at, term, how }) = ended else { return };
-        match how {
+        let leads = self.is_alone() || term == self.view.term() && self.leads();
+        let grown = match how {
             How::Refused(text) => return refuse(&submission, &text),
-            How::Full => return self.make_room_for_script(driver, submission),
-            How::Rehearsed if self.is_alone() || term == self.view.term() && self.leads() => {}
+            How::Full(_) | How::NoRoom(_) | How::Again => {
+                return self.run_again(driver, submission, &how);
+            }
+            How::Rehearsed(grown) if leads => grown,
             _ => return submission.end(Outcome::NotLeader),
-        }
+        };
         driver.script_evictions = 0;
         let engine = self.engine.write();
-        match self.conclude(driver, engine, vec![submission], at) {
+        match self.conclude(driver, engine, vec![submission], at, grown) {
             Some((entry, count)) if !entry.submissions.is_empty() => {
                 self.send(driver, InFlight { may_take_long: true, ..entry }, count);
             }
@@ -353,10 +367,14 @@ impl Replica {
         }
     }
 
-    /// Has keys evicted for a script, which is executed again then.
-    fn make_room_for_script(self: &Arc<Self>, driver: &mut Driver, script: Arc<Submission>) {
+    /// Has a script executed again, when there is the room that it has lacked.
+    fn run_again(self: &Arc<Self>, driver: &mut Driver, script: Arc<Submission>, how: &How) {
         driver.taken.push_front(script);
-        let evicting = self.evict_for_script(driver, &self.engine.read());
+        let evicting = match *how {
+            How::Full(grown) => self.evict_for_script(driver, &self.engine.read(), grown.bytes),
+            How::NoRoom(grown) => self.find_room_for_script(driver, &self.engine.read(), grown),
+            _ => return,
+        };
         match evicting {
             Some((entry, count)) if !entry.submissions.is_empty() => self.propose(entry, count),
             Some(_) => {}

@@ -17,7 +17,7 @@ use cairn_protocol::ids::ShardId;
 use cairn_protocol::op::{ENTRY_HEADER_BYTES, EntryHeader, encode_entry_header};
 use cairn_store::Spare;
 
-use super::admission::Admission;
+use super::admission::{Admission, Doubt};
 use super::long_entry::{self, LongEntry};
 use super::rehearse::refuse;
 use crate::ops::entropy::Seeds;
@@ -456,7 +456,7 @@ impl Replica {
             && let Some(submission) = driver.taken.pop_front()
         {
             let mut batch = submission.batch();
-            if batch.has_scripts() {
+            if batch.needs_trial() {
                 drop(batch);
                 drop(held.take());
                 driver.taken.push_front(submission);
@@ -477,6 +477,15 @@ impl Replica {
                 }
             }
             let engine = held.get_or_insert_with(|| self.engine.read());
+            let wide_bytes = if wide { foreseen.demand.bytes } else { 0 };
+            let ahead_bytes = content_bytes(bytes, work).max(wide_bytes);
+            let doubt = self.doubt(engine, &batch, &foreseen, ahead_bytes);
+            if doubt == Some(Doubt::NeedsTrial) {
+                batch.ask_for_trial();
+                drop(batch);
+                driver.taken.push_front(submission);
+                continue;
+            }
             if !self.waiters.is_idle() {
                 let is_up_to_date = submissions.is_empty() && self.in_flight.lock().is_empty();
                 let may_settle = is_up_to_date && self.is_alone() && batch.has_hand_overs();
@@ -491,10 +500,7 @@ impl Replica {
                     self.waiters.feed(engine, &mut batch, is_up_to_date);
                 }
             }
-            // Under an evicting policy room was made for the whole entry.
-            let ahead_bytes = if evicts { 0 } else { content_bytes(bytes, work) };
-            let is_full =
-                batch.has_transaction() && self.is_full_for(engine, &batch, &foreseen, ahead_bytes);
+            let is_full = doubt == Some(Doubt::IsFull);
             let glance =
                 if is_full { None } else { self.glance(driver, engine, &batch, &foreseen) };
             let admission = glance.unwrap_or_else(|| {

@@ -8,24 +8,25 @@ use std::iter;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use cairn_engine::{Applying, At, Engine, Fatal, PANICKED, Rehearsal, Scripts, Stage};
+use cairn_engine::{Applying, At, Engine, Fatal, PANICKED, Rehearsal, Scripts, Shortage, Stage};
 use cairn_protocol::WireError;
 use cairn_protocol::command::{AnsweredBy, Spec};
 use cairn_protocol::ids::Term;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Proto, Writer};
-use cairn_store::{Db, Demand, Spare, Store, StoreError, View};
+use cairn_store::{Db, Demand, Spare, StoreError, View};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLockWriteGuard};
 
 use super::admission::Admission;
 use super::long_script::LongScript;
 use super::propose::{Driver, ENTRY_BYTES, ENTRY_OPS, InFlight, content_bytes};
 use crate::ops::clock;
-use crate::shard::batch::rehearsed::Rehearsing;
+use crate::shard::batch::rehearsed::{Ending, Rehearsing};
 use crate::shard::batch::{Done, Submission};
 use crate::shard::eviction;
 use crate::shard::eviction::Foreseen;
 use crate::shard::replica::Replica;
+use crate::shard::room::SLOW_BYTES;
 use crate::shard::write_guard::WriteGuard;
 
 /// How long scripts may hold up everybody else.
@@ -54,6 +55,25 @@ enum Stopped {
     Late,
     /// Memory is full, and keys may be evicted for them.
     Full,
+    /// One of them has overshot a limit, and is refused the next time.
+    Again,
+}
+
+/// What a trial has done to the content, noted before it is taken back.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Grown {
+    pub(super) bytes: u64,
+    /// It has passed the shard's limit.
+    is_beyond_limit: bool,
+}
+
+impl Grown {
+    pub(super) fn since(before_bytes: u64, engine: &Engine) -> Grown {
+        let store = engine.store();
+        let (now_bytes, limit_bytes) = (store.content_bytes(), store.limit_bytes());
+        let is_beyond_limit = limit_bytes > 0 && now_bytes > limit_bytes;
+        Grown { bytes: now_bytes.saturating_sub(before_bytes), is_beyond_limit }
+    }
 }
 
 /// The engine, held from the first script to the last.
@@ -69,7 +89,7 @@ struct Held<'e> {
 /// is full.
 const EVICTIONS: u32 = 8;
 
-/// What is evicted for them first; each time it is twice as much.
+/// What is evicted for them first, beyond what they have added on trial; each time it is twice as much.
 const SCRIPT_BYTES: u64 = 64 << 10;
 
 const STOPPED: &str = "ERR the script is executed again";
@@ -91,22 +111,20 @@ impl Stage for Held<'_> {
         if clock::now() >= self.until {
             return Err(self.stop(Stopped::Late));
         }
-        let start = w.position();
         if spec.answered_by == AnsweredBy::Read {
             return match rehearsal.read_or_defer(self.engine, spec, db, argv, w)? {
                 true => Ok(()),
                 false => Err(self.stop(Stopped::Late)),
             };
         }
-        rehearsal.execute(self.engine, spec, db, argv, w)?;
-        if self.evicts && w.since(start).starts_with(b"-OOM") {
-            return Err(self.stop(Stopped::Full));
-        }
-        Ok(())
+        rehearsal.execute(self.engine, spec, db, argv, w)
     }
 
-    fn apply(&mut self, op: &OpRef<'_>, at: &At) -> Result<(), Fatal> {
-        self.engine.apply(op, at, &mut Writer::suppressed()).map(drop)
+    fn try_out(&mut self, op: &OpRef<'_>, at: &At) -> Result<Option<Shortage>, Fatal> {
+        if self.engine.effort(op) >= SLOW_BYTES {
+            return Err(self.stop(Stopped::Late));
+        }
+        self.engine.try_out(op, at)
     }
 
     fn lacks(&mut self, (spec, db, argv): (&'static Spec, Db, Argv<'_>)) -> bool {
@@ -121,8 +139,12 @@ impl Stage for Held<'_> {
         look(self.engine.store().view());
     }
 
-    fn is_full(&mut self) -> bool {
-        !self.engine.store().room_for(Store::cost(0, 0))
+    fn engine(&mut self) -> Result<&Engine, Fatal> {
+        Ok(self.engine)
+    }
+
+    fn make_room(&mut self) -> Result<(), Fatal> {
+        if self.evicts { Err(self.stop(Stopped::Full)) } else { Ok(()) }
     }
 
     fn check(&mut self) -> Result<(), String> {
@@ -251,6 +273,7 @@ impl Replica {
         let entry = |submissions| InFlight::new(at.now_ms, at.seed, submissions);
         let mut engine = self.engine.write();
         let dead_bytes = engine.store().epoch_dead_bytes();
+        let before_bytes = engine.store().content_bytes();
         let TriedOut { submissions, stopped, fatal } = self.try_out(driver, &mut engine, at);
         let mut tried = entry(submissions);
         // A script that was cut off has left some of its writes in the trial.
@@ -260,6 +283,7 @@ impl Replica {
             self.keep(engine, applying, tried, dead_bytes);
             return Some((entry(Vec::new()), 0));
         }
+        let grown = Grown::since(before_bytes, &engine);
         if let Err(damage) = engine.end_trial() {
             self.halt(format!("{damage}; this shard serves no more writes"));
         }
@@ -271,13 +295,21 @@ impl Replica {
                     self.run_aside(driver, at);
                     Some((entry(submissions), 0))
                 }
-                (Some(Stopped::Full), _) => self.evict_for_script(driver, &engine),
-                (None, Some(fatal)) => self.refuse_script(driver, &engine, &fatal),
-                (None, None) => Some((entry(submissions), 0)),
+                (Some(Stopped::Full), _) => self.evict_for_script(driver, &engine, grown.bytes),
+                (None, Some(Fatal { source: StoreError::Full, .. })) => {
+                    self.find_room_for_script(driver, &engine, grown)
+                }
+                (None, Some(fatal)) => {
+                    if let Some(failed) = driver.taken.pop_front() {
+                        refuse(&failed, &why_not(&fatal));
+                    }
+                    Some((entry(submissions), 0))
+                }
+                (Some(Stopped::Again), _) | (None, None) => Some((entry(submissions), 0)),
             };
         }
         driver.script_evictions = 0;
-        self.conclude(driver, engine, submissions, at)
+        self.conclude(driver, engine, submissions, at, grown)
     }
 
     /// Makes an entry of what was rehearsed, while nothing has changed since. What wrote nothing needs
@@ -288,10 +320,11 @@ impl Replica {
         engine: RwLockWriteGuard<'_, Engine>,
         submissions: Vec<Arc<Submission>>,
         at: At,
+        grown: Grown,
     ) -> Option<(InFlight, u32)> {
         let entry = |submissions| InFlight::new(at.now_ms, at.seed, submissions);
         if submissions.iter().any(|submission| submission.batch().write_count() > 0) {
-            let (admitted, foreseen) = self.admit_rehearsed(driver, &engine, submissions)?;
+            let (admitted, foreseen) = self.admit_rehearsed(driver, &engine, submissions, grown)?;
             let count = admitted.iter().map(|submission| submission.batch().write_count()).sum();
             return Some((InFlight { foreseen, ..entry(admitted) }, count));
         }
@@ -322,7 +355,7 @@ impl Replica {
             && let Some(submission) = driver.taken.pop_front()
         {
             let mut batch = submission.batch();
-            if !batch.has_scripts() {
+            if !batch.needs_trial() {
                 drop(batch);
                 plain.push(submission);
                 continue;
@@ -339,6 +372,9 @@ impl Replica {
             let mut with =
                 Rehearsing { scripts: &mut scripts, stage: &mut held, databases, engine_version };
             let rehearsed = batch.rehearse(&mut with, &at);
+            if matches!(rehearsed, Ok(Ending::Again)) {
+                held.stopped.get_or_insert(Stopped::Again);
+            }
             if rehearsed.is_err() || held.stopped.is_some() {
                 batch.unrehearse();
                 drop(batch);
@@ -403,6 +439,7 @@ impl Replica {
         driver: &mut Driver,
         engine: &Engine,
         submissions: Vec<Arc<Submission>>,
+        grown: Grown,
     ) -> Option<(Vec<Arc<Submission>>, Foreseen)> {
         let (mut admitted, mut foreseen) = (Vec::new(), Foreseen::default());
         let (mut bytes, mut work) = (0, 0);
@@ -435,7 +472,7 @@ impl Replica {
                 _ => break,
             }
         }
-        foreseen.need = content_bytes(bytes, work);
+        foreseen.need = content_bytes(bytes, work).max(grown.bytes);
         Some((admitted, foreseen))
     }
 
@@ -460,16 +497,17 @@ impl Replica {
     }
 
     /// Has keys evicted for a script that found memory full, more each time; once that has not helped for
-    /// long, or none are left, the script is told.
+    /// long, or none are left, the script is told. Its batch has added `grown_bytes` on trial.
     pub(super) fn evict_for_script(
         &self,
         driver: &mut Driver,
         engine: &Engine,
+        grown_bytes: u64,
     ) -> Option<(InFlight, u32)> {
         let draw = (driver.now_ms, driver.seeds.next_seed());
         let rules = self.eviction();
         let wanted = loop {
-            let need = SCRIPT_BYTES << driver.script_evictions;
+            let need = grown_bytes + (SCRIPT_BYTES << driver.script_evictions);
             driver.script_evictions += 1;
             let reserve = &mut driver.reserve;
             let wanted =
@@ -501,28 +539,37 @@ impl Replica {
         Some((InFlight { foreseen, ..InFlight::new(now_ms, seed, vec![evicting]) }, count))
     }
 
-    /// Answers the first script that waits, which cannot be executed; None when it has to wait for room.
-    fn refuse_script(
+    /// The first batch that waits has filled the pool on trial. It waits for a commit (None), then has keys evicted,
+    /// and at last the step is refused that found no room.
+    pub(super) fn find_room_for_script(
         &self,
         driver: &mut Driver,
         engine: &Engine,
-        fatal: &Fatal,
+        grown: Grown,
     ) -> Option<(InFlight, u32)> {
-        let is_full = matches!(fatal.source, StoreError::Full);
-        if is_full && self.is_worth_waiting(driver, engine, Demand::of_any_size(SCRIPT_BYTES)) {
+        if self.is_worth_waiting(driver, engine, Demand::of_any_size(SCRIPT_BYTES)) {
             return None;
         }
-        if let Some(submission) = driver.taken.pop_front() {
-            refuse(&submission, &why_not(fatal, engine));
+        if let Some(first) = driver.taken.front().cloned() {
+            // Other writes have had their room made. What a script has added so far is no measure: it may never end.
+            let has_scripts = first.batch().has_scripts();
+            if has_scripts && grown.is_beyond_limit && self.may_evict_for_script(driver) {
+                return self.evict_for_script(driver, engine, 0);
+            }
+            let is_new = first.batch().refuse_last_step(engine.no_room());
+            if !is_new {
+                // Not even its refusal finds room.
+                driver.taken.pop_front();
+                refuse(&first, &engine.no_room().text());
+            }
         }
         Some((InFlight::new(driver.now_ms, 0, Vec::new()), 0))
     }
 }
 
 /// What a client is told whose script could not be executed to its end.
-pub(super) fn why_not(fatal: &Fatal, engine: &Engine) -> String {
+pub(super) fn why_not(fatal: &Fatal) -> String {
     match &fatal.source {
-        StoreError::Full => engine.no_room().text().into_owned(),
         StoreError::TooLong { .. } => format!("ERR {}; nothing of it was written", fatal.source),
         StoreError::Panicked(_) => PANICKED.to_owned(),
         _ => format!("CORRUPT {fatal}"),

@@ -20,7 +20,7 @@ pub(super) const ROWS: &[Spec] = &[
         Shards::One,
     )
     .changes(ChangedKeys::Nothing),
-    Spec::write(Id::InternalExec, "_exec", 2, Space::Operations, Effort::Operations, Shards::One)
+    Spec::write(Id::InternalExec, "_exec", -2, Space::Operations, Effort::Operations, Shards::One)
         .changes(ChangedKeys::OfOperations),
     Spec::write(Id::InternalLimits, "_limits", -1, Space::Arguments, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing),

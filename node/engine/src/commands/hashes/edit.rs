@@ -254,10 +254,10 @@ mod tests {
         };
         assert_eq!(reply, refused);
         assert!((150..300).contains(&set), "{set}");
-        bench.check(&[("HLEN h", &format!(":{set}")), ("HSET small a 1", ":1")]);
+        bench.check(&[("HLEN h", &format!(":{set}"))]);
         for n in 0..set {
             assert_eq!(bench.run(&[b"HDEL", b"h", format!("{n}").as_bytes()]), b":1\r\n");
         }
-        bench.check(&[("EXISTS h", ":0")]);
+        bench.check(&[("EXISTS h", ":0"), ("HSET small a 1", ":1")]);
     }
 }

@@ -242,8 +242,9 @@ mod tests {
         assert!((150..300).contains(&added), "{added}");
         let reply = bench.run(&[b"SADD", b"s", name(added).as_bytes()]);
         assert_eq!(reply, b"-OOM command not allowed when used memory > 'maxmemory'.\r\n");
-        bench.check(&[("SCARD s", &format!(":{added}")), ("SADD small a", ":1")]);
+        bench.check(&[("SCARD s", &format!(":{added}"))]);
         assert!(bench.run(&[b"SPOP", b"s", b"100"]).starts_with(b"*100\r\n"));
+        bench.check(&[("SADD small a", ":1")]);
         for n in 0..added {
             bench.run(&[b"SREM", b"s", name(n).as_bytes()]);
         }

@@ -56,9 +56,7 @@ pub(super) fn sort(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     chosen.show(&mut source, &options, &mut |value| {
         cost = cost.saturating_add(Store::element_cost(value.map_or(0, |value| value.len())));
         if cost > admitted {
-            if !cx.store.room_for(cost) {
-                return Err(WireError::OutOfMemory.into());
-            }
+            cx.admit_gathered(cost)?;
             admitted = cost.saturating_add(ASKED_AHEAD_BYTES);
         }
         match value {

@@ -125,9 +125,7 @@ fn set_pairs(
         .clone()
         .map(|at| Store::cost(argv[at].len(), argv[at + 1].len() as u64))
         .fold(0u64, u64::saturating_add);
-    if !cx.store.room_for(bytes) {
-        return Err(WireError::OutOfMemory.into());
-    }
+    cx.admit_values(bytes)?;
     while pairs.len() > 0 {
         let mut some = Prefetch::default();
         some.extend(pairs.clone().take(WINDOW).map(|at| (cx.db, cx.key(&argv[at]))));

@@ -99,8 +99,10 @@ impl Scripts {
         asks: &Asks<'_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
-        if asks.spec.flags.contains(Flags::DENYOOM) && stage.is_full() {
-            return Err(WireError::OutOfMemory.into());
+        if asks.spec.flags.contains(Flags::DENYOOM)
+            && let Some(refusal) = rehearsal.admit_functions(stage)?
+        {
+            return Err(refusal.into());
         }
         self.find_functions(stage, rehearsal)?;
         match asks.spec.id {
@@ -172,7 +174,7 @@ impl Scripts {
         longest: Duration,
     ) -> Outcome<Result<Library, String>> {
         let (databases, engine_version) = (Db::CLASSIC, ENGINE_VERSION);
-        let rights = Rights { writes: false, databases, engine_version };
+        let rights = Rights { writes: false, is_admitted: false, databases, engine_version };
         let mut host = Asked::new(stage, rehearsal, Db(0), rights, None).within(longest);
         let loaded = self.machine.load_library(&mut host, &Script::new(code));
         match host.fatal {
@@ -204,7 +206,7 @@ impl Scripts {
         }
         let (keys, args) = super::keys_and_args(asks.argv)?;
         let is_read = asks.spec.id == CommandId::FCallRo;
-        let rights = rights(stage, function.flags, is_read, asks)?;
+        let rights = rights(stage, rehearsal, function.flags, is_read, asks)?;
         let code = Arc::clone(&known.code);
         let mut host = Asked::new(stage, rehearsal, asks.db, rights, asks.user);
         host.note_reads(asks.note_read);

@@ -1,0 +1,252 @@
+//! The rule by which memory limits admit writes, from [`FOURTH_ENGINE`](crate::FOURTH_ENGINE) on.
+//!
+//! A command, a transaction or a script that may add data is admitted if the content is below the limit when it
+//! begins. It then runs to its end. That holds for the shard's limit, and for the limit of a family of databases.
+//!
+//! Nothing may overshoot a limit by more than a margin. A single command knows its size before its first change, and
+//! asks ([`reserve`]). A transaction or a script does not. Its leader finds out before the log, on [`trial`] where
+//! there is doubt, and refuses it whole.
+//!
+//! Replicas decide alike, since they count the same content under the same limits. No estimate has a say here.
+
+mod reserve;
+#[cfg(test)]
+mod tests;
+pub(crate) mod trial;
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::spec::Space;
+use cairn_protocol::command::{Flags, Spec, databases};
+use cairn_protocol::op::{OpRef, operations};
+use cairn_protocol::resp::Argv;
+use cairn_store::{Db, Store, StoreError};
+
+use crate::apply::Engine;
+use crate::databases::limit_of;
+use crate::eviction::EvictionPolicy;
+use crate::transaction::is_admitted;
+
+/// A limit may be overshot by this part of it, within these bounds. The pool keeps more than twice as much free.
+const MARGIN_PART: u64 = 16;
+const MARGIN_BYTES_MIN: u64 = 32 << 10;
+const MARGIN_BYTES_MAX: u64 = 16 << 20;
+
+/// A limit, and the content that it counts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Gauge {
+    /// The family that it is of; None for the shard's.
+    family: Option<Db>,
+    limit_bytes: u64,
+    /// It is 0 before the switch to the fourth engine.
+    pub(crate) margin_bytes: u64,
+    held_bytes: u64,
+    /// The family gives up keys behind a write, so its content is in nobody's way.
+    evicts: bool,
+}
+
+impl Gauge {
+    /// None without a limit.
+    pub(crate) fn of_shard(store: &Store) -> Option<Gauge> {
+        (store.limit_bytes() > 0).then(|| {
+            Gauge::new(store, store.admitted_bytes(store.limit_bytes()), store.content_bytes())
+        })
+    }
+
+    /// That of a database's family; None without a limit.
+    pub(crate) fn of_family(store: &Store, db: Db) -> Result<Option<Gauge>, StoreError> {
+        if !store.view().may_have_block(db) {
+            return Ok(None);
+        }
+        let view = store.view().knowing(db.family());
+        let Some((limit_bytes, policy)) = limit_of(&view, db)? else { return Ok(None) };
+        let evicts = match policy {
+            EvictionPolicy::NoEviction => false,
+            policy => !policy.only_expiring() || view.expires(db) > 0,
+        };
+        let gauge = Gauge::new(store, limit_bytes, view.family_bytes(db)?);
+        Ok(Some(Gauge { family: Some(db.family()), evicts, ..gauge }))
+    }
+
+    fn new(store: &Store, limit_bytes: u64, held_bytes: u64) -> Gauge {
+        let margin_bytes = match store.has_fourth_engine() {
+            true => (limit_bytes / MARGIN_PART).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX),
+            false => 0,
+        };
+        Gauge { family: None, limit_bytes, margin_bytes, held_bytes, evicts: false }
+    }
+
+    /// Whether nothing may begin that adds data: not even an empty key fits below the limit.
+    fn is_full(&self) -> bool {
+        !self.evicts && self.held_bytes.saturating_add(Store::cost(0, 0)) > self.limit_bytes
+    }
+
+    /// The most content that a write may leave.
+    pub(crate) fn ceiling_bytes(&self) -> u64 {
+        self.limit_bytes.saturating_add(self.margin_bytes)
+    }
+
+    /// How many bytes may be added where `freed_bytes` go; None if there are too many even without.
+    pub(crate) fn left_bytes(&self, freed_bytes: u64) -> Option<u64> {
+        let stays_bytes = if self.evicts { 0 } else { self.held_bytes.saturating_sub(freed_bytes) };
+        self.ceiling_bytes().checked_sub(stays_bytes)
+    }
+
+    /// Whether `bytes` may be added where `freed_bytes` go.
+    pub(crate) fn takes(&self, bytes: u64, freed_bytes: u64) -> bool {
+        self.left_bytes(freed_bytes).is_some_and(|left_bytes| bytes <= left_bytes)
+    }
+
+    #[cold]
+    fn refusal(&self) -> WireError {
+        match self.family {
+            None => WireError::OutOfMemory,
+            Some(_) => WireError::Custom(format!(
+                "OOM this database may hold {} bytes, and the write needs more: delete keys, or raise its limit \
+                 (CAIRN.DB SET MAXMEMORY)",
+                self.limit_bytes
+            )),
+        }
+    }
+}
+
+/// The limits that a write may add data under.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Adds {
+    pub(crate) to_shard: bool,
+    /// A database of the family.
+    pub(crate) to_family: Option<Db>,
+}
+
+impl Adds {
+    #[inline]
+    pub(crate) fn of(spec: &Spec, db: Db, argv: Argv<'_>) -> Adds {
+        let target = || databases::named(spec.id, argv).last().map_or(db, |(_, named)| Db(named));
+        match spec.space {
+            Space::OtherDatabase => Adds {
+                to_shard: false,
+                to_family: Some(target()).filter(|target| target.family() != db.family()),
+            },
+            Space::Copy => Adds::under(target()),
+            // A fork shares all that it has. Redis gives fields deadlines when it is full, too.
+            Space::Family | Space::FieldDeadlines => Adds::default(),
+            // Users and scripts lie in the hidden database, and a full node takes them.
+            _ if spec.flags.contains(Flags::DENYOOM) && db != Db::STAGE => Adds::under(db),
+            _ => Adds::default(),
+        }
+    }
+
+    /// All limits that hold for a database.
+    pub(crate) fn under(db: Db) -> Adds {
+        Adds { to_shard: true, to_family: Some(db) }
+    }
+}
+
+/// What was decided for all operations of the transaction that is being executed.
+#[derive(Debug, Default)]
+pub(crate) enum Verdict {
+    /// Nothing: each operation is judged by itself.
+    #[default]
+    Open,
+    Admitted,
+    Refused(WireError),
+}
+
+/// What the engine knows of the room under its limits.
+#[derive(Debug, Default)]
+pub(crate) struct Room {
+    /// Content that the shard's limit admits for sure. It is never more than the store would admit, and when it runs
+    /// out the store decides. So no decision depends on this figure, which differs between replicas.
+    ahead_bytes: u64,
+    pub(crate) verdict: Verdict,
+}
+
+impl Room {
+    /// Counting the content takes a look at every database, so it is done for this many bytes at once.
+    const AHEAD_BYTES: u64 = 1 << 20;
+    /// What each write is taken to add without asking, such as a root block.
+    const UNASKED_BYTES: u64 = 1 << 10;
+
+    /// For changes that add content without having asked.
+    pub(crate) fn forget(&mut self) {
+        self.ahead_bytes = 0;
+    }
+
+    /// The shard's gauge, unless its content is far below the limit.
+    #[inline]
+    fn gauge_if_near(&mut self, store: &Store) -> Option<Gauge> {
+        if self.ahead_bytes > 0 {
+            return None;
+        }
+        let is_near = |gauge: &Gauge| {
+            gauge.held_bytes.saturating_add(2 * Room::AHEAD_BYTES) > gauge.limit_bytes
+        };
+        let near = Gauge::of_shard(store).filter(is_near);
+        if near.is_none() {
+            self.ahead_bytes = Room::AHEAD_BYTES;
+        }
+        near
+    }
+}
+
+impl Engine {
+    /// The refusal of a write that is about to be executed; None if it is admitted.
+    #[inline]
+    pub(crate) fn admit(&mut self, op: &OpRef<'_>) -> Result<Option<WireError>, StoreError> {
+        if !self.store.has_fourth_engine() {
+            return Ok(None);
+        }
+        self.room.ahead_bytes = self.room.ahead_bytes.saturating_sub(Room::UNASKED_BYTES);
+        match &self.room.verdict {
+            Verdict::Open => {
+                // Its own long arguments have come ahead of it.
+                let own_bytes = if op.has_staged() { self.staged_bytes(op) } else { 0 };
+                self.refusal_of(Adds::of(op.command.spec(), Db(op.db), op.argv()), own_bytes)
+            }
+            Verdict::Admitted => Ok(None),
+            Verdict::Refused(refusal) => Ok(Some(refusal.clone())),
+        }
+    }
+
+    /// Decides for all operations of a transaction that begins.
+    pub(crate) fn admit_transaction(&mut self, op: &OpRef<'_>) {
+        if !self.store.has_fourth_engine() {
+            return;
+        }
+        self.room.verdict = Verdict::Admitted;
+        if is_admitted(op) {
+            return;
+        }
+        let mut last = Adds::default();
+        for part in operations(op.argv().get(1).unwrap_or_default()).flatten() {
+            let adds = Adds::of(part.command.spec(), Db(part.db), part.argv());
+            if adds == Adds::default() || std::mem::replace(&mut last, adds) == adds {
+                continue;
+            }
+            self.room.verdict = match self.refusal_of(adds, 0) {
+                Ok(None) => continue,
+                Ok(Some(refusal)) => Verdict::Refused(refusal),
+                // The operation meets the same damage, and tells of it.
+                Err(_) => Verdict::Open,
+            };
+            return;
+        }
+    }
+
+    /// The refusal by the first of these limits that is full. `own_bytes` of the shard's content do not count.
+    #[inline]
+    fn refusal_of(&mut self, adds: Adds, own_bytes: u64) -> Result<Option<WireError>, StoreError> {
+        // Keys that come from another shard were admitted by their family there.
+        if let Some(db) = adds.to_family.filter(|_| self.puts.is_none())
+            && let Some(family) = Gauge::of_family(&self.store, db)?.filter(Gauge::is_full)
+        {
+            return Ok(Some(family.refusal()));
+        }
+        if !adds.to_shard {
+            return Ok(None);
+        }
+        let is_full = |shard: &Gauge| {
+            Gauge { held_bytes: shard.held_bytes.saturating_sub(own_bytes), ..*shard }.is_full()
+        };
+        Ok(self.room.gauge_if_near(&self.store).filter(is_full).map(|shard| shard.refusal()))
+    }
+}
