@@ -14,6 +14,7 @@ mod identity;
 mod logs;
 mod replica_crashes;
 mod roads;
+mod tenants;
 mod versions;
 
 use std::collections::BTreeMap;
