@@ -14,7 +14,7 @@ use cairn_protocol::artifact::{Artifact, ArtifactId};
 use crc32fast::Hasher;
 use parking_lot::Mutex;
 
-use super::shelf::{Asked, Shelf};
+use super::shelf::{Asker, Shelf};
 
 /// The bytes from one running checksum to the next. The checksums of a terabyte take 64 MiB.
 const BLOCK_BYTES: u64 = 64 << 10;
@@ -197,7 +197,7 @@ impl Scrub {
 impl Shelf {
     /// A descriptor of the whole file, for a client.
     pub(super) fn checked_reader(&self, artifact: &Artifact) -> io::Result<Option<File>> {
-        self.with_file(artifact.id, Asked::ByClient, |file, checks| {
+        self.with_file(artifact.id, Asker::Client, |file, checks| {
             check_len(&file, artifact)?;
             checks.check_whole(&file, artifact).map(|_| file)
         })
@@ -208,7 +208,7 @@ impl Shelf {
         &self,
         artifact: &Artifact,
         range: Range<u64>,
-        asked: Asked,
+        asked: Asker,
     ) -> io::Result<Option<Vec<u8>>> {
         self.with_file(artifact.id, asked, |file, checks| {
             check_len(&file, artifact)?;
@@ -225,7 +225,7 @@ impl Shelf {
         offset: u64,
         len_bytes: u64,
     ) -> io::Result<Option<Vec<u8>>> {
-        self.with_file(id, Asked::ByNode, |file, checks| {
+        self.with_file(id, Asker::Node, |file, checks| {
             let sums = checks.sums.get();
             let end = sums.map_or(file.metadata()?.len(), Sums::len_bytes);
             let range = offset.min(end)..offset.saturating_add(len_bytes).min(end);
@@ -245,7 +245,7 @@ impl Shelf {
 
     /// Reads so many more bytes; false when the pass is over. No descriptor keeps the file's room between two steps.
     pub(super) fn go_on_scrubbing(&self, scrub: &mut Scrub, len_bytes: u64) -> io::Result<bool> {
-        let goes_on = self.with_file(scrub.artifact.id, Asked::ByScrub, |file, checks| {
+        let goes_on = self.with_file(scrub.artifact.id, Asker::Scrub, |file, checks| {
             check_len(&file, &scrub.artifact)?;
             Ok(Arc::ptr_eq(checks, &scrub.checks) && scrub.step(&file, len_bytes)?)
         });
@@ -255,7 +255,7 @@ impl Shelf {
     fn with_file<T>(
         &self,
         id: ArtifactId,
-        asked: Asked,
+        asked: Asker,
         read: impl FnOnce(File, &Arc<Checks>) -> io::Result<T>,
     ) -> io::Result<Option<T>> {
         let Some((file, checks)) = self.open_file(id, asked)? else { return Ok(None) };
@@ -313,7 +313,7 @@ mod tests {
         for shelf in [before, open(dir.path())] {
             for (at, from) in edges.into_iter().enumerate() {
                 for &to in &edges[at..] {
-                    let read = shelf.checked_bytes(&artifact, from..to, Asked::ByNode);
+                    let read = shelf.checked_bytes(&artifact, from..to, Asker::Node);
                     let wanted = &bytes[from as usize..to as usize];
                     assert!(read.expect("readable").as_deref() == Some(wanted), "{from}..{to}");
                 }
@@ -338,7 +338,7 @@ mod tests {
         let ways: [Way; 3] = [
             |shelf, it, _| shelf.checked_reader(it).expect("no error").is_some(),
             |shelf, it, at| {
-                shelf.checked_bytes(it, at..at + 1, Asked::ByNode).expect("no error").is_some()
+                shelf.checked_bytes(it, at..at + 1, Asker::Node).expect("no error").is_some()
             },
             |shelf, it, _| {
                 let mut scrub = shelf.begin_scrub(*it).expect("it is here");

@@ -13,7 +13,7 @@ use cairn_store::media::{allocate, has_writers};
 use rustix::fs::{AtFlags, CWD, fstatfs, linkat};
 
 use super::checks::{Checks, Sums};
-use super::shelf::{Asked, SEALED_MODE, Shelf, put_in_place};
+use super::shelf::{Asker, SEALED_MODE, Shelf, put_in_place};
 use super::tiers::create;
 use crate::ops::entropy;
 
@@ -242,7 +242,7 @@ impl Source {
             );
         }
         // The file's first reader need not read it through again for that.
-        if let Ok(Some((file, checks))) = shelf.open_file(sealed, Asked::ByScrub)
+        if let Ok(Some((file, checks))) = shelf.open_file(sealed, Asker::Scrub)
             && file.metadata().is_ok_and(|now| now.modified().ok() == self.before.modified().ok())
         {
             checks.note_renamed(&file);

@@ -14,7 +14,7 @@ use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, Stream, StreamExt};
 
 use super::checks::Sums;
-use super::shelf::Asked;
+use super::shelf::Asker;
 use super::{Artifacts, Draft, aside, reason};
 use crate::ops::clock;
 use crate::routing::Way;
@@ -166,7 +166,7 @@ impl Artifacts {
         let range =
             offset.min(artifact.len_bytes)..offset.saturating_add(count).min(artifact.len_bytes);
         let (shelf, len_bytes) = (Arc::clone(&self.shelf), range.end - range.start);
-        let (wanted, asked) = (range.clone(), if is_use { Asked::ByClient } else { Asked::ByNode });
+        let (wanted, asked) = (range.clone(), if is_use { Asker::Client } else { Asker::Node });
         let here = aside(move || {
             let read = shelf.checked_bytes(&artifact, wanted, asked);
             read.map_err(|error| unreadable(&artifact, &error))

@@ -14,7 +14,7 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use futures_util::future::{join, join_all};
 
 use super::needs::PROVEN_WITHIN;
-use super::shelf::{Asked, Shelf};
+use super::shelf::{Asker, Shelf};
 use super::{Artifacts, aside, reason};
 use crate::transport::{Call, CallError, Class};
 
@@ -86,7 +86,7 @@ impl Artifacts {
                 Question::ReadChecked(it, offset) => {
                     let end = offset.saturating_add(PIECE_BYTES).min(it.len_bytes);
                     let range = offset.min(end)..end;
-                    self.piece(it.id, move |shelf| shelf.checked_bytes(&it, range, Asked::ByNode))
+                    self.piece(it.id, move |shelf| shelf.checked_bytes(&it, range, Asker::Node))
                         .await
                 }
                 Question::Needs { is_proven } => self.needs(is_proven).await.map(Answer::Needs),

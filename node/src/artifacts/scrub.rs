@@ -18,7 +18,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 impl Artifacts {
     /// Goes through the files for ever, at about so many bytes a second; not at all if that is 0.
     pub(super) async fn scrub(self: &Arc<Self>) {
-        while self.scrub_rate > 0 {
+        if self.scrub_rate == 0 {
+            return;
+        }
+        loop {
             tokio::time::sleep(PAUSE).await;
             if self.shelf.is_empty() {
                 continue;

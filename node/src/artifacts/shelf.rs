@@ -42,13 +42,13 @@ pub(super) struct Entry {
 
 /// On whose behalf a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asked {
+pub(super) enum Asker {
     /// A client begins to read it. That counts for its tier.
-    ByClient,
+    Client,
     /// It is needed for anything else, and stays for now.
-    ByNode,
+    Node,
     /// It may move or go meanwhile.
-    ByScrub,
+    Scrub,
 }
 
 #[derive(Debug, Default)]
@@ -166,23 +166,23 @@ impl Shelf {
 
     /// A descriptor that keeps the file where it is; None if the file is not here. Nobody is to get bytes from it.
     pub fn keeper(&self, id: ArtifactId) -> io::Result<Option<File>> {
-        Ok(self.open_file(id, Asked::ByNode)?.map(|(file, _)| file))
+        Ok(self.open_file(id, Asker::Node)?.map(|(file, _)| file))
     }
 
     /// A read-only descriptor, and what is known of the bytes behind it; None if the file is not here.
     pub(super) fn open_file(
         &self,
         id: ArtifactId,
-        asked: Asked,
+        asked: Asker,
     ) -> io::Result<Option<(File, Arc<Checks>)>> {
         let _naming = self.naming.lock();
         let (tier, checks) = {
             let mut index = self.index.lock();
             let Some(entry) = index.files.get_mut(&id) else { return Ok(None) };
-            if asked != Asked::ByScrub {
+            if asked != Asker::Scrub {
                 entry.wanted = clock::now();
             }
-            if asked == Asked::ByClient {
+            if asked == Asker::Client {
                 entry.used = [Some(entry.wanted), entry.used[0]];
             }
             (entry.tier, Arc::clone(&entry.checks))
@@ -195,7 +195,7 @@ impl Shelf {
             }
             opened => opened?,
         };
-        if asked != Asked::ByScrub {
+        if asked != Asker::Scrub {
             // It fails only if another reader has made its lock exclusive, and that keeps the file as well.
             let _ = file.try_lock_shared();
         }

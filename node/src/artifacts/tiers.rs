@@ -273,7 +273,7 @@ pub(super) fn create(path: &Path) -> io::Result<File> {
 mod tests {
     use super::*;
     use crate::artifacts::Draft;
-    use crate::artifacts::shelf::{Asked, Bounds};
+    use crate::artifacts::shelf::{Asker, Bounds};
 
     /// A shelf whose hot tier has room for two files of 100 bytes.
     fn shelf(dir: &Path, has_cold: bool) -> Arc<Shelf> {
@@ -291,7 +291,7 @@ mod tests {
     }
 
     fn read(shelf: &Shelf, id: ArtifactId) -> File {
-        shelf.open_file(id, Asked::ByClient).expect("it opens").expect("it is here").0
+        shelf.open_file(id, Asker::Client).expect("it opens").expect("it is here").0
     }
 
     /// Another test may fork, and its child would keep the lock for a moment.

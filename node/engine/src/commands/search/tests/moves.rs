@@ -319,7 +319,8 @@ fn changes_that_cross_leave_all_shards_alike() {
                 0 => cluster.move_on(draws.below(8) == 0),
                 1..=3 => drop(cluster.say(Db(0), &any_write(&mut draws, Db(0)))),
                 _ if at < clients.len() => {
-                    if clients[at].step(&mut cluster, &mut draws).is_some() {
+                    let reply = clients[at].step(&mut cluster, &mut draws);
+                    if reply.is_some() {
                         clients.swap_remove(at);
                     }
                 }
