@@ -20,6 +20,7 @@ use crate::apply::Engine;
 use crate::commands::databases::internal::DatabaseChange;
 use crate::commands::snapshots;
 use crate::deliveries::is_newer_trim;
+use crate::failure::foresee;
 use crate::json_room;
 
 /// The way to a key: its table of slots, directories, leaf and what splits of them, and the note of a
@@ -120,6 +121,10 @@ impl Engine {
     /// its entry: `ways` remembers them. What an entry takes for snapshots, whatever it does, comes on
     /// top ([`Store::demand_of_snapshots`]).
     pub fn demand(&self, op: &OpRef<'_>, ways: &mut Ways) -> Demand {
+        foresee(op, || self.demand_by_row(op, ways))
+    }
+
+    fn demand_by_row(&self, op: &OpRef<'_>, ways: &mut Ways) -> Demand {
         use Space::*;
         if begins_anew(op.command) {
             *ways = Ways::default();

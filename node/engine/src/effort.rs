@@ -13,6 +13,7 @@ use crate::commands::zsets::RankRange;
 use crate::data::zset::{LexRange, ScoreRange, ZSet};
 use crate::deliveries::is_newer_trim;
 use crate::demand::{bit_pieces_bytes, is_wide_with};
+use crate::failure::foresee;
 use crate::json_room;
 
 /// Bytes that one of a packed string may stand for.
@@ -24,6 +25,10 @@ impl Engine {
     /// Bytes of data that an operation walks, copies or removes: roughly, and rather too many. It
     /// looks at its keys, not at what they hold.
     pub fn effort(&self, op: &OpRef<'_>) -> u64 {
+        foresee(op, || self.effort_by_row(op))
+    }
+
+    fn effort_by_row(&self, op: &OpRef<'_>) -> u64 {
         let (spec, argv) = (op.command.spec(), op.argv());
         let number = |at: usize| argv.get(at).and_then(parse_u64);
         let elements = |count: u64| count.saturating_mul(EACH_BYTES);

@@ -4,6 +4,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use cairn_protocol::WireError;
+use cairn_protocol::op::OpRef;
 use cairn_store::StoreError;
 
 /// The reply to a command that has panicked.
@@ -21,6 +22,18 @@ pub fn unless_panic<T>(run: impl FnOnce() -> T) -> Result<T, StoreError> {
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
         StoreError::Panicked(text.unwrap_or("no message").to_owned())
     })
+}
+
+/// Looks at an operation before it is executed. After a panic nothing is known of it, and executing it will show.
+#[inline]
+#[cfg_attr(not(debug_assertions), expect(unused_variables))]
+pub(crate) fn foresee<T: Default>(op: &OpRef<'_>, look: impl FnOnce() -> T) -> T {
+    let looked = unless_panic(|| {
+        #[cfg(debug_assertions)]
+        crate::trap::pass_ahead(op.argv());
+        look()
+    });
+    looked.unwrap_or_default()
 }
 
 /// How a handler ends.

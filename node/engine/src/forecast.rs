@@ -12,6 +12,7 @@ use cairn_store::{Db, Record, Store, Type};
 use crate::admission::{Adds, Gauge};
 use crate::apply::Engine;
 use crate::demand::{begins_anew, is_wide};
+use crate::failure::unless_panic;
 
 /// What a single operation may ask for beyond what it adds: a number is taken for as long as one can
 /// be, and a string that grows moves to a block of the next size.
@@ -53,6 +54,11 @@ impl Engine {
 
     /// Whether `ops` may be proposed as they are.
     pub fn forecast(&self, ops: Ops<'_>, outlook: &Outlook) -> Forecast {
+        // A command that panics here has its failure when it is applied.
+        unless_panic(|| self.weigh_against_limits(ops, outlook)).unwrap_or(Forecast::Fits)
+    }
+
+    fn weigh_against_limits(&self, ops: Ops<'_>, outlook: &Outlook) -> Forecast {
         let shard = Gauge::of_shard(&self.store);
         let is_far = outlook.most_bytes.is_some_and(|most_bytes| {
             shard

@@ -9,6 +9,7 @@ use cairn_store::{Db, Store, Type};
 
 use crate::added::{Added, stays_packed};
 use crate::apply::Engine;
+use crate::failure::foresee;
 
 /// What an argument costs beside its bytes, at most.
 const ARGUMENT_BYTES: u64 = 128;
@@ -24,6 +25,10 @@ impl Engine {
 
     /// What one operation may ask for. It is never 0 for one that a full shard refuses.
     pub(crate) fn room_for_one(&self, op: &OpRef<'_>) -> u64 {
+        foresee(op, || self.room_by_row(op))
+    }
+
+    fn room_by_row(&self, op: &OpRef<'_>) -> u64 {
         let (spec, argv) = (op.command.spec(), op.argv());
         match spec.space {
             Space::Operations => {

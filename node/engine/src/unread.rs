@@ -10,11 +10,16 @@ use crate::commands::streams::{Request, Start};
 use crate::data::stream::Stream;
 use crate::data::stream::group::Group;
 use crate::data::stream::id::StreamId;
+use crate::failure::foresee;
 
 impl Engine {
     /// Whether XREAD or XREADGROUP has something to answer now: entries, or an error where there is no
     /// group to read for any more.
     pub fn finds_entries(&self, op: &OpRef<'_>, now_ms: u64) -> bool {
+        !foresee(op, || !self.has_entries(op, now_ms))
+    }
+
+    fn has_entries(&self, op: &OpRef<'_>, now_ms: u64) -> bool {
         let is_grouped = op.command == CommandId::XReadGroup;
         let Ok(request) = Request::parse(op.argv(), is_grouped) else { return true };
         let mut streams = request.streams();
@@ -52,6 +57,10 @@ impl Engine {
     /// When XREADGROUP finds something next that others have been delivered; `None` if that is never, or if it does
     /// not claim such entries.
     pub fn next_claim_ms(&self, op: &OpRef<'_>, now_ms: u64) -> Option<u64> {
+        foresee(op, || self.first_claim_ms(op, now_ms))
+    }
+
+    fn first_claim_ms(&self, op: &OpRef<'_>, now_ms: u64) -> Option<u64> {
         let request = Request::parse(op.argv(), true).ok()?;
         let (idle_ms, (name, _)) = (request.claim_ms?, request.group_and_consumer()?);
         let due = |(key, id): (&[u8], &[u8])| {
@@ -65,6 +74,10 @@ impl Engine {
 
     /// XREAD with the last ids that there are now in the place of each `$`, encoded; None if it has none.
     pub fn with_last_ids(&self, op: &OpRef<'_>, now_ms: u64) -> Option<Vec<u8>> {
+        foresee(op, || self.encode_last_ids(op, now_ms))
+    }
+
+    fn encode_last_ids(&self, op: &OpRef<'_>, now_ms: u64) -> Option<Vec<u8>> {
         if op.command != CommandId::XRead {
             return None;
         }

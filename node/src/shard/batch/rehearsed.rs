@@ -13,14 +13,15 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_engine::{
-    Asks, At, Effects, Engine, Fatal, Prefetch, Rehearsal, Scripts, Shortage, Stage, Staged, WINDOW,
+    Asks, At, Effects, Engine, Fatal, PANICKED, Prefetch, Rehearsal, Scripts, Shortage, Stage,
+    Staged, WINDOW, unless_panic,
 };
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::Db;
+use cairn_store::{Db, StoreError};
 
 use super::{Batch, KEEP_BYTES, Source, Step, error_code, split_off};
 use crate::ops::clock;
@@ -184,6 +185,19 @@ impl Batch {
     /// # Errors
     /// As [`Rehearsal::execute`]; nothing has changed then.
     pub(crate) fn rehearse(&mut self, with: &mut Rehearsing<'_>, at: &At) -> Result<Ending, Fatal> {
+        let rehearsed = unless_panic(|| self.rehearse_steps(with, at));
+        match rehearsed.unwrap_or_else(|source| Err(Fatal { command: "script", source })) {
+            // Only that step gets an error.
+            Err(Fatal { source: StoreError::Panicked(_), .. })
+                if self.refuse_last_step(WireError::Static(PANICKED)) =>
+            {
+                Ok(Ending::Again)
+            }
+            ended => ended,
+        }
+    }
+
+    fn rehearse_steps(&mut self, with: &mut Rehearsing<'_>, at: &At) -> Result<Ending, Fatal> {
         let start = clock::now();
         let mut made = Part {
             steps: Vec::with_capacity(self.steps.len()),

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_engine::{Applying, Effects, Engine, Unapplied, unless_panic};
+use cairn_engine::{Applying, Effects, Engine, Unapplied};
 use cairn_protocol::cluster::deliveries::{Found, Received};
 use cairn_protocol::command::blocking::{
     awaited, finds_nothing_without_keys, is_nothing, narrowed, reads_streams,
@@ -220,7 +220,7 @@ pub fn execute(
             held.is_some_and(|ty| serves(ty, op.command.spec()))
         }),
     };
-    let is_there = is_first || unless_panic(finds).unwrap_or(true);
+    let is_there = is_first || finds();
     let mut reply = Vec::new();
     let effects = applying.next(engine, op, None, &mut Writer::new(&mut reply, proto))?;
     let found = match effects.elsewhere {
