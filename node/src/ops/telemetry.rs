@@ -1,7 +1,7 @@
 //! Logging: to standard error, one line an event, at a level that CONFIG SET can change. Nobody waits
 //! for a log line, nor fails over one: see [`output`](super::output).
 
-use std::backtrace::{Backtrace, BacktraceStatus};
+use std::backtrace::Backtrace;
 use std::io::IsTerminal;
 
 use tracing::level_filters::LevelFilter;
@@ -98,12 +98,14 @@ pub fn start(level: LogLevel) -> LogControl {
     std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
         let name = thread.name().unwrap_or("<unnamed>");
-        let mut text = format!("thread '{name}' {panic}\n");
+        Output::stderr().say(format!("thread '{name}' {panic}\n").as_bytes());
         let backtrace = Backtrace::force_capture();
-        if backtrace.status() == BacktraceStatus::Captured {
-            text.push_str(&backtrace.to_string());
+        let tell = move || Output::stderr().say(backtrace.to_string().as_bytes());
+        // Finding the names takes long, and this thread may hold an engine. The main thread's panic ends the process.
+        match name {
+            "main" => tell(),
+            _ => drop(std::thread::Builder::new().spawn(tell)),
         }
-        Output::stderr().say(text.as_bytes());
     }));
     LogControl {
         reload: Box::new(move |level| {

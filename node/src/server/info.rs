@@ -169,6 +169,8 @@ pub struct Snapshot {
     pub recovered_epoch: u64,
     pub ready_us: u64,
     pub stopped: String,
+    /// An operation that was void, and why: the last one of the first shard that has any.
+    pub last_voided: String,
     /// Why nobody should count on this node; empty when it is ready.
     pub unready: String,
     /// The longest wait of a write that is not over.
@@ -254,6 +256,12 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
         recovered_epoch: identity.found.epoch,
         ready_us: identity.ready_us,
         stopped: shared.replica().stop_reason().map(ToString::to_string).unwrap_or_default(),
+        last_voided: shared
+            .shards
+            .here()
+            .iter()
+            .find_map(|at| at.replica().last_void())
+            .unwrap_or_default(),
         unready: readiness::unready(shared).unwrap_or_default(),
         write_wait_ms: clock::millis(shared.waits.longest(clock::now())),
         troubles: shared.keeper.troubles(),
@@ -606,6 +614,7 @@ fn stats(s: &Snapshot, lines: &mut Lines) {
     count(lines, C::expired_keys);
     count(lines, C::expired_subkeys);
     count(lines, C::evicted_keys);
+    count(lines, C::voided_operations);
     count(lines, C::keyspace_hits);
     count(lines, C::keyspace_misses);
     let [channels, patterns, shard_channels] = s.subscriptions;
@@ -801,6 +810,7 @@ fn cairn(s: &Snapshot, lines: &mut Lines) {
     lines.field("write_wait_ms", s.write_wait_ms);
     lines.field("shards_down", s.troubles.down.len());
     lines.field("shards_short_of_replicas", s.troubles.short.len());
+    lines.field("last_voided", plain(&s.last_voided));
     tls(s, lines);
     peers(s, lines);
 }

@@ -202,7 +202,7 @@ fn recover_with(
     open: impl FnOnce(&PoolFile, &PoolOptions) -> Result<(Store, Committer, Opened), String>,
 ) -> Result<Recovery, String> {
     #[cfg(debug_assertions)]
-    if let Some(word) = std::env::var_os("CAIRN_TEST_PANIC_AT") {
+    if let Some(word) = std::env::var_os("TEST_CAIRN_PANIC_AT") {
         cairn_engine::trap::panic_at(word.as_encoded_bytes());
     }
     let mut watch = Watch(clock::now());

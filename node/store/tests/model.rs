@@ -564,6 +564,14 @@ fn histories_agree_with_a_map_and_survive_crashes() {
                     see(held.take());
                     held = trial::try_out(&mut store, &model, &mut rng, universe);
                 }
+                27..=28 => {
+                    see(held.take());
+                    held = rng.below(2).eq(&0).then(|| (store.pin(), model.clone()));
+                    step(&mut store, &mut model, &mut rng, universe);
+                    store.rewind().unwrap();
+                    model = committed.clone();
+                    assert!(content(store.view()) == model, "a rewind leaves the last epoch");
+                }
                 7..=8 => {
                     see(held.take());
                     let image = current.crash();

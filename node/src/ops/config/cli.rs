@@ -336,11 +336,11 @@ fn inspect_command() -> Command {
 
 fn repair_command() -> Command {
     Command::new("repair")
-        .about("Keep what can be kept of a damaged log, beside a sound pool, of a stopped node")
+        .about("Keep what can be kept of a damaged log, or give up an operation that is stuck")
         .after_help(
             "Shows what can be kept and what is lost, and changes nothing without --accept-loss. The\n\
              damaged log is kept beside the new one. A member of a cluster is better started with an\n\
-             empty --dir: the others fill it.\n\
+             empty --dir: the others fill it. For a log the node must be stopped, and its pools sound.\n\
              Exit codes: 0 sound, or repaired; 4 damaged, and nothing was changed; 8 cannot be repaired;\n\
              2 wrong usage.",
         )

@@ -64,6 +64,13 @@ impl Problem {
 pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
     let mut found = Vec::new();
     let mut say = |level, what: String, remedy: &str| found.push(Problem::new(level, what, remedy));
+    if !s.last_voided.is_empty() {
+        say(
+            Level::Note,
+            format!("A command failed on all replicas, and got an error: {}", s.last_voided),
+            "No data are lost. If it panicked, report the backtrace in this node's log.",
+        );
+    }
     if !s.stopped.is_empty() {
         say(
             Level::Bad,

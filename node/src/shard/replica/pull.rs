@@ -91,10 +91,8 @@ impl Replica {
         let mut pieces = Pieces { replica: self, from, id, piece: Bytes::new() };
         pieces.ask(BackupStep::BeginBehind)?;
         let imported = self.import(&mut pieces);
-        if imported.is_err() {
-            // The other node lets go of it by itself after a minute.
-            let _ = pieces.ask(BackupStep::End);
-        }
+        // The other node lets go of it by itself after a minute.
+        let _ = pieces.ask(BackupStep::End);
         imported.map_err(|error| error.to_string())
     }
 
@@ -104,7 +102,10 @@ impl Replica {
         // The operation may have made the other pool larger than the limit allows.
         options.capacity_bytes = options.capacity_bytes.max(head.pool_bytes());
         let mut import = self.location.arrive(head, &options)?;
-        while let Some((number, chunk)) = backup.next_chunk()? {
+        // The end mark is not read: finishing checks all of the pool.
+        while import.wanted() < import.head().chunks()
+            && let Some((number, chunk)) = backup.next_chunk()?
+        {
             if number >= import.wanted() {
                 import.put(number, chunk)?;
             }

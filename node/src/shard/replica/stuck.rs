@@ -29,7 +29,7 @@ use super::verdict::{Leaders, Verdict, Witness, Word, judge};
 use crate::ops::metrics::Counter;
 use crate::raft::alone::Alone;
 use crate::raft::consensus::Consensus;
-use crate::raft::runtime::Instant;
+use crate::raft::runtime::{self, Instant};
 use crate::raft::state_machine::GroupError;
 use crate::shard::batch::Outcome;
 use crate::shard::replay::{Ahead, Entries, Replayed, cause_of, widen};
@@ -260,7 +260,7 @@ impl Replica {
             if stood >= LONG && failure.executed.is_none() {
                 self.keep_note(failure, !std::mem::replace(&mut is_told, true));
             }
-            self.executor.rest((stood / 16).clamp(LOOK.0, LOOK.1)).await;
+            runtime::sleep((stood / 16).clamp(LOOK.0, LOOK.1)).await;
         }
     }
 
@@ -347,8 +347,8 @@ impl Replica {
         if is_ahead || self.read().awaits_void() {
             return;
         }
-        if let Some((_, scripts)) = &mut *self.scripting.machine.lock() {
-            // A void operation may have been about them.
+        // A void operation may have been about scripts. A script that still runs is overtaken, and forgets them itself.
+        if let Some(Some((_, scripts))) = self.scripting.machine.try_lock().as_deref_mut() {
             scripts.forget();
         }
         // Writers wait for a commit, so that the next failure need not go so far back.

@@ -1,0 +1,406 @@
+//! A command that panics, or finds no room, costs its client an error and the others a pause. Builds with debug
+//! assertions panic at an argument that begins with the word in `TEST_CAIRN_PANIC_AT`, after the handler has written.
+//!
+//! `CAIRN_ROUNDS=n` kills so many times.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use cairn_tests::cluster::{Cluster, await_spread, blocked, insist, open};
+use cairn_tests::node::{Node, NodeOptions, binary};
+use cairn_tests::process::{self, eventually};
+use cairn_tests::resp::{Conn, Reply};
+use cairn_tests::rng::{Rng, seeds};
+use cairn_tests::scratch::{Medium, Scratch};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const FAILED: &str = "ERR the command failed inside the server";
+
+pub(crate) fn trapped(options: NodeOptions) -> NodeOptions {
+    options.env("TEST_CAIRN_PANIC_AT", "poison")
+}
+
+/// Three nodes, of which those in `panicking` have the bug.
+fn cluster(dir: &Path, panicking: &[usize], shards: usize) -> Cluster {
+    let plan = Cluster::plan(dir);
+    let options = |at| {
+        let options =
+            if panicking.contains(&at) { trapped(plan.options(at)) } else { plan.options(at) };
+        if shards > 1 { options.set("shards", &shards.to_string()) } else { options }
+    };
+    let cluster = Cluster::of((0..3).map(options).collect()).started();
+    if shards > 1 {
+        await_spread(cluster.node(0).address(), shards, PATIENCE);
+    }
+    cluster
+}
+
+fn has_failed(reply: &Reply) -> bool {
+    reply.is_error() && reply.text().starts_with(FAILED)
+}
+
+fn words(command: &str) -> Vec<&str> {
+    command.split(' ').collect()
+}
+
+#[track_caller]
+fn check(conn: &mut Conn, rows: &[(&str, &str)]) {
+    for (command, wanted) in rows {
+        let reply = conn.call(&words(command)).expect("answered");
+        assert_eq!(
+            reply.int().map_or_else(|| reply.text(), |int| int.to_string()),
+            *wanted,
+            "{command}"
+        );
+    }
+}
+
+fn texts(reply: &Reply) -> Vec<String> {
+    reply.items().iter().map(Reply::text).collect()
+}
+
+fn await_equal(cluster: &Cluster) {
+    let digests = || -> Vec<String> {
+        cluster.addresses().into_iter().map(|at| insist(at, &["DEBUG", "DIGEST"]).text()).collect()
+    };
+    let are_equal = || digests().windows(2).all(|pair| pair[0] == pair[1]);
+    assert!(eventually(PATIENCE, are_equal), "{:?}", digests());
+}
+
+/// Sends a panic along each way that a command can take.
+fn panic_in_every_way(address: SocketAddr) {
+    let mut conn = open(address, PATIENCE).expect("it listens");
+    let mut listener = open(address, PATIENCE).expect("it listens");
+    check(&mut conn, &[("CONFIG SET notify-keyspace-events El", "OK")]);
+    listener.call(&["SUBSCRIBE", "__keyevent@0__:rpush"]).expect("answered");
+    let pipeline = ["RPUSH l a", "LLEN l", "RPUSH l poison", "LLEN l", "RPUSH l b", "GET poison"];
+    let replies = conn.call_all(&pipeline.map(words)).expect("answered");
+    let numbers: Vec<_> = replies.iter().map(Reply::int).collect();
+    assert_eq!(numbers, [Some(1), Some(1), None, Some(1), Some(2), None], "{replies:?}");
+    assert!(has_failed(&replies[2]) && has_failed(&replies[5]), "{replies:?}");
+
+    let transaction = ["MULTI", "RPUSH l c", "RPUSH l poison", "EXEC", "RPUSH end x"];
+    let replies = conn.call_all(&transaction.map(words)).expect("answered");
+    assert!(has_failed(&replies[3]) && replies[4].int() == Some(1), "{replies:?}");
+    let told: Vec<_> =
+        (0..3).map(|_| listener.receive().expect("told").items()[2].text()).collect();
+    assert_eq!(told, ["l", "l", "end"], "each push that counts is told once");
+
+    // The first panics on trial, the second only once it is agreed on.
+    for word in ["poison", "poison-late"] {
+        let script =
+            "redis.call('rpush', KEYS[1], 'd') return redis.pcall('rpush', KEYS[1], ARGV[1])";
+        let replies =
+            conn.call_all(&[words("DEL n"), vec!["EVAL", script, "1", "l", word], words("INCR n")]);
+        let replies = replies.expect("answered");
+        assert!(has_failed(&replies[1]) && replies[2].int() == Some(1), "{word}: {replies:?}");
+    }
+    let long = format!("poison{}", "x".repeat(1_500_000));
+    assert!(has_failed(&conn.call(&["RPUSH", "l", &long]).expect("answered")));
+    assert!(has_failed(&conn.call(&words("SUNIONSTORE l poison-early")).expect("answered")));
+
+    let mut waiting = blocked(PATIENCE, address, &["BLPOP", "queue", "0"]);
+    assert!(has_failed(&conn.call(&words("RPUSH queue poison")).expect("answered")));
+    check(&mut conn, &[("RPUSH queue job", "1")]);
+    assert_eq!(texts(&waiting.receive().expect("answered")), ["queue", "job"]);
+    assert_eq!(texts(&insist(address, &words("LRANGE l 0 -1"))), ["a", "b"]);
+}
+
+// Promise: failures.md#a-command-that-fails-inside
+#[test]
+fn a_panic_costs_one_error_on_a_lone_node_and_is_skipped_after_a_restart() {
+    for medium in [Medium::Memory, Medium::File] {
+        let scratch = Scratch::new(medium);
+        let node = trapped(NodeOptions::new(scratch.path())).start();
+        panic_in_every_way(node.address());
+        assert!(node.comes_to_log("is void: cannot execute 'rpush'"), "{}", node.log());
+        assert_eq!(node.info("voided_operations"), "6");
+        assert!(node.info("last_voided").contains("'rpush'"));
+        let digest = insist(node.address(), &["DEBUG", "DIGEST"]).text();
+        node.kill9();
+        // A build without the bug skips the same operations.
+        let node = NodeOptions::new(scratch.path()).start();
+        assert_eq!(insist(node.address(), &["DEBUG", "DIGEST"]).text(), digest);
+        node.stop();
+        assert!(run(&["check", "--deep"], scratch.path()).0);
+    }
+}
+
+// Promise: failures.md#a-command-that-fails-inside
+#[test]
+fn a_panic_costs_one_error_in_a_cluster() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = cluster(scratch.path(), &[0, 1, 2], 1);
+    let follower = cluster.node((cluster.leader() + 1) % 3);
+    panic_in_every_way(follower.address());
+    cluster.assert_equal();
+}
+
+fn run(command: &[&str], dir: &Path) -> (bool, String) {
+    let output = Command::new(binary()).args(command).arg("--dir").arg(dir).output().expect("runs");
+    (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// As a build leaves it that has died of the panic: the entry is in the log, and nothing says that it is void.
+// Promise: failures.md#a-command-that-fails-inside
+#[test]
+fn a_directory_opens_whose_log_holds_a_panic() {
+    let scratch = Scratch::new(Medium::File);
+    let options = NodeOptions::new(scratch.path()).set("epoch-ms", "60000");
+    let node = options.start();
+    check(&mut node.connect(), &[("RPUSH l a", "1"), ("RPUSH l poison", "2"), ("RPUSH l b", "3")]);
+    node.kill9();
+    let mut options = trapped(options);
+    for _ in 0..2 {
+        let node = options.start();
+        assert_eq!(texts(&insist(node.address(), &words("LRANGE l 0 -1"))), ["a", "b"]);
+        options = node.kill9();
+    }
+}
+
+/// Here a run has applied the operation before, so it may have been acknowledged.
+// Promise: failures.md#a-command-that-fails-inside
+#[test]
+fn only_an_operator_gives_up_what_a_lone_node_has_applied_before() {
+    let scratch = Scratch::new(Medium::File);
+    let options = NodeOptions::new(scratch.path()).set("epoch-ms", "60000");
+    let node = options.start();
+    check(&mut node.connect(), &[("RPUSH l a", "1"), ("RPUSH l poison", "2")]);
+    node.kill9().start().kill9();
+    let node = trapped(options).start();
+    let reply = node.connect().call(&words("RPUSH l b")).expect("answered");
+    assert!(reply.text().starts_with("MISCONF"), "{reply:?}");
+    let options = node.kill9();
+    let (is_well, said) = run(&["repair"], scratch.path());
+    assert!(!is_well && said.contains("cannot execute 'rpush'"), "{said}");
+    assert!(run(&["repair", "--accept-loss"], scratch.path()).0);
+    check(&mut options.start().connect(), &[("RPUSH l b", "2")]);
+}
+
+/// Has a transaction write a hundred times what its bytes tell.
+fn outgrow_the_pool(address: SocketAddr) {
+    let mut conn = open(address, PATIENCE).expect("it listens");
+    let fields = (0..100).map(|n| format!(" t AS t{n} TAG")).collect::<String>();
+    let create = format!("FT.CREATE i PREFIX 1 d: SCHEMA{fields}");
+    check(&mut conn, &[("SELECT 20", "OK"), ("CAIRN.DB SET MAXMEMORY 2mb", "OK"), (&create, "OK")]);
+    let tags: Vec<String> = (0..2400).map(|n| format!("{n:0>250}")).collect();
+    let set = format!("HSET tmp t {}", tags.join(","));
+    let replies = conn.call_all(&["MULTI", &set, "RENAME tmp d:1", "EXEC"].map(words));
+    let replies = replies.expect("answered");
+    assert!(replies[3].is_error() && replies[3].text().contains("OOM"), "{replies:?}");
+    check(&mut conn, &[("DBSIZE", "0"), ("HSET d:2 t small", "1")]);
+    assert_eq!(
+        conn.call(&words("FT.SEARCH i @t7:{small}")).expect("answered").items()[0].int(),
+        Some(1)
+    );
+}
+
+// Promise: failures.md#a-command-that-fails-inside
+#[test]
+fn a_transaction_that_outgrows_the_pool_is_refused_whole() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut plan = Cluster::plan(scratch.path());
+    plan.set("memory", "16mb");
+    let cluster = plan.started();
+    outgrow_the_pool(cluster.node(cluster.leader()).address());
+    cluster.assert_equal();
+}
+
+/// Makes `at` the leader of a cluster of one shard.
+fn have_lead(cluster: &mut Cluster, at: usize) {
+    while cluster.leader() != at {
+        let leader = cluster.leader();
+        cluster.stop(leader);
+        cluster.leader();
+        cluster.up(leader);
+        insist(cluster.node(leader).address(), &words("SET probe 1"));
+    }
+}
+
+// Promise: failures.md#a-command-that-fails-inside
+#[test]
+fn a_member_that_fails_alone_takes_the_pool_of_another() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = cluster(scratch.path(), &[0], 1);
+    for (round, leader) in [1, 0].into_iter().enumerate() {
+        have_lead(&mut cluster, leader);
+        let (key, other) = (format!("l{round}"), cluster.node(2).address());
+        // A leader that fails cannot know whether the others will, so its client may learn nothing.
+        let reply =
+            open(other, PATIENCE).and_then(|mut conn| conn.call(&["RPUSH", &key, "poison"]));
+        assert!(reply.as_ref().map_or(leader == 0, |reply| reply.int() == Some(1)), "{reply:?}");
+        insist(other, &["RPUSH", &key, "next"]);
+        await_equal(&cluster);
+        assert_eq!(insist(other, &["LINDEX", &key, "0"]).text(), "poison");
+        assert!(cluster.node(0).comes_to_log("its pool is taken"));
+    }
+    cluster.assert_equal();
+}
+
+/// The leader acknowledges a write at which both others fail, and dies. They wait.
+fn stuck_behind_a_dead_leader(dir: &Path) -> Cluster {
+    let mut cluster = Cluster::plan(dir);
+    cluster.set("epoch-ms", "60000");
+    let options: Vec<_> = (0..3).map(|at| cluster.options(at)).collect();
+    let mut cluster = cluster.started();
+    have_lead(&mut cluster, 0);
+    insist(cluster.node(0).address(), &words("RPUSH l a"));
+    check(&mut cluster.node(0).connect(), &[("RPUSH l poison", "2")]);
+    // The others get the bug with their next start.
+    drop(cluster);
+    for options in &options[1..] {
+        // Without it they replay the entry.
+        let _ = std::fs::remove_file(options.dir().join("shard-0.pool.resume"));
+    }
+    let bug = |(at, options)| if at == 0 { options } else { trapped(options) };
+    let mut cluster = Cluster::of(options.into_iter().enumerate().map(bug).collect());
+    cluster.up_all([1, 2]);
+    let is_stuck = |node: &Node| node.log().contains("see `cairn repair`");
+    assert!(eventually(PATIENCE, || is_stuck(cluster.node(1)) && is_stuck(cluster.node(2))));
+    cluster
+}
+
+// Promise: failures.md#a-command-that-fails-inside
+#[test]
+fn a_write_that_a_dead_leader_has_acknowledged_is_not_void() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = stuck_behind_a_dead_leader(scratch.path());
+    cluster.up(0);
+    await_equal(&cluster);
+    assert_eq!(texts(&insist(cluster.node(1).address(), &words("LRANGE l 0 -1"))), ["a", "poison"]);
+}
+
+// Promise: failures.md#a-command-that-fails-inside
+#[test]
+fn an_operator_gets_a_cluster_past_an_operation() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = stuck_behind_a_dead_leader(scratch.path());
+    let dir = cluster.options(1).dir().to_owned();
+    assert!(eventually(PATIENCE, || run(&["repair"], &dir).1.contains("is stuck")));
+    assert!(run(&["repair", "--accept-loss"], &dir).0);
+    insist(cluster.node(2).address(), &words("RPUSH l b"));
+    // It has executed the void operation, and is set right.
+    cluster.up(0);
+    await_equal(&cluster);
+    assert_eq!(texts(&insist(cluster.node(0).address(), &words("LRANGE l 0 -1"))), ["a", "b"]);
+}
+
+/// Pushes numbers onto a list of its own, with poison between them. Returns those that were acknowledged.
+fn push_among_panics(
+    (key, seed): (&str, u64),
+    addresses: &[SocketAddr],
+    (stop, panics): (&AtomicBool, &AtomicU64),
+) -> Vec<u64> {
+    let (mut rng, mut acknowledged, mut number) = (Rng::new(seed), Vec::new(), 0u64);
+    let mut conn: Option<Conn> = None;
+    while !stop.load(Ordering::Relaxed) {
+        std::thread::sleep(Duration::from_millis(2));
+        let Some(mut open) = conn.take().or_else(|| open(*rng.pick(addresses), PATIENCE).ok())
+        else {
+            continue;
+        };
+        let mut value = || {
+            number += 1;
+            if rng.once_in(60) { "poison".to_owned() } else { number.to_string() }
+        };
+        let values = [value(), value(), value()];
+        let Ok(replies) = open.call_all(&values.each_ref().map(|value| vec!["RPUSH", key, value]))
+        else {
+            continue;
+        };
+        for (value, reply) in values.iter().zip(&replies) {
+            assert!(
+                has_failed(reply) == (value == "poison") || is_of_a_failover(reply),
+                "{value}: {reply:?}"
+            );
+            acknowledged.extend(value.parse::<u64>().ok().filter(|_| !reply.is_error()));
+            panics.fetch_add(has_failed(reply).into(), Ordering::Relaxed);
+        }
+        conn = Some(open);
+    }
+    acknowledged
+}
+
+fn is_of_a_failover(reply: &Reply) -> bool {
+    ["CLUSTERDOWN", "TRYAGAIN", "LOADING"].iter().any(|code| reply.text().starts_with(code))
+}
+
+/// Has clients write and panic while `kill` is called again and again. Then nothing acknowledged is missing.
+fn storm(addresses: &[SocketAddr], mut kill: impl FnMut(&mut Rng)) {
+    let seed = seeds(1)[0];
+    println!("CAIRN_SEED={seed}");
+    let rounds =
+        std::env::var("CAIRN_ROUNDS").map_or(3, |rounds| rounds.parse().expect("a number"));
+    let (mut rng, stop, panics) = (Rng::new(seed), AtomicBool::new(false), AtomicU64::new(0));
+    let keys: Vec<String> = (0..6).map(|client| format!("list:{client}")).collect();
+    let acknowledged: Vec<Vec<u64>> = std::thread::scope(|scope| {
+        let (stop, panics) = (&stop, &panics);
+        let begin = |(key, seed): (&String, u64)| {
+            let key = key.clone();
+            scope.spawn(move || push_among_panics((&key, seed), addresses, (stop, panics)))
+        };
+        let clients: Vec<_> = keys.iter().zip(seed..).map(begin).collect();
+        let mut longest = Duration::ZERO;
+        for _ in 0..rounds {
+            let (start, wanted) =
+                (Instant::now(), panics.load(Ordering::Relaxed) + 1 + rng.below(6));
+            if !eventually(PATIENCE, || panics.load(Ordering::Relaxed) >= wanted) {
+                longest = Duration::MAX;
+                break;
+            }
+            longest = longest.max(start.elapsed());
+            std::thread::sleep(Duration::from_millis(rng.below(50)));
+            kill(&mut rng);
+        }
+        stop.store(true, Ordering::Relaxed);
+        process::assert_in_time(longest, PATIENCE);
+        clients.into_iter().map(|client| client.join().expect("each reply is right")).collect()
+    });
+    for (key, acknowledged) in keys.iter().zip(&acknowledged) {
+        let held = texts(&insist(addresses[0], &["LRANGE", key, "0", "-1"]));
+        let mut held: Vec<u64> =
+            held.iter().map(|value| value.parse().expect("no poison")).collect();
+        // A pipeline that got no answer may arrive after the next one.
+        held.retain(|number| acknowledged.binary_search(number).is_ok());
+        assert_eq!(&held, acknowledged, "{key}");
+    }
+    let writes: usize = acknowledged.iter().map(Vec::len).sum();
+    println!(
+        "{rounds} kills, {} panics answered, {writes} writes acknowledged",
+        panics.into_inner()
+    );
+}
+
+// Promise: failures.md#a-command-that-fails-inside
+#[test]
+fn panics_and_kills_lose_nothing_on_a_lone_node() {
+    for medium in [Medium::Memory, Medium::File] {
+        let scratch = Scratch::new(medium);
+        let first = trapped(NodeOptions::new(scratch.path())).start();
+        let address = first.address();
+        let mut node = Some(first);
+        storm(&[address], |_| {
+            let options = node.take().expect("it runs").kill9();
+            node = Some(options.set("port", &address.port().to_string()).start());
+        });
+        node.expect("it runs").stop();
+        assert!(run(&["check", "--deep"], scratch.path()).0);
+    }
+}
+
+// Promise: failures.md#a-command-that-fails-inside
+#[test]
+fn panics_and_kills_lose_nothing_over_shards() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = cluster(scratch.path(), &[0, 1, 2], 3);
+    storm(&cluster.addresses(), |rng| {
+        let at = rng.below(3) as usize;
+        cluster.kill9(at);
+        std::thread::sleep(Duration::from_millis(rng.below(1200)));
+        cluster.up(at);
+    });
+    await_equal(&cluster);
+}
