@@ -123,12 +123,24 @@ impl Engine {
 
 /// Whether a trial can take back all that operations do. Some change what the engine keeps beside the pool.
 pub fn can_be_tried(ops: Ops<'_>) -> bool {
-    ops.flatten().flat_map(|op| writes_of(&op)).all(|op| {
-        let spec = op.command.spec();
-        !spec.is_internal()
-            && spec.space != Space::Snapshot
-            && spec.id != CommandId::SnapshotRollback
-    })
+    let mut writes = ops.flatten().flat_map(|op| writes_of(&op));
+    writes.all(|op| !op.command.spec().is_internal() && !forks(op.command))
+}
+
+/// Whether a command makes, drops or goes back to a snapshot or a branch. A trial cannot, so it refuses the command.
+#[inline]
+pub fn forks(command: CommandId) -> bool {
+    use CommandId::*;
+    matches!(
+        command,
+        SnapshotCreate
+            | SnapshotDrop
+            | SnapshotRollback
+            | DbSnapshot
+            | DbRollback
+            | DbBranch
+            | DbAdopt
+    )
 }
 
 /// The writes of a transaction, or the operation itself.
@@ -140,7 +152,7 @@ fn writes_of<'a>(op: &OpRef<'a>) -> impl Iterator<Item = OpRef<'a>> + use<'a> {
 }
 
 /// Whether an operation gives its first key another name or another database.
-fn renames(op: &OpRef<'_>) -> bool {
+pub(crate) fn renames(op: &OpRef<'_>) -> bool {
     matches!(op.command, CommandId::Rename | CommandId::RenameNx | CommandId::Move)
 }
 

@@ -87,7 +87,7 @@ pub use expiry::has_passed;
 pub use export::{Exported, export};
 pub use failure::{Fatal, PANICKED, unless_panic};
 pub use fetch::{Member, Prefetch, WINDOW, fetch_members, first_key, member_of};
-pub use forecast::{Forecast, Outlook, can_be_tried};
+pub use forecast::{Forecast, Outlook, can_be_tried, forks};
 pub use keyspace::{Lent, Touch};
 pub use long::{LONG_OPERATIONS, Staged, encode_long, staged_by, staged_for};
 pub use moving::{Bodies, Definitions, encode_changes, encode_families, encode_key};

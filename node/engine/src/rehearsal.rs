@@ -31,6 +31,7 @@ use crate::admission::{Room, Verdict};
 use crate::apply::{At, Engine};
 use crate::effects::Effects;
 use crate::failure::Fatal;
+use crate::forecast::forks;
 use crate::keyspace::Touch;
 use crate::long::LONG_OPERATIONS;
 use crate::seed::{Draws, mix};
@@ -241,7 +242,9 @@ impl Rehearsal {
         // On trial nobody acts on the limit of a database that has rules.
         let may_have_rules = engine.store.view().may_have_block(Db(op.db));
         self.is_final &= spec.changes == ChangedKeys::Named && !may_have_rules;
-        if changed || spec.changes != ChangedKeys::Named || spec.space == Space::Groups {
+        let may_change = spec.changes != ChangedKeys::Named || spec.space == Space::Groups;
+        // A trial has refused a fork, and the log must not do it after all.
+        if changed || may_change && !forks(op.command) {
             self.draws = draws;
         } else {
             self.ops.truncate(start);

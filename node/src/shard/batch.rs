@@ -20,7 +20,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 
 pub use cairn_engine::first_key;
-use cairn_engine::{Effects, Engine, Staged, Touch, Watch, encode_exec, is_wide, is_wide_with};
+use cairn_engine::{
+    Effects, Engine, Staged, Touch, Watch, encode_exec, forks, is_wide, is_wide_with,
+};
 use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec};
 use cairn_protocol::ids::{NodeId, Term};
@@ -97,6 +99,8 @@ pub struct Batch {
     wide: bool,
     /// Some of its operations are scripts.
     scripts: bool,
+    /// Some of them work on snapshots or branches, which a trial cannot.
+    forks: bool,
     /// The engine with which some of them do more, where every member has it; 0 for none.
     better_with: u16,
     /// The engine that its operations need; 0 for any.
@@ -340,6 +344,7 @@ impl Batch {
         }
         self.wide |= !staged.is_empty() || is_wide_with(spec, argv);
         self.scripts |= spec.answered_by == AnsweredBy::Script;
+        self.forks |= forks(spec.id);
         self.better_with = self.better_with.max(spec.better_with);
         self.engine_version = self.engine_version.max(spec.engine_version_in(db, argv));
         self.write_count += 1;
@@ -378,6 +383,7 @@ impl Batch {
         encode_exec(&mut self.writes, body);
         self.wide |= operations(body).flatten().any(|op| is_wide(&op));
         self.scripts |= commands.iter().any(|spec| spec.answered_by == AnsweredBy::Script);
+        self.forks |= commands.iter().any(|spec| forks(spec.id));
         let needed = operations(body).flatten().map(|op| op.engine_version());
         self.engine_version = needed.fold(self.engine_version, u16::max);
         let better = commands.iter().map(|spec| spec.better_with);
@@ -552,7 +558,7 @@ impl Batch {
             self.note_read = None;
         }
         self.steps.clear();
-        (self.write_count, self.inner_count, self.wide) = (0, 0, false);
+        (self.write_count, self.inner_count, self.wide, self.forks) = (0, 0, false, false);
         (self.engine_version, self.better_with) = (0, 0);
         (self.located, self.staged, self.ahead) = (None, None, None);
         (self.guard, self.split, self.rest) = (None, None, None);
@@ -639,6 +645,16 @@ pub enum Outcome {
 }
 
 impl Submission {
+    /// Whether commands must wait for the next batch. All writes beside a script are executed on trial, and the
+    /// script would not see what a trial cannot do.
+    #[inline]
+    pub fn is_closed_to(&self, commands: &[&'static Spec]) -> bool {
+        commands.iter().any(|spec| match spec.answered_by {
+            AnsweredBy::Script => self.batch().forks,
+            _ => forks(spec.id) && self.batch().scripts,
+        })
+    }
+
     /// An empty one.
     pub fn new() -> Arc<Submission> {
         Arc::default()

@@ -636,3 +636,37 @@ fn scripts_find_a_set_in_order() {
         assert_eq!(ask(&mut conn, &["EVAL", &script, "2", "s", "l"]).text(), wanted, "{call}");
     }
 }
+
+/// All writes in a batch with a script are executed on trial, and a trial cannot do these.
+#[test]
+fn scripts_in_a_pipeline_with_snapshots_see_what_those_did() {
+    let scratch = cairn_tests::scratch::Scratch::new(cairn_tests::scratch::Medium::Memory);
+    let node = cairn_tests::node::NodeOptions::new(scratch.path()).start();
+    let mut conn = node.connect();
+    let script = vec!["EVAL", "redis.call('incr', 'n') return redis.call('get', 'a')", "0"];
+    let mut say = |commands: &[&'static str]| {
+        let words = |command: &&'static str| match *command {
+            "script" => script.clone(),
+            _ => command.split(' ').collect(),
+        };
+        let replies = conn.call_all(&commands.iter().map(words).collect::<Vec<_>>());
+        replies.expect("answered").pop().expect("a reply")
+    };
+    for family in [
+        ["CAIRN.DB SNAPSHOT s", "CAIRN.DB ROLLBACK s", "CAIRN.DB DROP s"],
+        ["CAIRN.SNAPSHOT CREATE s", "CAIRN.SNAPSHOT ROLLBACK s", "CAIRN.SNAPSHOT DROP s"],
+    ] {
+        let [create, roll_back, drop] = family;
+        say(&["SET a old", create, "SET a new"]);
+        assert_eq!(say(&["SET b 1", roll_back, "script"]).text(), "old", "{roll_back}");
+        assert_eq!(say(&["SET a new", "MULTI", roll_back, "EXEC", "script"]).text(), "old");
+        let refused = say(&["SET a new", "MULTI", roll_back, "script", "EXEC"]);
+        assert!(refused.items()[0].is_error(), "{refused:?}");
+        assert_eq!(say(&["GET a"]).text(), "new", "{roll_back} was refused, and done");
+        assert_eq!(say(&["SET b 2", drop, "script"]).text(), "new", "{drop}");
+    }
+    node.stop();
+    let report =
+        cairn_store::check::check_file(&scratch.path().join("shard-0.pool"), true, &mut |_, _| {});
+    assert!(report.expect("it opens").is_clean());
+}

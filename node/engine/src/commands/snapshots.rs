@@ -54,6 +54,7 @@ pub(super) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 /// CAIRN.SNAPSHOT DROP name
 pub(super) fn drop_one(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let name = name(argv)?;
+    cx.may_fork()?;
     match cx.store.drop_snapshot(name)? {
         SnapshotOutcome::NoSuch => Err(no_such(name)),
         _ => done(w),
@@ -68,6 +69,7 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
         (4, Some(word)) if word.eq_ignore_ascii_case(b"droplater") => true,
         _ => return Err(WireError::Syntax.into()),
     };
+    cx.may_fork()?;
     let users =
         if cx.version >= KEEPS_USERS { changed_users(&cx.store, name)? } else { Users::new() };
     match cx.store.roll_back(name, drop_later)? {

@@ -77,7 +77,7 @@ impl WriteContext<'_> {
     pub(crate) fn may_fork(&self) -> Outcome {
         if self.store.is_on_trial() {
             return Err(Failure::reply(
-                "ERR a transaction with a script cannot make snapshots or branches, or go back to one",
+                "ERR a transaction with a script cannot make snapshots or branches, or go back to one, or drop one",
             ));
         }
         Ok(())

@@ -257,6 +257,11 @@ impl Connection {
                     self.close(&mut run, scratch, requests);
                     return Next::Stage(spec);
                 }
+                AnsweredBy::Write | AnsweredBy::Script
+                    if scratch.pending && scratch.submission.is_closed_to(&[spec]) =>
+                {
+                    return Next::Submit;
+                }
                 AnsweredBy::Write | AnsweredBy::Script => {
                     self.close(&mut run, scratch, requests);
                     let db = self.session.db;
@@ -287,6 +292,11 @@ impl Connection {
                 }
                 AnsweredBy::Server if spec.id == CommandId::Exec && self.exec_is_plain() => {
                     self.close(&mut run, scratch, requests);
+                    let queued =
+                        self.session.queue.as_ref().map_or(&[][..], |queue| queue.commands());
+                    if scratch.pending && scratch.submission.is_closed_to(queued) {
+                        return Next::Submit;
+                    }
                     self.attend_queue();
                     let enough = self.queue_exec(scratch) >= SUBMIT_BYTES;
                     (enough || exact).then_some(Next::Submit)
