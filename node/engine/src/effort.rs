@@ -1,8 +1,10 @@
 //! How much work an operation is, at a look: whoever applies operations keeps those that take long
 //! apart from what must not wait.
 
+use cairn_protocol::command::Categories;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::spec::Effort;
+use cairn_protocol::command::spec::Space;
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::{OpRef, operations};
 use cairn_store::{Db, Record, Store, Type};
@@ -14,10 +16,13 @@ use crate::data::zset::{LexRange, ScoreRange, ZSet};
 use crate::deliveries::is_newer_trim;
 use crate::demand::{bit_pieces_bytes, is_wide_with};
 use crate::failure::foresee;
+use crate::forecast::renames;
 use crate::json_room;
 
 /// Bytes that one of a packed string may stand for.
 const UNPACKED_TIMES: u64 = 88;
+/// Bytes that one of a document counts as where there are indexes: each of them files its words anew.
+const INDEXED_TIMES: u64 = 16;
 /// Bytes of a collection that an element, or a short operation, counts as.
 const EACH_BYTES: u64 = 100;
 
@@ -76,7 +81,15 @@ impl Engine {
             }
         };
         let own = EACH_BYTES + argv.total_bytes() as u64 + self.staged_bytes(op);
-        own.saturating_add(beyond)
+        let is_indexed = !spec.keys.is_empty() && spec.is_write() && self.has_derived();
+        let indexed = match is_indexed {
+            true if renames(op) => self.bytes_of_keys(op),
+            true if spec.categories.contains(Categories::HASH) || spec.space == Space::Document => {
+                own
+            }
+            _ => 0,
+        };
+        own.saturating_add(beyond).saturating_add(indexed.saturating_mul(INDEXED_TIMES))
     }
 
     fn bytes_of_keys(&self, op: &OpRef<'_>) -> u64 {

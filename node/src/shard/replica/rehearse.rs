@@ -117,6 +117,9 @@ impl Stage for Held<'_> {
                 false => Err(self.stop(Stopped::Late)),
             };
         }
+        if self.engine.effort(&OpRef::new(spec.id, db.0, argv)) >= SLOW_BYTES {
+            return Err(self.stop(Stopped::Late));
+        }
         rehearsal.execute(self.engine, spec, db, argv, w)
     }
 
