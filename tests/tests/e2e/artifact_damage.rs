@@ -86,7 +86,7 @@ fn a_lone_node_refuses_a_damaged_artifact_and_says_so() {
         assert!(Local::of(&node).call(&["CAIRN.MAP", "k"]).0.contains("has found it damaged"));
         node = node.kill9().start();
     }
-    let (port, to) = (node.address().port().to_string(), kept.path().join("backup"));
+    let (port, to) = (node.address().port().to_string(), kept.path().to_owned());
     let said = cairn(&["backup", "--port", &port, "--to", text(&to)], &[]).stderr;
     assert!(String::from_utf8_lossy(&said).contains("damaged"), "{}", said.escape_ascii());
     put(&mut node.connect(), "k", &BYTES).expect("sealed again");

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cairn_tests::cluster::{blocked, insist};
 use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::resp::Conn;
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -20,7 +21,8 @@ fn command(words: &[&str]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.as_bytes().to_vec()).collect()
 }
 
-fn write_a_history(node: &Node, seed: u64, has_panics: bool) {
+/// Returns its connection. When that is closed, the node drops the stages of a transaction that was left open.
+fn write_a_history(node: &Node, seed: u64, has_panics: bool) -> Conn {
     let (mut rng, mut conn, mut pipeline) = (Rng::new(seed), node.connect(), Vec::new());
     let wait = || {
         blocked(
@@ -56,6 +58,7 @@ fn write_a_history(node: &Node, seed: u64, has_panics: bool) {
             client.receive().expect("answered");
         }
     }
+    conn
 }
 
 // Promise: consistency.md#durability
@@ -69,20 +72,23 @@ fn a_lone_node_holds_what_the_replay_of_its_log_makes() {
         let digest = |node: &Node| insist(node.address(), &["DEBUG", "DIGEST"]).text();
         insist(node.address(), &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]);
         // A void ends an epoch, and leaves less to replay.
-        write_a_history(&node, seed, seed % 4 == 0);
+        let _open = write_a_history(&node, seed, seed % 4 == 0);
+        let index: u64 = node.info("raft_applied_index").parse().expect("a number");
         let live = digest(&node);
         node.kill9();
         let _ = std::fs::remove_file(scratch.path().join("shard-0.pool.resume"));
-        let replayed = recover(scratch.path());
+        let replayed = recover(scratch.path(), index);
         assert_eq!(format!("{replayed:040x}"), live, "CAIRN_SEED={seed}");
     }
 }
 
-/// The hash of what the pool and the log of a stopped node come to.
-fn recover(dir: &std::path::Path) -> u64 {
+/// The hash of what the pool and the log of a stopped node come to, which ends with entry `index`.
+fn recover(dir: &std::path::Path, index: u64) -> u64 {
     use cairn_node::ops::config::Durability;
     let all = cairn_node::shard::recovery::recover_all(dir, Durability::Always, 1 << 30);
     let first = all.expect("it opens").swap_remove(0);
     assert!(first.found.replayed_entries > 0 && first.found.halted.is_none(), "{:?}", first.found);
+    let last = first.engine.store().applied().1.0;
+    assert_eq!(last, index, "late: the node has logged something by itself meanwhile");
     cairn_engine::state_hash(first.engine.store().view()).expect("it can be read")
 }

@@ -18,9 +18,9 @@ pub struct HeapMedia {
 
 const PAGE: usize = 4096;
 
-/// So much is asked for at least: glibc maps fresh pages for what is larger than 32 MiB, and writes
-/// zeros over what it uses again for anything else. Pages that nobody touches cost nothing.
-const FRESH: usize = if cfg!(miri) { 0 } else { 33 << 20 };
+/// So much is asked for at least: glibc maps fresh pages for what is larger than a thread's heap of 64 MiB, and
+/// writes zeros over what it uses again for anything else. Pages that nobody touches cost nothing.
+const FRESH: usize = if cfg!(miri) { 0 } else { 65 << 20 };
 
 // SAFETY: the buffer is owned, never moves, and is freed only on drop; access to its bytes is
 // governed by `Mem`, not by this type.

@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn copy_keeps_the_source() {
-        let mut bench = Bench::new();
+        let mut bench = Bench::before_the_switch();
         let large = vec![b'x'; 50_000];
         bench.run(&[b"SET", b"large", &large, b"EX", b"10"]);
         bench.check(&[
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn move_and_swapdb() {
-        let mut bench = Bench::new();
+        let mut bench = Bench::before_the_switch();
         bench.check(&[
             ("SET a 1 EX 10", "+OK"),
             ("MOVE a 1", ":1"),
