@@ -3,6 +3,7 @@
 
 use std::backtrace::Backtrace;
 use std::io::IsTerminal;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
@@ -99,9 +100,18 @@ pub fn start(level: LogLevel) -> LogControl {
         let thread = std::thread::current();
         let name = thread.name().unwrap_or("<unnamed>");
         Output::stderr().say(format!("thread '{name}' {panic}\n").as_bytes());
+        // Finding the names takes long, and this thread may hold an engine. So another thread finds them, and no
+        // backtrace is taken meanwhile: that would wait for it.
+        static IS_BUSY: AtomicBool = AtomicBool::new(false);
+        if IS_BUSY.swap(true, Ordering::AcqRel) {
+            return;
+        }
         let backtrace = Backtrace::force_capture();
-        let tell = move || Output::stderr().say(backtrace.to_string().as_bytes());
-        // Finding the names takes long, and this thread may hold an engine. The main thread's panic ends the process.
+        let tell = move || {
+            Output::stderr().say(backtrace.to_string().as_bytes());
+            IS_BUSY.store(false, Ordering::Release);
+        };
+        // The main thread's panic ends the process.
         match name {
             "main" => tell(),
             _ => drop(std::thread::Builder::new().spawn(tell)),

@@ -404,3 +404,32 @@ fn panics_and_kills_lose_nothing_over_shards() {
     });
     await_equal(&cluster);
 }
+
+/// The leader sets out to take the pool of a member that has applied the operation, and that member dies.
+// Promise: failures.md#a-command-that-fails-inside
+#[test]
+fn an_entry_is_finished_whole_after_a_pool_has_failed_to_come() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = cluster(scratch.path(), &[0, 1], 1);
+    have_lead(&mut cluster, 0);
+    // No pool can arrive where a directory has its name.
+    let incoming = [0, 1].map(|at| cluster.options(at).dir().join("shard-0.pool.incoming"));
+    incoming.iter().for_each(|path| std::fs::create_dir(path).expect("is made"));
+    process::pause(cluster.node(1).pid());
+    let mut conn = open(cluster.node(0).address(), PATIENCE).expect("it listens");
+    ["RPUSH l a", "RPUSH l poison", "RPUSH l b"].iter().for_each(|push| conn.queue(&words(push)));
+    conn.flush().expect("sent");
+    let has_failed = || cluster.node(0).log().contains("was not taken");
+    assert!(eventually(PATIENCE, has_failed));
+    // It has led since, or may have.
+    cluster.kill9(2);
+    process::signal(cluster.node(1).pid(), "CONT");
+    let dir = cluster.options(0).dir().to_owned();
+    let is_past = || {
+        run(&["repair", "--accept-loss"], &dir);
+        cluster.node(0).log().contains("is void") && cluster.node(1).log().contains("is void")
+    };
+    assert!(eventually(PATIENCE, is_past));
+    await_equal(&cluster);
+    assert_eq!(texts(&insist(cluster.node(0).address(), &words("LRANGE l 0 -1"))), ["a", "b"]);
+}

@@ -151,8 +151,10 @@ impl Replica {
                 let Some(failure) = failure.inspect_err(|_| run.abandon(&replica))? else {
                     return Ok(());
                 };
-                let way = replica.stand(&failure, || run.abandon(&replica)).await;
+                let way = replica.stand(&failure).await;
                 if way.inspect_err(|_| run.abandon(&replica))? == Way::Replaced {
+                    // Not sooner: if no pool comes, the rest of the entry is still executed from its batches.
+                    run.abandon(&replica);
                     *replica.progress.demand.lock() = Demand::default();
                     replica.end_hold(failure.at.entry);
                     return Ok(());

@@ -230,15 +230,11 @@ impl Replica {
         *self.failures.stands.lock() = None;
     }
 
-    /// Waits until a member can get on. `give_up` is called before it takes another pool. Within the executor.
+    /// Waits until a member can get on. Within the executor.
     ///
     /// # Errors
     /// The replica has stopped.
-    pub(super) async fn stand(
-        self: &Arc<Self>,
-        failure: &Failure,
-        mut give_up: impl FnMut(),
-    ) -> Result<Way, GroupError> {
+    pub(super) async fn stand(self: &Arc<Self>, failure: &Failure) -> Result<Way, GroupError> {
         let mut stand = Stand::new(failure, self.executor.now());
         let mut is_told = false;
         loop {
@@ -246,7 +242,7 @@ impl Replica {
                 return Err(stopped.clone());
             }
             if let Some(consensus) = self.consensus.get()
-                && let Some(way) = stand.try_to_end(self, consensus, &mut give_up).await
+                && let Some(way) = stand.try_to_end(self, consensus).await
             {
                 *self.failures.stands.lock() = None;
                 self.location.note_stuck(None);
@@ -418,12 +414,7 @@ impl<'f> Stand<'f> {
         ahead.voids.iter().any(|(void, _)| void.at == self.failure.at)
     }
 
-    async fn try_to_end(
-        &mut self,
-        replica: &Arc<Replica>,
-        consensus: &Consensus,
-        give_up: &mut impl FnMut(),
-    ) -> Option<Way> {
+    async fn try_to_end(&mut self, replica: &Arc<Replica>, consensus: &Consensus) -> Option<Way> {
         let (failure, now) = (self.failure, replica.executor.now());
         if failure.executed.is_some_and(|void| replica.read().is_void(void.at)) {
             return Some(Way::Again);
@@ -458,7 +449,6 @@ impl<'f> Stand<'f> {
                 return None;
             }
             Verdict::TakePool(from, _) => {
-                give_up();
                 let is_taken = replica.take_pool_of(from, failure.at.entry).await;
                 self.tried = Some(replica.executor.now());
                 return is_taken.then_some(Way::Replaced);
