@@ -190,7 +190,14 @@ fn outgrow_the_pool(address: SocketAddr) {
     let set = format!("HSET tmp t {}", tags.join(","));
     let replies = conn.call_all(&["MULTI", &set, "RENAME tmp d:1", "EXEC"].map(words));
     let replies = replies.expect("answered");
-    assert!(replies[3].is_error() && replies[3].text().contains("OOM"), "{replies:?}");
+    // The leader's trial refuses each command, and a void the whole.
+    let is_oom = |reply: &Reply| reply.is_error() && reply.text().starts_with("OOM");
+    let refused = &replies[3];
+    assert!(
+        is_oom(refused)
+            || matches!(refused.items(), [set, rename] if is_oom(set) && is_oom(rename)),
+        "{replies:?}"
+    );
     check(&mut conn, &[("DBSIZE", "0"), ("HSET d:2 t small", "1")]);
     assert_eq!(
         conn.call(&words("FT.SEARCH i @t7:{small}")).expect("answered").items()[0].int(),
