@@ -101,7 +101,8 @@ impl Applying {
             return Err(Unapplied::Executed(void));
         }
         engine.begin_entry(self.engine_version);
-        let (start, told) = (w.position(), engine.watches.events.count());
+        let start = w.position();
+        engine.watches.events.open();
         let applied = match self.voided(engine, op) {
             None => engine.apply_in_parts(op, key, &self.at(), w, parts),
             Some(reply) => {
@@ -112,9 +113,10 @@ impl Applying {
         let effects = applied.map_err(|fatal| {
             w.truncate_to(start);
             engine.break_off();
-            engine.watches.events.take_back_to(told);
+            engine.watches.events.take_back();
             Unapplied::Failed(fatal)
         })?;
+        engine.watches.events.close();
         self.position.op += 1;
         Ok(effects)
     }

@@ -160,6 +160,8 @@ pub struct Events {
     pending: Mutex<Pending>,
     /// How many were ever put there.
     count: AtomicU64,
+    /// One more than that count at the beginning of the operation that is being executed; 0 between two.
+    open_from: AtomicU64,
     /// Whether there is any.
     has_some: AtomicBool,
     /// How often all were taken, ...
@@ -230,16 +232,18 @@ impl Events {
         self.pending.lock().origin = origin;
     }
 
-    /// Takes what has happened.
+    /// Takes what has happened, but for the events of an operation that may still fail.
     pub fn take(&self) -> Happened {
         let mut pending = self.pending.lock();
-        pending.bytes = 0;
+        let whole = pending.happenings.len().saturating_sub(self.open_count());
+        let open = pending.happenings.split_off(whole);
+        pending.bytes = open.iter().map(Noted::len_bytes).sum();
         pending.taken += 1;
         // First, for `ring`: whoever finds nothing there finds who has taken it.
         self.taken.store(pending.taken, Ordering::Release);
-        self.has_some.store(false, Ordering::Release);
+        self.has_some.store(!open.is_empty(), Ordering::Release);
         Happened {
-            happenings: std::mem::take(&mut pending.happenings),
+            happenings: std::mem::replace(&mut pending.happenings, open),
             lost: std::mem::take(&mut pending.lost),
             lost_upto: pending.lost_upto,
             round: pending.taken,
@@ -266,18 +270,32 @@ impl Events {
         }
     }
 
-    /// How many were ever noted.
+    /// An operation begins. Its events are held back until it is [done](Self::close) or [has failed](Self::take_back).
     #[inline]
-    pub(crate) fn count(&self) -> u64 {
-        self.count.load(Ordering::Relaxed)
+    pub(crate) fn open(&self) {
+        self.open_from.store(self.count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
-    /// Forgets those that were noted since there were `count`, as far as they have not been taken.
-    pub(crate) fn take_back_to(&self, count: u64) {
+    /// Lets the operation's events be taken.
+    #[inline]
+    pub(crate) fn close(&self) {
+        self.open_from.store(0, Ordering::Relaxed);
+    }
+
+    /// Forgets the operation's events.
+    pub(crate) fn take_back(&self) {
         let mut pending = self.pending.lock();
-        let later = self.count.swap(count, Ordering::Relaxed).saturating_sub(count);
-        let kept = pending.happenings.len().saturating_sub(later as usize);
-        pending.happenings.truncate(kept);
+        let whole = pending.happenings.len().saturating_sub(self.open_count());
+        pending.happenings.truncate(whole);
+        self.close();
+    }
+
+    /// How many events the operation has had so far. The caller holds the lock.
+    fn open_count(&self) -> usize {
+        match self.open_from.load(Ordering::Relaxed) {
+            0 => 0,
+            from => (self.count.load(Ordering::Relaxed) + 1).saturating_sub(from) as usize,
+        }
     }
 
     fn push(&self, pending: &mut Pending, class: EventClasses, what: Happening) {
@@ -290,7 +308,7 @@ impl Events {
         } else {
             pending.bytes += bytes;
             pending.happenings.push(happening);
-            self.count.store(self.count() + 1, Ordering::Relaxed);
+            self.count.fetch_add(1, Ordering::Relaxed);
         }
         self.has_some.store(true, Ordering::Release);
     }

@@ -659,10 +659,14 @@ fn scripts_in_a_pipeline_with_snapshots_see_what_those_did() {
         let [create, roll_back, drop] = family;
         say(&["SET a old", create, "SET a new"]);
         assert_eq!(say(&["SET b 1", roll_back, "script"]).text(), "old", "{roll_back}");
-        assert_eq!(say(&["SET a new", "MULTI", roll_back, "EXEC", "script"]).text(), "old");
-        let refused = say(&["SET a new", "MULTI", roll_back, "script", "EXEC"]);
-        assert!(refused.items()[0].is_error(), "{refused:?}");
-        assert_eq!(say(&["GET a"]).text(), "new", "{roll_back} was refused, and done");
+        // A rollback of all data is not taken in a transaction.
+        if roll_back.starts_with("CAIRN.DB") {
+            assert_eq!(say(&["SET a new", "MULTI", roll_back, "EXEC", "script"]).text(), "old");
+            let refused = say(&["SET a new", "MULTI", roll_back, "script", "EXEC"]);
+            assert!(refused.items()[0].is_error(), "{refused:?}");
+            assert_eq!(say(&["GET a"]).text(), "new", "{roll_back} was refused, and done");
+        }
+        say(&["SET a new"]);
         assert_eq!(say(&["SET b 2", drop, "script"]).text(), "new", "{drop}");
     }
     node.stop();
