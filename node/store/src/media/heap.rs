@@ -3,7 +3,7 @@
 
 use super::{Media, Medium, Pages};
 use crate::error::{Result, StoreError};
-use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
+use std::alloc::{GlobalAlloc, Layout, System, handle_alloc_error};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A zeroed, page-aligned buffer with a fixed capacity.
@@ -18,9 +18,9 @@ pub struct HeapMedia {
 
 const PAGE: usize = 4096;
 
-/// So much is asked for at least: glibc maps fresh pages for what is larger than a thread's heap of 64 MiB, and
-/// writes zeros over what it uses again for anything else. Pages that nobody touches cost nothing.
-const FRESH: usize = if cfg!(miri) { 0 } else { 65 << 20 };
+/// So much is asked for at least: glibc maps fresh pages for what is larger than 32 MiB, and writes
+/// zeros over what it uses again for anything else. Pages that nobody touches cost nothing.
+const FRESH: usize = if cfg!(miri) { 0 } else { 33 << 20 };
 
 // SAFETY: the buffer is owned, never moves, and is freed only on drop; access to its bytes is
 // governed by `Mem`, not by this type.
@@ -36,8 +36,9 @@ impl HeapMedia {
         // cost as much as what is.
         let layout = Layout::from_size_align((capacity as usize + PAGE).max(FRESH), 8);
         let layout = layout.expect("capacity of a test heap");
+        // The program's allocator is passed by: one that counts allocations writes the zeros too.
         // SAFETY: the layout has a non-zero size.
-        let allocated = unsafe { alloc_zeroed(layout) };
+        let allocated = unsafe { System.alloc_zeroed(layout) };
         if allocated.is_null() {
             handle_alloc_error(layout);
         }
@@ -73,7 +74,7 @@ impl HeapMedia {
 impl Drop for HeapMedia {
     fn drop(&mut self) {
         // SAFETY: allocated in `new` with this layout, freed once.
-        unsafe { dealloc(self.allocated, self.layout) }
+        unsafe { System.dealloc(self.allocated, self.layout) }
     }
 }
 
