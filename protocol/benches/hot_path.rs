@@ -78,7 +78,8 @@ fn operations(c: &mut Criterion) {
         });
     });
     let mut entry = Vec::new();
-    let header = EntryHeader { engine_version: 1, count: 1, now_ms: 1, seed: 1 };
+    let header =
+        EntryHeader { engine_version: 1, count: 1, now_ms: 1, seed: 1, ..EntryHeader::default() };
     encode_entry_header(&mut entry, &header);
     encode_op(&mut entry, CommandId::Set, 0, Argv::from(&args));
     c.bench_function("op/decode_set", |b| {

@@ -254,6 +254,7 @@ pub fn sample_entry(rng: &mut Rng) -> Vec<u8> {
         count,
         now_ms: rng.next_u64(),
         seed: rng.next_u64(),
+        evicts_behind: count == 3,
     };
     let mut out = Vec::new();
     op::encode_entry_header(&mut out, &header);

@@ -8,7 +8,7 @@
 //! ```text
 //! entry        bytes   field
 //!  0            1      version: 1
-//!  1            1      reserved
+//!  1            1      flags: bit 0, the leader evicts behind the entry (engine version 4)
 //!  2            2      engine_version
 //!  4            4      count of operations
 //!  8            8      now_ms: milliseconds since the Unix epoch
@@ -43,6 +43,7 @@ pub const OP_HEADER_BYTES: usize = 12;
 /// The longest an operation may be: larger arguments are staged first.
 pub const OP_BYTES_MAX: usize = (1 << 31) - 1;
 
+const FLAG_EVICTS_BEHIND: u8 = 1;
 const FLAG_STAGED: u8 = 1;
 const FLAG_DATABASE: u8 = 2;
 /// The byte that stands for the hidden database.
@@ -51,7 +52,7 @@ const STAGED_BIT: u32 = crate::resp::STAGED_BIT;
 const STAGE_ID_BYTES: usize = 8;
 
 /// What an entry says of all its operations.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EntryHeader {
     /// The engine's behaviour that is meant, raised once every replica has it.
     pub engine_version: u16,
@@ -61,12 +62,15 @@ pub struct EntryHeader {
     pub now_ms: u64,
     /// Where the operations' randomness comes from.
     pub seed: u64,
+    /// The leader evicts keys for what the operations add, so the shard's limit refuses none of them.
+    pub evicts_behind: bool,
 }
 
 /// Appends an entry's header.
 pub fn encode_entry_header(out: &mut Vec<u8>, header: &EntryHeader) {
     let mut bytes = [0; ENTRY_HEADER_BYTES];
     bytes[0] = VERSION;
+    bytes[1] = if header.evicts_behind { FLAG_EVICTS_BEHIND } else { 0 };
     bytes[2..4].copy_from_slice(&header.engine_version.to_le_bytes());
     bytes[4..8].copy_from_slice(&header.count.to_le_bytes());
     bytes[8..16].copy_from_slice(&header.now_ms.to_le_bytes());
@@ -252,7 +256,10 @@ impl<'a> EntryRef<'a> {
         if head[0] != VERSION {
             return Err(OpError::Version { found: head[0] });
         }
-        for offset in std::iter::once(1).chain(24..ENTRY_HEADER_BYTES) {
+        if head[1] & !FLAG_EVICTS_BEHIND != 0 {
+            return Err(OpError::Reserved { offset: 1 });
+        }
+        for offset in 24..ENTRY_HEADER_BYTES {
             if head[offset] != 0 {
                 return Err(OpError::Reserved { offset });
             }
@@ -262,6 +269,7 @@ impl<'a> EntryRef<'a> {
             count: u32_at(head, 4).unwrap_or_default(),
             now_ms: u64_at(head, 8).unwrap_or_default(),
             seed: u64_at(head, 16).unwrap_or_default(),
+            evicts_behind: head[1] == FLAG_EVICTS_BEHIND,
         };
         Ok(Self { header, body })
     }
@@ -464,8 +472,13 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 mod tests {
     use super::*;
 
-    const HEADER: EntryHeader =
-        EntryHeader { engine_version: 3, count: 2, now_ms: 0x0102_0304_0506, seed: 77 };
+    const HEADER: EntryHeader = EntryHeader {
+        engine_version: 3,
+        count: 2,
+        now_ms: 0x0102_0304_0506,
+        seed: 77,
+        evicts_behind: false,
+    };
 
     #[test]
     fn runs_hold_whole_operations() {
@@ -563,7 +576,7 @@ mod tests {
                 .unwrap_err()
         };
         assert_eq!(broken(0, 2), OpError::Version { found: 2 });
-        assert_eq!(broken(1, 1), OpError::Reserved { offset: 1 });
+        assert_eq!(broken(1, 2), OpError::Reserved { offset: 1 });
         assert_eq!(broken(31, 1), OpError::Reserved { offset: 31 });
         assert_eq!(broken(37, 0x7f), OpError::UnknownCommand { number: 0x7f02, offset: 36 });
         assert_eq!(broken(39, 4), OpError::Reserved { offset: 39 });

@@ -7,6 +7,8 @@
 //! asks ([`reserve`]). A transaction or a script does not. Its leader finds out before the log, on [`trial`] where
 //! there is doubt, and refuses it whole.
 //!
+//! A limit under which keys are evicted refuses only what it could never hold. Its leader evicts behind the writes.
+//!
 //! Replicas decide alike, since they count the same content under the same limits. No estimate has a say here.
 
 mod reserve;
@@ -40,7 +42,7 @@ pub(crate) struct Gauge {
     /// It is 0 before the switch to the fourth engine.
     pub(crate) margin_bytes: u64,
     held_bytes: u64,
-    /// The family gives up keys behind a write, so its content is in nobody's way.
+    /// Keys are evicted behind a write, so the content is in nobody's way.
     evicts: bool,
 }
 
@@ -50,6 +52,11 @@ impl Gauge {
         (store.limit_bytes() > 0).then(|| {
             Gauge::new(store, store.admitted_bytes(store.limit_bytes()), store.content_bytes())
         })
+    }
+
+    /// The same, where keys are evicted behind a write or are not.
+    pub(crate) fn evicting(self, evicts: bool) -> Gauge {
+        Gauge { evicts, ..self }
     }
 
     /// That of a database's family; None without a limit.
@@ -158,6 +165,8 @@ pub(crate) struct Room {
     /// out the store decides. So no decision depends on this figure, which differs between replicas.
     ahead_bytes: u64,
     pub(crate) verdict: Verdict,
+    /// The leader evicts behind the entry or the trial that is under way.
+    pub(crate) evicts_behind: bool,
 }
 
 impl Room {
@@ -171,10 +180,15 @@ impl Room {
         self.ahead_bytes = 0;
     }
 
-    /// The shard's gauge, unless its content is far below the limit.
+    /// The shard's gauge; None without a limit.
+    pub(crate) fn gauge(&self, store: &Store) -> Option<Gauge> {
+        Gauge::of_shard(store).map(|shard| shard.evicting(self.evicts_behind))
+    }
+
+    /// The same, unless its content is far below the limit or in nobody's way.
     #[inline]
     fn gauge_if_near(&mut self, store: &Store) -> Option<Gauge> {
-        if self.ahead_bytes > 0 {
+        if self.ahead_bytes > 0 || self.evicts_behind {
             return None;
         }
         let is_near = |gauge: &Gauge| {
@@ -189,6 +203,12 @@ impl Room {
 }
 
 impl Engine {
+    /// Says whether keys are evicted behind the operations that come next. It holds until their entry or trial ends.
+    #[inline]
+    pub fn set_evicts_behind(&mut self, evicts_behind: bool) {
+        self.room.evicts_behind = evicts_behind;
+    }
+
     /// The refusal of a write that is about to be executed; None if it is admitted.
     #[inline]
     pub(crate) fn admit(&mut self, op: &OpRef<'_>) -> Result<Option<WireError>, StoreError> {

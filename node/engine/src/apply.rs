@@ -419,6 +419,7 @@ impl Engine {
     pub(crate) fn begin_anew(&mut self) {
         self.number = 0;
         self.version = ENGINE_VERSION_USUAL;
+        self.room.evicts_behind = false;
         self.denied.clear();
     }
 

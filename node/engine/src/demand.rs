@@ -9,7 +9,7 @@ use cairn_protocol::command::keys::{keys_and_flags, keys_of};
 use cairn_protocol::command::spec::{Effort, KeyFlags, Space};
 use cairn_protocol::command::{CommandId, Flags, Spec, databases};
 use cairn_protocol::number::{parse_i64, parse_u64};
-use cairn_protocol::op::{OpRef, operations};
+use cairn_protocol::op::{OpRef, Ops, operations};
 use cairn_protocol::resp::Argv;
 use cairn_store::databases::WAY_BYTES;
 use cairn_store::layout::pool::blob::KEY_INLINE_MAX;
@@ -44,6 +44,9 @@ const NUMBER_BYTES: u64 = 6 << 10;
 const ARGUMENT_BYTES: u64 = 4;
 /// A bit below this one stretches a string by less than [`SHORT_BYTES`].
 const NEAR_BITS: u64 = 8 * (SHORT_BYTES - (1 << 10));
+
+/// The copies on the way to a key and to its deadline, among those of many keys. The mean is below half of this.
+const KEY_BYTES: u64 = 2 << 10;
 
 /// Operations of `bytes` encoded bytes, none of which [`is_wide`]: what they may take at most,
 /// whatever they are.
@@ -117,6 +120,38 @@ pub fn spare_behind(command: CommandId) -> Spare {
 }
 
 impl Engine {
+    /// What operations take that only set or delete whole keys, told by their lengths; None for any others. A rare
+    /// entry takes somewhat more, which [`Spare::Deletes`] has room for.
+    pub fn demand_of_plain(&self, ops: Ops<'_>) -> Option<Demand> {
+        use Space::*;
+        let view = self.store.view();
+        let (mut bytes, mut shortest, mut longest, mut last_db) = (0, u64::MAX, 0, None);
+        for op in ops {
+            let op = op.ok().filter(|op| !op.has_staged())?;
+            let (args, own) = (op.argv().len() as u64, op.argv().total_bytes() as u64);
+            let keys = match op.command.spec().space {
+                Value | Number => 1,
+                Values | ExpiringValues => args / 2,
+                Deleted | Evicted => {
+                    bytes += args * KEY_BYTES;
+                    0
+                }
+                _ => return None,
+            };
+            if keys > 0 {
+                bytes += own + own / 4 + keys * KEY_BYTES;
+                shortest = shortest.min(if keys > 1 { 0 } else { own / 2 });
+                longest = longest.max(own + BESIDE_BYTES);
+            }
+            if last_db.replace(op.db) != Some(op.db) && view.may_have_block(Db(op.db)) {
+                bytes += WAY_BYTES + NOTES_BYTES;
+            }
+        }
+        let blobs = Demand::of_lengths(0, shortest.min(longest)..=longest);
+        (!self.has_derived())
+            .then(|| self.store.demand_with_kept(Demand::of_nodes(bytes).and(blobs)))
+    }
+
     /// What one operation, no transaction, may take at most, beside what was told of those before it in
     /// its entry: `ways` remembers them. What an entry takes for snapshots, whatever it does, comes on
     /// top ([`Store::demand_of_snapshots`]).

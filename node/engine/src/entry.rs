@@ -27,6 +27,7 @@ pub struct Applying {
     /// The time of all operations, and the seed of the first.
     first: At,
     engine_version: u16,
+    evicts_behind: bool,
 }
 
 impl Applying {
@@ -35,19 +36,25 @@ impl Applying {
     /// # Errors
     /// [`Unapplied::Newer`].
     pub fn new(term: Term, index: LogIndex, header: &EntryHeader) -> Result<Applying, Unapplied> {
-        let EntryHeader { engine_version, now_ms, seed, .. } = *header;
+        let EntryHeader { engine_version, now_ms, seed, evicts_behind, .. } = *header;
         if engine_version > ENGINE_VERSION {
             return Err(Unapplied::Newer(engine_version));
         }
         let (position, first) = (Position { entry: index, op: 0 }, At { now_ms, seed });
-        Ok(Applying { term, position, first, engine_version })
+        Ok(Applying { term, position, first, engine_version, evicts_behind })
     }
 
     /// For reads that are answered as those between operations are, although there is no entry.
     #[must_use]
     pub fn without_entry(first: At) -> Applying {
         let position = Position { entry: LogIndex(0), op: 0 };
-        Applying { term: Term(0), position, first, engine_version: ENGINE_VERSION }
+        Applying {
+            term: Term(0),
+            position,
+            first,
+            engine_version: ENGINE_VERSION,
+            evicts_behind: false,
+        }
     }
 
     /// The term of the entry.
@@ -101,6 +108,7 @@ impl Applying {
             return Err(Unapplied::Executed(void));
         }
         engine.begin_entry(self.engine_version);
+        engine.set_evicts_behind(self.evicts_behind);
         let start = w.position();
         engine.watches.events.open();
         let applied = match self.voided(engine, op) {

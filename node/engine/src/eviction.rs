@@ -202,6 +202,18 @@ struct Candidate<'a> {
 }
 
 impl Engine {
+    /// Whether the shard has any key that this policy gives up.
+    pub fn has_victims(&self, policy: EvictionPolicy) -> bool {
+        let view = self.store.view();
+        match policy {
+            EvictionPolicy::NoEviction => false,
+            _ if policy.only_expiring() => {
+                Db::classic().any(|db| view.expires(db) > 0) || view.totals().expires > 0
+            }
+            _ => Db::classic().any(|db| view.len(db) > 0) || view.totals().keys > 0,
+        }
+    }
+
     /// Chooses keys that hold `bytes` of content at least, as far as there are such, and none of
     /// those in `but`. Keys that cannot be read are passed over.
     ///

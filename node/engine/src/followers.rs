@@ -35,7 +35,7 @@ impl Engine {
     /// Whether any database has derived data.
     pub(crate) fn has_derived(&self) -> bool {
         let view = self.store.view();
-        self.derived.follow_classic(&view) || view.totals().derived_bytes > 0
+        view.totals().derived_bytes > 0 || self.derived.follow_classic(&view)
     }
 
     /// A quick bound on the room that derived data may take for operations of so many bytes.
@@ -44,15 +44,19 @@ impl Engine {
             return Demand::default();
         }
         let count = bytes / BYTES_A_PLACE + ops * FEW_PLACES;
-        self.demand_of_places(Places { count, bytes: count * 32 + 2 * bytes }, 0)
+        self.demand_of_places(
+            Places { count, bytes: count * 32 + 2 * bytes },
+            0,
+            &mut Ways::default(),
+        )
     }
 
     /// `uncounted_bytes` of derived data are held beside those in the store's sums.
-    fn demand_of_places(&self, places: Places, uncounted_bytes: u64) -> Demand {
+    fn demand_of_places(&self, places: Places, uncounted_bytes: u64, ways: &mut Ways) -> Demand {
         let databases = Db::classic().map(Db::derived);
         let held: u64 = databases.map(|db| self.store.content_bytes_of(db)).sum();
         let held = held.saturating_add(self.store.view().totals().derived_bytes + uncounted_bytes);
-        Store::demand_of_names(held, places.count, places.bytes)
+        Store::demand_of_names(held, places.count, places.bytes, ways)
     }
 
     /// The room that derived data may take for an operation.
@@ -67,7 +71,7 @@ impl Engine {
         }
         match places.count {
             0 => keys,
-            _ => self.demand_of_places(places, self.derived_of_snapshot(Db(op.db))).and(keys),
+            _ => self.demand_of_places(places, self.derived_of_snapshot(Db(op.db)), ways).and(keys),
         }
     }
 

@@ -43,6 +43,8 @@ pub struct Outlook {
     pub coming_bytes: u64,
     /// ... and what the shard gives up before them.
     pub going_bytes: u64,
+    /// Keys are evicted behind them.
+    pub evicts_behind: bool,
 }
 
 impl Engine {
@@ -59,7 +61,7 @@ impl Engine {
     }
 
     fn weigh_against_limits(&self, ops: Ops<'_>, outlook: &Outlook) -> Forecast {
-        let shard = Gauge::of_shard(&self.store);
+        let shard = Gauge::of_shard(&self.store).map(|it| it.evicting(outlook.evicts_behind));
         let is_far = outlook.most_bytes.is_some_and(|most_bytes| {
             shard
                 .is_none_or(|shard| shard.takes(most_bytes.saturating_add(outlook.coming_bytes), 0))
@@ -77,8 +79,12 @@ impl Engine {
             let mut room = Tightest::default();
             room.meet(shard, outlook.going_bytes);
             balance.begin();
+            // Keys that come from another shard were admitted by their family there.
+            let is_arriving = writes_of(&op).next().is_some_and(|first| begins_put(&op, &first));
             for part in writes_of(&op) {
-                room.meet_family(&self.store, &part);
+                if !is_arriving {
+                    room.meet_family(&self.store, &part);
+                }
                 balance.add(self, &part, outlook.coming_bytes);
                 if !is_judged {
                     continue;
@@ -123,8 +129,13 @@ impl Engine {
 
 /// Whether a trial can take back all that operations do. Some change what the engine keeps beside the pool.
 pub fn can_be_tried(ops: Ops<'_>) -> bool {
-    let mut writes = ops.flatten().flat_map(|op| writes_of(&op));
-    writes.all(|op| !op.command.spec().is_internal() && !forks(op.command))
+    let is_plain = |part: &OpRef<'_>| !part.command.spec().is_internal() && !forks(part.command);
+    ops.flatten().all(|op| writes_of(&op).all(|part| is_plain(&part) || begins_put(&op, &part)))
+}
+
+/// Whether `part` says that its transaction brings keys from another shard.
+fn begins_put(op: &OpRef<'_>, part: &OpRef<'_>) -> bool {
+    op.command == CommandId::InternalExec && part.command == CommandId::InternalUnits
 }
 
 /// Whether a command makes, drops or goes back to a snapshot or a branch. A trial cannot, so it refuses the command.

@@ -15,15 +15,25 @@ use crate::failure::foresee;
 const ARGUMENT_BYTES: u64 = 128;
 
 impl Engine {
-    /// The room that operations may ask for: an estimate from above for nearly all of them. One
+    /// The content that operations may add, with their indexes: an estimate from above for nearly all of them. One
     /// that asks for more than could ever be given counts nothing.
     pub fn room_needed(&self, ops: Ops<'_>) -> u64 {
         let whole = self.store.admitted_bytes(self.store.limit_bytes());
-        let needs = ops.flatten().map(|op| self.room_for_one(&op)).filter(|need| *need <= whole);
-        needs.fold(0, u64::saturating_add)
+        let need = |op: OpRef<'_>| match self.room_for_one(&op) {
+            asked if asked == 0 || asked > whole => 0,
+            asked if op.command.spec().space == Space::Operations => asked,
+            // The bound of its indexes must not make it count as one that can never fit.
+            asked => {
+                let indexed_bytes = foresee(&op, || self.growth_of_derived(&op));
+                Some(asked.saturating_add(indexed_bytes))
+                    .filter(|all| *all <= whole)
+                    .unwrap_or(asked)
+            }
+        };
+        ops.flatten().map(need).fold(0, u64::saturating_add)
     }
 
-    /// What one operation may ask for. It is never 0 for one that a full shard refuses.
+    /// What one operation may ask for. It is never 0 for one that a full shard refuses. Indexes grow without asking.
     pub(crate) fn room_for_one(&self, op: &OpRef<'_>) -> u64 {
         foresee(op, || self.room_by_row(op))
     }
@@ -59,17 +69,7 @@ impl Engine {
             let bytes = bytes + kept;
             bytes + bytes / 4 + argv.len() as u64 * ARGUMENT_BYTES + staged
         };
-        let asked = own.saturating_add(self.made(op).content_bytes).max(1);
-        // Indexes grow without asking. Their bound must not make an operation count as one that can never fit.
-        match self.growth_of_derived(op) {
-            0 => asked,
-            more if asked.saturating_add(more)
-                > self.store.admitted_bytes(self.store.limit_bytes()) =>
-            {
-                asked
-            }
-            more => asked + more,
-        }
+        own.saturating_add(self.made(op).content_bytes).max(1)
     }
 
     /// What elements add to the collection that they are put into.

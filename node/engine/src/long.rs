@@ -104,7 +104,8 @@ mod tests {
         let staged = Staged { id: 7, len_bytes: ops.len() as u64 };
         let entry = |count, engine_version, parts: &[&[u8]]| {
             let (mut entry, now_ms) = (Vec::new(), 5);
-            let header = EntryHeader { engine_version, count, now_ms, seed: 9 };
+            let header =
+                EntryHeader { engine_version, count, now_ms, seed: 9, ..EntryHeader::default() };
             encode_entry_header(&mut entry, &header);
             entry.extend_from_slice(&parts.concat());
             entry

@@ -27,7 +27,7 @@ use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, StoreError};
 
-use crate::admission::{Room, Verdict};
+use crate::admission::Verdict;
 use crate::apply::{At, Engine};
 use crate::effects::Effects;
 use crate::failure::Fatal;
@@ -221,7 +221,7 @@ impl Rehearsal {
             command: "script",
             source: StoreError::Stopped(error.to_string()),
         })?;
-        let verdict = self.admission.before_write(&engine.store, &op)?;
+        let verdict = self.admission.before_write(engine, &op)?;
         let mut draws = self.draws.clone();
         let at = At { seed: draws.bits(), ..self.at };
         // The entry will ask for this version if an operation does more with it.
@@ -233,7 +233,7 @@ impl Rehearsal {
         engine.room.verdict = Verdict::Open;
         engine.version = version;
         let effects = applied?;
-        self.admission.after_write(&engine.store, w.since(reply_start));
+        self.admission.after_write(engine, w.since(reply_start));
         let expired = effects.expired > 0 || effects.expired_fields > 0;
         let changed = effects.changed > 0 || expired || effects.evicted > 0;
         // What changes other than named keys may not count them, and that a consumer has asked for something is
@@ -297,6 +297,7 @@ impl Engine {
     /// Unless it [may be kept](Self::may_keep_trial).
     pub fn keep_trial(&mut self) {
         self.store.keep_trial();
+        self.set_evicts_behind(false);
         self.leave_trial();
     }
 
@@ -306,6 +307,7 @@ impl Engine {
     /// [`Fatal`] when the store is damaged: this replica must apply nothing more.
     pub fn end_trial(&mut self) -> Result<(), Fatal> {
         let undone = self.store.undo_trial();
+        self.set_evicts_behind(false);
         self.leave_trial();
         self.derived.indexes.end_trial();
         undone.map_err(|source| Fatal { command: "script", source })
@@ -321,7 +323,8 @@ impl Engine {
         self.set_deaf(false);
         // Whoever counts the operations of the next entry begins anew.
         self.number = 0;
-        self.room = Room::default();
+        self.room.forget();
+        self.room.verdict = Verdict::Open;
     }
 }
 

@@ -84,7 +84,8 @@ impl Void {
     #[must_use]
     pub fn entry(&self, seed: u64) -> Vec<u8> {
         let mut entry = Vec::new();
-        let header = EntryHeader { engine_version: FOURTH_ENGINE, count: 1, now_ms: 0, seed };
+        let header =
+            EntryHeader { engine_version: FOURTH_ENGINE, count: 1, seed, ..EntryHeader::default() };
         encode_entry_header(&mut entry, &header);
         let how = [self.cause as u8, self.takes_transactions.into()];
         let words = [&b"_void"[..], &self.at.encode(), &how];

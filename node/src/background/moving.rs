@@ -21,7 +21,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{ShardId, Term};
 use cairn_protocol::number::parse_i64;
-use cairn_protocol::op::{encode_op, operations};
+use cairn_protocol::op::{encode_op, operations, runs};
 use cairn_protocol::resp::frame::{elements, reply_end};
 use cairn_protocol::resp::{Argv, Proto};
 use cairn_protocol::slot_map::{Run, ShardMap, Unit};
@@ -391,32 +391,18 @@ impl Mover {
         may_rest: bool,
     ) -> Result<usize, String> {
         let mut copied = 0;
-        while let Some(Body { mut ops, count }) = bodies.recv().await {
+        while let Some(Body { ops, count }) = bodies.recv().await {
             let start = clock::now();
-            let mut submission = Submission::new();
-            let mut client = ShardClient::to(way, 0, &self.stats, &mut submission);
-            // A long value goes ahead in pieces, as a client's does.
-            let mut is_too_long = ops.len() > staging::OPERATION_BYTES;
-            let text = |error: WireError| error.text().into_owned();
-            if is_too_long
-                && let Some((shorter, _)) =
-                    staging::stage_transaction(&mut client, &ops).await.map_err(text)?
-            {
-                (ops, is_too_long) = (shorter, false);
-            }
-            let commands: Vec<_> = operations(&ops).flatten().map(|op| op.command.spec()).collect();
-            client.batch().push_exec(&ops, &commands, false);
-            match is_too_long {
-                true => staging::run_staged(&mut client).await.map_err(text)?,
-                false => client.run().await,
-            }
-            if client.is_lost() {
-                return Err(format!("shard {} does not answer", way.shard()));
-            }
-            let mut reply = Vec::new();
-            client.batch().take_replies(&mut reply);
-            if let Some(error) = first_error(&reply) {
-                return Err(error);
+            let mut left = vec![ops];
+            while let Some(ops) = left.pop() {
+                match self.put(way, &ops).await {
+                    // One with steps of a family has no trial, and the bound of its indexes may be too high.
+                    Err(why) if why.starts_with("OOM") => {
+                        let (first, second) = halves(&ops).ok_or(why)?;
+                        left.extend([second, first]);
+                    }
+                    put => put?,
+                }
             }
             copied += count;
             if may_rest && self.metrics.instantaneous().ops >= BUSY_OPS {
@@ -424,6 +410,32 @@ impl Mover {
             }
         }
         Ok(copied)
+    }
+
+    /// Has the other shard execute one body.
+    async fn put(&self, way: &Way, ops: &[u8]) -> Result<(), String> {
+        let mut submission = Submission::new();
+        let mut client = ShardClient::to(way, 0, &self.stats, &mut submission);
+        let text = |error: WireError| error.text().into_owned();
+        // A long value goes ahead in pieces, as a client's does.
+        let is_long = ops.len() > staging::OPERATION_BYTES;
+        let shorter = match is_long {
+            true => staging::stage_transaction(&mut client, ops).await.map_err(text)?,
+            false => None,
+        };
+        let ops = shorter.as_ref().map_or(ops, |(shorter, _)| shorter);
+        let commands: Vec<_> = operations(ops).flatten().map(|op| op.command.spec()).collect();
+        client.batch().push_exec(ops, &commands, false);
+        match is_long && shorter.is_none() {
+            true => staging::run_staged(&mut client).await.map_err(text)?,
+            false => client.run().await,
+        }
+        if client.is_lost() {
+            return Err(format!("shard {} does not answer", way.shard()));
+        }
+        let mut reply = Vec::new();
+        client.batch().take_replies(&mut reply);
+        first_error(&reply).map_or(Ok(()), Err)
     }
 
     /// Finds out whether a run brings a shard its first slot of database 0.
@@ -540,6 +552,14 @@ fn next_chunk_bytes(bytes: u64, failed: Option<&String>) -> u64 {
         Some(why) if why.starts_with("OOM") => (bytes / 4).max(CHUNK_BYTES_LEAST),
         Some(_) => bytes,
     }
+}
+
+/// Two bodies that do together what this one does; None if it has one step.
+fn halves(body: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    let ops: Vec<&[u8]> = runs(body, 1).collect();
+    let (head, steps) = ops.split_first().filter(|(_, steps)| steps.len() > 1)?;
+    let (first, second) = steps.split_at(steps.len() / 2);
+    Some(([*head, &first.concat()].concat(), [*head, &second.concat()].concat()))
 }
 
 /// Cuts operations into bodies.

@@ -23,7 +23,7 @@ use super::client::ShardClient;
 use crate::ops::entropy;
 use crate::shard::batch::Batch;
 use crate::shard::replica::Replica;
-use crate::shard::replica::long_entry::RECORD_BYTES;
+use crate::shard::room::RECORD_BYTES;
 
 /// Bytes of a write's arguments from which some are staged.
 const STAGE_FROM_BYTES: usize = 1 << 20;

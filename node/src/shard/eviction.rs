@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_engine::{Engine, Eviction, Victims};
-use cairn_protocol::command::CommandId;
+use cairn_engine::{Engine, Eviction, Victims, spare_behind};
+use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::ids::Epoch;
-use cairn_protocol::op::operations;
+use cairn_protocol::op::{OpRef, operations};
 use cairn_store::{Db, Demand, Spare, Store};
 
 use super::batch::{Batch, Submission};
@@ -16,6 +16,8 @@ use crate::shard::room;
 /// What is given up ahead of need, so that not every entry evicts, and that writes find which ask for
 /// more than was foreseen. Writers wait for the choice: some hundred keys take a millisecond.
 const AHEAD_BYTES: u64 = 64 << 10;
+/// The content that a new key counts as beside its operation's bytes, by and large.
+const KEY_BYTES: u64 = 64;
 /// A part of the pool that is made free at once where it lacks room.
 const SPACE_PART: u64 = 128;
 /// What lies in pieces between blocks, where hardly anything fits: so much, and a part of the pool.
@@ -87,7 +89,7 @@ pub(crate) fn choose<'a>(
     let store = engine.store();
     let whole = store.admitted_bytes(store.limit_bytes());
     let mut wanted = Wanted { need: writes.sum::<u64>().min(whole), ..Wanted::default() };
-    if wanted.need == 0 {
+    if wanted.need == 0 && store.room_for(0) {
         return wanted;
     }
     let coming: u64 = in_flight.clone().map(|entry| entry.need).sum();
@@ -155,15 +157,16 @@ pub(crate) fn evict(
     before: Demand,
     spare: Spare,
 ) -> Result<(Arc<Submission>, Foreseen), Demand> {
-    let before = before.and(engine.store().demand_of_snapshots());
+    let with_snapshots = before.and(engine.store().demand_of_snapshots());
     let mut room = None;
     // To choose thousands for each few dozen that go takes seconds.
     let least = if spare > Spare::Snapshots { victims.len() / 8 } else { 0 };
     loop {
         let submission = Submission::new();
         push_evictions(&mut submission.batch(), &victims);
-        let demand = room::demand(engine, submission.batch().writes());
-        let sum = before.and(demand);
+        let plain = room::of_plain(engine, operations(submission.batch().writes()), before);
+        let demand = plain.unwrap_or_else(|| room::demand(engine, submission.batch().writes()));
+        let sum = with_snapshots.and(demand);
         let fits = engine.store().has_plenty(&sum, spare)
             || room.get_or_insert_with(|| engine.store().room_left()).takes(&sum, spare);
         if fits {
@@ -179,7 +182,17 @@ pub(crate) fn evict(
 }
 
 /// The room that a batch may need, with what it tries for clients that wait.
-pub(crate) fn need(engine: &Engine, batch: &Batch) -> u64 {
+pub(crate) fn need(engine: &Engine, batch: &Batch, evicts_behind: bool) -> u64 {
+    if evicts_behind {
+        // Keys go afterwards for whatever it adds beyond its own length.
+        let adds = |op: OpRef<'_>| {
+            let spec = op.command.spec();
+            spec.answered_by == AnsweredBy::Script || spare_behind(spec.id) == Spare::Deletes
+        };
+        let is_new = batch.staged().is_none() && room::leaves(operations(batch.writes())).any(adds);
+        let bytes = batch.write_bytes() as u64 + u64::from(batch.work()) * KEY_BYTES;
+        return if is_new { bytes } else { 0 };
+    }
     let ahead = batch.ahead().map(|ahead| ahead.need_bytes);
     ahead.unwrap_or_else(|| engine.room_needed(operations(&batch.logged())))
 }

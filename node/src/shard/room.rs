@@ -13,9 +13,14 @@ use cairn_engine::{
 };
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags};
 use cairn_protocol::op::{EntryRef as Entry, OpRef, Ops, operations};
-use cairn_store::{Demand, RoomLeft, Spare, Usage, Ways};
+use cairn_store::{Demand, RoomLeft, Spare, Store, Usage, Ways};
 
 use super::batch::{Batch, Submission};
+
+/// Bytes of operations that go into one record.
+pub const RECORD_BYTES: usize = 4 << 20;
+/// The way to a stage, and the note of what hung below it.
+const STAGE_BYTES: u64 = 16 << 10;
 
 /// Times that a batch waits for the pool to be committed and evacuated, when that frees anything.
 const ROUNDS: u32 = 3;
@@ -50,7 +55,38 @@ pub(crate) fn at_most(engine: &Engine, batch: &Batch) -> Option<Demand> {
 
 /// The same, if it is known at a glance that there is as much; `before` is promised already.
 pub(crate) fn at_a_glance(engine: &Engine, batch: &Batch, before: Demand) -> Option<Demand> {
-    with_plenty(engine, at_most(engine, batch)?, before)
+    let any = with_plenty(engine, at_most(engine, batch)?, before);
+    any.or_else(|| of_plain(engine, operations(&batch.logged()), before))
+}
+
+/// What operations take that only set or delete keys, if free slabs have that. A full cache lives by this bound.
+pub(crate) fn of_plain(engine: &Engine, ops: Ops<'_>, before: Demand) -> Option<Demand> {
+    let store = engine.store();
+    // A full medium has nothing for the entry that takes more.
+    let demand = engine.demand_of_plain(ops).filter(|_| !store.refuses_to_grow())?;
+    let room = before.and(demand).and(store.demand_of_snapshots());
+    store.has_plenty(&room, Spare::Deletes).then_some(demand)
+}
+
+/// Whether the trial that is under way has left the room that must be there behind `ops`, and room for `more`.
+pub(crate) fn is_left(engine: &Engine, ops: Ops<'_>, more: Demand) -> bool {
+    let (store, more) = (engine.store(), more.and(engine.store().demand_of_snapshots()));
+    if store.has_plenty(&more, Spare::Deletes) {
+        return true;
+    }
+    let writes = leaves(ops).filter(|op| op.command.spec().answered_by != AnsweredBy::Read);
+    let spare = writes.map(|op| spare_behind(op.command)).max();
+    spare.is_none_or(|spare| store.room_left().takes(&more, spare))
+}
+
+/// What it takes to stage so many bytes of operations, and to drop the stage. Short ones need none.
+pub(crate) fn demand_of_stage(len_bytes: usize, is_staged: bool) -> Demand {
+    let to_stage = match (is_staged, len_bytes) {
+        (false, ..=RECORD_BYTES) => return Demand::default(),
+        (false, bytes) => Demand::of_any_size(bytes as u64 / 4 * 5),
+        (true, _) => Demand::default(),
+    };
+    to_stage.and(Store::demand_of_drop()).and(Demand::of_any_size(STAGE_BYTES))
 }
 
 /// The same for operations that take no more than `most` by themselves.
@@ -150,7 +186,8 @@ pub(crate) fn is_easy(engine: &Engine, entry: &Entry<'_>, bytes: u64) -> bool {
     let most = most.and(engine.store().demand_at_a_glance());
     !wide
         && bytes + count * SHORT_BYTES < SLOW_BYTES
-        && engine.store().has_plenty(&most, Spare::Deletes)
+        && (engine.store().has_plenty(&most, Spare::Deletes)
+            || of_plain(engine, entry.ops(), Demand::default()).is_some())
 }
 
 /// Whether an entry's operations together take long.

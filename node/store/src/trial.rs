@@ -62,15 +62,15 @@ pub(crate) enum Trial {
     OnBranch { other: Generation, is_paused: bool },
 }
 
-/// The room that a trial in place must find. Scripts free less than that in the time that such a trial has.
-const IN_PLACE_BYTES: u64 = 16 << 20;
+/// The room that a trial in place must find. Hardly any script frees more in the time that such a trial has.
+const IN_PLACE_BYTES: u64 = 2 << 20;
 
 impl Store {
     /// Begins a trial: all that is written from here on [`undo_trial`](Self::undo_trial) takes back.
     /// One that `may_pause` ends the generation that is there, so that readers may hold that.
     pub fn begin_trial(&mut self, may_pause: bool) {
         assert!(self.trial.is_none(), "a trial inside a trial");
-        if !may_pause && self.has_plenty(&Demand::of_any_size(IN_PLACE_BYTES), Spare::Deletes) {
+        if !may_pause && self.has_plenty(&Demand::of_nodes(IN_PLACE_BYTES), Spare::Deletes) {
             self.heap.undo.is_on = true;
             self.trial = Some(Trial::InPlace {
                 root: self.root,
@@ -93,10 +93,14 @@ impl Store {
         self.exchange_generations();
     }
 
+    /// Whether the trial that is under way lies in place. If that finds no room, one on a branch may.
+    pub fn is_on_trial_in_place(&self) -> bool {
+        matches!(self.trial, Some(Trial::InPlace { .. }))
+    }
+
     /// Whether the trial that is under way can be kept: it lies in place, and has left room for deletes.
     pub fn may_keep_trial(&self) -> bool {
-        matches!(self.trial, Some(Trial::InPlace { .. }))
-            && self.has_plenty(&Demand::default(), Spare::Deletes)
+        self.is_on_trial_in_place() && self.has_plenty(&Demand::default(), Spare::Deletes)
     }
 
     /// A number that grows with each write of a trial in place.

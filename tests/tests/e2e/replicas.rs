@@ -96,7 +96,13 @@ fn apply(engine: &mut Engine, entry: &[u8], index: u64) -> Vec<u8> {
 
 fn entry(spec: &Spec, argv: Argv<'_>, now_ms: u64, seed: u64) -> Vec<u8> {
     let mut out = Vec::new();
-    let header = EntryHeader { engine_version: ENGINE_VERSION, count: 1, now_ms, seed };
+    let header = EntryHeader {
+        engine_version: ENGINE_VERSION,
+        count: 1,
+        now_ms,
+        seed,
+        ..EntryHeader::default()
+    };
     encode_entry_header(&mut out, &header);
     encode_op(&mut out, spec.id, 0, argv);
     out

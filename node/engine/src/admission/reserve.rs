@@ -10,7 +10,7 @@ use cairn_protocol::command::keys::keys_and_flags;
 use cairn_protocol::command::spec::{KeyFlags, Space};
 use cairn_store::{Db, Store};
 
-use super::{Gauge, Room, Verdict};
+use super::{Gauge, MARGIN_BYTES_MIN, Room, Verdict};
 use crate::failure::Outcome;
 use crate::keyspace::WriteContext;
 
@@ -36,7 +36,6 @@ impl WriteContext<'_> {
         }
     }
 
-    #[cold]
     fn ask_shard(&mut self, db: Db, bytes: u64) -> Outcome {
         self.room.forget();
         if self.store.has_fourth_engine() {
@@ -86,10 +85,10 @@ impl WriteContext<'_> {
     }
 
     fn admit_to_shard(&self, db: Db, bytes: u64) -> Outcome {
-        if self.runs_to_its_end() {
+        if self.room.evicts_behind && bytes <= MARGIN_BYTES_MIN || self.runs_to_its_end() {
             return Ok(());
         }
-        Gauge::of_shard(&self.store).map_or(Ok(()), |shard| self.admit_under(&shard, db, bytes))
+        self.room.gauge(&self.store).map_or(Ok(()), |shard| self.admit_under(&shard, db, bytes))
     }
 
     fn admit_under(&self, gauge: &Gauge, db: Db, bytes: u64) -> Outcome {

@@ -28,13 +28,13 @@ pub struct Shortage {
 
 impl Shortage {
     /// The one that the reply of a write tells of, if it does.
-    pub(crate) fn in_reply(store: &Store, reply: &[u8]) -> Option<Shortage> {
+    pub(crate) fn in_reply(engine: &Engine, reply: &[u8]) -> Option<Shortage> {
         let text = reply.strip_prefix(b"-").filter(|text| text.starts_with(b"OOM "))?;
         let text = String::from_utf8_lossy(text).trim_end().to_owned();
         // With a margin, a write that is refused below the limit is too large by itself.
         let is_crowded = |shard: Gauge| shard.is_full() || shard.margin_bytes == 0;
-        let yields_to_eviction =
-            text == WireError::OutOfMemory.text() && Gauge::of_shard(store).is_some_and(is_crowded);
+        let yields_to_eviction = text == WireError::OutOfMemory.text()
+            && engine.room.gauge(&engine.store).is_some_and(is_crowded);
         Some(Shortage { refusal: WireError::Custom(text), yields_to_eviction, spoils_trial: true })
     }
 }
@@ -50,10 +50,15 @@ pub(crate) struct Baseline {
 
 impl Baseline {
     /// To be called before each write in `db`.
-    pub(crate) fn note(&mut self, store: &Store, db: Db, adds: Adds) -> Result<(), StoreError> {
+    pub(crate) fn note(&mut self, engine: &Engine, db: Db, adds: Adds) -> Result<(), StoreError> {
+        let store = &engine.store;
         self.has_added |= adds != Adds::default();
         if self.shard.is_none() {
-            self.shard = Gauge::of_shard(store);
+            self.shard = engine.room.gauge(store);
+        }
+        // Keys that come from another shard were admitted by their family there.
+        if engine.puts.is_some() {
+            return Ok(());
         }
         for db in [Some(db), adds.to_family.filter(|other| *other != db)].into_iter().flatten() {
             if !self.families.contains_key(&db.family())
@@ -150,14 +155,14 @@ impl Engine {
         let (mut baseline, mut reply) = (Baseline::default(), Vec::new());
         for (op, at) in ops.filter(|(op, _)| op.command.spec().answered_by != AnsweredBy::Read) {
             let (db, adds) = (Db(op.db), Adds::of(op.command.spec(), Db(op.db), op.argv()));
-            baseline.note(&self.store, db, adds).map_err(damage)?;
+            baseline.note(self, db, adds).map_err(damage)?;
             if let Some(shard) = baseline.shard.as_mut().filter(|_| op.has_staged()) {
                 // Its long arguments are part of what it adds.
                 shard.held_bytes = shard.held_bytes.saturating_sub(self.staged_bytes(&op));
             }
             reply.clear();
             self.apply(&op, &at, &mut Writer::new(&mut reply, Proto::Resp2))?;
-            if let Some(shortage) = Shortage::in_reply(&self.store, &reply) {
+            if let Some(shortage) = Shortage::in_reply(self, &reply) {
                 return Ok(Some(Shortage { spoils_trial: !refuses_whole, ..shortage }));
             }
             // A few commands can copy a value again and again until the pool is full.

@@ -12,6 +12,7 @@ use cairn_store::{Db, Store, StoreError};
 use super::{Rehearsal, Stage};
 use crate::admission::trial::{Baseline, Shortage};
 use crate::admission::{Adds, Verdict};
+use crate::apply::Engine;
 use crate::failure::Fatal;
 
 /// What the limits have said to a rehearsal so far.
@@ -35,20 +36,24 @@ fn damage(source: StoreError) -> Fatal {
 
 impl Admission {
     /// How the engine is to judge a write that is about to be executed.
-    pub(super) fn before_write(&mut self, store: &Store, op: &OpRef<'_>) -> Result<Verdict, Fatal> {
-        self.is_logged = store.has_fourth_engine();
+    pub(super) fn before_write(
+        &mut self,
+        engine: &Engine,
+        op: &OpRef<'_>,
+    ) -> Result<Verdict, Fatal> {
+        self.is_logged = engine.store.has_fourth_engine();
         let db = Db(op.db);
         if db == Db::STAGE && !self.writes_functions {
             return Ok(Verdict::Open);
         }
         let adds = Adds::of(op.command.spec(), db, op.argv());
-        self.baseline.note(store, db, adds).map_err(damage)?;
+        self.baseline.note(engine, db, adds).map_err(damage)?;
         Ok(Verdict::Admitted)
     }
 
-    pub(super) fn after_write(&mut self, store: &Store, reply: &[u8]) {
+    pub(super) fn after_write(&mut self, engine: &Engine, reply: &[u8]) {
         if self.failed.is_none() {
-            self.failed = Shortage::in_reply(store, reply);
+            self.failed = Shortage::in_reply(engine, reply);
         }
     }
 }
@@ -67,7 +72,7 @@ impl Rehearsal {
         if adds == Adds::default() {
             return Ok(None);
         }
-        self.admission.baseline.note(stage.engine()?.store(), db, adds).map_err(damage)?;
+        self.admission.baseline.note(stage.engine()?, db, adds).map_err(damage)?;
         self.refusal(stage, adds)
     }
 
@@ -77,8 +82,7 @@ impl Rehearsal {
         stage: &mut dyn Stage,
         db: Db,
     ) -> Result<Option<WireError>, Fatal> {
-        let store = stage.engine()?.store();
-        self.admission.baseline.note(store, db, Adds::default()).map_err(damage)?;
+        self.admission.baseline.note(stage.engine()?, db, Adds::default()).map_err(damage)?;
         self.refusal(stage, Adds::under(db))
     }
 
@@ -89,7 +93,7 @@ impl Rehearsal {
     ) -> Result<Option<WireError>, Fatal> {
         let adds = Adds { to_shard: true, to_family: None };
         self.admission.writes_functions = true;
-        self.admission.baseline.note(stage.engine()?.store(), Db::STAGE, adds).map_err(damage)?;
+        self.admission.baseline.note(stage.engine()?, Db::STAGE, adds).map_err(damage)?;
         self.refusal(stage, adds)
     }
 

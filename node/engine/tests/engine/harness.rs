@@ -108,8 +108,13 @@ impl Replica {
 
     fn entry(&self, encode: impl FnOnce(&mut Vec<u8>), seed: u64) -> Vec<u8> {
         let mut entry = Vec::new();
-        let header =
-            EntryHeader { engine_version: ENGINE_VERSION, count: 1, now_ms: self.now_ms, seed };
+        let header = EntryHeader {
+            engine_version: ENGINE_VERSION,
+            count: 1,
+            now_ms: self.now_ms,
+            seed,
+            ..EntryHeader::default()
+        };
         encode_entry_header(&mut entry, &header);
         encode(&mut entry);
         entry

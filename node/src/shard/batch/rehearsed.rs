@@ -4,8 +4,8 @@
 //! did, and a reply that is known. Should the batch not be proposed after all, or not be agreed on, it
 //! is again what its client sent.
 //!
-//! A batch without scripts has a trial too, if only that can tell whether it stays within the memory limits. A step
-//! that does not is refused whole: the trial is taken back, and the batch is rehearsed again without it.
+//! A batch without scripts has a trial too, if only that can tell whether it stays within the memory limits and the
+//! pool. A step that does not is refused whole: the trial is taken back, and the batch is rehearsed again without it.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -25,6 +25,7 @@ use cairn_store::{Db, StoreError};
 
 use super::{Batch, KEEP_BYTES, Source, Step, error_code, split_off};
 use crate::ops::clock;
+use crate::shard::room;
 
 /// Who executes scripts, and where.
 pub(crate) struct Rehearsing<'a> {
@@ -44,6 +45,16 @@ impl Rehearsing<'_> {
             self.stage.make_room()?;
         }
         Ok(shortage.spoils_trial.then_some(shortage.refusal))
+    }
+
+    /// Ends the trial unless it has left the room that must be there behind a step's operations. The batch's
+    /// `unstaged_bytes` so far may need a stage, too.
+    fn check_room(&mut self, ops: &[u8], unstaged_bytes: usize) -> Result<(), Fatal> {
+        let stage = room::demand_of_stage(unstaged_bytes, false);
+        match room::is_left(self.stage.engine()?, operations(ops), stage) {
+            true => Ok(()),
+            false => Err(Fatal { command: "script", source: StoreError::Full }),
+        }
     }
 
     /// Drops the long arguments of a command that is refused.
@@ -227,6 +238,9 @@ impl Batch {
                 }
                 told.is_final = false;
                 made.writes.extend_from_slice(bytes);
+                // A staged batch has one step, and its stage holds that still.
+                made.staged = self.staged;
+                with.check_room(bytes, if self.staged.is_some() { 0 } else { made.writes.len() })?;
                 made.steps.push(*step);
                 made.write_count += 1;
                 continue;
@@ -245,6 +259,7 @@ impl Batch {
             let body = rehearsal.operations();
             if !body.is_empty() {
                 rehearsal.encode_all(&mut made.writes);
+                with.check_room(body, made.writes.len())?;
                 made.write_count += 1;
                 for part in operations(body).flatten() {
                     made.inner_count += 1;

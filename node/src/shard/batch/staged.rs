@@ -10,6 +10,7 @@ use cairn_store::Demand;
 
 use super::Batch;
 use super::codec::{HEAD, push_head};
+use crate::shard::room;
 
 /// What a batch may take that is so long that finding it out takes long.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +34,11 @@ impl Batch {
     /// Where its operations lie staged, if they do.
     pub(crate) fn staged(&self) -> Option<Staged> {
         self.staged
+    }
+
+    /// What their stage takes of the pool, if they need one.
+    pub(crate) fn demand_of_stage(&self) -> Demand {
+        room::demand_of_stage(self.write_bytes(), self.staged.is_some())
     }
 
     /// Says where they do.

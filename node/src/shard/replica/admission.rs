@@ -1,5 +1,8 @@
 //! No entry is proposed that may find no room in the pool, and none of another node's is applied
 //! before this one's pool has made what room it can.
+//!
+//! A bound from above admits nearly every write. A write whose bound does not fit has a trial, and goes by what that
+//! takes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +12,6 @@ use cairn_engine::{Engine, Forecast, Outlook, can_be_tried};
 use cairn_protocol::op::{EntryRef as Operations, operations};
 use cairn_store::{Demand, Spare, StoreError};
 
-use super::long_entry::demand_of_stage;
 use super::propose::{Driver, InFlight};
 use crate::ops::config::MEMORY_MIN;
 use crate::shard::batch::{Batch, Outcome, Submission};
@@ -26,6 +28,8 @@ const ROOM_WAIT: Duration = Duration::from_millis(500);
 pub(super) enum Admission {
     /// Its operations find room; that is what they may take.
     Fits(Demand),
+    /// Its bound does not fit, and may be far too high.
+    NeedsTrial,
     /// There may be room when what comes before it is applied.
     Later,
     /// There may be room when what is on its way was applied, or the pool committed and evacuated.
@@ -100,7 +104,7 @@ impl Replica {
         let in_flight = self.in_flight_demand().and(ahead.demand);
         let demand = match batch.ahead() {
             Some(known) => {
-                let demand = known.demand.and(demand_of_stage(batch));
+                let demand = known.demand.and(batch.demand_of_stage());
                 let before = in_flight.and(engine.store().demand_of_snapshots());
                 let fits = engine.store().room_left().takes(&before.and(demand), Spare::Deletes);
                 fits.then_some(demand)?
@@ -144,7 +148,7 @@ impl Replica {
         engine: &Engine,
         batch: &Batch,
         ahead: &Foreseen,
-        ahead_bytes: u64,
+        (ahead_bytes, evicts_behind): (u64, bool),
     ) -> Option<Doubt> {
         if !batch.has_transaction() && !engine.forecasts_commands() {
             return None;
@@ -156,7 +160,8 @@ impl Replica {
         };
         // The stage of a long transaction is dropped ahead of it.
         let going_bytes = ahead.freed + batch.staged().map_or(0, |staged| staged.len_bytes);
-        let mut outlook = Outlook { most_bytes, coming_bytes: ahead_bytes, going_bytes };
+        let mut outlook =
+            Outlook { most_bytes, coming_bytes: ahead_bytes, going_bytes, evicts_behind };
         for InFlight { foreseen, may_take_long, .. } in self.in_flight.lock().iter() {
             let wide_bytes = if *may_take_long { foreseen.demand.bytes } else { 0 };
             outlook.coming_bytes =
@@ -166,7 +171,7 @@ impl Replica {
         let ops = operations(batch.writes());
         match engine.forecast(ops.clone(), &outlook) {
             Forecast::Fits => None,
-            // The trial of a long one would keep its stage, and stage it a second time.
+            // The trial of a long one would count its stage as content.
             _ if batch.staged().is_none() && can_be_tried(ops) => Some(Doubt::NeedsTrial),
             Forecast::Unknown => None,
             Forecast::Overshoots => Some(Doubt::IsFull),
@@ -192,7 +197,7 @@ impl Replica {
             return Admission::Waits;
         }
         let in_flight = self.in_flight_demand().and(ahead.demand);
-        let stage = demand_of_stage(batch);
+        let stage = batch.demand_of_stage();
         let in_flight = in_flight.and(engine.store().demand_of_snapshots()).and(stage);
         let (writes, mut room) = (batch.logged(), engine.store().room_at_hand());
         let mut weighed = room::weigh(engine, &writes, &room, in_flight, is_full);
@@ -208,23 +213,45 @@ impl Replica {
         if has_ahead {
             return Admission::Later;
         }
+        let ops = operations(&writes);
+        let is_loose = !is_full && engine.demand_of_plain(ops.clone()).is_none();
+        if is_loose && !batch.has_hand_overs() && !self.is_medium_full() && can_be_tried(ops) {
+            if !self.in_flight.lock().is_empty() {
+                return Admission::Waits;
+            }
+            if room.takes(&in_flight, Spare::Deletes) {
+                return Admission::NeedsTrial;
+            }
+            // Room is made for a trial, and not for the bound.
+            weighed.wanted = Some(in_flight);
+        }
         let Some(wanted) = weighed.wanted else {
             return Admission::Denied(weighed.denied, weighed.demand);
         };
         if self.is_worth_waiting(driver, engine, wanted) {
             return Admission::Waits;
         }
-        let draw = (driver.now_ms, driver.seeds.next_seed());
-        let short_bytes = room.short_bytes(&wanted, Spare::Deletes);
-        let victims = eviction::choose_for_space(engine, self.eviction(), draw, short_bytes);
-        if !victims.is_empty()
-            && let Ok((evicting, foreseen)) =
-                eviction::evict(engine, victims, in_flight, Spare::Snapshots)
-        {
-            driver.patience.renew();
-            return Admission::Evicts(evicting, foreseen);
+        match self.evict_for_space(driver, engine, room.short_bytes(&wanted, Spare::Deletes)) {
+            Some((evicting, foreseen)) => Admission::Evicts(evicting, foreseen),
+            None => Admission::Denied(weighed.denied, weighed.demand),
         }
-        Admission::Denied(weighed.denied, weighed.demand)
+    }
+
+    /// The batch that evicts keys for `short_bytes` that the pool lacks; None if no key would give room. Nothing may be
+    /// in flight.
+    pub(super) fn evict_for_space(
+        &self,
+        driver: &mut Driver,
+        engine: &Engine,
+        short_bytes: u64,
+    ) -> Option<(Arc<Submission>, Foreseen)> {
+        let draw = (driver.now_ms, driver.seeds.next_seed());
+        let victims = eviction::choose_for_space(engine, self.eviction(), draw, short_bytes);
+        if victims.is_empty() {
+            return None;
+        }
+        let evicted = eviction::evict(engine, victims, self.in_flight_demand(), Spare::Snapshots);
+        evicted.inspect(|_| driver.patience.renew()).ok()
     }
 
     /// Has the pool committed and evacuated before an entry that another node proposed is applied and

@@ -7,9 +7,9 @@ use cairn_engine::{Applying, Engine};
 use parking_lot::RwLockWriteGuard;
 
 use super::Replica;
-use super::long_entry::RECORD_BYTES;
 use super::propose::InFlight;
 use super::run::{Run, Source};
+use crate::shard::room::RECORD_BYTES;
 
 impl Replica {
     /// Puts the entry of a trial into the log, if the trial can be kept then. Else nothing has happened.

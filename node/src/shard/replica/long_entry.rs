@@ -10,22 +10,18 @@ use cairn_engine::{LONG_OPERATIONS, Staged, encode_drop_stages, encode_stage, st
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{OpRef, operations, runs};
 use cairn_store::log::LogId;
-use cairn_store::{Demand, Store, Ways};
+use cairn_store::{Demand, Ways};
 
 use super::Replica;
 use super::propose::{Driver, InFlight};
 use crate::raft::state_machine::GroupError;
 use crate::shard::batch::staged::Ahead;
 use crate::shard::batch::{Batch, Submission};
-use crate::shard::room::leaves;
+use crate::shard::room::{RECORD_BYTES, leaves};
 
-/// Bytes of operations that go into one record.
-pub const RECORD_BYTES: usize = 4 << 20;
 /// Bytes of a piece, and pieces that are on their way together.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECES: usize = 16;
-/// What the way to a stage takes, and the note of what hung below it.
-const STAGE_BYTES: u64 = 16 << 10;
 /// Bytes of operations that are weighed under one hold of the lock.
 const RUN_BYTES: usize = 32 << 10;
 
@@ -39,16 +35,6 @@ pub(super) struct LongEntry {
     sent_bytes: usize,
 }
 
-/// What staging the operations of a batch takes of the pool beside themselves, and dropping them.
-pub(super) fn demand_of_stage(batch: &Batch) -> Demand {
-    let to_stage = match (batch.staged(), batch.write_bytes()) {
-        (None, ..=RECORD_BYTES) => return Demand::default(),
-        (None, bytes) => Demand::of_any_size(bytes as u64 / 4 * 5),
-        _ => Demand::default(),
-    };
-    to_stage.and(Store::demand_of_drop()).and(Demand::of_any_size(STAGE_BYTES))
-}
-
 /// Drops the stage of operations that the next submission of the entry holds: they find its room free.
 pub(super) fn dropping(staged: Staged) -> Arc<Submission> {
     let submission = Submission::new();
@@ -60,7 +46,7 @@ pub(super) fn dropping(staged: Staged) -> Arc<Submission> {
 impl Replica {
     /// Finds out what a long batch may take, a run of its operations at a time: in one go it would hold up whoever
     /// writes, and the heartbeats.
-    pub(super) fn weigh_long(&self, batch: &mut Batch) {
+    fn weigh_long(&self, batch: &mut Batch) {
         let whole = batch.writes();
         let is_transaction = |op: &OpRef<'_>| op.command == CommandId::InternalExec;
         let first = OpRef::decode(whole).ok().filter(is_transaction);
@@ -87,9 +73,10 @@ impl Replica {
 
     /// Has an entry agreed on, in pieces where it is too long for one record.
     pub(super) fn send(self: &Arc<Self>, driver: &mut Driver, entry: InFlight, count: u32) {
+        let entry = InFlight { evicts_behind: driver.evicts_behind, ..entry };
         let is_long = entry.submissions.last().is_some_and(|last| {
             let batch = last.batch();
-            batch.is_rehearsed() && batch.write_bytes() > RECORD_BYTES
+            batch.is_rehearsed() && batch.staged().is_none() && batch.write_bytes() > RECORD_BYTES
         });
         // Until all members know such entries, no script may write so much.
         if !is_long || !self.takes_version(LONG_OPERATIONS) {

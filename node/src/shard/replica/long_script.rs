@@ -19,9 +19,8 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, StoreError, View};
 use parking_lot::{Mutex, RwLockWriteGuard};
 
-use super::long_entry::RECORD_BYTES;
 use super::propose::{Driver, InFlight};
-use super::rehearse::{Grown, HOLD, log, refuse, why_not};
+use super::rehearse::{HOLD, Taken, lacks_room, log, refuse, why_not};
 use crate::ops::clock;
 use crate::shard::batch::rehearsed::{Ending, Rehearsing};
 use crate::shard::batch::{Outcome, Submission};
@@ -66,11 +65,11 @@ struct Ended {
 #[derive(Debug)]
 enum How {
     /// What it wrote can be agreed on.
-    Rehearsed(Grown),
+    Rehearsed(Taken),
     /// It found memory full, and keys may be evicted for it.
-    Full(Grown),
+    Full(Taken),
     /// It has filled the pool.
-    NoRoom(Grown),
+    NoRoom(Taken),
     /// It has overshot a limit, and is refused the next time.
     Again,
     /// With an error that is no answer of its own.
@@ -257,7 +256,7 @@ impl Replica {
     pub(super) fn run_aside(&self, driver: &mut Driver, at: At) {
         let Some(submission) = driver.taken.pop_front() else { return };
         let (replica, term) = (self.itself(), self.view.term());
-        let evicts = self.may_evict_for_script(driver);
+        let evicts = (self.may_evict_for_script(driver), driver.evicts_behind);
         self.scripting.long.runs.store(true, Ordering::SeqCst);
         drop(self.executor.spawn(async move {
             let (executing, script) = (Arc::clone(&replica), Arc::clone(&submission));
@@ -274,12 +273,19 @@ impl Replica {
         self.hurry();
     }
 
-    fn run_long(&self, submission: &Submission, at: At, evicts: bool) -> How {
-        let (running, mut scripts, before_bytes) = {
+    fn run_long(
+        &self,
+        submission: &Submission,
+        at: At,
+        (evicts, evicts_behind): (bool, bool),
+    ) -> How {
+        let (running, mut scripts, before) = {
             let mut engine = self.engine.write();
+            engine.set_evicts_behind(evicts_behind);
             engine.begin_trial(true);
+            let before = Taken::of(&engine);
             engine.pause_trial();
-            (Arc::clone(engine.running()), self.scripts(&engine), engine.store().content_bytes())
+            (Arc::clone(engine.running()), self.scripts(&engine), before)
         };
         let mut batch = submission.batch();
         let asked = batch.ran();
@@ -305,8 +311,7 @@ impl Replica {
         let mut with =
             Rehearsing { scripts: &mut scripts, stage: &mut stage, databases, engine_version };
         let rehearsed = batch.rehearse(&mut with, &at);
-        let grown =
-            stage.hold().map_or(Grown::default(), |engine| Grown::since(before_bytes, engine));
+        let taken = stage.hold().map_or(Taken::default(), |engine| before.since(engine));
         stage.let_go();
         let (mut is_overtaken, is_full) = (stage.is_overtaken, stage.is_full);
         let is_killed = running.is_killed();
@@ -319,17 +324,14 @@ impl Replica {
                 self.halt(format!("{damage}; this shard serves no more writes"));
             }
         }
-        if matches!(rehearsed, Ok(Ending::Whole)) && batch.write_bytes() > RECORD_BYTES {
-            self.weigh_long(&mut batch);
-        }
         let how = match rehearsed {
             _ if is_overtaken => How::Overtaken,
-            Err(_) if is_full => How::Full(grown),
+            Err(_) if is_full => How::Full(taken),
             // Nothing that it wrote remains.
             Ok(_) if is_killed => How::Refused(batch.last_error().unwrap_or(KILLED.to_owned())),
-            Ok(Ending::Whole) => How::Rehearsed(grown),
+            Ok(Ending::Whole) => How::Rehearsed(taken),
             Ok(Ending::Again) => How::Again,
-            Err(Fatal { source: StoreError::Full, .. }) => How::NoRoom(grown),
+            Err(fatal) if lacks_room(&fatal) => How::NoRoom(taken),
             Err(fatal) => How::Refused(why_not(&fatal)),
         };
         match how {
@@ -348,22 +350,19 @@ impl Replica {
         let ended = self.scripting.long.ended.lock().take();
         let Some(Ended { submission, at, term, how }) = ended else { return };
         let leads = self.is_alone() || term == self.view.term() && self.leads();
-        let grown = match how {
+        let taken = match how {
             How::Refused(text) => return refuse(&submission, &text),
             How::Full(_) | How::NoRoom(_) | How::Again => {
                 return self.run_again(driver, submission, &how);
             }
-            How::Rehearsed(grown) if leads => grown,
+            How::Rehearsed(taken) if leads => taken,
             _ => return submission.end(Outcome::NotLeader),
         };
         driver.script_evictions = 0;
         let engine = self.engine.write();
-        match self.conclude(driver, engine, vec![submission], at, grown) {
-            Some((entry, count)) if !entry.submissions.is_empty() => {
-                self.send(driver, InFlight { may_take_long: true, ..entry }, count);
-            }
-            Some(_) => {}
-            None => self.wait_for_room(driver),
+        let (entry, count) = self.conclude(driver, engine, vec![submission], at, taken);
+        if !entry.submissions.is_empty() {
+            self.send(driver, InFlight { may_take_long: true, ..entry }, count);
         }
     }
 
@@ -371,8 +370,10 @@ impl Replica {
     fn run_again(self: &Arc<Self>, driver: &mut Driver, script: Arc<Submission>, how: &How) {
         driver.taken.push_front(script);
         let evicting = match *how {
-            How::Full(grown) => self.evict_for_script(driver, &self.engine.read(), grown.bytes),
-            How::NoRoom(grown) => self.find_room_for_script(driver, &self.engine.read(), grown),
+            How::Full(taken) => {
+                self.evict_for_script(driver, &self.engine.read(), taken.content_bytes)
+            }
+            How::NoRoom(taken) => self.find_room_for_trial(driver, &self.engine.read(), taken),
             _ => return,
         };
         match evicting {

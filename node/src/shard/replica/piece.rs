@@ -42,7 +42,13 @@ impl Replica {
         }
         // A piece has no use for the time, so its entry leaves the shard's clock where it is.
         let (now_ms, seed) = (self.read().store().clock_ms(), driver.seeds.next_seed());
-        let header = EntryHeader { engine_version: ENGINE_VERSION_USUAL, count: 1, now_ms, seed };
+        let header = EntryHeader {
+            engine_version: ENGINE_VERSION_USUAL,
+            count: 1,
+            now_ms,
+            seed,
+            ..EntryHeader::default()
+        };
         let mut head = Vec::with_capacity(128);
         encode_entry_header(&mut head, &header);
         piece.encode_head(&mut head);

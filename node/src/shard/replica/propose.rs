@@ -70,6 +70,8 @@ pub(super) struct InFlight {
     pub(super) may_take_long: bool,
     /// Where the operations of its last submission lie staged, if they do.
     pub(super) staged: Option<Staged>,
+    /// Keys are evicted for what it adds, so the shard's limit refuses nothing of it.
+    pub(super) evicts_behind: bool,
 }
 
 impl InFlight {
@@ -78,14 +80,23 @@ impl InFlight {
         let needed = submissions.iter().map(|submission| submission.batch().engine_version());
         let engine_version = needed.fold(ENGINE_VERSION_USUAL, u16::max);
         let foreseen = Foreseen::default();
-        let (may_take_long, staged) = (false, None);
-        InFlight { now_ms, engine_version, seed, submissions, foreseen, may_take_long, staged }
+        let (may_take_long, staged, evicts_behind) = (false, None, false);
+        InFlight {
+            now_ms,
+            engine_version,
+            seed,
+            submissions,
+            foreseen,
+            may_take_long,
+            staged,
+            evicts_behind,
+        }
     }
 
     /// Its header, with `count` operations.
     pub(super) fn header(&self, count: u32) -> EntryHeader {
-        let InFlight { now_ms, engine_version, seed, .. } = *self;
-        EntryHeader { engine_version, count, now_ms, seed }
+        let InFlight { now_ms, engine_version, seed, evicts_behind, .. } = *self;
+        EntryHeader { engine_version, count, now_ms, seed, evicts_behind }
     }
 }
 
@@ -105,6 +116,8 @@ pub(super) struct Driver {
     pub(super) patience: Patience,
     /// What is left free for the next snapshot under an evicting policy.
     pub(super) reserve: Reserve,
+    /// Keys are evicted behind the entry that is made. Its trial goes by the same rule.
+    pub(super) evicts_behind: bool,
     /// How often keys were evicted for the script that comes next.
     pub(super) script_evictions: u32,
     /// What is too long for one record, and goes ahead of all others.
@@ -292,13 +305,8 @@ impl Replica {
         let submission = Submission::new();
         submission.batch().push_encoded(command.spec(), encode);
         let entry = InFlight {
-            now_ms: driver.now_ms,
             engine_version: command.spec().engine_version.max(2),
-            seed: driver.seeds.next_seed(),
-            submissions: vec![submission],
-            foreseen: Foreseen::default(),
-            may_take_long: false,
-            staged: None,
+            ..InFlight::new(driver.now_ms, driver.seeds.next_seed(), vec![submission])
         };
         self.propose(entry, 1);
     }
@@ -479,7 +487,7 @@ impl Replica {
             let engine = held.get_or_insert_with(|| self.engine.read());
             let wide_bytes = if wide { foreseen.demand.bytes } else { 0 };
             let ahead_bytes = content_bytes(bytes, work).max(wide_bytes);
-            let doubt = self.doubt(engine, &batch, &foreseen, ahead_bytes);
+            let doubt = self.doubt(engine, &batch, &foreseen, (ahead_bytes, driver.evicts_behind));
             if doubt == Some(Doubt::NeedsTrial) {
                 batch.ask_for_trial();
                 drop(batch);
@@ -509,6 +517,12 @@ impl Replica {
             });
             match admission {
                 Admission::Fits(demand) => foreseen.demand = foreseen.demand.and(demand),
+                Admission::NeedsTrial => {
+                    batch.ask_for_trial();
+                    drop(batch);
+                    driver.taken.push_front(submission);
+                    continue;
+                }
                 Admission::Denied(..) if self.is_medium_full() && self.make_way() => {
                     drop(batch);
                     submission.end(Outcome::NotLeader);
@@ -557,9 +571,17 @@ impl Replica {
             // Under an evicting policy it is known better, unless none of the writes came along.
             foreseen.need = content_bytes(bytes, work);
         }
-        let staged = None;
-        let entry =
-            InFlight { now_ms, engine_version, seed, submissions, foreseen, may_take_long, staged };
+        let (staged, evicts_behind) = (None, driver.evicts_behind);
+        let entry = InFlight {
+            now_ms,
+            engine_version,
+            seed,
+            submissions,
+            foreseen,
+            may_take_long,
+            staged,
+            evicts_behind,
+        };
         Some((entry, count))
     }
 
@@ -568,6 +590,8 @@ impl Replica {
     fn make_room(&self, driver: &mut Driver) -> Option<MadeRoom> {
         let rules = self.eviction();
         let engine = self.engine.read();
+        driver.evicts_behind =
+            engine.store().has_fourth_engine() && engine.has_victims(rules.policy);
         if !rules.is_on() && !engine.is_crowded() {
             return Some(MadeRoom::default());
         }
@@ -575,6 +599,8 @@ impl Replica {
         let foreseen = Foreseen { need, ..Foreseen::default() };
         let nothing = MadeRoom { foreseen, ..MadeRoom::default() };
         if victims.is_empty() {
+            // The keys that are left cannot be read, or are on their way out.
+            driver.evicts_behind &= short == 0;
             return Some(nothing);
         }
         let in_flight = self.in_flight_demand();
@@ -608,7 +634,7 @@ impl Replica {
             let batch = submission.batch();
             let is_full = bytes >= ENTRY_BYTES || work >= ENTRY_OPS;
             (bytes, work) = (bytes + batch.write_bytes(), work + batch.work());
-            (!is_full).then(|| eviction::need(engine, &batch))
+            (!is_full).then(|| eviction::need(engine, &batch, driver.evicts_behind))
         });
         let in_flight = self.in_flight.lock();
         let in_flight = in_flight.iter().map(|entry| &entry.foreseen);

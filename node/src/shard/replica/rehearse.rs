@@ -17,9 +17,8 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::{Db, Demand, Spare, StoreError, View};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLockWriteGuard};
 
-use super::admission::Admission;
 use super::long_script::LongScript;
-use super::propose::{Driver, ENTRY_BYTES, ENTRY_OPS, InFlight, content_bytes};
+use super::propose::{Driver, ENTRY_BYTES, ENTRY_OPS, InFlight};
 use crate::ops::clock;
 use crate::shard::batch::rehearsed::{Ending, Rehearsing};
 use crate::shard::batch::{Done, Submission};
@@ -59,21 +58,35 @@ enum Stopped {
     Again,
 }
 
-/// What a trial has done to the content, noted before it is taken back.
+/// What a trial has taken, noted before it is taken back.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Grown {
-    pub(super) bytes: u64,
-    /// It has passed the shard's limit.
-    is_beyond_limit: bool,
+pub(super) struct Taken {
+    /// Of the memory limit.
+    pub(super) content_bytes: u64,
+    /// Of the pool.
+    pool_bytes: u64,
 }
 
-impl Grown {
-    pub(super) fn since(before_bytes: u64, engine: &Engine) -> Grown {
+impl Taken {
+    /// All that is taken now. To be called when a trial has begun.
+    pub(super) fn of(engine: &Engine) -> Taken {
         let store = engine.store();
-        let (now_bytes, limit_bytes) = (store.content_bytes(), store.limit_bytes());
-        let is_beyond_limit = limit_bytes > 0 && now_bytes > limit_bytes;
-        Grown { bytes: now_bytes.saturating_sub(before_bytes), is_beyond_limit }
+        Taken { content_bytes: store.content_bytes(), pool_bytes: store.taken_bytes() }
     }
+
+    /// What has come on top of this.
+    pub(super) fn since(self, engine: &Engine) -> Taken {
+        let now = Taken::of(engine);
+        Taken {
+            content_bytes: now.content_bytes.saturating_sub(self.content_bytes),
+            pool_bytes: now.pool_bytes.saturating_sub(self.pool_bytes),
+        }
+    }
+}
+
+/// Whether a trial has ended for want of room in the pool, or on its medium.
+pub(super) fn lacks_room(fatal: &Fatal) -> bool {
+    matches!(fatal.source, StoreError::Full) || fatal.source.is_no_room()
 }
 
 /// The engine, held from the first script to the last.
@@ -276,32 +289,38 @@ impl Replica {
         let entry = |submissions| InFlight::new(at.now_ms, at.seed, submissions);
         let mut engine = self.engine.write();
         let dead_bytes = engine.store().epoch_dead_bytes();
-        let before_bytes = engine.store().content_bytes();
+        engine.set_evicts_behind(driver.evicts_behind);
+        engine.begin_trial(false);
+        let (before, is_in_place) = (Taken::of(&engine), engine.store().is_on_trial_in_place());
         let TriedOut { submissions, stopped, fatal } = self.try_out(driver, &mut engine, at);
-        let mut tried = entry(submissions);
+        let mut tried = InFlight { evicts_behind: driver.evicts_behind, ..entry(submissions) };
         // A script that was cut off has left some of its writes in the trial.
         let is_whole = stopped.is_none() && fatal.is_none();
         if is_whole && let Some(applying) = self.log_to_keep(&engine, &mut tried) {
             driver.script_evictions = 0;
+            driver.patience.renew();
             self.keep(engine, applying, tried, dead_bytes);
             return Some((entry(Vec::new()), 0));
         }
-        let grown = Grown::since(before_bytes, &engine);
+        let taken = before.since(&engine);
         if let Err(damage) = engine.end_trial() {
             self.halt(format!("{damage}; this shard serves no more writes"));
         }
         let submissions = tried.submissions;
         if submissions.is_empty() {
+            let is_short = stopped.is_none() && fatal.as_ref().is_some_and(lacks_room);
+            // A branch uses again what it frees, so it may find room after all.
+            let stopped = if is_short && is_in_place { Some(Stopped::Late) } else { stopped };
             return match (stopped, fatal) {
                 (Some(Stopped::Late), _) => {
                     drop(engine);
                     self.run_aside(driver, at);
                     Some((entry(submissions), 0))
                 }
-                (Some(Stopped::Full), _) => self.evict_for_script(driver, &engine, grown.bytes),
-                (None, Some(Fatal { source: StoreError::Full, .. })) => {
-                    self.find_room_for_script(driver, &engine, grown)
+                (Some(Stopped::Full), _) => {
+                    self.evict_for_script(driver, &engine, taken.content_bytes)
                 }
+                _ if is_short => self.find_room_for_trial(driver, &engine, taken),
                 (None, Some(fatal)) => {
                     if let Some(failed) = driver.taken.pop_front() {
                         refuse(&failed, &why_not(&fatal));
@@ -312,7 +331,7 @@ impl Replica {
             };
         }
         driver.script_evictions = 0;
-        self.conclude(driver, engine, submissions, at, grown)
+        Some(self.conclude(driver, engine, submissions, at, taken))
     }
 
     /// Makes an entry of what was rehearsed, while nothing has changed since. What wrote nothing needs
@@ -323,24 +342,27 @@ impl Replica {
         engine: RwLockWriteGuard<'_, Engine>,
         submissions: Vec<Arc<Submission>>,
         at: At,
-        grown: Grown,
-    ) -> Option<(InFlight, u32)> {
+        taken: Taken,
+    ) -> (InFlight, u32) {
         let entry = |submissions| InFlight::new(at.now_ms, at.seed, submissions);
-        if submissions.iter().any(|submission| submission.batch().write_count() > 0) {
-            let (admitted, foreseen) = self.admit_rehearsed(driver, &engine, submissions, grown)?;
-            let count = admitted.iter().map(|submission| submission.batch().write_count()).sum();
-            return Some((InFlight { foreseen, ..entry(admitted) }, count));
+        let count = submissions.iter().map(|submission| submission.batch().write_count()).sum();
+        if count > 0 {
+            driver.patience.renew();
+            let stages = submissions.iter().map(|submission| submission.batch().demand_of_stage());
+            let demand = stages.fold(Demand::of_nodes(taken.pool_bytes), Demand::and);
+            let foreseen = Foreseen { need: taken.content_bytes, demand, ..Foreseen::default() };
+            return (InFlight { foreseen, ..entry(submissions) }, count);
         }
         drop(engine);
         let lease = self.lease();
         self.answer_at_once(&submissions, at);
         if lease.is_some_and(|lease| self.still_holds(lease)) {
             submissions.iter().for_each(|submission| submission.finish());
-            return Some((entry(Vec::new()), 0));
+            return (entry(Vec::new()), 0);
         }
         // An entry with nothing in it proves as well that nobody else leads.
         submissions.iter().for_each(|submission| submission.batch().unanswer());
-        Some((entry(submissions), 0))
+        (entry(submissions), 0)
     }
 
     /// Executes scripts one after the other, in a trial that the caller ends.
@@ -349,7 +371,6 @@ impl Replica {
         let (mut submissions, mut plain) = (Vec::new(), Vec::new());
         let (mut bytes, mut work, mut written, mut fatal) = (0, 0, 0u64, None);
         let evicts = self.may_evict_for_script(driver);
-        engine.begin_trial(false);
         let until = clock::now() + HOLD;
         let mut held = Held { replica: self, engine: &mut *engine, until, evicts, stopped: None };
         while bytes < ENTRY_BYTES
@@ -435,50 +456,6 @@ impl Replica {
         turn.end();
     }
 
-    /// Makes sure that what scripts wrote finds room in the pool; those behind one that finds none are
-    /// rehearsed again. None when they have to wait for room.
-    pub(super) fn admit_rehearsed(
-        &self,
-        driver: &mut Driver,
-        engine: &Engine,
-        submissions: Vec<Arc<Submission>>,
-        grown: Grown,
-    ) -> Option<(Vec<Arc<Submission>>, Foreseen)> {
-        let (mut admitted, mut foreseen) = (Vec::new(), Foreseen::default());
-        let (mut bytes, mut work) = (0, 0);
-        let mut submissions = submissions.into_iter();
-        while let Some(submission) = submissions.next() {
-            let batch = submission.batch();
-            let admission = self.glance(driver, engine, &batch, &foreseen).unwrap_or_else(|| {
-                self.weigh(driver, engine, &batch, &foreseen, !admitted.is_empty(), false)
-            });
-            if let Admission::Fits(demand) = admission {
-                foreseen.demand = foreseen.demand.and(demand);
-                (bytes, work) = (bytes + batch.write_bytes(), work + batch.work());
-                drop(batch);
-                admitted.push(submission);
-                continue;
-            }
-            drop(batch);
-            self.rehearse_again(driver, submissions);
-            if matches!(admission, Admission::Denied(..)) {
-                refuse(&submission, &engine.no_room().text());
-                break;
-            }
-            submission.batch().unrehearse();
-            driver.taken.push_front(submission);
-            match admission {
-                Admission::Evicts(evicting, evicted) if admitted.is_empty() => {
-                    return Some((vec![evicting], evicted));
-                }
-                Admission::Waits if admitted.is_empty() => return None,
-                _ => break,
-            }
-        }
-        foreseen.need = content_bytes(bytes, work).max(grown.bytes);
-        Some((admitted, foreseen))
-    }
-
     /// Puts back what was rehearsed behind something that is not proposed.
     pub(super) fn rehearse_again(
         &self,
@@ -544,20 +521,27 @@ impl Replica {
 
     /// The first batch that waits has filled the pool on trial. It waits for a commit (None), then has keys evicted,
     /// and at last the step is refused that found no room.
-    pub(super) fn find_room_for_script(
+    pub(super) fn find_room_for_trial(
         &self,
         driver: &mut Driver,
         engine: &Engine,
-        grown: Grown,
+        taken: Taken,
     ) -> Option<(InFlight, u32)> {
-        if self.is_worth_waiting(driver, engine, Demand::of_any_size(SCRIPT_BYTES)) {
+        // Nobody knows how much more it takes. Each further trial gets half as much again.
+        let more_bytes = taken.pool_bytes / 2 + SCRIPT_BYTES;
+        if self.is_worth_waiting(driver, engine, Demand::of_nodes(taken.pool_bytes + more_bytes)) {
             return None;
         }
         if let Some(first) = driver.taken.front().cloned() {
-            // Other writes have had their room made. What a script has added so far is no measure: it may never end.
-            let has_scripts = first.batch().has_scripts();
-            if has_scripts && grown.is_beyond_limit && self.may_evict_for_script(driver) {
-                return self.evict_for_script(driver, engine, 0);
+            // A script may never end, and must not empty the cache for nothing.
+            let is_open = first.batch().has_scripts() || first.batch().has_transaction();
+            let is_hopeless = is_open && taken.content_bytes > engine.store().limit_bytes() / 2;
+            if !is_hopeless
+                && let Some((evicting, foreseen)) = self.evict_for_space(driver, engine, more_bytes)
+            {
+                let count = evicting.batch().write_count();
+                let entry = InFlight::new(driver.now_ms, driver.seeds.next_seed(), vec![evicting]);
+                return Some((InFlight { foreseen, ..entry }, count));
             }
             let is_new = first.batch().refuse_last_step(engine.no_room());
             if !is_new {

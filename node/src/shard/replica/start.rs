@@ -216,6 +216,7 @@ impl Replica {
             taken,
             patience,
             reserve: Reserve::default(),
+            evicts_behind: false,
             script_evictions: 0,
             long: None,
         };

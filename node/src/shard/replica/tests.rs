@@ -30,7 +30,13 @@ fn group(dir: &std::path::Path) -> Arc<Replica> {
 /// An entry's bytes, to which so many operations are to be added.
 pub(crate) fn begun_entry(count: u32, now_ms: u64) -> Vec<u8> {
     let mut entry = Vec::new();
-    let header = EntryHeader { engine_version: ENGINE_VERSION, count, now_ms, seed: 9 };
+    let header = EntryHeader {
+        engine_version: ENGINE_VERSION,
+        count,
+        now_ms,
+        seed: 9,
+        ..EntryHeader::default()
+    };
     encode_entry_header(&mut entry, &header);
     entry
 }
@@ -114,6 +120,7 @@ fn an_entry_that_fails_half_way_leaves_nobody_waiting() {
         foreseen: Default::default(),
         may_take_long: false,
         staged: None,
+        evicts_behind: false,
     };
     let id = LogId::new(Term(1), LogIndex(group.applied().0 + 1));
     let applying = group.begin_entry(id, &entry.header(3)).expect("of this build");
@@ -194,6 +201,7 @@ fn what_others_may_take_on_their_way_is_waited_for_and_denies_nothing() {
         foreseen,
         may_take_long: false,
         staged: None,
+        evicts_behind: false,
     };
     group.in_flight.lock().push_back(ahead);
     let submission = set(b"key", b"value");

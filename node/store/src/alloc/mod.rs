@@ -453,6 +453,9 @@ impl Alloc {
             *loads += 1;
             return Ok(());
         }
+        if self.slabs_to_grow_by() == 0 && self.release_freed_early() {
+            return Ok(());
+        }
         match self.grow() {
             Err(StoreError::Full | StoreError::Io { .. })
                 if self.load_next()? || self.release_freed_early() =>

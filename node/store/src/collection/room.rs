@@ -5,6 +5,7 @@
 
 use crate::alloc::room::Demand;
 use crate::blob::Type;
+use crate::keyspace::Ways;
 use crate::layout::pool::{btree, list as layout, trie};
 use crate::list;
 use crate::pool::Store;
@@ -65,11 +66,14 @@ impl Store {
     }
 
     /// The room for `count` names that come, go or change anywhere in second lists. The lists hold `held_bytes`, and
-    /// `bytes` of the names are new. A chunk is copied once, however many of the names lie in it.
-    pub fn demand_of_names(held_bytes: u64, count: u64, bytes: u64) -> Demand {
-        let all = held_bytes.saturating_add(bytes).saturating_mul(2);
+    /// `bytes` of the names are new. An entry copies a chunk once, however many of its names lie there.
+    pub fn demand_of_names(held_bytes: u64, count: u64, bytes: u64, ways: &mut Ways) -> Demand {
+        ways.new_names_bytes = ways.new_names_bytes.saturating_add(bytes);
+        let all = held_bytes.saturating_add(ways.new_names_bytes).saturating_mul(2);
         let each = count.saturating_mul(NAME_PLACE_BYTES);
-        Demand::of_any_size(all.min(each).saturating_add(2 * bytes + PLACE_BYTES))
+        let copied = all.saturating_sub(ways.copied_names_bytes).min(each);
+        ways.copied_names_bytes += copied;
+        Demand::of_any_size(copied.saturating_add(2 * bytes + PLACE_BYTES))
     }
 
     /// What elements of such lengths take that are put into a list one behind the other.

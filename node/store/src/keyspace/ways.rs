@@ -40,6 +40,9 @@ pub struct Ways {
     written: HashMap<u64, u32>,
     /// How many that are.
     keys: u32,
+    /// Bytes of names that come into second lists, and of the chunks that are copied there.
+    pub(crate) new_names_bytes: u64,
+    pub(crate) copied_names_bytes: u64,
 }
 
 /// Blocks that are known by something else than their offset: they may be yet to come.

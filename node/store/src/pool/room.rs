@@ -78,6 +78,12 @@ impl Store {
         demand.and(pages)
     }
 
+    /// Bytes of the blocks that live, are kept, or have died in this generation. A trial takes what this grows by.
+    pub fn taken_bytes(&self) -> u64 {
+        let usage = self.usage();
+        usage.live_bytes + usage.kept_bytes + self.epoch_dead_bytes()
+    }
+
     /// Bytes that neither the data nor snapshots take of the pool.
     pub fn free_bytes(&self) -> u64 {
         let usage = self.usage();
