@@ -21,6 +21,7 @@ pub mod bench;
 pub mod browser;
 pub mod cluster;
 pub mod history;
+pub mod hot_keys;
 pub mod http;
 pub mod linearize;
 pub mod load;

@@ -59,6 +59,8 @@ pub struct Sample {
     pub p50_us: f64,
     /// The same.
     pub p99_us: f64,
+    /// The same.
+    pub max_us: f64,
     /// Processor time of all the servers' processes, for one operation.
     pub cpu_us: f64,
 }
@@ -159,6 +161,7 @@ fn sample(mut batches: Vec<Duration>, took: Duration, cpu: f64, pipeline: u64) -
         per_second: operations / took.as_secs_f64(),
         p50_us: percentile(50).as_secs_f64() * 1e6,
         p99_us: percentile(99).as_secs_f64() * 1e6,
+        max_us: percentile(100).as_secs_f64() * 1e6,
         cpu_us: cpu * 1e6 / operations,
     }
 }

@@ -21,7 +21,7 @@ use crate::failure::{Failure, Fatal, Outcome, unless_panic};
 use crate::fetch;
 use crate::keyspace::derived::Followers;
 use crate::keyspace::{Door, WriteContext};
-use crate::recency::{CELLS, Recency};
+use crate::recency::Recency;
 use crate::running::Running;
 use crate::transaction::{Parts, Transaction};
 use crate::units::{Holding, Units};
@@ -90,11 +90,10 @@ pub struct Engine {
 impl Engine {
     /// An engine over what the store holds. Nothing is read: opening takes no time.
     pub fn new(store: Store) -> Engine {
-        let recency = Arc::new(Recency::new(CELLS));
         let limits = Limits::of(&store.view());
         let mut engine = Engine {
             store,
-            recency,
+            recency: Arc::default(),
             evicts: AtomicBool::new(false),
             watches: Arc::default(),
             running: Arc::default(),
@@ -134,11 +133,8 @@ impl Engine {
     }
 
     /// Puts another store in the place of this one, as a replica does that gets a peer's; returns the
-    /// old one. Whoever watches anything finds it changed; when keys were used is forgotten.
+    /// old one. Whoever watches anything finds it changed.
     pub fn replace_store(&mut self, store: Store) -> Store {
-        let recency = Recency::new(CELLS);
-        recency.set_policy(self.recency.policy());
-        self.recency = Arc::new(recency);
         self.watches.events.begin_operation(&store, Db(0));
         self.watches.touch_every_one();
         let old = std::mem::replace(&mut self.store, store);
@@ -171,11 +167,6 @@ impl Engine {
     /// The script that is being executed aside.
     pub fn running(&self) -> &Arc<Running> {
         &self.running
-    }
-
-    /// When keys were used, for eviction and its policy.
-    pub fn recency(&self) -> &Arc<Recency> {
-        &self.recency
     }
 
     /// Says which version the entry needs whose operations come next. Without this it is the usual one.
@@ -331,7 +322,7 @@ impl Engine {
             refusal = self.admit(op).map_err(fatal)?;
         }
         let is_executed = !is_elsewhere && refusal.is_none() && !is_denied;
-        let (start, evicts) = (w.position(), self.evicts.load(Ordering::Relaxed));
+        let (start, evicts) = (w.position(), self.evicts());
         let has_unit = !may_have_block || self.has(db, b"");
         let mut cx = self.context(op.command, db, At { now_ms, ..*at });
         (cx.has_unit, cx.hashed, cx.op) = (has_unit, key, Some(*op));
@@ -409,9 +400,14 @@ impl Engine {
         self.evicts.store(evicts, Ordering::Relaxed);
     }
 
+    #[inline]
+    pub(crate) fn evicts(&self) -> bool {
+        self.evicts.load(Ordering::Relaxed)
+    }
+
     /// What is answered for an operation that finds no room in the pool.
     pub fn no_room(&self) -> WireError {
-        no_room(&self.store, self.evicts.load(Ordering::Relaxed))
+        no_room(&self.store, self.evicts())
     }
 
     /// Forgets what holds within one entry only.

@@ -9,7 +9,7 @@ use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_store::{Db, Role, Store, StoreError, View};
 
 use crate::apply::Engine;
-use crate::eviction::{Eviction, EvictionPolicy, Victims};
+use crate::eviction::{Eviction, EvictionPolicy, Going, Victims};
 use crate::search::backlog;
 use crate::search::cache::IndexCache;
 
@@ -170,6 +170,7 @@ impl Engine {
         match self.excess_of(db)? {
             Some(_) => {
                 self.crowded.insert(db.family());
+                self.recency.serve_databases();
                 self.store.hasten(db.family(), now_ms)
             }
             None => {
@@ -196,12 +197,7 @@ impl Engine {
     }
 
     /// Keys of such families. A family is left alone while keys of it are among those that are `going`.
-    pub fn victims_of_crowded(
-        &self,
-        samples: usize,
-        draw: (u64, u64),
-        going: &BTreeSet<(Db, u64)>,
-    ) -> Victims {
+    pub fn victims_of_crowded(&self, samples: usize, draw: (u64, u64), going: &Going) -> Victims {
         let losing: BTreeSet<Db> = going.iter().map(|(db, _)| db.family()).collect();
         let mut victims = Victims::default();
         for &family in self.crowded.difference(&losing).take(FAMILIES_AT_ONCE) {

@@ -34,8 +34,9 @@ const MAKE_NO_DOCUMENTS: [Categories; 8] = [
 impl Engine {
     /// Whether any database has derived data.
     pub(crate) fn has_derived(&self) -> bool {
-        let view = self.store.view();
-        view.totals().derived_bytes > 0 || self.derived.follow_classic(&view)
+        let view = || self.store.view();
+        let follows = || view().totals().derived_bytes > 0 || self.derived.follow_classic(&view());
+        self.store.may_have_derived() && follows()
     }
 
     /// A quick bound on the room that derived data may take for operations of so many bytes.

@@ -4,7 +4,7 @@
 //! reads; both write the reply Redis 7.2 would give. Results depend on the content of the store,
 //! on the time and the seed that came with the operation, and on nothing else: no clock, no
 //! randomness, no machine float, no order that two replicas could see differently. What is not
-//! replicated, the [`Recency`] sketch, only reads look at.
+//! replicated, the record of use ([`Recency`]), only reads look at.
 //!
 //! Rooms, bottom up: `data` knows how values are kept, `keyspace` which keys exist at a given
 //! time, `commands` what each command does with them, `apply` and `read` are the doors. `rdb` stands
@@ -82,7 +82,7 @@ pub use demand::{begins_anew, demand_at_most, is_wide, is_wide_with, spare_behin
 pub use effects::Effects;
 pub use entry::{Applying, Executes, Unapplied, apply_entry};
 pub use events::{EventClasses, Events, Happened, Happening, Noted};
-pub use eviction::{Eviction, EvictionPolicy, Victims};
+pub use eviction::{Eviction, EvictionPolicy, Going, Victims};
 pub use expiry::has_passed;
 pub use export::{Exported, export};
 pub use failure::{Fatal, PANICKED, unless_panic};
@@ -92,7 +92,7 @@ pub use keyspace::{Lent, Touch};
 pub use long::{LONG_OPERATIONS, Staged, encode_long, staged_by, staged_for};
 pub use moving::{Bodies, Definitions, encode_changes, encode_families, encode_key};
 pub use read::{read_lent, read_view};
-pub use recency::{CELLS as RECENCY_CELLS, Recency, RecencyPolicy};
+pub use recency::{Recency, RecencyPolicy};
 pub use reclaim::{Expired, PassedOver};
 pub use rehearsal::{Asks, Rehearsal, Rights, Scripts, Stage, cached_scripts};
 pub use running::Running;

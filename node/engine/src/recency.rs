@@ -1,80 +1,73 @@
-//! When keys were last used, and how often: a sketch in DRAM, outside the replicated state.
+//! The record of use: when each key was last used, and how often. Eviction chooses by it, and `OBJECT` reports it.
 //!
-//! A read must not dirty persistent memory, so what `OBJECT IDLETIME` and `OBJECT FREQ` report, and
-//! what eviction will choose by, lies in a table of fixed size that is indexed by the key's hash
-//! and starts empty with the process. Keys that share a cell share its age: a key may look more
-//! recently used than it is, never less.
+//! A read must not change the pool, so the record is no part of the replicated state. Its node makes it grow with the
+//! keys, keeps it over a restart, and has followers learn it. A key may look more recently used than it is, never less.
+
+mod mark;
+mod table;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 
-use cairn_store::Db;
 use cairn_store::persist::prefetch;
+use cairn_store::{Bucket, Cells, Db};
 use parking_lot::Mutex;
+
+pub use self::mark::RecencyPolicy;
+use self::mark::{IDLE_MS_MAX, Mark, USES_INITIAL};
+use self::table::{BUCKETS, Found, Table, place_of};
+use crate::apply::Engine;
 
 /// Databases without a deadline whose reads wait to be noted in the log, at most.
 const READ_DATABASES_MAX: usize = 1024;
+/// The buckets of a shard with few keys, or without eviction: a megabyte.
+const BUCKETS_LEAST: usize = 1 << 14;
+const CELLS_A_BUCKET: u64 = 8;
+/// The record takes this part of the memory limit at most, beside the limit.
+const LIMIT_PART: u64 = 16;
+/// Buckets that are told at once: a tenth of a millisecond to some, and 640 KiB at most.
+const TOLD_BUCKETS: usize = 1 << 13;
 
-/// A key's hash for the sketch, so that equal names in two databases have cells of their own.
+/// A key's hash for the record, so that equal names in two databases have cells of their own.
 #[inline]
 pub(crate) fn in_db(db: Db, hash: u64) -> u64 {
     hash ^ db.0.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
 }
 
-/// Cells of a sketch, four bytes each.
-pub const CELLS: usize = 1 << 18;
-
-/// Seconds are kept modulo 2^24 (194 days), as in Redis.
-const SECONDS_BITS: u32 = 24;
-const SECONDS_MASK: u32 = (1 << SECONDS_BITS) - 1;
-/// A use that lies farther back than the others of these is one in the future: the clock has been set
-/// back since.
-const IDLE_MAX: u32 = SECONDS_MASK - (SECONDS_MASK >> 4);
-/// Uses that a new key is credited with, so that it is not the first to be evicted.
-const USES_INITIAL: u8 = 5;
-/// How hard the logarithmic counter is to raise (Redis's `lfu-log-factor`).
-const USES_LOG_FACTOR: u32 = 10;
-
-/// What the operator's eviction policy counts, and so which of the two `OBJECT` will report.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RecencyPolicy {
-    /// Time of last use: every policy but the LFU ones.
-    LastUse,
-    /// A decaying logarithmic counter of uses.
-    Frequency,
-}
-
-/// The sketch; shared by readers, every access is one relaxed load and at most one store.
+/// The record of one replica. Readers share it; a use is some relaxed loads from one cache line, and one store.
 #[derive(Debug)]
 pub struct Recency {
-    /// Seconds of last use above an 8-bit counter of uses; 0 when never used.
-    cells: Box<[AtomicU32]>,
-    counts_uses: AtomicBool,
-    /// First time seen, milliseconds: how long an untouched key has been idle for all we know.
-    started_ms: AtomicU64,
+    table: Table,
+    lasting: Arc<Lasting>,
+}
+
+/// What stays when another table takes the place of one.
+#[derive(Debug, Default)]
+struct Lasting {
+    policy: AtomicU8,
+    /// Some database has had to give up keys under its own limit.
+    serves_databases: AtomicBool,
+    /// The database and the cursor at which the sweep for victims goes on.
+    hand: Mutex<(u64, u64)>,
     /// Databases that were read, long after the last use that the log knows of.
     read_databases: Mutex<BTreeSet<Db>>,
 }
 
-/// What a cell of a sketch said at some time.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Known(u32);
+impl Default for Recency {
+    fn default() -> Recency {
+        let table =
+            Table::of(Cells::new(1 + BUCKETS_LEAST)).expect("zeros of a size that a table has");
+        Recency { table, lasting: Arc::default() }
+    }
+}
 
 impl Recency {
-    /// An empty sketch of `cells` cells, rounded up to a power of two.
-    pub fn new(cells: usize) -> Recency {
-        let cells = cells.next_power_of_two();
-        Recency {
-            cells: (0..cells).map(|_| AtomicU32::new(0)).collect(),
-            counts_uses: AtomicBool::new(false),
-            started_ms: AtomicU64::new(0),
-            read_databases: Mutex::default(),
-        }
-    }
-
     /// Notes that a database was read. That of one with a deadline is never dropped.
     pub(crate) fn note_database(&self, db: Db, has_deadline: bool) {
-        let mut read = self.read_databases.lock();
+        let mut read = self.lasting.read_databases.lock();
         if has_deadline || read.len() < READ_DATABASES_MAX {
             read.insert(db);
         }
@@ -82,202 +75,176 @@ impl Recency {
 
     /// Takes the databases that were noted.
     pub fn take_databases(&self) -> BTreeSet<Db> {
-        std::mem::take(&mut self.read_databases.lock())
+        std::mem::take(&mut self.lasting.read_databases.lock())
+    }
+
+    /// Notes that some database gives up keys, whatever the node's policy is.
+    pub fn serve_databases(&self) {
+        self.lasting.serves_databases.store(true, Relaxed);
+    }
+
+    pub(crate) fn hand(&self) -> &Mutex<(u64, u64)> {
+        &self.lasting.hand
     }
 
     /// Chooses what is counted from now on.
     pub fn set_policy(&self, policy: RecencyPolicy) {
-        self.counts_uses.store(policy == RecencyPolicy::Frequency, Relaxed);
+        self.lasting.policy.store(policy as u8, Relaxed);
     }
 
     /// What is being counted.
+    #[inline]
     pub fn policy(&self) -> RecencyPolicy {
-        if self.counts_uses.load(Relaxed) {
-            RecencyPolicy::Frequency
-        } else {
-            RecencyPolicy::LastUse
+        match self.lasting.policy.load(Relaxed) {
+            0 => RecencyPolicy::LastUse,
+            1 => RecencyPolicy::Frequency,
+            _ => RecencyPolicy::Blend,
         }
     }
 
-    /// Starts fetching what [`touch`](Self::touch) will look at.
+    /// Starts fetching the bucket of the key with `hash`.
     #[inline]
     pub(crate) fn prefetch(&self, hash: u64) {
-        prefetch(self.cell(hash));
+        prefetch(self.table.bucket(place_of(hash)));
     }
 
     /// Notes a use of the key with `hash` at `now_ms`.
-    #[inline]
     pub fn touch(&self, hash: u64, now_ms: u64) {
-        let cell = self.cell(hash);
-        let old = cell.load(Relaxed);
-        let now = seconds(now_ms);
-        // Most uses fall in the second of the last one: then the line stays clean and shared.
-        if old >> 8 == now && old != 0 && !self.counts_uses.load(Relaxed) {
-            return;
-        }
-        self.note_use(cell, old, hash, now_ms);
+        let policy = self.policy();
+        self.table.update((place_of(hash), policy, now_ms), |found| match found {
+            // The line of a hot key stays clean and shared for a millisecond.
+            Found::Own(own) => Some(own.used(policy, hash, now_ms)).filter(|new| *new != own),
+            _ => Some(Mark::first(policy, now_ms)),
+        });
     }
 
-    #[cold]
-    fn note_use(&self, cell: &AtomicU32, old: u32, hash: u64, now_ms: u64) {
-        self.note_start(now_ms);
-        let mut uses = if old == 0 { USES_INITIAL } else { decayed(old, now_ms) };
-        if self.counts_uses.load(Relaxed) && old != 0 {
-            uses = raised(uses, hash ^ now_ms ^ u64::from(old));
+    /// The key's mark, or the warmest that it can have.
+    #[inline]
+    fn mark(&self, hash: u64, now_ms: u64) -> Mark {
+        let policy = self.policy();
+        match self.table.find(place_of(hash), policy, now_ms) {
+            Found::Own(mark) | Found::Below(mark) => mark,
+            Found::Nothing => {
+                let idle_ms = (now_ms - self.table.first_ms(now_ms)).min(IDLE_MS_MAX);
+                Mark::first(policy, now_ms - idle_ms)
+            }
         }
-        cell.store(seconds(now_ms) << 8 | u32::from(uses.max(1)), Relaxed);
     }
 
-    /// Seconds since the key with `hash` was used, as far as this process knows.
+    /// Milliseconds since the key with `hash` was used, at the least.
+    pub fn idle_ms(&self, hash: u64, now_ms: u64) -> u64 {
+        self.mark(hash, now_ms).idle_ms(now_ms)
+    }
+
+    /// The same in seconds.
     pub fn idle_seconds(&self, hash: u64, now_ms: u64) -> u64 {
-        self.note_start(now_ms);
-        match self.cell(hash).load(Relaxed) {
-            0 => now_ms.saturating_sub(self.started_ms.load(Relaxed)) / 1000,
-            cell => u64::from(idle(cell, now_ms)),
-        }
+        self.idle_ms(hash, now_ms) / 1000
     }
 
     /// The logarithmic counter of uses, decayed by one a minute.
     pub fn frequency(&self, hash: u64, now_ms: u64) -> u8 {
-        match self.cell(hash).load(Relaxed) {
-            0 => USES_INITIAL,
-            cell => decayed(cell, now_ms),
+        match self.table.find(place_of(hash), self.policy(), now_ms) {
+            Found::Own(mark) => mark.frequency(now_ms),
+            Found::Below(mark) => mark.frequency(now_ms).min(USES_INITIAL),
+            Found::Nothing => USES_INITIAL,
         }
     }
 
-    /// What is known of the key with `hash`, for [`backdate`](Self::backdate).
-    pub(crate) fn known_of(&self, hash: u64) -> Known {
-        Known(self.cell(hash).load(Relaxed))
+    /// The higher this is, the sooner the key with `hash` goes under `policy`.
+    #[inline]
+    pub(crate) fn coldness(&self, hash: u64, policy: RecencyPolicy, now_ms: u64) -> u64 {
+        self.mark(hash, now_ms).coldness(policy, now_ms)
     }
 
-    /// Has a key that was just made count as one that was used so many seconds ago, or so often. Others
-    /// that share its cell must not look older for it: `before` is what was known before it was made.
+    /// Has a key that was just made count as one that was used so many seconds ago, or so often.
     pub(crate) fn backdate(
         &self,
         hash: u64,
-        Known(before): Known,
         now_ms: u64,
         idle_seconds: Option<u64>,
         uses: Option<u8>,
     ) {
-        let cell = self.cell(hash);
-        let made = cell.load(Relaxed);
-        let known = match (self.policy(), idle_seconds, uses) {
-            (RecencyPolicy::LastUse, Some(seconds), _) => {
-                let seconds = seconds.min(IDLE_MAX.into()) as u32;
-                let seconds = if before == 0 { seconds } else { seconds.min(idle(before, now_ms)) };
-                let used = (made >> 8).wrapping_sub(seconds) & SECONDS_MASK;
-                used << 8 | made & 0xff
-            }
-            (RecencyPolicy::Frequency, _, Some(uses)) => {
-                let others = if before == 0 { 0 } else { decayed(before, now_ms) };
-                made & !0xff | u32::from(uses.max(others).max(1))
+        let (policy, made) = (self.policy(), self.mark(hash, now_ms));
+        let mark = match (policy, idle_seconds, uses) {
+            (RecencyPolicy::Frequency, _, Some(uses)) => Mark::new(now_ms, uses),
+            (RecencyPolicy::LastUse | RecencyPolicy::Blend, Some(seconds), _) => {
+                let idle_ms = seconds.saturating_mul(1000).min(IDLE_MS_MAX);
+                Mark::new(now_ms.wrapping_sub(idle_ms), made.uses())
             }
             _ => return,
         };
-        cell.store(known, Relaxed);
+        self.table.update((place_of(hash), policy, now_ms), |_| Some(mark));
     }
 
     /// Forgets all uses.
     pub fn forget(&self) {
-        self.cells.iter().for_each(|cell| cell.store(0, Relaxed));
-        self.started_ms.store(0, Relaxed);
+        self.table.clear();
     }
 
-    fn note_start(&self, now_ms: u64) {
-        if self.started_ms.load(Relaxed) == 0 {
-            // Whoever comes first decides; the difference is below what is reported.
-            let _ = self.started_ms.compare_exchange(0, now_ms, Relaxed, Relaxed);
+    /// The cells that it lies in.
+    pub fn cells(&self) -> &Cells {
+        &self.table.0
+    }
+
+    /// When it last changed.
+    pub fn changed_ms(&self) -> u64 {
+        self.table.last_ms()
+    }
+
+    /// A record in `cells` that is to take the place of this one, and has its marks. The cells are zeros, or those of an
+    /// earlier record; None for any others.
+    pub fn successor(&self, cells: Cells, now_ms: u64) -> Option<Recency> {
+        let successor = Recency { table: Table::of(cells)?, lasting: Arc::clone(&self.lasting) };
+        successor.learn_from(self, 0, now_ms);
+        Some(successor)
+    }
+
+    /// Takes the uses that another record has from `since_ms` on.
+    pub fn learn_from(&self, other: &Recency, since_ms: u64, now_ms: u64) {
+        self.table.learn_from(&other.table, since_ms, self.policy(), now_ms);
+    }
+
+    /// Appends a piece of the uses from `since_ms` on, for another node. The first piece begins at 0. Returns where the
+    /// next one begins; 0 after the last.
+    pub fn tell(&self, since_ms: u64, from: u64, now_ms: u64, out: &mut Vec<u8>) -> u64 {
+        match self.changed_ms() < since_ms {
+            true => 0,
+            false => self.table.tell((from, TOLD_BUCKETS), since_ms, now_ms, out),
         }
     }
 
-    #[inline]
-    fn cell(&self, hash: u64) -> &AtomicU32 {
-        // The length is a power of two, so the mask keeps the index in bounds.
-        &self.cells[hash as usize & (self.cells.len() - 1)]
+    /// Takes a piece that another node has [told](Self::tell).
+    pub fn hear(&self, told: &[u8], now_ms: u64) {
+        self.table.hear(told, self.policy(), now_ms);
     }
 }
 
-#[inline]
-fn seconds(now_ms: u64) -> u32 {
-    (now_ms / 1000) as u32 & SECONDS_MASK
-}
-
-/// Seconds since the use that `cell` holds.
-#[inline]
-fn idle(cell: u32, now_ms: u64) -> u32 {
-    let idle = seconds(now_ms).wrapping_sub(cell >> 8) & SECONDS_MASK;
-    if idle > IDLE_MAX { 0 } else { idle }
-}
-
-fn decayed(cell: u32, now_ms: u64) -> u8 {
-    let minutes = u8::try_from(idle(cell, now_ms) / 60).unwrap_or(u8::MAX);
-    (cell as u8).saturating_sub(minutes)
-}
-
-/// Raises the counter with a probability that falls as it grows; `noise` decides.
-fn raised(uses: u8, noise: u64) -> u8 {
-    let mixed = noise.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let odds = u32::from(uses.saturating_sub(USES_INITIAL)) * USES_LOG_FACTOR + 1;
-    if ((mixed >> 33) as u32).is_multiple_of(odds) { uses.saturating_add(1) } else { uses }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const START_MS: u64 = 1_700_000_000_000;
-
-    #[test]
-    fn idle_time_counts_from_the_last_use_or_from_the_start() {
-        let recency = Recency::new(16);
-        assert_eq!(recency.idle_seconds(1, START_MS), 0);
-        assert_eq!(recency.idle_seconds(1, START_MS + 5_000), 5);
-        recency.touch(1, START_MS + 5_000);
-        assert_eq!(recency.idle_seconds(1, START_MS + 5_999), 0);
-        assert_eq!(recency.idle_seconds(1, START_MS + 12_000), 7);
-        assert_eq!(recency.idle_seconds(2, START_MS + 12_000), 12);
+impl Engine {
+    /// When keys were used, for eviction and its policy.
+    pub fn recency(&self) -> &Arc<Recency> {
+        &self.recency
     }
 
-    #[test]
-    fn seconds_wrap_as_in_redis() {
-        let recency = Recency::new(16);
-        let wrap_ms = (1u64 << SECONDS_BITS) * 1000;
-        recency.touch(1, wrap_ms - 2_000);
-        assert_eq!(recency.idle_seconds(1, wrap_ms + 3_000), 5);
+    /// Puts a [successor](Recency::successor) in its place.
+    pub fn set_recency(&mut self, recency: Arc<Recency>) {
+        self.recency = recency;
     }
 
-    #[test]
-    fn a_use_before_the_clock_was_set_back_is_a_new_one() {
-        let recency = Recency::new(16);
-        recency.touch(1, START_MS + 3_600_000);
-        assert_eq!(recency.idle_seconds(1, START_MS), 0);
-        assert_eq!(recency.frequency(1, START_MS), USES_INITIAL);
-        recency.forget();
-        assert_eq!(recency.idle_seconds(1, START_MS), 0);
-        assert_eq!(recency.idle_seconds(1, START_MS + 5_000), 5);
+    /// Whether keys may be evicted by the record, so that it is worth keeping.
+    pub fn needs_recency(&self) -> bool {
+        self.evicts() || self.recency.lasting.serves_databases.load(Relaxed)
     }
 
-    #[test]
-    fn frequency_rises_with_use_and_falls_with_time() {
-        let recency = Recency::new(16);
-        recency.set_policy(RecencyPolicy::Frequency);
-        assert_eq!(recency.frequency(1, START_MS), USES_INITIAL);
-        for n in 0..10_000 {
-            recency.touch(1, START_MS + n);
-        }
-        let busy = recency.frequency(1, START_MS + 10_000);
-        assert!((20..200).contains(&busy), "{busy}");
-        assert_eq!(recency.frequency(1, START_MS + 10_000 + 3 * 60_000), busy - 3);
-        assert_eq!(recency.frequency(1, START_MS + 1_000 * 60_000), 0);
-    }
-
-    #[test]
-    fn any_number_of_cells_is_safe() {
-        for cells in [0, 1, 3, 5] {
-            let recency = Recency::new(cells);
-            recency.touch(u64::MAX, START_MS);
-            assert_eq!(recency.idle_seconds(u64::MAX, START_MS), 0);
-        }
+    /// The length that the record's [cells](Recency::cells) should have for the keys that there are. Each key has from
+    /// one cell to one and a half, until many have gone.
+    pub fn recency_len(&self) -> usize {
+        let view = self.store.view();
+        let keys = Db::classic().map(|db| view.len(db)).sum::<u64>() + view.totals().keys;
+        let most = self.store.limit_bytes() / LIMIT_PART / size_of::<Bucket>() as u64;
+        let (has, needs) = (self.recency.table.buckets() as u64, keys / CELLS_A_BUCKET);
+        let wanted =
+            (needs + needs / 2).min(most).clamp(BUCKETS_LEAST as u64, BUCKETS.end as u64 - 1);
+        let is_apt = has >= needs.min(wanted) && has <= (4 * wanted).min(most).max(wanted);
+        1 + if is_apt { has } else { wanted } as usize
     }
 }

@@ -1,9 +1,8 @@
 //! Gives up keys where there is more content than the limit admits, and changes the limit.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_engine::{Victims, encode_memory};
+use cairn_engine::{Going, Victims, encode_memory};
 use cairn_protocol::command::CommandId;
 
 use crate::ops::{clock, entropy};
@@ -43,7 +42,7 @@ fn too_much(replica: &Replica, limit_bytes: u64) -> Victims {
         return Victims::default();
     }
     let draw = (replica.wall_ms(), entropy::random_u64());
-    engine.choose_victims(rules, bytes, draw, &BTreeSet::new()).unwrap_or_default()
+    engine.choose_victims(rules, bytes, draw, &Going::default()).unwrap_or_default()
 }
 
 /// House-keeping: gives up what is above the limit, as after a start with a lower one.

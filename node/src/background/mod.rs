@@ -8,3 +8,4 @@ pub mod eviction;
 pub mod expiry;
 pub mod indexing;
 pub mod moving;
+pub mod recency;

@@ -13,6 +13,7 @@ pub mod blocking;
 pub mod client;
 pub mod feed;
 mod line;
+mod recency;
 pub mod remote;
 mod remote_waits;
 mod remote_watch;

@@ -111,6 +111,10 @@ impl Router {
             _ if self.replica.shard() == ShardId::FIRST && !self.replica.has_member(from) => {
                 Err(refused(RefusedCode::Malformed, TAKEN_OUT))
             }
+            Ask::Recency { since_ms, from } => {
+                self.replica.stand_by().await;
+                Ok(self.tell_recency(since_ms, from))
+            }
             Ask::Remove { node } => {
                 let why_not = self.replica.remove(node).await.err().unwrap_or_default();
                 Ok(Forwarded::Done { count: 0, flags: REMOVE, payload: why_not.into() })

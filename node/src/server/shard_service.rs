@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 use super::{Shared, acl, commands, notifications};
-use crate::background::chores;
 use crate::background::moving::Mover;
+use crate::background::{chores, recency};
 use crate::routing::router::Router;
 use crate::shard::replica::Replica;
 
@@ -36,6 +36,7 @@ pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
 /// Begins what is done in the background for a replica, whichever shard it is of. What happens to its keys is told by
 /// the thread for messages ([`notifications::tell_all`]).
 pub fn attend(shared: &Arc<Shared>, router: Arc<Router>, tasks: &mut JoinSet<()>) {
+    tasks.spawn(recency::keep(Arc::clone(&router)));
     let metrics = Arc::clone(&shared.metrics);
     let mover = Mover::new(Arc::clone(&router), shared.shards.clone(), metrics);
     tasks.spawn(mover.keep());

@@ -1,14 +1,13 @@
 //! Makes room under an evicting `maxmemory-policy`: the keys that go are chosen here, by the
 //! leader, and named in the log before the writes that need their room.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_engine::{Engine, Eviction, Victims, spare_behind};
+use cairn_engine::{Engine, Eviction, Going, Victims, spare_behind};
 use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::ids::Epoch;
 use cairn_protocol::op::{OpRef, operations};
-use cairn_store::{Db, Demand, Spare, Store};
+use cairn_store::{Demand, Spare, Store};
 
 use super::batch::{Batch, Submission};
 use crate::shard::room;
@@ -34,7 +33,7 @@ pub(crate) struct Foreseen {
     /// Bytes that its evictions free.
     pub freed: u64,
     /// The keys that they delete.
-    pub victims: BTreeSet<(Db, u64)>,
+    pub victims: Going,
     /// What it may take of the pool.
     pub demand: Demand,
 }
@@ -100,7 +99,7 @@ pub(crate) fn choose<'a>(
     if wanted.short == 0 && space_short == 0 {
         return wanted;
     }
-    let mut but: BTreeSet<_> = in_flight.flat_map(|entry| entry.victims.iter().copied()).collect();
+    let mut but: Going = in_flight.flat_map(|entry| entry.victims.iter().copied()).collect();
     let mut bytes = if wanted.short > 0 { wanted.short + AHEAD_BYTES } else { 0 };
     // Damage is told by whatever next meets it while applying.
     if space_short > 0 {
@@ -141,7 +140,7 @@ pub(crate) fn choose_for_space(
         return Victims::default();
     }
     let bytes = short_bytes.max(AHEAD_BYTES).max(usage.capacity_bytes / SPACE_PART);
-    engine.choose_for_space(rules, bytes, draw, &BTreeSet::new()).unwrap_or_default()
+    engine.choose_for_space(rules, bytes, draw, &Going::default()).unwrap_or_default()
 }
 
 /// The batch that evicts `victims`, or as many of them as the pool has room to delete behind what is

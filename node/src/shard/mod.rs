@@ -19,6 +19,7 @@ pub mod paging;
 pub mod pinned_read;
 pub mod pool_device;
 pub mod pool_file;
+pub mod recency_file;
 pub mod recovery;
 pub(crate) mod replay;
 pub mod replica;

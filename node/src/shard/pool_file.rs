@@ -12,6 +12,7 @@ use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::pool::{Copy, look_at_superblocks};
 use cairn_store::{Committer, Head, Import, Imported, Opened, PoolOptions, Store, resume_path};
 
+use super::recency_file::RecencyFile;
 use super::stuck_note::StuckNote;
 use crate::raft::types::addresses;
 
@@ -70,6 +71,11 @@ pub trait PoolLocation: Send + Sync {
 
     /// Takes note, durably, that it is filled.
     fn end_filling(&self) {}
+
+    /// The file in which the record of use is kept, if there is a place for one.
+    fn recency(&self) -> Option<RecencyFile> {
+        None
+    }
 
     /// The operation at which the replica is stuck, or was.
     fn stuck(&self) -> Option<StuckNote> {
@@ -168,6 +174,7 @@ impl PoolFile {
     /// The pool cannot be removed.
     pub fn remove_left(&self) -> Result<(), String> {
         self.note_stuck(None);
+        self.recency().iter().for_each(RecencyFile::remove);
         for beside in [self.incoming(), self.note(), self.filling(), resume_path(&self.0)] {
             // Mostly there is none.
             let _ = std::fs::remove_file(beside);
@@ -251,6 +258,10 @@ impl PoolLocation for PoolFile {
     fn forget(&self) {
         // Left there it does no harm: it speaks of a pool that has nothing new.
         let _ = std::fs::remove_file(self.note());
+    }
+
+    fn recency(&self) -> Option<RecencyFile> {
+        Some(RecencyFile::new(self.beside("recency")))
     }
 
     fn stuck(&self) -> Option<StuckNote> {

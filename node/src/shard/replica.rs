@@ -55,7 +55,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
-use cairn_engine::{Engine, Eviction};
+use cairn_engine::{Engine, Eviction, Recency};
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use cairn_store::log::Log;
 use cairn_store::media::HeapMedia;
@@ -327,12 +327,17 @@ impl Replica {
         *self.eviction.lock()
     }
 
-    /// Changes it, and what the sketch counts.
+    /// Changes it, and what the record of use counts.
     pub fn set_eviction(&self, rules: Eviction) {
         *self.eviction.lock() = rules;
         let engine = self.read();
         engine.recency().set_policy(rules.policy.recency());
         engine.set_evicts(rules.is_on());
+    }
+
+    /// Puts another record of use in the place of the engine's.
+    pub(crate) fn set_recency(&self, recency: Arc<Recency>) {
+        self.engine.write().set_recency(recency);
     }
 
     /// Gives up the data, once the replica has ended: connections that were not used since still hold it.

@@ -4,7 +4,7 @@
 //! Knows no clock, no randomness, no sockets: times and seeds come in with each operation.
 //! Rooms, bottom up: `layout` (bytes on media) < `media` < `persist` < `alloc` < `heap` <
 //! `btree`, `trie` < `blob` < `order`, `list` < `keyspace`, `databases`, `pool`, `trial` < `artifacts`, `limit`, `snapshot`, `evacuate`,
-//! `check` < `transfer`; `log` stands beside them, on `layout` and `media`; `vectors` stands alone; `fuzzing` above all.
+//! `check` < `transfer`; `log` and `cells` stand beside them, on `layout` and `media`; `vectors` stands alone; `fuzzing` above all.
 
 #[cfg(test)]
 extern crate self as cairn_store;
@@ -13,6 +13,7 @@ pub mod alloc;
 pub mod artifacts;
 pub mod blob;
 pub mod btree;
+mod cells;
 pub mod check;
 pub mod collection;
 #[cfg(test)]
@@ -49,6 +50,7 @@ pub mod vectors;
 pub use alloc::room::{Demand, RoomLeft, Spare};
 pub use alloc::{Leaked, Usage};
 pub use blob::{Encoding, LongValue, Meta, Record, Type, Value, ValueId};
+pub use cells::{Bucket, Cells};
 pub use collection::{Edit, PACKED_MAX, STREAM_WORDS, Tree};
 pub use databases::{Facts, Role, Rules, TableSums};
 pub use error::{Corrupt, Result, StoreError};

@@ -422,7 +422,8 @@ impl Store {
         Ok(())
     }
 
-    fn is_in_memory(&self) -> bool {
+    /// Whether the pool is a file in memory.
+    pub fn is_in_memory(&self) -> bool {
         self.heap.mem.medium() == Medium::Tmpfs
     }
 

@@ -61,6 +61,9 @@ pub const ARTIFACTS: u32 = 1 << 29;
 /// [`Ask::Stuck`], and in the answer of a build that knows it.
 pub const STUCK: u32 = 1 << 30;
 
+/// [`Ask::Recency`], and in the answer of a build that knows it.
+pub const RECENCY: u32 = 1 << 31;
+
 /// In an answer: the transaction was not proposed.
 pub const BROKEN: u32 = 1;
 /// In an answer: it is the first piece, and the ticket for the next stands before it.
@@ -177,6 +180,14 @@ pub enum Ask {
     /// Whether the replica fails at the operation in this place of the log, or has got past it, whoever leads. The
     /// answer counts which it is, and its payload is the last entry applied.
     Stuck(Bytes),
+    /// Tell which keys were used, and when: one piece of the leader's record. The answer's payload is the leader's
+    /// time (u64), the place to go on from or 0 (u64), and the marks of `node/engine/src/recency/table.rs`.
+    Recency {
+        /// Earlier uses are known.
+        since_ms: u64,
+        /// The place in the record; 0 begins.
+        from: u64,
+    },
     /// Hand out a backup of the pool, whoever leads: one step of it. The answer counts 1 with the next bytes, and
     /// 0 without any.
     Backup {
@@ -307,6 +318,11 @@ impl From<Ask> for Forward {
             Ask::Order(order) => Forward { count: 0, ..note(0, ORDER, order) },
             Ask::Artifacts(question) => Forward { count: 0, ..note(0, ARTIFACTS, question) },
             Ask::Stuck(at) => Forward { kind: ForwardKind::Read, count: 0, ..note(0, STUCK, at) },
+            Ask::Recency { since_ms, from } => Forward {
+                kind: ForwardKind::Read,
+                count: 0,
+                ..note(since_ms, RECENCY, from.to_le_bytes().to_vec().into())
+            },
             Ask::Backup { id, step } => {
                 Forward { count: 0, ..note(step as u64, BACKUP, id.to_vec().into()) }
             }
@@ -350,6 +366,10 @@ impl From<Forward> for Ask {
             () if has(STANDING) => Ask::Standing,
             () if has(ARTIFACTS) => Ask::Artifacts(payload),
             () if has(STUCK) => Ask::Stuck(payload),
+            () if has(RECENCY) => Ask::Recency {
+                since_ms: session,
+                from: payload.first_chunk().copied().map_or(0, u64::from_le_bytes),
+            },
             () if has(ORDER) => Ask::Order(payload),
             // One that makes no sense asks for nothing, and gets as many answers.
             () if has(SEVERAL) => {
@@ -437,6 +457,7 @@ mod tests {
             (Ask::Backup { id: [7; 16], step: BackupStep::End }, 1 << 24, 4),
             (Ask::Backup { id: [7; 16], step: BackupStep::BeginBehind }, 1 << 24, 5),
             (Ask::Stuck(Bytes::from_static(b"twelve bytes")), 1 << 30, 0),
+            (Ask::Recency { since_ms: 7, from: 8 }, 1 << 31, 7),
             (Ask::Feed { classes: 1 << 31, upto }, 1 << 25, 1 << 31),
             (Ask::Feed { classes: 3, upto: None }, 1 << 25, 3),
             (Ask::Several(vec![waiting.clone(), waiting.clone()]), 1 << 26, 0),

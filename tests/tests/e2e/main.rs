@@ -8,6 +8,7 @@ mod backup;
 mod bad_input;
 mod blocking;
 mod blocks;
+mod cache;
 mod churn;
 mod clients;
 mod clocks;

@@ -1,7 +1,5 @@
 //! Damage in the pool is told, never served, and never applied over.
 
-use std::collections::BTreeSet;
-
 use cairn_engine::{At, Eviction, EvictionPolicy, PassedOver, encode_expire, encode_memory};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{OpRef, encode_op};
@@ -193,7 +191,10 @@ fn keys_that_cannot_be_read_are_not_chosen_to_go() {
         while rounds < 50 {
             rounds += 1;
             let at = (replica.now_ms, rounds);
-            let chosen = replica.engine.choose_victims(rules, 2000, at, &BTreeSet::new()).unwrap();
+            let chosen = replica
+                .engine
+                .choose_victims(rules, 2000, at, &cairn_engine::Going::default())
+                .unwrap();
             if chosen.is_empty() {
                 break;
             }

@@ -1,7 +1,5 @@
 //! Eviction is an operation like any other: what its proposer chose, every replica deletes.
 
-use std::collections::BTreeSet;
-
 use cairn_engine::{Eviction, EvictionPolicy, encode_fill_limit, encode_memory, state_hash};
 
 use super::harness::{Replica, Rng, seeds};
@@ -58,7 +56,7 @@ fn evict(replica: &mut Replica, rng: &mut Rng) -> u32 {
     let rules = Eviction { policy, samples: 5 };
     let at = (replica.now_ms, rng.next());
     let bytes = rng.below(500_000);
-    let chosen = replica.engine.choose_victims(rules, bytes, at, &BTreeSet::new());
+    let chosen = replica.engine.choose_victims(rules, bytes, at, &cairn_engine::Going::default());
     let (victims, mut evicted) = (chosen.expect("a sound pool"), 0);
     victims.encode(|encode| {
         replica.propose(encode, 0);

@@ -17,6 +17,8 @@ pub type Visit<'v, 'a> = dyn FnMut(&Record<'a>) -> Result<bool> + 'v;
 const SLOTS: u64 = (slots::FANOUT * slots::FANOUT) as u64;
 /// Keys of one trie that are counted through to draw one of them.
 const COUNTED_KEYS_MAX: u64 = 1024;
+/// Keys that one step of a sweep gathers, and a leaf more.
+const SWEPT_KEYS: usize = 48;
 /// Bits of a hash that a cursor keeps; those above them say at which slot it stands.
 pub const CURSOR_HASH_BITS: u32 = 48;
 
@@ -82,6 +84,49 @@ impl<'a> View<'a> {
             slot = found + 1;
         }
         Ok(())
+    }
+
+    /// Shows `visit` the keys of some leaves from `cursor` on, with their hashes, in no order. Returns the cursor to go
+    /// on from, 0 at the end. A key may be shown again, if leaves were joined in between.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    pub fn sweep(
+        &self,
+        db: Db,
+        cursor: u64,
+        mut visit: impl FnMut(u64, Record<'a>),
+    ) -> Result<u64> {
+        let (mut slot, mut from) = (cursor >> CURSOR_HASH_BITS, cursor << (64 - CURSOR_HASH_BITS));
+        let (mut blobs, mut count) = ([0; SWEPT_KEYS + LEAF_ENTRIES], 0);
+        let next = loop {
+            let Some((found, trie)) = self.next_slot(db, slot)? else { break 0 };
+            if found != slot {
+                (slot, from) = (found, 0);
+            }
+            if count >= SWEPT_KEYS {
+                break slot << CURSOR_HASH_BITS;
+            }
+            let position = visit_from(self.mem, trie, from, &mut |_, entries| {
+                // They lie anywhere: all of them are on their way before the first is read.
+                entries.iter().for_each(|&entry| self.mem.prefetch(entry));
+                blobs[count..][..entries.len()].copy_from_slice(entries);
+                count += entries.len();
+                Ok(count < SWEPT_KEYS)
+            })?;
+            match position {
+                Position::At(next) => {
+                    break (slot << CURSOR_HASH_BITS | next >> (64 - CURSOR_HASH_BITS))
+                        .max(cursor + 1);
+                }
+                Position::End => (slot, from) = (slot + 1, 0),
+            }
+        };
+        for &blob in &blobs[..count] {
+            let record = Record::read(self.mem, blob)?;
+            visit(record.key_hash(&self.hash_key), record);
+        }
+        Ok(next)
     }
 
     /// Shows the keys of a leaf at or above `from`, by hash; `false` when any of them said so.

@@ -543,6 +543,13 @@ impl Store {
         self.features & (DERIVED | JSON | DATABASES | ARTIFACTS) != 0
     }
 
+    /// False if the pool has never held derived data.
+    #[inline]
+    pub fn may_have_derived(&self) -> bool {
+        use crate::layout::pool::{DATABASES, DERIVED};
+        self.features & (DERIVED | DATABASES) != 0
+    }
+
     /// Whether entries follow the rules of engine version 4.
     #[inline]
     pub fn has_fourth_engine(&self) -> bool {

@@ -48,9 +48,8 @@ pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         cx.remove(&key)?;
     } else {
         let hash = crate::recency::in_db(cx.db, key.hash);
-        let before = cx.recency.known_of(hash);
         put(cx, &key, content, &survey, deadline_ms)?;
-        cx.recency.backdate(hash, before, cx.now_ms, options.idle_seconds, options.uses);
+        cx.recency.backdate(hash, cx.now_ms, options.idle_seconds, options.uses);
     }
     w.ok();
     Ok(())

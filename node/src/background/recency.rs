@@ -1,0 +1,133 @@
+//! Keeps the record of use of a replica that evicts: as large as its keys need, over a restart, and at a follower as its
+//! leader has it. So a cache knows its hot keys after a restart and after a failover.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_engine::Recency;
+use cairn_store::Cells;
+use cairn_store::layout::log::SEGMENT_BYTES;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::ops::clock;
+use crate::routing::router::Router;
+use crate::shard::recency_file::RecencyFile;
+use crate::shard::replica::Replica;
+
+/// Between two looks at the number of keys.
+const LOOK: Duration = Duration::from_millis(100);
+/// Between two rounds of a follower, and two copies on a disk: so long at the least, ...
+const LEARNED_EVERY: Duration = Duration::from_millis(500);
+const SAVED_EVERY: Duration = Duration::from_secs(2);
+/// ... and so many times as long as the last one took.
+const LEARNED_RESTS: u32 = 20;
+const SAVED_RESTS: u32 = 100;
+/// A use may be noted so long after the time that it has.
+const LATE_MS: u64 = 50;
+
+/// Does that for as long as the replica is there.
+pub async fn keep(router: Arc<Router>) {
+    let replica = router.replica();
+    let mut keeper = Keeper::new(Arc::clone(replica));
+    let (mut learned_ms, mut learns_at) = (0, clock::now());
+    while replica.stop_reason().is_none() {
+        if keeper.has_work() {
+            let work = move || {
+                keeper.work();
+                keeper
+            };
+            let Ok(back) = spawn_blocking(work).await else { return };
+            keeper = back;
+        }
+        let start = clock::now();
+        if start >= learns_at && replica.read().needs_recency() {
+            learned_ms = router
+                .learn_recency(learned_ms)
+                .await
+                .map_or(learned_ms, |ms| ms - LATE_MS.min(ms));
+            learns_at = clock::now() + LEARNED_EVERY.max(start.elapsed() * LEARNED_RESTS);
+        }
+        sleep(LOOK).await;
+        replica.stand_by().await;
+    }
+}
+
+/// Sees to the record's size and its file.
+struct Keeper {
+    replica: Arc<Replica>,
+    file: Option<RecencyFile>,
+    has_begun: bool,
+    /// The record has the place that it can get, until its size changes.
+    is_placed: bool,
+    /// The file's copy has the changes up to then, ...
+    saved_ms: u64,
+    /// ... and the next is not made before this.
+    saves_at: Instant,
+}
+
+impl Keeper {
+    fn new(replica: Arc<Replica>) -> Keeper {
+        let (file, saves_at) = (replica.location().recency(), clock::now() + SAVED_EVERY);
+        Keeper { replica, file, has_begun: false, is_placed: false, saved_ms: 0, saves_at }
+    }
+
+    fn has_work(&self) -> bool {
+        let engine = self.replica.read();
+        let is_apt = || self.is_placed && engine.recency_len() == engine.recency().cells().len();
+        let is_unsaved = !engine.store().is_in_memory() && self.is_due(engine.recency());
+        !self.has_begun || engine.needs_recency() && (is_unsaved || !is_apt())
+    }
+
+    fn is_due(&self, recency: &Recency) -> bool {
+        recency.changed_ms() != self.saved_ms && clock::now() >= self.saves_at
+    }
+
+    fn work(&mut self) {
+        let engine = self.replica.read();
+        let (len, usage) = (engine.recency_len(), engine.store().usage());
+        let (old, is_in_memory) = (Arc::clone(engine.recency()), engine.store().is_in_memory());
+        drop(engine);
+        // The pool and the log come first.
+        let spare_bytes = usage.capacity_bytes.saturating_sub(usage.extents_bytes) + SEGMENT_BYTES;
+        let file = self.file.as_ref();
+        if !std::mem::replace(&mut self.has_begun, true) {
+            let left = file.and_then(|file| file.open(is_in_memory, usage.capacity_bytes));
+            self.is_placed = left.is_some_and(|cells| self.replace(&old, cells));
+            if self.is_placed && !self.replica.eviction().is_on() {
+                // The databases that it was kept for have not been written to yet.
+                old.serve_databases();
+            }
+        } else if !self.is_placed || len != old.cells().len() {
+            let mapped = file.filter(|_| is_in_memory).and_then(|file| {
+                // An older file would tell the next process of uses that are long past.
+                file.create(len, spare_bytes).inspect_err(|_| file.remove()).ok()
+            });
+            let is_mapped = mapped.is_some();
+            self.replace(&old, mapped.unwrap_or_else(|| Cells::new(len)));
+            self.is_placed = true;
+            file.filter(|_| is_mapped).map(RecencyFile::put).into_iter().for_each(tell_unkept);
+        } else if self.is_due(&old) {
+            let start = clock::now();
+            self.saved_ms = old.changed_ms();
+            file.map(|file| file.save(old.cells(), spare_bytes)).into_iter().for_each(tell_unkept);
+            self.saves_at = clock::now() + SAVED_EVERY.max(start.elapsed() * SAVED_RESTS);
+        }
+    }
+
+    /// Has a record in `cells` take the place of the old one, which clients use meanwhile. False if the cells hold
+    /// something else.
+    fn replace(&self, old: &Recency, cells: Cells) -> bool {
+        let start_ms = self.replica.wall_ms();
+        let Some(new) = old.successor(cells, start_ms).map(Arc::new) else { return false };
+        self.replica.set_recency(Arc::clone(&new));
+        new.learn_from(old, start_ms.saturating_sub(LATE_MS), self.replica.wall_ms());
+        true
+    }
+}
+
+fn tell_unkept(kept: std::io::Result<()>) {
+    if let Err(error) = kept {
+        tracing::debug!("the record of use is not kept for the next start: {error}");
+    }
+}

@@ -1,0 +1,46 @@
+//! A follower learns from its leader which keys were read, since no read is in the log.
+
+use std::sync::Arc;
+
+use cairn_protocol::cluster::forward::{Ask, RECENCY};
+use cairn_protocol::cluster::message::Forwarded;
+
+use super::router::Router;
+use crate::shard::replica::Role;
+
+/// The clocks of two members may differ by that.
+const CLOCKS_MS: u64 = 2000;
+
+impl Router {
+    /// The leader's answer to [`Ask::Recency`].
+    pub(super) fn tell_recency(&self, since_ms: u64, from: u64) -> Forwarded {
+        let (recency, now_ms) = (Arc::clone(self.replica.read().recency()), self.replica.wall_ms());
+        let mut payload = [now_ms.to_le_bytes(), [0; 8]].concat();
+        let next = recency.tell(since_ms, from, now_ms, &mut payload);
+        payload[8..16].copy_from_slice(&next.to_le_bytes());
+        Forwarded::Done { count: 0, flags: RECENCY, payload: payload.into() }
+    }
+
+    /// Learns the uses from `since_ms` on, and returns the leader's time up to which all are known. None if this replica
+    /// does not follow, or its leader does not tell.
+    pub async fn learn_recency(&self, since_ms: u64) -> Option<u64> {
+        let Role::Follower(Some(leader)) = self.replica.role() else { return None };
+        // A time in the future is from a clock that was set back since.
+        let since_ms = if since_ms > self.replica.wall_ms() + CLOCKS_MS { 0 } else { since_ms };
+        let (mut from, mut began_ms) = (0, None);
+        loop {
+            let said = self.ask_leader(leader, Ask::Recency { since_ms, from }).await.ok()?;
+            let Forwarded::Done { flags: RECENCY, payload, .. } = said else { return None };
+            let (now_ms, rest) = payload.split_first_chunk()?;
+            let (next, told) = rest.split_first_chunk()?;
+            let began_ms = *began_ms.get_or_insert(u64::from_le_bytes(*now_ms));
+            self.replica.stand_by().await;
+            let recency = Arc::clone(self.replica.read().recency());
+            recency.hear(told, self.replica.wall_ms());
+            match u64::from_le_bytes(*next) {
+                next if next > from => from = next,
+                _ => return Some(began_ms),
+            }
+        }
+    }
+}

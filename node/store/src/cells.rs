@@ -1,0 +1,129 @@
+//! Words that threads share without a lock, a cache line of them at a time. They lie on the heap, or in a mapped file
+//! that outlives the process. Nothing here is ever synced: the words are hints.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::ops::Deref;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use crate::layout::pool::PAGE;
+use crate::media::allocate;
+use crate::media::map::{Map, Sharing};
+
+/// Bytes that are read or written at once.
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// The words of one cache line.
+#[derive(Debug, Default)]
+#[repr(C, align(64))]
+pub struct Bucket(pub [AtomicU64; 8]);
+
+/// A fixed number of buckets.
+pub struct Cells(Place);
+
+enum Place {
+    Heap(Box<[Bucket]>),
+    File(Map),
+}
+
+impl Cells {
+    /// So many buckets of zeros, on the heap.
+    pub fn new(buckets: usize) -> Cells {
+        Cells(Place::Heap((0..buckets).map(|_| Bucket::default()).collect()))
+    }
+
+    /// The buckets of a file, in place. Nobody may cut the file while they live.
+    ///
+    /// # Errors
+    /// The system's; [`io::ErrorKind::InvalidData`] for a file that is not made of buckets.
+    pub fn map(file: &File) -> io::Result<Cells> {
+        let len_bytes = buckets_in(file)? * size_of::<Bucket>();
+        // A store into a hole of a full tmpfs would end the process.
+        allocate(file, 0, len_bytes as u64)?;
+        let map = Map::reserve(len_bytes, PAGE as usize)?;
+        map.map(file, 0, len_bytes as u64, Sharing::Shared)?;
+        Ok(Cells(Place::File(map)))
+    }
+
+    /// A copy of a file's buckets, on the heap.
+    ///
+    /// # Errors
+    /// As [`map`](Self::map).
+    pub fn read(file: &File) -> io::Result<Cells> {
+        let cells = Cells::new(buckets_in(file)?);
+        let (mut reader, mut word) = (BufReader::with_capacity(BUFFER_BYTES, file), [0; 8]);
+        for cell in cells.iter().flat_map(|bucket| &bucket.0) {
+            reader.read_exact(&mut word)?;
+            cell.store(u64::from_ne_bytes(word), Relaxed);
+        }
+        Ok(cells)
+    }
+
+    /// Writes a copy into a file. Others may change words meanwhile.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn write(&self, file: &File) -> io::Result<()> {
+        let mut writer = BufWriter::with_capacity(BUFFER_BYTES, file);
+        for cell in self.iter().flat_map(|bucket| &bucket.0) {
+            writer.write_all(&cell.load(Relaxed).to_ne_bytes())?;
+        }
+        writer.flush()
+    }
+
+    /// Whether they lie in a file.
+    pub fn is_mapped(&self) -> bool {
+        matches!(self.0, Place::File(_))
+    }
+}
+
+fn buckets_in(file: &File) -> io::Result<usize> {
+    let len_bytes = usize::try_from(file.metadata()?.len()).unwrap_or(0);
+    match len_bytes > 0 && len_bytes.is_multiple_of(size_of::<Bucket>()) {
+        true => Ok(len_bytes / size_of::<Bucket>()),
+        false => Err(io::ErrorKind::InvalidData.into()),
+    }
+}
+
+impl Deref for Cells {
+    type Target = [Bucket];
+
+    #[inline]
+    fn deref(&self) -> &[Bucket] {
+        match &self.0 {
+            Place::Heap(buckets) => buckets,
+            // SAFETY: the mapping begins with a page, is readable and writable over all its bytes, and lives as long
+            // as `self`. Any bits are a valid bucket, and every access to them is atomic.
+            Place::File(map) => unsafe {
+                std::slice::from_raw_parts(map.base().cast(), map.bytes() / size_of::<Bucket>())
+            },
+        }
+    }
+}
+
+impl std::fmt::Debug for Cells {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Cells({} buckets)", self.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Seek;
+
+    use super::*;
+
+    #[test]
+    fn words_come_back_from_a_file_mapped_or_read() {
+        let mut file = tempfile::tempfile().unwrap();
+        assert!(Cells::map(&file).is_err(), "it is empty");
+        let cells = Cells::new(3);
+        cells[2].0[7].store(5, Relaxed);
+        cells.write(&file).unwrap();
+        let mapped = Cells::map(&file).unwrap();
+        mapped[0].0[1].store(mapped[2].0[7].load(Relaxed) + 1, Relaxed);
+        file.rewind().unwrap();
+        let read = Cells::read(&file).unwrap();
+        assert_eq!((read.len(), read[0].0[1].load(Relaxed)), (3, 6));
+    }
+}

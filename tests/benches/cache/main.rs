@@ -1,0 +1,73 @@
+//! A cache that is full, beside redis-server and Valkey:
+//!
+//! - `writes`: what new keys cost after the cache has turned over three times, and the longest wait;
+//! - `hot`: how many hot keys it misses, also right after `kill -9` and at a new leader;
+//! - `traces`: how many requests of real applications it misses under each policy.
+//!
+//! `cargo bench -p cairn-tests --bench cache`; `CAIRN_BENCH_ONLY` for one of these names, or for a row of `writes`.
+
+mod hot;
+mod traces;
+mod writes;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use cairn_tests::bench::servers::Server;
+use cairn_tests::bench::{conditions, is_wanted, valkey};
+use cairn_tests::node::NodeOptions;
+use cairn_tests::resp::Conn;
+use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tools;
+
+fn main() {
+    println!("{}", conditions(Medium::Memory));
+    writes::measure();
+    if is_wanted("hot") {
+        hot::measure();
+    }
+    if is_wanted("traces") {
+        traces::measure();
+    }
+}
+
+/// A program that is measured: Cairn, or a peer with its name.
+type Program = Option<(&'static str, PathBuf)>;
+
+/// Cairn, and the peers that are installed.
+fn programs() -> Vec<Program> {
+    let peers = [("redis", tools::find("redis-server", tools::REDIS_REMEDY)), ("valkey", valkey())];
+    let found = peers.into_iter().filter_map(|(name, path)| Some((name, path?)));
+    std::iter::once(None).chain(found.map(Some)).collect()
+}
+
+/// An empty cache. On a disk each write is synced.
+fn start(program: &Program, medium: Medium, memory: &str, policy: &str) -> Server {
+    let dir = Scratch::new(medium);
+    let Some((name, path)) = program else {
+        let options = NodeOptions::new(dir.path()).set("memory", memory);
+        return Server::cairn(dir, &options.set("maxmemory-policy", policy));
+    };
+    let log = if medium == Medium::Memory { "no" } else { "yes" };
+    let limit = ["--maxmemory", memory, "--maxmemory-policy", policy];
+    let rest = ["--save", "", "--appendonly", log, "--appendfsync", "always"];
+    Server::peer(name, path, dir, &[&limit[..], &rest].concat())
+}
+
+/// The reply to a command that must succeed.
+fn ask(address: SocketAddr, words: &[&str]) -> String {
+    let reply = Conn::open(address).and_then(|mut conn| conn.call(words)).expect("a reply");
+    assert!(!reply.is_error(), "{words:?}: {}", reply.text());
+    reply.text()
+}
+
+fn keys(address: SocketAddr) -> u64 {
+    ask(address, &["DBSIZE"]).parse().expect("a number")
+}
+
+/// A number of INFO.
+fn info(address: SocketAddr, field: &str) -> u64 {
+    let text = ask(address, &["INFO"]);
+    let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value.and_then(|value| value.trim().parse().ok()).expect("a field of INFO")
+}

@@ -1,0 +1,83 @@
+//! Requests of real applications, from `shared/traces` beside the repository. One client asks for 16 keys at a time,
+//! and sets those that it misses. Each server gets the limit at which it holds a part of all keys.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+
+use cairn_tests::bench::Table;
+use cairn_tests::resp::Conn;
+use cairn_tests::scratch::Medium;
+
+use super::{Program, ask, info, keys, programs, start};
+
+const TRACES: [&str; 2] = ["orm-busy", "web12"];
+/// Requests that are taken from the beginning of a trace.
+const REQUESTS: usize = 1_000_000;
+const PIPELINE: usize = 16;
+/// The values of the keys that a cache has room for come to that.
+const VALUES_BYTES: usize = 8 << 20;
+
+pub(crate) fn measure() {
+    let mut table =
+        Table::new(&["trace", "room for", "server", "policy", "keys held", "missed, %"]);
+    for name in TRACES {
+        let Some(trace) = read(name) else {
+            eprintln!("{name} is skipped: shared/traces has no such trace, or xz is missing");
+            continue;
+        };
+        let all = BTreeSet::from_iter(&trace).len();
+        for (percent, program) in
+            [1, 10].into_iter().flat_map(|n| programs().into_iter().map(move |it| (n, it)))
+        {
+            let policies = ["allkeys-lru", "allkeys-lfu", "allkeys-lrfu"];
+            for policy in &policies[..if program.is_none() { 3 } else { 2 }] {
+                let mut row = vec![name.to_owned(), format!("{percent} %")];
+                row.extend(replay(
+                    &program,
+                    policy,
+                    &trace[..trace.len().min(REQUESTS)],
+                    all * percent / 100,
+                ));
+                eprintln!("{}", row.join("  "));
+                table.row(row);
+            }
+        }
+    }
+    table.print();
+}
+
+fn read(name: &str) -> Option<Vec<u32>> {
+    let path =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../shared/traces/{name}.trace.xz"));
+    let unpacked =
+        Command::new("xz").arg("-dc").arg(path).output().ok().filter(|it| it.status.success())?;
+    Some(unpacked.stdout.as_chunks().0.iter().map(|key| u32::from_be_bytes(*key)).collect())
+}
+
+/// Server, policy, keys held in the end, and misses.
+fn replay(program: &Program, policy: &str, trace: &[u32], room_keys: usize) -> [String; 4] {
+    let server = start(program, Medium::Memory, "64mb", policy);
+    let (mut conn, value) =
+        (Conn::open(server.address).expect("it listens"), "v".repeat(VALUES_BYTES / room_keys));
+    for n in 0..room_keys {
+        conn.call(&["SET", &format!("room{n:08}"), &value]).expect("a reply");
+    }
+    ask(
+        server.address,
+        &["CONFIG", "SET", "maxmemory", &info(server.address, "used_memory").to_string()],
+    );
+    ask(server.address, &["FLUSHALL", "SYNC"]);
+    let mut missed = 0;
+    for some in trace.chunks(PIPELINE) {
+        let names = BTreeSet::from_iter(some.iter().map(|key| format!("{key:012}")));
+        let reads = Vec::from_iter(names.iter().map(|name| vec!["GETRANGE", name, "0", "0"]));
+        let found = conn.call_all(&reads).expect("replies");
+        let missing = names.iter().zip(found).filter(|(_, found)| found.text().is_empty());
+        let writes = Vec::from_iter(missing.map(|(name, _)| vec!["SET", name, &value]));
+        missed += writes.len();
+        assert!(conn.call_all(&writes).expect("replies").iter().all(|reply| reply.text() == "OK"));
+    }
+    let percent = format!("{:.2}", 100.0 * missed as f64 / trace.len() as f64);
+    [server.name.to_owned(), policy.to_owned(), keys(server.address).to_string(), percent]
+}

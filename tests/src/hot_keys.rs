@@ -1,0 +1,62 @@
+//! A cache's ordinary day: some keys are read again and again, while many come that nobody reads.
+
+use std::net::SocketAddr;
+use std::ops::Range;
+
+use crate::bench::{VALUE_BYTES, pour};
+use crate::resp::Conn;
+
+/// Keys that are asked for at once.
+const READ_KEYS: u64 = 500;
+
+/// How many keys of each kind a round has.
+#[derive(Clone, Copy, Debug)]
+pub struct HotKeys {
+    /// Those that each round reads.
+    pub hot: u64,
+    /// Those that it writes afterwards.
+    pub new: u64,
+}
+
+impl HotKeys {
+    /// Reads the hot keys, sets those that are missing, and returns how many these were.
+    pub fn read(self, address: SocketAddr) -> u64 {
+        let (mut conn, mut missed) = (Conn::open(address).expect("it listens"), Vec::new());
+        for first in (0..self.hot).step_by(READ_KEYS as usize) {
+            let numbers = first..self.hot.min(first + READ_KEYS);
+            let words =
+                std::iter::once(b"MGET".to_vec()).chain(numbers.clone().map(|n| key("hot", n)));
+            let reply = conn.call(&Vec::from_iter(words)).expect("a reply");
+            assert!(!reply.is_error(), "{}", reply.text());
+            missed.extend(
+                numbers.zip(reply.items()).filter(|(_, value)| value.is_null()).map(|it| it.0),
+            );
+        }
+        set(address, "hot", missed.iter().copied());
+        missed.len() as u64
+    }
+
+    /// Writes the new keys of a round.
+    pub fn write(self, address: SocketAddr, round: u64) {
+        set(address, "new", round * self.new..(round + 1) * self.new);
+    }
+
+    /// Does whole rounds; returns the hot keys that were missed in them.
+    pub fn run(self, address: SocketAddr, rounds: Range<u64>) -> u64 {
+        let round = |round| {
+            let missed = self.read(address);
+            self.write(address, round);
+            missed
+        };
+        rounds.map(round).sum()
+    }
+}
+
+fn key(kind: &str, number: u64) -> Vec<u8> {
+    format!("{kind}:{number:012}").into_bytes()
+}
+
+fn set(address: SocketAddr, kind: &str, numbers: impl Iterator<Item = u64>) {
+    let set = |n| vec![b"SET".to_vec(), key(kind, n), vec![b'v'; VALUE_BYTES]];
+    pour(address, numbers.map(set)).expect("a cache takes every write");
+}
