@@ -1,10 +1,12 @@
 //! How many keys exist at a given time: those that are stored, but for those whose time has passed and
-//! that nobody has reclaimed yet. The deadlines are in order, so this takes a look or two.
+//! that nobody has reclaimed yet. Those are counted one by one.
 
 use cairn_store::{Db, View};
 
-/// Deadlines that the mean is taken of, at equal distances by rank.
-const SAMPLES: u64 = 16;
+/// Deadlines that the mean is taken of.
+const SAMPLES: u64 = 256;
+/// Expired keys that a quick census counts: about a millisecond.
+const DUE_MAX: u64 = 2000;
 
 /// Keys of a database.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -13,32 +15,44 @@ pub struct Census {
     pub keys: u64,
     /// Those of them with a deadline.
     pub expires: u64,
-    /// Deadlines that have passed.
-    due: u64,
+    /// More keys have expired than were looked at, and the others still count.
+    pub(crate) is_rough: bool,
 }
 
 impl Census {
-    /// Of `db` at `now_ms`. Where damage keeps it from telling what has expired, all that is stored
-    /// counts.
+    /// Of `db` at `now_ms`, in a bounded time. An expired key counts if damage hides it.
     pub fn of(view: &View<'_>, db: Db, now_ms: u64) -> Census {
-        let due = view.due(db, now_ms).unwrap_or_default();
-        let but_due = |stored: u64| stored.saturating_sub(due);
-        Census { keys: but_due(view.len(db)), expires: but_due(view.expires(db)), due }
+        Census::within(view, db, now_ms, DUE_MAX)
+    }
+
+    /// The same, looking at so many expired keys at most.
+    pub(crate) fn within(view: &View<'_>, db: Db, now_ms: u64, due_max: u64) -> Census {
+        let mut due = 0;
+        let search = view.unlisted((db, 0), now_ms, &mut |found| {
+            due += u64::from(found.is_ok());
+            due < due_max
+        });
+        due += view.listed(db, now_ms).unwrap_or_default();
+        let [keys, expires] = [view.len(db), view.expires(db)].map(|all| all.saturating_sub(due));
+        Census { keys, expires, is_rough: search.is_break() }
     }
 
     /// Milliseconds that the keys with a deadline have left on average, as some of them say.
-    pub fn mean_ttl_ms(&self, view: &View<'_>, db: Db, now_ms: u64) -> u64 {
-        let samples = self.expires.min(SAMPLES);
-        let rank = |sample: u64| {
-            let middle = u128::from(2 * sample + 1) * u128::from(self.expires);
-            self.due + (middle / u128::from(2 * samples)) as u64
-        };
-        let left =
-            |sample| Some(view.deadline(db, rank(sample)).ok()??.ms().saturating_sub(now_ms));
-        let (sum, count) = (0..samples)
-            .filter_map(left)
-            .fold((0, 0), |(sum, count), ms| (sum + u128::from(ms), count + 1));
-        u64::try_from(sum / count.max(1)).unwrap_or(u64::MAX)
+    pub fn mean_ttl_ms(view: &View<'_>, db: Db, now_ms: u64) -> u64 {
+        let (all, listed) = (view.expires(db).max(1), view.listed(db, u64::MAX).unwrap_or(0));
+        let samples = (SAMPLES.saturating_mul(listed) / all).min(listed).min(SAMPLES);
+        let ranks =
+            (0..samples).map(|sample| listed.saturating_mul(2 * sample + 1) / (2 * samples));
+        let mut deadlines =
+            Vec::from_iter(ranks.filter_map(|rank| Some(view.deadline(db, rank).ok()??.ms())));
+        // The first keys by hash are as good as any.
+        let _ = view.unlisted((db, 0), u64::MAX, &mut |found| {
+            deadlines.extend(found.ok().and_then(|record| record.deadline_ms()));
+            deadlines.len() < SAMPLES as usize
+        });
+        deadlines.retain(|ms| *ms > now_ms);
+        let sum: u128 = deadlines.iter().map(|ms| u128::from(ms - now_ms)).sum();
+        (sum / deadlines.len().max(1) as u128) as u64
     }
 }
 
@@ -50,7 +64,7 @@ mod tests {
     fn census(bench: &Bench) -> (u64, u64, u64) {
         let (view, now_ms) = (bench.engine.store().view(), bench.now_ms());
         let census = Census::of(&view, Db(0), now_ms);
-        (census.keys, census.expires, census.mean_ttl_ms(&view, Db(0), now_ms))
+        (census.keys, census.expires, Census::mean_ttl_ms(&view, Db(0), now_ms))
     }
 
     #[test]
@@ -75,6 +89,7 @@ mod tests {
         }
         let (_, expires, mean_ms) = census(&bench);
         assert_eq!(expires, 1000);
-        assert!((490_000..=510_000).contains(&mean_ms), "{mean_ms}");
+        // Three standard errors of the sample.
+        assert!((450_000..=550_000).contains(&mean_ms), "{mean_ms}");
     }
 }

@@ -113,9 +113,8 @@ pub(crate) fn renew(store: &mut Store, indexes: &IndexCache, db: Db) -> Result<(
     let is_snapshot = view.role(db)? == Some(Role::Snapshot);
     if db.is_in_table() && !is_snapshot {
         // Damage is told by whoever reclaims: the database stays due for that.
-        for first in [view.deadline(db, 0), view.deadline_of_fields(db, 0)] {
-            times.push(first.map_or(Some(0), |first| first.map(|deadline| deadline.ms())));
-        }
+        let of_fields = view.deadline_of_fields(db, 0).map(|first| first.map(|it| it.ms()));
+        times.extend([view.first_deadline_ms(db), of_fields].map(|ms| ms.unwrap_or(Some(0))));
     }
     if db.is_in_table() && (!is_snapshot || store.has_fourth_engine()) {
         times.push(backlog::waits(indexes, &view, db).then_some(0));

@@ -4,14 +4,16 @@
 //! differ between replicas in nothing but damage, so the names are logged, and every replica deletes
 //! just those.
 
-use cairn_store::{Db, StoreError};
+use cairn_store::{Db, Demand, Record, Spare, StoreError};
 
 use crate::apply::Engine;
 use crate::commands::internal::{encode_expire, encode_expire_fields, runs_of_names};
 
-/// How many deadlines of each database, from the first on, belong to keys that cannot be read.
+/// Where the search goes on in each database.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PassedOver {
+    cursors: [u64; DATABASES],
+    /// How many listed deadlines, from the first on, belong to keys that cannot be read.
     of: [u64; DATABASES],
     /// The same of hashes whose expired fields cannot be read.
     of_fields: [u64; DATABASES],
@@ -21,6 +23,8 @@ pub struct PassedOver {
 
 /// A name counts as another key for each so many bytes: all of them are held in memory.
 const LONG_BYTES: usize = 4 << 10;
+/// Keys are unlisted while the pool has so much room.
+const UNLISTING_BYTES: u64 = 1 << 20;
 /// That of staged arguments among them.
 const DATABASES: usize = Db::CLASSIC as usize + 1;
 
@@ -34,6 +38,8 @@ pub struct Expired {
     pub unreadable: u64,
     /// Why the first of those was.
     pub damage: Option<StoreError>,
+    /// Some are named only to be [unlisted](cairn_store::Store::unlist).
+    pub unlists: bool,
     /// There may be more.
     pub has_more: bool,
 }
@@ -58,6 +64,14 @@ impl Expired {
         }
     }
 
+    /// Names a key, which takes from what is `left`; false if it cannot be read.
+    fn name(&mut self, db: Db, found: Result<Record<'_>, StoreError>, left: &mut usize) -> bool {
+        let name = found.and_then(|record| record.key());
+        *left = left.saturating_sub(1 + name.as_ref().map_or(0, |name| name.len() / LONG_BYTES));
+        let named = name.map(|name| self.names.push((db, name.into_owned())));
+        named.map_err(|damage| self.pass_over(damage)).is_ok()
+    }
+
     fn pass_over(&mut self, damage: StoreError) {
         self.unreadable += 1;
         self.damage.get_or_insert(damage);
@@ -66,16 +80,16 @@ impl Expired {
 
 impl Engine {
     /// Keys and fields whose deadline is at or before `now_ms`, database by database, each one first in its
-    /// turn, the earliest first, behind those `passed_over`; `most` of them are looked at.
+    /// turn, behind those `passed_over`; `most` of them are looked at.
     pub fn expired(&self, now_ms: u64, passed_over: &mut PassedOver, most: usize) -> Expired {
         let mut expired = Expired::default();
         let mut left = most;
         let fixed = Db::classic().chain([Db::STAGE]).enumerate().cycle();
         for (db, named) in fixed.skip(passed_over.turn).take(DATABASES) {
-            let from = &mut passed_over.of[db];
-            self.expired_of(named, now_ms, from, &mut left, &mut expired);
+            self.expired_of(named, now_ms, &mut passed_over.cursors[db], &mut left, &mut expired);
             let from = &mut passed_over.of_fields[db];
             self.expired_fields_of(named, now_ms, from, &mut left, &mut expired);
+            self.listed_of(named, now_ms, &mut passed_over.of[db], &mut left, &mut expired);
         }
         passed_over.turn = (passed_over.turn + 1) % DATABASES;
         expired.has_more = left == 0;
@@ -89,11 +103,42 @@ impl Engine {
             let mut left = most.div_ceil(databases.len());
             self.expired_of(db, now_ms, &mut 0, &mut left, &mut expired);
             self.expired_fields_of(db, now_ms, &mut 0, &mut left, &mut expired);
+            self.listed_of(db, now_ms, &mut 0, &mut left, &mut expired);
         }
         expired
     }
 
+    /// Keys are found in the order of their hashes, so that they share the blocks which their removal copies.
     fn expired_of(
+        &self,
+        db: Db,
+        now_ms: u64,
+        cursor: &mut u64,
+        left: &mut usize,
+        expired: &mut Expired,
+    ) {
+        if *left == 0 {
+            return;
+        }
+        let mut due = Vec::new();
+        let search = self.store.view().unlisted((db, *cursor), now_ms, &mut |found| {
+            match found {
+                Ok(record) => due.push(record),
+                Err(damage) => expired.pass_over(damage),
+            }
+            due.len() < *left
+        });
+        *cursor = search.break_value().unwrap_or(0);
+        due.sort_by_key(Record::deadline_ms);
+        for record in due {
+            if *left > 0 {
+                expired.name(db, Ok(record), left);
+            }
+        }
+    }
+
+    /// Keys of the expiry tree. A branch keeps them listed, since it shares that tree and its trie.
+    fn listed_of(
         &self,
         db: Db,
         now_ms: u64,
@@ -103,24 +148,20 @@ impl Engine {
     ) {
         let view = self.store.view();
         let mut rank = *passed_over;
-        while *left > 0 && rank < view.expires(db) {
+        let unlists = self.store.has_fourth_engine()
+            && db.member() < Db::CLASSIC
+            && self.store.has_plenty(&Demand::of_nodes(UNLISTING_BYTES), Spare::Deletes);
+        while *left > 0 && view.may_list(db) && rank < view.expires(db) {
             let found = match view.deadline(db, rank) {
-                Ok(Some(deadline)) if deadline.ms() <= now_ms => view.key_of(&deadline),
+                Ok(Some(deadline)) if deadline.ms() <= now_ms || unlists => {
+                    expired.unlists |= deadline.ms() > now_ms;
+                    view.key_of(&deadline)
+                }
                 Ok(_) => return,
                 Err(error) => Err(error),
             };
-            match found.and_then(|record| record.key()) {
-                Ok(name) => {
-                    *left = left.saturating_sub(name.len() / LONG_BYTES);
-                    expired.names.push((db, name.into_owned()));
-                }
-                Err(error) => {
-                    *passed_over += 1;
-                    expired.pass_over(error);
-                }
-            }
+            *passed_over += u64::from(!expired.name(db, found, left));
             rank += 1;
-            *left = left.saturating_sub(1);
         }
     }
 

@@ -36,10 +36,11 @@ impl Reclaimer {
             let expired = self.choose(way);
             unreadable += expired.unreadable;
             if !expired.has_more {
-                // The next time begins with the earliest again.
+                // The next time begins at the start again.
                 self.passed_over = PassedOver::default();
             }
-            let is_refused = !expired.is_empty() && !run(way, &expired, stats).await;
+            let is_in_vain = !expired.is_empty() && !run(way, &expired, stats).await;
+            let is_refused = is_in_vain && (!expired.unlists || way.is_lost());
             if is_refused || !expired.has_more {
                 break;
             }

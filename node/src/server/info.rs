@@ -333,9 +333,8 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
 }
 
 fn keys_of(view: &View<'_>, db: Db, now_ms: u64) -> Keys {
-    let census = Census::of(view, db, now_ms);
-    let Census { keys, expires, .. } = census;
-    Keys { keys, expires, mean_ttl_ms: census.mean_ttl_ms(view, db, now_ms) }
+    let Census { keys, expires, .. } = Census::of(view, db, now_ms);
+    Keys { keys, expires, mean_ttl_ms: Census::mean_ttl_ms(view, db, now_ms) }
 }
 
 /// The databases that a user with that home sees. A node that has no replica of them knows of no keys.

@@ -592,8 +592,7 @@ fn write_as(
     Ok(at)
 }
 
-/// Writes another value, type and encoding into an owned blob that has room for them; the deadline
-/// stays.
+/// Writes another value, type, encoding and deadline into an owned blob that has room for them.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] when it lies outside the pool.
@@ -609,6 +608,7 @@ pub(crate) fn overwrite(
     let count = head.count & 0xff00 | meta.encoding as u32 | (value.len() as u32) << 16;
     heap.set_head(at, kind::BLOB, aux, count)?;
     let deadline = meta.deadline_ms.is_some();
+    meta.deadline_ms.map_or(Ok(()), |ms| heap.set(Cell::new(at, HEADER / 8), ms))?;
     heap.store(at + blob_len(key_len, 0, deadline, 0) as u64, value)?;
     heap.seal(at, blob_len(key_len, value.len(), deadline, 0))
 }

@@ -16,6 +16,7 @@ mod cold;
 mod db;
 mod differences;
 mod dropped;
+mod due;
 mod expiry;
 mod fields;
 mod short;
@@ -58,7 +59,7 @@ const FETCHED_TOGETHER: usize = 16;
 
 /// What a key counts as beside its blob: an entry in a leaf two thirds full, and the directory above.
 const KEY_BYTES: u64 = 16;
-/// What a deadline counts as in the tree of them.
+/// What each deadline of a database counts as while its expiry tree may list keys.
 const DEADLINE_BYTES: u64 = 48;
 
 /// Blobs of a trie, looked up by key.
@@ -308,7 +309,7 @@ impl<'a> View<'a> {
 
     /// Keys with a deadline in a database.
     pub fn expires(&self, db: Db) -> u64 {
-        self.row_word(db, root::EXPIRES).unwrap_or(0)
+        self.row_word(db, root::EXPIRES).unwrap_or(0) & !root::UNLISTED
     }
 
     /// The size of a database's content.
@@ -644,19 +645,8 @@ impl Store {
     fn place_within(&mut self, db: Db, key: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
         let entry = self.own_slot(db, key.slot)?;
         let entries = self.by_key(key);
-        let new_deadlines = self.deadlines_of(&Record::read(&self.heap.mem, at)?)?;
-        let place = {
-            for deadline_ms in new_deadlines.into_iter().flatten() {
-                self.note_deadline(db, key, deadline_ms)?;
-            }
-            let place = trie::upsert(&mut self.heap, entry.trie, key.hash, &entries);
-            if place.is_err() {
-                for deadline_ms in new_deadlines.into_iter().flatten() {
-                    self.forget_deadline(db, key, deadline_ms)?;
-                }
-            }
-            place?
-        };
+        let [new_ms, of_new_fields] = self.deadlines_of(&Record::read(&self.heap.mem, at)?)?;
+        let place = trie::upsert(&mut self.heap, entry.trie, key.hash, &entries)?;
         place.fill(&mut self.heap, at)?;
         let mut delta = Delta::default();
         delta.add(&Record::read(&self.heap.mem, at)?, 1);
@@ -667,9 +657,9 @@ impl Store {
             old_deadlines = self.deadlines_of(&record)?;
         }
         self.count(db, entry, delta)?;
-        for deadline_ms in old_deadlines.into_iter().flatten() {
-            self.forget_deadline(db, key, deadline_ms)?;
-        }
+        let [old_ms, of_old_fields] = old_deadlines;
+        self.redate((db, key, entry), old_ms, new_ms)?;
+        self.redate_fields(db, key, of_old_fields, of_new_fields)?;
         Ok(place.old)
     }
 
@@ -726,11 +716,10 @@ impl Store {
         let record = Record::read(&self.heap.mem, old)?;
         let mut delta = Delta::default();
         delta.add(&record, -1);
-        let deadlines = self.deadlines_of(&record)?;
+        let [deadline_ms, of_fields] = self.deadlines_of(&record)?;
         self.count(db, entry, delta)?;
-        for deadline_ms in deadlines.into_iter().flatten() {
-            self.forget_deadline(db, key, deadline_ms)?;
-        }
+        self.redate((db, key, entry), deadline_ms, None)?;
+        self.redate_fields(db, key, of_fields, None)?;
         Ok(Some(old))
     }
 
@@ -1120,9 +1109,15 @@ impl Store {
         self.view().content_bytes(db)
     }
 
-    /// What a key counts as, its entries beside it included.
+    /// What a key counts as, with its entry in the trie.
     pub fn counted_bytes(record: &Record<'_>) -> u64 {
-        record.bytes() + KEY_BYTES + record.deadline_ms().map_or(0, |_| DEADLINE_BYTES)
+        record.bytes() + KEY_BYTES
+    }
+
+    /// The same with its entry in the expiry tree, if it would get one.
+    pub fn cost_of(&self, record: &Record<'_>) -> u64 {
+        let is_listed = record.deadline_ms().is_some() && !self.has_fourth_engine();
+        Store::counted_bytes(record) + if is_listed { DEADLINE_BYTES } else { 0 }
     }
 
     /// The longest key, field or member that may be written. Older builds take none that does not fit
@@ -1181,7 +1176,8 @@ pub(crate) fn word_of(row: Cell, word: usize) -> Cell {
 pub(crate) fn row_bytes(mem: &Mem, row: Cell) -> Result<u64> {
     let word = |word| mem.word(word_of(row, word).at);
     let entries = word(root::KEYS)?.wrapping_mul(KEY_BYTES);
-    let deadlines = word(root::EXPIRES)?.wrapping_mul(DEADLINE_BYTES);
+    let listed = Some(word(root::EXPIRES)?).filter(|word| word & root::UNLISTED == 0);
+    let deadlines = listed.unwrap_or(0).wrapping_mul(DEADLINE_BYTES);
     Ok(word(root::BYTES)?.wrapping_add(entries).wrapping_add(deadlines))
 }
 

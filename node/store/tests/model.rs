@@ -559,6 +559,13 @@ fn histories_agree_with_a_map_and_survive_crashes() {
                 6 => {
                     drop(store.pin());
                 }
+                29 if !seed.is_multiple_of(3) => {
+                    store.begin_fourth_engine();
+                    for (db, name) in model.keys().filter(|_| rng.below(2) == 0) {
+                        store.unlist(Db(*db), &store.key(name)).unwrap();
+                    }
+                }
+                30 => assert_next_expired(&store, &model),
                 9..=20 => evacuate(&mut store, &mut pass, &mut rng),
                 21..=26 => {
                     see(held.take());

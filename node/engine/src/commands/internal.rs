@@ -87,7 +87,7 @@ pub(crate) fn runs_of_names(
 }
 
 /// Appends the operation that deletes those of the keys `names` of `db` whose deadline has passed.
-/// The reply, and [`Effects::expired`](crate::Effects::expired), count them.
+/// The reply, and [`Effects::expired`](crate::Effects::expired), count them. The others are [unlisted](Store::unlist).
 pub fn encode_expire<'a>(out: &mut Vec<u8>, db: Db, names: impl IntoIterator<Item = &'a [u8]>) {
     let argv: Vec<&[u8]> = std::iter::once(&b"_expire"[..]).chain(names).collect();
     encode_op(out, CommandId::InternalExpire, db.0, Argv::from(&argv[..]));
@@ -331,6 +331,8 @@ pub(super) fn expire(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         let deadline_ms = cx.store.get(cx.db, &key)?.and_then(|record| record.deadline_ms());
         if has_passed(deadline_ms, cx.now_ms) {
             cx.expire(cx.db, &key, None)?;
+        } else {
+            cx.store.unlist(cx.db, &key)?;
         }
     }
     w.int((cx.effects.expired - before).into());

@@ -20,6 +20,8 @@ const ROUND_KEYS: u64 = 128;
 const DATABASES_DRAWN: u64 = 128;
 /// Slots of a database.
 const SLOTS: u64 = 1 << 14;
+/// Keys of one draw where few have a deadline.
+const NEIGHBOURS: usize = 8;
 /// Rounds in a row that may find nothing new.
 const FRUITLESS_ROUNDS: u32 = 8;
 
@@ -72,7 +74,7 @@ impl Engine {
             EvictionPolicy::NoEviction => {}
             // Those whose places would be free may have the last deadlines of all.
             EvictionPolicy::VolatileTtl if among != Among::Freeing && !choice.is_sampled => {
-                choice.by_deadline()?;
+                choice.by_deadline();
             }
             _ => {
                 choice.by_hand()?;
@@ -159,36 +161,23 @@ impl<'e> Choice<'e, '_> {
     }
 
     /// The nearest deadlines of all databases, in order.
-    fn by_deadline(&mut self) -> Result<(), StoreError> {
-        let mut next = Vec::new();
-        for (db, _) in self.databases.clone() {
-            next.extend(self.next_expiring(db, 0)?);
-        }
+    fn by_deadline(&mut self) {
+        let view = self.engine.store.view();
+        let in_order =
+            |(db, _): &(Db, u64)| (*db, view.by_deadline(*db, u64::MAX).flatten().peekable());
+        let mut all: Vec<_> = self.databases.iter().map(in_order).collect();
         while !self.is_enough() {
-            let deadline = |(candidate, _): &(Candidate<'_>, u64)| candidate.record.deadline_ms();
-            let first = (0..next.len()).min_by_key(|&at| deadline(&next[at]));
-            let Some((candidate, rank)) = first.map(|at| next.swap_remove(at)) else { break };
-            next.extend(self.next_expiring(candidate.db, rank + 1)?);
+            all.retain_mut(|(_, keys)| keys.peek().is_some());
+            let firsts = all.iter_mut().filter_map(|(db, keys)| Some((*keys.peek()?, *db, keys)));
+            let Some((record, db, keys)) = firsts.min_by_key(|it| it.0.deadline_ms()) else {
+                break;
+            };
+            keys.next();
+            let candidate = self.candidate(db, self.engine.store.hash_of(&record), record);
             if self.may_go(&candidate) {
                 self.take(&candidate);
             }
         }
-        Ok(())
-    }
-
-    /// The first key of a database at or behind a rank that can be read, and its own.
-    fn next_expiring(
-        &mut self,
-        db: Db,
-        mut rank: u64,
-    ) -> Result<Option<(Candidate<'e>, u64)>, StoreError> {
-        while rank < self.engine.store.expires(db) {
-            if let Some(candidate) = self.expiring(db, rank)? {
-                return Ok(Some((candidate, rank)));
-            }
-            rank += 1;
-        }
-        Ok(None)
     }
 
     /// Whether the keys of a database that may go are so many that they are found among all its keys.
@@ -297,8 +286,8 @@ impl<'e> Choice<'e, '_> {
         let taken = (self.victims.len() + self.but.len()) as u64;
         let mut found = Vec::new();
         if total <= count.saturating_add(taken) {
-            for (db, n, _) in populations {
-                self.walk(db, n, &mut found)?;
+            for (db, ..) in populations {
+                self.walk(db, &mut found)?;
             }
             found.retain(|candidate| self.may_go(candidate));
             return Ok((found, !self.is_sampled));
@@ -331,17 +320,18 @@ impl<'e> Choice<'e, '_> {
     }
 
     /// All keys of a database that may go.
-    fn walk(&mut self, db: Db, n: u64, found: &mut Vec<Candidate<'e>>) -> Result<(), StoreError> {
+    fn walk(&mut self, db: Db, found: &mut Vec<Candidate<'e>>) -> Result<(), StoreError> {
         if self.rules.policy.only_expiring() {
-            for rank in 0..n {
-                found.extend(self.expiring(db, rank)?);
+            let store = &self.engine.store;
+            for record in store.view().by_deadline(db, u64::MAX).flatten() {
+                found.push(self.candidate(db, store.hash_of(&record), record));
             }
             return Ok(());
         }
         self.scan(db, found)
     }
 
-    /// One key with a deadline, or some keys that are neighbours by hash, which says nothing of
+    /// Some keys that are neighbours by hash, which says nothing of
     /// their use.
     fn sample(
         &mut self,
@@ -350,7 +340,7 @@ impl<'e> Choice<'e, '_> {
         found: &mut Vec<Candidate<'e>>,
     ) -> Result<(), StoreError> {
         if !self.is_dense(db) {
-            found.extend(self.expiring(db, at)?);
+            self.expiring(db, at, found);
             return Ok(());
         }
         let before = found.len();
@@ -407,14 +397,29 @@ impl<'e> Choice<'e, '_> {
         }
     }
 
-    fn expiring(&mut self, db: Db, rank: u64) -> Result<Option<Candidate<'e>>, StoreError> {
-        let engine = self.engine;
-        match engine.store.view().expiring(db, rank) {
-            Err(StoreError::Corrupt(_)) => Ok(None),
-            found => Ok(found?.map(|record| {
-                let hash = engine.store.hash_of(&record);
-                self.candidate(db, hash, record)
-            })),
+    /// The listed key of that rank, or else the next few with a deadline behind a place that is drawn.
+    fn expiring(&mut self, db: Db, rank: u64, found: &mut Vec<Candidate<'e>>) {
+        let store = &self.engine.store;
+        let (view, enough) = (store.view(), found.len() + NEIGHBOURS);
+        let drawn = self.draws.bits() >> if db.is_flat() { 64 - CURSOR_HASH_BITS } else { 2 };
+        let mut take = |record: Result<Record<'e>, StoreError>| {
+            found.extend(record.map(|record| self.candidate(db, store.hash_of(&record), record)));
+            found.len() < enough
+        };
+        if let Ok(Some(listed)) = view.deadline(db, rank) {
+            take(view.key_of(&listed));
+            return;
+        }
+        let mut cursor = drawn;
+        // Keys with a hash tag fill one slot, and its first keys must not be drawn each time.
+        let next = [drawn, 0]
+            .into_iter()
+            .find_map(|from| view.unlisted((db, from), u64::MAX, &mut |_| false).break_value());
+        if let Some(next) = next {
+            cursor ^= (drawn ^ next) >> CURSOR_HASH_BITS << CURSOR_HASH_BITS;
+        }
+        if view.unlisted((db, cursor), u64::MAX, &mut take).is_continue() {
+            let _ = view.unlisted((db, 0), u64::MAX, &mut take);
         }
     }
 

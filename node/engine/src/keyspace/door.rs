@@ -49,6 +49,11 @@ impl Deref for Door<'_> {
 }
 
 impl Door<'_> {
+    /// [`Store::unlist`], which no client can see.
+    pub(crate) fn unlist(&mut self, db: Db, key: &Key<'_>) -> cairn_store::Result<bool> {
+        self.inner.unlist(db, key)
+    }
+
     /// Deletes the keys of a slot, which another shard has now: for clients they are where they were.
     pub(crate) fn drop_slot(&mut self, db: Db, slot: SlotId) -> cairn_store::Result<()> {
         self.unfollow_slot(db, slot)?;

@@ -21,11 +21,13 @@ impl Evaluation<'_> {
         cx: &ReadContext<'_>,
         found: Option<&RoaringBitmap>,
     ) -> Outcome<RoaringBitmap> {
-        let (passed, mut gone) = (self.view.due(self.db, cx.now_ms)?, RoaringBitmap::new());
+        let most = found.map_or(PASSED_MAX, |found| found.len().min(PASSED_MAX)) as usize;
+        let passed = self.view.by_deadline(self.db, cx.now_ms).take(most + 1);
+        let (passed, mut gone) = (passed.collect::<Result<Vec<_>, _>>()?, RoaringBitmap::new());
         let is_few = found.is_some_and(|found| found.len() < FEW);
         let hides =
             cx.units.hides_keys() && (is_few || cx.units.hidden_keys(&self.view, self.db) > 0);
-        if hides || passed > PASSED_MAX {
+        if hides || passed.len() > most {
             for number in found.map_or_else(|| self.all(), |found| Ok(found.clone()))? {
                 if !self.key_of(number)?.map_or(Ok(false), |(_, record)| cx.shows(&record))? {
                     gone.insert(number);
@@ -33,14 +35,11 @@ impl Evaluation<'_> {
             }
             return Ok(gone);
         }
-        for rank in 0..passed {
+        for record in passed {
             self.charge(FIELD_WORK)?;
-            if let Some(record) = self.view.expiring(self.db, rank)? {
-                let key = record.key()?;
-                // A hash is due when one of its fields is.
-                if self.definition.covers(&key) && !cx.exists(&record)? {
-                    gone.extend(number_of(&self.tree, &key)?);
-                }
+            let key = record.key()?;
+            if self.definition.covers(&key) {
+                gone.extend(number_of(&self.tree, &key)?);
             }
         }
         Ok(gone)

@@ -121,7 +121,7 @@ impl Walk<'_> {
         let Some(db) = db else { return Ok(()) };
         let word = |index| mem.word(word_of(row, index).at);
         let (keys, deadlines, bytes) =
-            (word(root::KEYS)?, word(root::EXPIRES)?, word(root::BYTES)?);
+            (word(root::KEYS)?, word(root::EXPIRES)? & !root::UNLISTED, word(root::BYTES)?);
         self.report.keys = self.report.keys.wrapping_add(keys);
         self.report.shape.database(DatabaseShape { db, slots: 0, keys, deadlines, bytes });
         Ok(())

@@ -33,6 +33,7 @@ use crate::persist::Mem;
 use crate::pool::{Store, Superblock};
 use crate::snapshot::Snapshot;
 use crate::trie;
+use crate::trie::earliest::{Earliest, body_words};
 use cairn_protocol::ids::{LogIndex, Term};
 use std::collections::HashMap;
 use std::path::Path;
@@ -222,6 +223,15 @@ struct Counted {
     bytes: u64,
     /// Hashes that have fields with a deadline.
     expiring: u64,
+    /// Nodes that name another deadline than the earliest of their children.
+    misdated: u64,
+}
+
+impl Counted {
+    fn date(&mut self, mem: &Mem, node: Offset, children: impl Iterator<Item = Earliest>) {
+        let earliest = children.min().unwrap_or(Earliest::NEVER);
+        self.misdated += u64::from(Earliest::below(mem, node) != earliest);
+    }
 }
 
 impl<'a> Walk<'a> {
@@ -375,16 +385,29 @@ impl<'a> Walk<'a> {
             ("keys with a deadline", root::EXPIRES, counted.deadlines),
             ("bytes", root::BYTES, counted.bytes),
         ] {
-            let kept = self.word(at, row + word)?;
+            let flag = if word == root::EXPIRES { root::UNLISTED } else { 0 };
+            let kept = self.word(at, row + word)? & !flag;
             if kept != counted {
                 self.report.problem(format!("{db} says {kept} {name} and has {counted}"));
             }
         }
         let [deadlines, expiring] = self.deadlines(self.word(at, row + root::EXPIRY)?)?;
-        if deadlines != counted.deadlines {
+        if self.word(at, row + root::EXPIRES)? & root::UNLISTED == 0 {
+            let mut unlisted = 0;
+            let _ = self.store.view().unlisted((db, 0), u64::MAX, &mut |found| {
+                unlisted += u64::from(found.is_ok());
+                unlisted <= counted.deadlines
+            });
+            if deadlines + unlisted != counted.deadlines {
+                self.report.problem(format!(
+                    "the expiry tree of {db} has {deadlines} deadlines and its nodes {unlisted}, its keys {}",
+                    counted.deadlines
+                ));
+            }
+        } else if deadlines + counted.misdated > 0 {
             self.report.problem(format!(
-                "the expiry tree of {db} has {deadlines} deadlines, its keys {}",
-                counted.deadlines
+                "{} nodes of {db} do not name their earliest deadline, and {deadlines} are left in its expiry tree",
+                counted.misdated
             ));
         }
         if expiring != counted.expiring {
@@ -415,6 +438,8 @@ impl<'a> Walk<'a> {
         let mem = self.mem();
         expect(&mem, high, kind::SLOTS_HIGH, "a block of slots")?;
         self.reach(high, slots::HIGH_LEN)?;
+        let tables = body_words(&mem, high, slots::HIGH_LEN)?;
+        counted.date(&mem, high, tables.map(|low| Earliest::below(&mem, low)));
         for index in 0..slots::FANOUT {
             let low = self.word(high, HEADER / 8 + index)?;
             if low != 0 {
@@ -428,6 +453,8 @@ impl<'a> Walk<'a> {
         let mem = self.mem();
         expect(&mem, low, kind::SLOTS_LOW, "a block of slots")?;
         self.reach(low, slots::LOW_LEN)?;
+        let tries = body_words(&mem, low, slots::LOW_LEN)?.step_by(slots::ENTRY_WORDS);
+        counted.date(&mem, low, tries.map(|trie| Earliest::below(&mem, trie)));
         for index in 0..slots::FANOUT {
             let entry = HEADER / 8 + index * slots::ENTRY_WORDS;
             let mut here = Counted::default();
@@ -445,6 +472,7 @@ impl<'a> Walk<'a> {
             counted.deadlines += here.deadlines;
             counted.bytes += here.bytes;
             counted.expiring += here.expiring;
+            counted.misdated += here.misdated;
         }
         (self.progress)(self.report.keys, self.total);
         Ok(())
@@ -466,6 +494,11 @@ impl<'a> Walk<'a> {
             mem.prefetch(at);
             mem.prefetch(at + 64);
         });
+        if !spot.is_nested {
+            let nodes = node.nodes.iter().map(|pointer| Earliest::below(&mem, *pointer));
+            let keys = node.entries.iter().map(|entry| Earliest::of_blob(&mem, *entry));
+            counted.date(&mem, node.at, nodes.chain(keys));
+        }
         for pointer in node.nodes {
             self.try_part(|walk| walk.trie(pointer, spot.below(), counted));
         }

@@ -1,14 +1,18 @@
-//! Deadlines in order: a B+tree a database, keyed (deadline, slot, hash); the value counts keys
-//! that share all three. Behind those of keys stand those of [`fields`](super::fields).
+//! Where a write notes its key's deadline: in the [nodes above the key](crate::trie::earliest).
+//!
+//! Before engine version 4 it is *listed* instead, in the database's expiry tree: a B+tree keyed (deadline, slot, hash),
+//! whose value counts keys that share all three. Such keys are unlisted one by one, except in snapshots. The tree stays
+//! for the deadlines of [`fields`](super::fields), which stand behind those of keys.
 
 use super::fields::first_of_fields;
-use super::{Cell, Db, Key, OF_FIELDS, Record, Store, View, word_of};
+use super::{Cell, Db, Key, OF_FIELDS, Record, SlotEntry, Store, View, word_of};
 use crate::btree::Btree;
 use crate::error::{Result, StoreError};
 use crate::heap::Offset;
-use crate::layout::pool::root;
+use crate::layout::pool::{HEADER, root, slots};
 use crate::persist::Mem;
 use crate::trie;
+use crate::trie::earliest::{Earliest, Redating, body_words};
 use cairn_protocol::slot::SlotId;
 
 pub(crate) type Deadlines = Btree<3, 1>;
@@ -55,6 +59,95 @@ impl Store {
         Ok(word_of(self.row(db)?, root::EXPIRY))
     }
 
+    /// Takes note that a key's deadline has changed, after its trie and its counts have. The way to it must be owned.
+    #[inline]
+    pub(super) fn redate(
+        &mut self,
+        (db, key, entry): (Db, &Key<'_>, SlotEntry),
+        old_ms: Option<u64>,
+        new_ms: Option<u64>,
+    ) -> Result<()> {
+        if old_ms == new_ms {
+            return Ok(());
+        }
+        if !self.has_fourth_engine() {
+            new_ms.map_or(Ok(()), |ms| self.note_deadline(db, key, ms))?;
+            return old_ms.map_or(Ok(()), |ms| self.forget_deadline(db, key, ms));
+        }
+        self.leave_list(db, key, old_ms)?;
+        if let Some((entered, new_ms)) = self.entered.as_mut().zip(new_ms) {
+            entered.due_ms = entered.due_ms.min(new_ms);
+        }
+        let redating = Redating { old: Earliest::of(old_ms), new: Earliest::of(new_ms) };
+        self.redate_way((db, key, entry), redating)
+    }
+
+    /// Changes the earliest deadlines of the nodes above a key.
+    pub(super) fn redate_way(
+        &mut self,
+        (db, key, entry): (Db, &Key<'_>, SlotEntry),
+        redating: Redating,
+    ) -> Result<()> {
+        let trie = self.heap.get(entry.trie)?;
+        redating.way(&mut self.heap, trie, key.hash, 0)?;
+        if db.is_flat() {
+            return Ok(());
+        }
+        let high = self.heap.get(word_of(self.row(db)?, root::SLOTS))?;
+        let number = usize::from(key.slot.get()) / slots::FANOUT;
+        let low = self.heap.get(Cell::new(high, HEADER / 8 + number))?;
+        for (table, len, step, changed) in
+            [(low, slots::LOW_LEN, slots::ENTRY_WORDS, trie), (high, slots::HIGH_LEN, 1, low)]
+        {
+            redating.node(&mut self.heap, table, |mem| {
+                if Earliest::below(mem, changed) == redating.old {
+                    return Ok(redating.old);
+                }
+                let children = body_words(mem, table, len)?.step_by(step);
+                Ok(redating.old.or_later(mem, children, Earliest::below))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Takes a key's deadline out of the expiry tree, if it is listed there. The root must be owned.
+    #[inline]
+    pub(super) fn leave_list(&mut self, db: Db, key: &Key<'_>, ms: Option<u64>) -> Result<()> {
+        let cell = word_of(self.row(db)?, root::EXPIRES);
+        let expires = self.heap.get(cell)?;
+        if expires & root::UNLISTED != 0 {
+            return Ok(());
+        }
+        if let Some(ms) = ms
+            && self.view().lists(db, key, ms)?
+        {
+            self.forget_deadline(db, key, ms)?;
+        }
+        if self.has_fourth_engine() && matches!(self.view().deadline(db, 0), Ok(None)) {
+            self.heap.set(cell, expires | root::UNLISTED)?;
+        }
+        Ok(())
+    }
+
+    /// Has the nodes above a key know its deadline in the place of the expiry tree; says whether it was listed.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when not even the reserve has room.
+    pub fn unlist(&mut self, db: Db, key: &Key<'_>) -> Result<bool> {
+        let deadline_ms = self.get(db, key)?.and_then(|record| record.deadline_ms());
+        let Some(ms) = deadline_ms.filter(|_| self.has_fourth_engine()) else { return Ok(false) };
+        if !self.view().lists(db, key, ms)? {
+            return Ok(false);
+        }
+        self.recycle(16);
+        self.within(db, |store| {
+            let entry = store.own_slot(db, key.slot)?;
+            trie::own_path(&mut store.heap, entry.trie, key.hash, &mut |_, _| Ok(()))?;
+            store.redate((db, key, entry), None, deadline_ms)?;
+            store.leave_list(db, key, deadline_ms).map(|()| true)
+        })
+    }
+
     /// Enters a deadline. The root must be owned.
     pub(super) fn note_deadline(&mut self, db: Db, key: &Key<'_>, deadline_ms: u64) -> Result<()> {
         let cell = self.deadlines_cell(db)?;
@@ -87,48 +180,27 @@ impl Store {
 }
 
 impl<'a> View<'a> {
-    /// The key with the earliest deadline at or before `now_ms`, over the databases 0 to 15 and the hidden ones.
-    ///
-    /// # Errors
-    /// [`StoreError::Corrupt`] when the expiry tree and the keys disagree.
-    pub fn next_expired(&self, now_ms: u64) -> Result<Option<(Db, Vec<u8>)>> {
-        let mut earliest: Option<([u64; 3], Db)> = None;
-        for db in Db::fixed() {
-            let tree = self.row_word(db, root::EXPIRY)?;
-            if let Some((entry, _)) = Deadlines::seek(self.mem, tree, &[0; 3])?
-                && entry[0] <= now_ms.min(OF_FIELDS - 1)
-                && earliest.is_none_or(|(best, _)| entry[0] < best[0])
-            {
-                earliest = Some((entry, db));
-            }
-        }
-        let Some((entry, db)) = earliest else { return Ok(None) };
-        Ok(Some((db, self.by_deadline(db, entry)?.key()?.into_owned())))
+    /// Whether the expiry tree lists this deadline of a key.
+    pub(super) fn lists(&self, db: Db, key: &Key<'_>, deadline_ms: u64) -> Result<bool> {
+        let entry = [deadline_ms, u64::from(key.slot.get()), key.hash];
+        Ok(Deadlines::get(self.mem, self.row_word(db, root::EXPIRY)?, &entry)?.is_some())
     }
 
-    /// The key of a database that has `rank` deadlines before its own. Keys that agree in deadline,
-    /// slot and hash share a rank, of which only one is shown.
-    ///
-    /// # Errors
-    /// As [`View::next_expired`].
-    pub fn expiring(&self, db: Db, rank: u64) -> Result<Option<Record<'a>>> {
-        let tree = self.row_word(db, root::EXPIRY)?;
-        match Deadlines::select(self.mem, tree, rank)? {
-            Some((entry, ..)) if entry[0] < OF_FIELDS => self.by_deadline(db, entry).map(Some),
-            _ => Ok(None),
-        }
+    /// Whether it may list any key of a database.
+    pub fn may_list(&self, db: Db) -> bool {
+        self.row_word(db, root::EXPIRES).is_ok_and(|word| word != 0 && word & root::UNLISTED == 0)
     }
 
-    /// How many deadlines of a database are at or before `now_ms`.
+    /// How many listed deadlines of a database are at or before `now_ms`.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the expiry tree is damaged on the way to there.
-    pub fn due(&self, db: Db, now_ms: u64) -> Result<u64> {
+    pub fn listed(&self, db: Db, now_ms: u64) -> Result<u64> {
         let after_ms = now_ms.saturating_add(1).min(OF_FIELDS);
         Deadlines::rank(self.mem, self.row_word(db, root::EXPIRY)?, &[after_ms, 0, 0])
     }
 
-    /// The deadline of a database that `rank` others come before; `None` behind the last.
+    /// The listed deadline of a database that `rank` others come before; `None` behind the last.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the expiry tree is damaged on the way to it.
@@ -142,12 +214,9 @@ impl<'a> View<'a> {
     /// A key that has this deadline.
     ///
     /// # Errors
-    /// As [`View::next_expired`].
+    /// [`StoreError::Corrupt`] when the expiry tree and the keys disagree.
     pub fn key_of(&self, deadline: &Deadline) -> Result<Record<'a>> {
-        self.by_deadline(deadline.db, deadline.entry)
-    }
-
-    fn by_deadline(&self, db: Db, [deadline_ms, slot, hash]: [u64; 3]) -> Result<Record<'a>> {
+        let Deadline { db, entry: [deadline_ms, slot, hash] } = *deadline;
         let slot = SlotId::new(slot as u16)
             .ok_or_else(|| StoreError::corrupt("a deadline in a slot that cannot be", self.root))?;
         let by_deadline = ByDeadline { hash, deadline_ms, hash_key: self.hash_key };

@@ -1,6 +1,6 @@
 //! Hashes that have fields with a deadline, in the expiry tree of their database.
 //!
-//! Each has an entry there, beside the one for a deadline of its own: that of the first of its fields
+//! Each has an entry there: the deadline of the first of its fields
 //! to expire. So the hashes that have expired fields are found without looking at any other.
 
 use super::expiry::{Deadline, Deadlines};
@@ -41,7 +41,7 @@ pub(crate) fn due_fields(mem: &Mem, deadlines: Offset, now_ms: u64) -> Result<u6
 }
 
 impl Store {
-    /// The deadlines by which the expiry tree knows a key: its own, and that for its fields.
+    /// A key's own deadline, and the one by which the expiry tree knows its fields.
     #[inline]
     pub(super) fn deadlines_of(&self, record: &Record<'_>) -> Result<[Option<u64>; 2]> {
         Ok([record.deadline_ms(), first_of_fields(&self.heap.mem, record)?])
@@ -57,6 +57,18 @@ impl Store {
         at: Offset,
     ) -> Result<()> {
         let new = first_of_fields(&self.heap.mem, &Record::read(&self.heap.mem, at)?)?;
+        self.redate_fields(db, key, old, new)
+    }
+
+    /// The same where the new deadline is known.
+    #[inline]
+    pub(super) fn redate_fields(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        old: Option<u64>,
+        new: Option<u64>,
+    ) -> Result<()> {
         if new == old {
             return Ok(());
         }

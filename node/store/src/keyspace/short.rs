@@ -40,14 +40,15 @@ impl Store {
         let deadline = meta.deadline_ms.is_some();
         if let Some(old) = &old
             && old.is_short
-            && old.deadline_ms == meta.deadline_ms
+            && old.deadline_ms.is_some() == deadline
             && self.heap.owns(old.at)?
         {
             let len = blob::blob_len(key.bytes.len(), value.len(), deadline, 0);
             if Alloc::block_bytes(old.len) == Alloc::block_bytes(len) {
                 // No count changes then, and nothing points elsewhere. A key written often is written so, once
                 // an epoch has a blob of its own for it.
-                return blob::overwrite(&mut self.heap, old.at, key.bytes.len(), meta, value);
+                blob::overwrite(&mut self.heap, old.at, key.bytes.len(), meta, value)?;
+                return self.redate((db, key, entry), old.deadline_ms, meta.deadline_ms);
             }
         }
         let at = blob::write(&mut self.heap, key.bytes, meta, &Body::Inline(value))?;
@@ -64,18 +65,9 @@ impl Store {
             self.count(db, entry, delta)?;
         }
         let old_deadline_ms = old.as_ref().and_then(|old| old.deadline_ms);
-        if meta.deadline_ms != old_deadline_ms {
-            if let Some(deadline_ms) = meta.deadline_ms {
-                self.note_deadline(db, key, deadline_ms)?;
-            }
-            if let Some(deadline_ms) = old_deadline_ms {
-                self.forget_deadline(db, key, deadline_ms)?;
-            }
-        }
+        self.redate((db, key, entry), old_deadline_ms, meta.deadline_ms)?;
         let Some(old) = old else { return Ok(()) };
-        if let Some(deadline_ms) = old.of_fields {
-            self.forget_deadline(db, key, deadline_ms)?;
-        }
+        self.redate_fields(db, key, old.of_fields, None)?;
         if old.is_short { self.heap.free(old.at, old.len) } else { self.free_blob(old.at) }
     }
 

@@ -10,6 +10,7 @@ use crate::error::Result;
 use crate::heap::{Cell, Offset};
 use crate::keyspace::Pile;
 use crate::layout::pool::dropped;
+use crate::trie::earliest::{Earliest, Redating};
 use crate::trie::visit_from;
 
 /// What has become of a key.
@@ -83,8 +84,8 @@ impl<'a> View<'a> {
 }
 
 impl Store {
-    /// Empties a slot of one of the databases 0 to 15. Its keys are freed later, piece by piece; their deadlines are taken out
-    /// now, one by one.
+    /// Empties a slot of one of the databases 0 to 15. Its keys are freed later, piece by piece; their entries in the
+    /// expiry tree are taken out now, one by one.
     ///
     /// # Errors
     /// [`crate::StoreError::Full`] when not even the reserve has room; [`crate::StoreError::Corrupt`].
@@ -101,17 +102,20 @@ impl Store {
         visit_from(self.mem(), trie, 0, &mut |_, entries| {
             for &entry in entries {
                 let record = Record::read(self.mem(), entry)?;
-                let of_key = self.deadlines_of(&record)?.into_iter().flatten();
-                let hash = record.key_hash(&self.hash_key);
-                deadlines.extend(of_key.map(|deadline_ms| (deadline_ms, hash)));
+                let of_key = self.deadlines_of(&record)?;
+                if of_key != [None; 2] {
+                    deadlines.push((of_key, record.key_hash(&self.hash_key)));
+                }
             }
             Ok(true)
         })?;
         let entry = self.own_slot(db, slot)?;
-        for (deadline_ms, hash) in deadlines {
+        for ([deadline_ms, of_fields], hash) in deadlines {
             let key = Key { bytes: &[], slot, hash };
-            self.forget_deadline(db, &key, deadline_ms)?;
+            self.leave_list(db, &key, deadline_ms)?;
+            self.redate_fields(db, &key, of_fields, None)?;
         }
+        let redating = Redating { old: Earliest::below(self.mem(), trie), new: Earliest::NEVER };
         self.drop_tree(Pile::LIVE, trie, dropped::KEYS)?;
         let counts = self.heap.get(Cell { at: entry.trie.at + 8 })?;
         let bytes = self.heap.get(Cell { at: entry.trie.at + 16 })?;
@@ -121,7 +125,8 @@ impl Store {
             bytes: -(bytes as i64),
         };
         self.count(db, entry, delta)?;
-        self.heap.set(entry.trie, 0)
+        self.heap.set(entry.trie, 0)?;
+        self.redate_way((db, &Key { slot, ..Key::default() }, entry), redating)
     }
 }
 

@@ -342,7 +342,8 @@ pub const BIRTH_MASK: u64 = (1 << 48) - 1;
 /// do, and so must travel with the data.
 /// Each database has an expiry tree of its own, so that FLUSHDB and SWAPDB need not touch a key. Its
 /// entries are {deadline, slot, hash, keys that share these}; the top bit of a deadline is set where it
-/// is that of a hash's first field to expire.
+/// is that of a hash's first field to expire. From engine version 4 on no key's own deadline is listed there
+/// any more: see [`earliest`].
 pub mod root {
     #![allow(missing_docs)]
     pub const DATABASES: usize = 17;
@@ -354,6 +355,8 @@ pub mod root {
     pub const SLOTS: usize = 0;
     pub const KEYS: usize = 1;
     pub const EXPIRES: usize = 2;
+    /// Set in that word once the expiry tree lists no key.
+    pub const UNLISTED: u64 = 1 << 63;
     pub const BYTES: usize = 3;
     pub const EXPIRY: usize = 4;
     pub const DROPPED: usize = 2 + DATABASES * ROW_WORDS;
@@ -464,12 +467,26 @@ pub mod slots {
     pub const LOW_LEN: usize = super::HEADER + FANOUT * ENTRY_WORDS * 8;
 }
 
+/// The earliest deadline of the keys below a table of slots, a directory or a leaf, in that block's header.
+///
+/// It has 36 bits: `aux` above the upper 28 bits of `count`. They hold `NEVER - deadline_ms / 64`, and 1 at the least.
+/// So zeros say that there is none.
+pub mod earliest {
+    #![allow(missing_docs)]
+    pub const TICK_BITS: u32 = 6;
+    /// Bits of `count` that stay the block's own.
+    pub const OWN_BITS: u32 = 4;
+    pub const OWN_MASK: u32 = (1 << OWN_BITS) - 1;
+    pub const NEVER: u64 = (1 << (40 - OWN_BITS)) - 1;
+    const _: () = assert!(super::trie::LEAF_ENTRIES <= OWN_MASK as usize);
+}
+
 /// Trie: directories of 2^k pointers, leaves of 14 {hash tag u16, offset u48}.
 ///
 /// Pointer tag: bits 0-1 what it points to (0 nothing, 1 leaf, 2 directory), bits 2-5 the k of a
 /// directory or the local depth of a leaf: how many of its directory's k bits its keys share, so
 /// that 2^(k - depth) neighbouring entries point to it (extendible hashing inside one node).
-/// A leaf's count is its number of entries.
+/// The low bits of a leaf's count are its number of entries; [`earliest`] has the others.
 pub mod trie {
     #![allow(missing_docs)]
     pub const LEAF_ENTRIES: usize = 14;

@@ -6,6 +6,7 @@
 //! leaf becomes a directory of its own. A leaf entry carries 16 bits of its key's hash, taken from
 //! a window that moves with depth, so that splitting seldom needs the key itself.
 
+pub(crate) mod earliest;
 mod guarded;
 #[cfg(test)]
 mod tests;
@@ -15,8 +16,10 @@ pub(crate) use guarded::reach;
 pub use walk::{Node, Position, node, visit_from};
 pub(crate) use walk::{entries, leaf_at, unshared_leaf_at};
 
+use self::earliest::Earliest;
 use crate::error::{Result, StoreError};
-use crate::heap::{Cell, Heap, Offset, expect};
+use crate::heap::{Cell, Heap, Offset, expect, head};
+use crate::layout::pool::earliest::OWN_MASK;
 pub use crate::layout::pool::trie::LEAF_ENTRIES;
 use crate::layout::pool::trie::{K_MAX, LEAF_LEN, TO_DIRECTORY, TO_LEAF, directory_len};
 use crate::layout::pool::{HEADER, OFFSET_BITS, OFFSET_MASK, kind};
@@ -100,8 +103,20 @@ fn leaf_word(leaf: Offset, index: usize) -> Cell {
 #[inline]
 fn leaf_count(mem: &Mem, leaf: Offset) -> Result<usize> {
     mem.verify(leaf, LEAF_LEN)?;
-    let count = expect(mem, leaf, kind::LEAF, "a trie leaf")?.count as usize;
+    let count = (expect(mem, leaf, kind::LEAF, "a trie leaf")?.count & OWN_MASK) as usize;
     if count <= LEAF_ENTRIES { Ok(count) } else { Err(too_full(leaf, count)) }
+}
+
+#[inline]
+fn set_leaf_count(heap: &mut Heap, leaf: Offset, count: usize) -> Result<()> {
+    let others = head(&heap.mem, leaf)?.count & !OWN_MASK;
+    heap.set_count(leaf, others | count as u32)
+}
+
+/// A directory of 2^k entries for the keys below the node `old`.
+fn directory_for(heap: &mut Heap, old: Offset, k: u32) -> Result<Offset> {
+    let old = head(&heap.mem, old)?;
+    heap.make(kind::DIRECTORY, old.aux, old.count & !OWN_MASK, directory_len(k))
 }
 
 #[cold]
@@ -112,7 +127,7 @@ fn too_full(leaf: Offset, count: usize) -> StoreError {
 
 /// The words of a leaf's entries.
 #[inline]
-fn leaf_words(mem: &Mem, leaf: Offset) -> Result<impl ExactSizeIterator<Item = u64> + '_> {
+fn leaf_words(mem: &Mem, leaf: Offset) -> Result<impl ExactSizeIterator<Item = u64> + Clone> {
     let count = leaf_count(mem, leaf)?;
     let (words, _) = mem.bytes(leaf_word(leaf, 0).at, count * 8)?.as_chunks();
     Ok(words.iter().map(|word| u64::from_le_bytes(*word)))
@@ -342,7 +357,7 @@ pub fn upsert<E: Entries>(heap: &mut Heap, root: Cell, hash: u64, entries: &E) -
                     let leaf = own_leaf(heap, branch, leaf, local)?;
                     let index = found.map_or(count, |(index, _)| index);
                     if found.is_none() {
-                        heap.set_count(leaf, count as u32 + 1)?;
+                        set_leaf_count(heap, leaf, count + 1)?;
                     }
                     let old = found.map(|(_, entry)| entry);
                     return Ok(Place {
@@ -454,7 +469,7 @@ fn split<E: Entries>(
 
 /// Replaces a leaf by a directory of two entries that both point to it.
 fn sprout(heap: &mut Heap, branch: Branch, leaf: Offset, hash: u64) -> Result<Branch> {
-    let directory = heap.make(kind::DIRECTORY, 0, 0, directory_len(1))?;
+    let directory = directory_for(heap, leaf, 1)?;
     for index in 0..2 {
         heap.set(directory_word(directory, index), to_leaf(leaf, 0))?;
     }
@@ -464,7 +479,7 @@ fn sprout(heap: &mut Heap, branch: Branch, leaf: Offset, hash: u64) -> Result<Br
 
 /// Doubles a directory and returns the branch of `hash` in it.
 fn double(heap: &mut Heap, branch: Branch, old: Offset, k: u32, hash: u64) -> Result<Branch> {
-    let new = heap.make(kind::DIRECTORY, 0, 0, directory_len(k + 1))?;
+    let new = directory_for(heap, old, k + 1)?;
     for index in 0..1usize << k {
         let word = heap.get(directory_word(old, index))?;
         heap.set(directory_word(new, 2 * index), word)?;
@@ -491,8 +506,8 @@ fn divide<E: Entries>(
         words[*count] = retag(&heap.mem, word, depth, depth + 1, entries)?;
         *count += 1;
     }
-    let [(left, left_count), (right, right_count)] = sides;
-    let leaves = match (left_count, right_count) {
+    let earliest = Earliest::below(&heap.mem, leaf);
+    let leaves = match (sides[0].1, sides[1].1) {
         (0, _) => [0, heap.own(leaf, LEAF_LEN)?],
         (_, 0) => [heap.own(leaf, LEAF_LEN)?, 0],
         _ => {
@@ -500,11 +515,11 @@ fn divide<E: Entries>(
             [heap.own(leaf, LEAF_LEN)?, right]
         }
     };
-    if leaves[0] != 0 {
-        fill_leaf(heap, leaves[0], &left[..left_count])?;
-    }
-    if leaves[1] != 0 {
-        fill_leaf(heap, leaves[1], &right[..right_count])?;
+    for (leaf, (words, count)) in leaves.into_iter().zip(sides).filter(|(leaf, _)| *leaf != 0) {
+        fill_leaf(heap, leaf, &words[..count])?;
+        if earliest != Earliest::NEVER {
+            earliest::of_leaf(&heap.mem, leaf, earliest)?.write(heap, leaf)?;
+        }
     }
     Ok(leaves)
 }
@@ -523,7 +538,7 @@ fn fill_leaf(heap: &mut Heap, leaf: Offset, words: &[u64]) -> Result<()> {
     for (index, &word) in words.iter().enumerate() {
         heap.set(leaf_word(leaf, index), word)?;
     }
-    heap.set_count(leaf, words.len() as u32)
+    set_leaf_count(heap, leaf, words.len())
 }
 
 /// Removes a key below `root` (a cell of an owned block); returns its entry, which the caller
@@ -555,7 +570,7 @@ pub fn remove<E: Entries>(
         let leaf = own_leaf(heap, branch, leaf, local)?;
         let last = heap.get(leaf_word(leaf, count - 1))?;
         heap.set(leaf_word(leaf, index), last)?;
-        heap.set_count(leaf, count as u32 - 1)?;
+        set_leaf_count(heap, leaf, count - 1)?;
     }
     if count <= MERGE_BELOW {
         // A neighbour that is damaged stays where it is.
@@ -634,7 +649,9 @@ fn join<E: Entries>(
     for word in &mut words[..count] {
         *word = retag(&heap.mem, *word, depth, depth - 1, entries)?;
     }
+    let earliest = Earliest::below(&heap.mem, keep).min(Earliest::below(&heap.mem, drop));
     let joined = heap.own(keep, LEAF_LEN)?;
+    earliest.write(heap, joined)?;
     fill_leaf(heap, joined, &words[..count])?;
     if drop != 0 {
         heap.free(drop, LEAF_LEN)?;
@@ -657,7 +674,7 @@ fn halve(heap: &mut Heap, branch: Branch, directory: Offset, k: u32) -> Result<b
         heap.free(directory, directory_len(1))?;
         return replace_with_leaf(heap, branch.above, branch.depth, only);
     }
-    let new = heap.make(kind::DIRECTORY, 0, 0, directory_len(k - 1))?;
+    let new = directory_for(heap, directory, k - 1)?;
     for index in 0..1usize << (k - 1) {
         let word = heap.get(directory_word(directory, 2 * index))?;
         heap.set(directory_word(new, index), word)?;

@@ -129,7 +129,12 @@ fn first_existing(cx: &ReadContext<'_>) -> Outcome<Option<Vec<u8>>> {
 /// DBSIZE: keys that exist. Redis counts expired ones until it comes upon them.
 pub(super) fn dbsize(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let hidden = if cx.units.has_all() { 0 } else { cx.units.hidden_keys(&cx.view, cx.db) };
-    let keys = Census::of(&cx.view, cx.db, cx.now_ms).keys.saturating_sub(hidden);
+    let mut census = Census::of(&cx.view, cx.db, cx.now_ms);
+    if census.is_rough {
+        cx.may_take(census.expires)?;
+        census = Census::within(&cx.view, cx.db, cx.now_ms, u64::MAX);
+    }
+    let keys = census.keys.saturating_sub(hidden);
     w.int(i64::try_from(keys).unwrap_or(i64::MAX));
     Ok(())
 }

@@ -47,7 +47,7 @@ pub(crate) fn move_key(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
     let moves = cx.exists(&key)? && !cx.exists_in(target, &key)?;
     if moves {
         if target.family() != cx.db.family() {
-            let bytes = cx.find(&key, |record| Ok(Store::counted_bytes(record)))?;
+            let bytes = cx.store.get(cx.db, &key)?.map(|record| cx.store.cost_of(&record));
             cx.admit_to_family(target, bytes.unwrap_or(0))?;
         }
         cx.rename(&key, target, &key)?;

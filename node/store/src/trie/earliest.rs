@@ -1,0 +1,153 @@
+//! The earliest deadline below a node, which stands in the node's header. It takes no room, and a write changes it in
+//! blocks that the write has copied anyway.
+
+use super::{HASH_BITS, Pointer, directory_word, index_in, leaf_words};
+use crate::error::{Result, StoreError};
+use crate::heap::{Heap, Offset, head};
+use crate::layout::pool::earliest::{NEVER, OWN_BITS, OWN_MASK, TICK_BITS};
+use crate::layout::pool::trie::directory_len;
+use crate::layout::pool::{HEADER, OFFSET_MASK, blob};
+use crate::persist::Mem;
+
+/// A deadline, rounded down to a tick of 64 ms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Earliest(u64);
+
+impl Earliest {
+    pub(crate) const NEVER: Earliest = Earliest(NEVER);
+
+    #[inline]
+    pub(crate) fn of(deadline_ms: Option<u64>) -> Earliest {
+        deadline_ms.map_or(Earliest::NEVER, |ms| Earliest((ms >> TICK_BITS).min(NEVER - 1)))
+    }
+
+    /// When its tick begins.
+    pub(crate) fn ms(self) -> Option<u64> {
+        (self != Earliest::NEVER).then_some(self.0 << TICK_BITS)
+    }
+
+    /// That of the node which a pointer leads to. The node is not verified: its damage must not stop a write to a
+    /// neighbour, and only hides keys that cannot be read.
+    #[inline]
+    pub(crate) fn below(mem: &Mem, pointer: u64) -> Earliest {
+        let Some(Ok(head)) = (pointer != 0).then(|| head(mem, pointer & OFFSET_MASK)) else {
+            return Earliest::NEVER;
+        };
+        Earliest(NEVER - ((u64::from(head.aux) << u32::BITS | u64::from(head.count)) >> OWN_BITS))
+    }
+
+    /// That of a key, whose blob is not verified either.
+    #[inline]
+    pub(crate) fn of_blob(mem: &Mem, at: Offset) -> Earliest {
+        let has_one = head(mem, at).is_ok_and(|head| head.aux & blob::DEADLINE != 0);
+        Earliest::of(has_one.then(|| mem.word(at + HEADER as u64).ok()).flatten())
+    }
+
+    /// Writes it into an owned node.
+    #[inline]
+    pub(crate) fn write(self, heap: &mut Heap, node: Offset) -> Result<()> {
+        if Earliest::below(&heap.mem, node) == self {
+            return Ok(());
+        }
+        let (old, bits) = (head(&heap.mem, node)?, (NEVER - self.0) << OWN_BITS);
+        heap.set_head(node, old.kind, (bits >> u32::BITS) as u8, bits as u32 | old.count & OWN_MASK)
+    }
+
+    /// The earliest of these blocks, as `read` finds it in each. The search ends at one that is as early as `self`.
+    #[inline]
+    pub(crate) fn or_later(
+        self,
+        mem: &Mem,
+        pointers: impl Iterator<Item = u64> + Clone,
+        read: impl Fn(&Mem, Offset) -> Earliest,
+    ) -> Earliest {
+        let blocks = pointers.map(|pointer| pointer & OFFSET_MASK);
+        blocks.clone().for_each(|block| mem.prefetch(block));
+        let mut earliest = Earliest::NEVER;
+        for block in blocks {
+            earliest = earliest.min(read(mem, block));
+            if earliest <= self {
+                break;
+            }
+        }
+        earliest
+    }
+}
+
+/// A key's deadline before and after a write.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Redating {
+    pub(crate) old: Earliest,
+    pub(crate) new: Earliest,
+}
+
+impl Redating {
+    /// Changes a node above the key. `find` looks at the node's children, which are changed already.
+    #[inline]
+    pub(crate) fn node(
+        self,
+        heap: &mut Heap,
+        node: Offset,
+        find: impl FnOnce(&Mem) -> Result<Earliest>,
+    ) -> Result<()> {
+        let was = Earliest::below(&heap.mem, node);
+        if self.new < was {
+            return self.new.write(heap, node);
+        }
+        // An older leaf may have taken the place of the key's directory.
+        if self.old == was && self.new > was && heap.owns(node)? {
+            return find(&heap.mem)?.write(heap, node);
+        }
+        Ok(())
+    }
+
+    /// Changes the nodes on the way to `hash`, from the one below `pointer` on, which has used `depth` bits of it.
+    pub(crate) fn way(self, heap: &mut Heap, pointer: u64, hash: u64, depth: u32) -> Result<()> {
+        match Pointer::of(pointer)? {
+            Pointer::Nothing => Ok(()),
+            Pointer::Leaf(leaf, _) => self.node(heap, leaf, |mem| of_leaf(mem, leaf, self.old)),
+            Pointer::Directory(directory, k) => {
+                check_depth(directory, depth + k)?;
+                let below = heap.get(directory_word(directory, index_in(hash, depth, k)))?;
+                self.way(heap, below, hash, depth + k)?;
+                self.node(heap, directory, |mem| {
+                    Ok(self.old.or_later(mem, pointers(mem, directory, k)?, Earliest::below))
+                })
+            }
+        }
+    }
+}
+
+pub(crate) fn check_depth(directory: Offset, depth: u32) -> Result<()> {
+    match depth <= HASH_BITS {
+        true => Ok(()),
+        false => Err(StoreError::corrupt("a trie deeper than its hash", directory)),
+    }
+}
+
+/// The earliest deadline of a leaf's keys, which is `least` at best.
+pub(super) fn of_leaf(mem: &Mem, leaf: Offset, least: Earliest) -> Result<Earliest> {
+    Ok(least.or_later(mem, leaf_words(mem, leaf)?, Earliest::of_blob))
+}
+
+/// The entries of a directory.
+#[inline]
+pub(crate) fn pointers(
+    mem: &Mem,
+    directory: Offset,
+    k: u32,
+) -> Result<impl Iterator<Item = u64> + Clone> {
+    body_words(mem, directory, directory_len(k))
+}
+
+/// The words behind a block's header.
+#[inline]
+pub(crate) fn body_words(
+    mem: &Mem,
+    block: Offset,
+    len: usize,
+) -> Result<impl Iterator<Item = u64> + Clone> {
+    mem.verify(block, len)?;
+    let (words, _) = mem.bytes(block + HEADER as u64, len - HEADER)?.as_chunks();
+    Ok(words.iter().map(|word| u64::from_le_bytes(*word)))
+}
