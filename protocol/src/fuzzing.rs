@@ -255,6 +255,7 @@ pub fn sample_entry(rng: &mut Rng) -> Vec<u8> {
         now_ms: rng.next_u64(),
         seed: rng.next_u64(),
         evicts_behind: count == 3,
+        room_kib: 0,
     };
     let mut out = Vec::new();
     op::encode_entry_header(&mut out, &header);

@@ -13,7 +13,8 @@
 //!  4            4      count of operations
 //!  8            8      now_ms: milliseconds since the Unix epoch
 //! 16            8      seed
-//! 24            8      reserved: a client session's number, once answered requests are remembered
+//! 24            4      room_kib (engine version 4)
+//! 28            4      reserved: a client session's number, once answered requests are remembered
 //! 32            ..     operations
 //!
 //! operation
@@ -64,6 +65,8 @@ pub struct EntryHeader {
     pub seed: u64,
     /// The leader evicts keys for what the operations add, so the shard's limit refuses none of them.
     pub evicts_behind: bool,
+    /// The room in the pool that the leader has measured or allowed for them; 0 if it does not say.
+    pub room_kib: u32,
 }
 
 /// Appends an entry's header.
@@ -71,6 +74,7 @@ pub fn encode_entry_header(out: &mut Vec<u8>, header: &EntryHeader) {
     let mut bytes = [0; ENTRY_HEADER_BYTES];
     bytes[0] = VERSION;
     bytes[1] = if header.evicts_behind { FLAG_EVICTS_BEHIND } else { 0 };
+    bytes[24..28].copy_from_slice(&header.room_kib.to_le_bytes());
     bytes[2..4].copy_from_slice(&header.engine_version.to_le_bytes());
     bytes[4..8].copy_from_slice(&header.count.to_le_bytes());
     bytes[8..16].copy_from_slice(&header.now_ms.to_le_bytes());
@@ -259,10 +263,8 @@ impl<'a> EntryRef<'a> {
         if head[1] & !FLAG_EVICTS_BEHIND != 0 {
             return Err(OpError::Reserved { offset: 1 });
         }
-        for offset in 24..ENTRY_HEADER_BYTES {
-            if head[offset] != 0 {
-                return Err(OpError::Reserved { offset });
-            }
+        if let Some(offset) = (28..ENTRY_HEADER_BYTES).find(|offset| head[*offset] != 0) {
+            return Err(OpError::Reserved { offset });
         }
         let header = EntryHeader {
             engine_version: u16::from_le_bytes([head[2], head[3]]),
@@ -270,6 +272,7 @@ impl<'a> EntryRef<'a> {
             now_ms: u64_at(head, 8).unwrap_or_default(),
             seed: u64_at(head, 16).unwrap_or_default(),
             evicts_behind: head[1] == FLAG_EVICTS_BEHIND,
+            room_kib: u32_at(head, 24).unwrap_or_default(),
         };
         Ok(Self { header, body })
     }
@@ -478,6 +481,7 @@ mod tests {
         now_ms: 0x0102_0304_0506,
         seed: 77,
         evicts_behind: false,
+        room_kib: 0,
     };
 
     #[test]

@@ -11,6 +11,7 @@
 //!
 //! Replicas decide alike, since they count the same content under the same limits. No estimate has a say here.
 
+pub(crate) mod margin;
 mod reserve;
 #[cfg(test)]
 mod tests;
@@ -167,6 +168,8 @@ pub(crate) struct Room {
     pub(crate) verdict: Verdict,
     /// The leader evicts behind the entry or the trial that is under way.
     pub(crate) evicts_behind: bool,
+    /// The pool may grow beyond its limit for the trial that is under way.
+    pub(crate) trial_may_exceed: bool,
 }
 
 impl Room {
@@ -207,6 +210,16 @@ impl Engine {
     #[inline]
     pub fn set_evicts_behind(&mut self, evicts_behind: bool) {
         self.room.evicts_behind = evicts_behind;
+    }
+
+    /// Says whether the trial that has begun gets the room of operations that are agreed on.
+    pub fn set_trial_may_exceed(&mut self, may_exceed: bool) {
+        self.room.trial_may_exceed = may_exceed;
+    }
+
+    /// Whether it does.
+    pub fn trial_may_exceed(&self) -> bool {
+        self.room.trial_may_exceed
     }
 
     /// The refusal of a write that is about to be executed; None if it is admitted.

@@ -227,8 +227,7 @@ impl Engine {
         run: impl FnOnce(&mut Engine) -> Result<Effects, Fatal>,
     ) -> Result<Effects, Fatal> {
         self.store.begin_entry();
-        // What is only tried out has no claim to room beyond the limit.
-        self.store.set_agreed(!self.store.is_on_trial());
+        self.store.set_agreed(!self.store.is_on_trial() || self.room.trial_may_exceed);
         let applied = unless_panic(|| run(self)).unwrap_or_else(|source| {
             self.break_off();
             Err(Fatal { command: op.command.spec().name, source })
@@ -474,7 +473,7 @@ fn no_room(store: &Store, evicts: bool) -> WireError {
 
 /// What of a writer's failures is a reply. The rest would let replicas diverge: a pool that has
 /// physically no room left too, for another replica's may have, and the operation may have been done
-/// in part. Whoever proposes operations sees to it that they find room (`demand`).
+/// in part. Whoever proposes operations sees to it that they find room (`estimate`).
 fn write_error(failure: Failure) -> Result<WireError, StoreError> {
     match failure {
         Failure::Reply(error) => Ok(error),
@@ -676,9 +675,9 @@ mod tests {
         let long_name = [b'n'; 200];
         let growing: [&[&[u8]]; 2] =
             [&[b"EXPIRE", b"KEY", b"100"], &[b"RENAME", b"KEY", &long_name]];
-        for words in growing {
+        for (words, keys) in growing.into_iter().zip([60_000, 3000]) {
             let mut bench = Bench::new();
-            let names: Vec<String> = (0..3000).map(|n| format!("key:{n}")).collect();
+            let names: Vec<String> = (0..keys).map(|n| format!("key:{n}")).collect();
             for name in &names {
                 bench.run(&[b"SET", name.as_bytes(), b"v"]);
             }

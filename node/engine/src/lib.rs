@@ -12,7 +12,6 @@
 //! cairn-store; never knows sockets, threads, the log, or who asks.
 #![forbid(unsafe_code)]
 
-mod added;
 mod admission;
 mod apply;
 mod awaited;
@@ -20,21 +19,16 @@ mod census;
 mod commands;
 mod data;
 mod databases;
-mod deliveries;
-mod demand;
 mod effects;
 mod effort;
 mod entry;
+mod estimate;
 mod events;
 mod eviction;
 mod expiry;
 mod export;
 mod failure;
 mod fetch;
-mod followers;
-mod forecast;
-mod growth;
-mod json_room;
 mod keyspace;
 mod long;
 mod member_numbers;
@@ -62,6 +56,7 @@ mod unread;
 mod void;
 mod watch;
 
+pub use admission::margin::{Forecast, Outlook, can_be_tried, forks};
 pub use admission::trial::Shortage;
 pub use apply::{At, ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine, FOURTH_ENGINE};
 pub use awaited::Place;
@@ -78,16 +73,16 @@ pub use commands::object::encoding_name;
 pub use commands::snapshots::KEEPS_USERS;
 pub use data::limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};
 pub use databases::may_use_by_reading;
-pub use demand::{begins_anew, demand_at_most, is_wide, is_wide_with, spare_behind};
 pub use effects::Effects;
+pub use effort::{is_wide, is_wide_with};
 pub use entry::{Applying, Executes, Unapplied, apply_entry};
+pub use estimate::{Estimate, demand_at_most, spare_behind};
 pub use events::{EventClasses, Events, Happened, Happening, Noted};
 pub use eviction::{Eviction, EvictionPolicy, Going, Victims};
 pub use expiry::has_passed;
 pub use export::{Exported, export};
 pub use failure::{Fatal, PANICKED, unless_panic};
 pub use fetch::{Member, Prefetch, WINDOW, fetch_members, first_key, member_of};
-pub use forecast::{Forecast, Outlook, can_be_tried, forks};
 pub use keyspace::{Lent, Touch};
 pub use long::{LONG_OPERATIONS, Staged, encode_long, staged_by, staged_for};
 pub use moving::{Bodies, Definitions, encode_changes, encode_families, encode_key};

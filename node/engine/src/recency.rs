@@ -1,7 +1,8 @@
 //! The record of use: when each key was last used, and how often. Eviction chooses by it, and `OBJECT` reports it.
 //!
 //! A read must not change the pool, so the record is no part of the replicated state. Its node makes it grow with the
-//! keys, keeps it over a restart, and has followers learn it. A key may look more recently used than it is, never less.
+//! keys, keeps it over a restart, and has followers learn it. The coldest key of a full bucket is forgotten.
+//! It looks as old as the next one there, and once the record has grown, as old as the record.
 
 mod mark;
 mod table;
@@ -52,6 +53,8 @@ struct Lasting {
     serves_databases: AtomicBool,
     /// The database and the cursor at which the sweep for victims goes on.
     hand: Mutex<(u64, u64)>,
+    /// The cursor at which the search for the largest databases goes on, and those that it has found.
+    largest: Mutex<(u64, Vec<Db>)>,
     /// Databases that were read, long after the last use that the log knows of.
     read_databases: Mutex<BTreeSet<Db>>,
 }
@@ -85,6 +88,10 @@ impl Recency {
 
     pub(crate) fn hand(&self) -> &Mutex<(u64, u64)> {
         &self.lasting.hand
+    }
+
+    pub(crate) fn largest(&self) -> &Mutex<(u64, Vec<Db>)> {
+        &self.lasting.largest
     }
 
     /// Chooses what is counted from now on.

@@ -207,3 +207,36 @@ impl Engine {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::test::Bench;
+
+    fn reclaim(bench: &mut Bench) -> bool {
+        let expired = bench.engine.expired(bench.now_ms(), &mut PassedOver::default(), 100);
+        expired.encode(|encode| drop(bench.internal(encode)));
+        expired.has_more
+    }
+
+    #[test]
+    fn listed_keys_are_unlisted_after_the_switch_and_expire_on_time() {
+        let mut bench = Bench::before_the_switch();
+        (1..=1000).for_each(|n| bench.check(&[(&format!("SET key{n} v EX {n}"), "+OK")]));
+        bench.check(&[("CAIRN.SNAPSHOT CREATE listed", "+OK")]);
+        let listed_bytes = bench.engine.store.content_bytes();
+        assert!(!reclaim(&mut bench), "older members could not follow");
+        bench.engine.store.begin_fourth_engine();
+        while reclaim(&mut bench) {}
+        assert_eq!(listed_bytes - bench.engine.store.content_bytes(), 1000 * 48);
+
+        bench.check(&[("CAIRN.SNAPSHOT ROLLBACK listed", "+OK")]);
+        (0..3).for_each(|_| assert!(reclaim(&mut bench)));
+        assert_eq!(bench.engine.store.view().listed(Db(0), u64::MAX).unwrap(), 700);
+        bench.advance_ms(500_000);
+        bench.check(&[("DBSIZE", ":500"), ("TTL key501", ":1")]);
+        while reclaim(&mut bench) {}
+        assert_eq!(bench.engine.store.len(Db(0)), 500);
+        assert!(!bench.engine.store.view().may_list(Db(0)));
+    }
+}

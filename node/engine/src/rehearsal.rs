@@ -28,10 +28,10 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, StoreError};
 
 use crate::admission::Verdict;
+use crate::admission::margin::forks;
 use crate::apply::{At, Engine};
 use crate::effects::Effects;
 use crate::failure::Fatal;
-use crate::forecast::forks;
 use crate::keyspace::Touch;
 use crate::long::LONG_OPERATIONS;
 use crate::seed::{Draws, mix};
@@ -307,6 +307,7 @@ impl Engine {
     /// [`Fatal`] when the store is damaged: this replica must apply nothing more.
     pub fn end_trial(&mut self) -> Result<(), Fatal> {
         let undone = self.store.undo_trial();
+        self.set_trial_may_exceed(false);
         self.set_evicts_behind(false);
         self.leave_trial();
         self.derived.indexes.end_trial();

@@ -2,10 +2,10 @@
 //! database.
 
 use cairn_protocol::command::CommandId;
-use cairn_protocol::op::{OpRef, encode_op};
+use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::ShardMap;
-use cairn_store::{Db, Demand, Store, StoreError, View};
+use cairn_store::{Db, StoreError, View};
 
 use crate::apply::Engine;
 use crate::effects::Effects;
@@ -55,12 +55,6 @@ impl Engine {
         }
         w.int(follows.into());
         Ok(Effects::default())
-    }
-
-    /// Of the pool, what that may take.
-    pub(crate) fn demand_of_shard_map(op: &OpRef<'_>) -> Demand {
-        let len = op.argv().get(1).unwrap_or_default().len() as u64;
-        Store::demand_of_drop().and(Demand::of_any_size(2 * Store::cost(SHARD_MAP.len(), len)))
     }
 }
 

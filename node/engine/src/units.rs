@@ -20,7 +20,7 @@ use cairn_protocol::op::{OpRef, encode_op, operations};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot::{hash_tag, slot_of};
 use cairn_protocol::slot_map::{Run, Unit};
-use cairn_store::{CURSOR_HASH_BITS, Db, Demand, Record, Store, StoreError, View};
+use cairn_store::{CURSOR_HASH_BITS, Db, Record, StoreError, View};
 
 use crate::admission::Verdict;
 use crate::apply::Engine;
@@ -580,25 +580,6 @@ impl Engine {
             }
         }
         Ok(())
-    }
-
-    /// Of the pool, what changing how units stand may take.
-    pub(crate) fn demand_of_units(&self, op: &OpRef<'_>, path_bytes: u64) -> Demand {
-        let Some((_, run)) = UnitsChange::read(op.argv()) else { return Demand::default() };
-        let view = self.store.view();
-        let slots = run.units().filter(|unit| unit.db() == 0).flat_map(Unit::slots);
-        let (mut deadlines, mut full) = (0, 0);
-        for slot in slots {
-            let (expiring, bytes) = view.slot_load(Db(0), slot).unwrap_or_default();
-            deadlines += expiring;
-            full += u64::from(bytes > 0);
-        }
-        let kept =
-            Store::cost(UNITS.len(), self.units.encode().len() as u64 + 2 * RUN_BYTES as u64);
-        let paths = Demand::of_nodes((deadlines + full + 2) * path_bytes);
-        let databases = databases_in(&view, run).map_or(0, |all| all.len() as u64);
-        let paths = paths.and(Demand::of_nodes(databases * path_bytes / 4));
-        Store::demand_of_drop().and(paths).and(Demand::of_any_size(2 * kept))
     }
 }
 

@@ -122,6 +122,7 @@ impl Keeper {
         let Some(new) = old.successor(cells, start_ms).map(Arc::new) else { return false };
         self.replica.set_recency(Arc::clone(&new));
         new.learn_from(old, start_ms.saturating_sub(LATE_MS), self.replica.wall_ms());
+        new.cells().enlarge_pages();
         true
     }
 }

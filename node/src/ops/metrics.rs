@@ -76,6 +76,12 @@ counters! {
     expired_subkeys,
     /// Keys removed to make room.
     evicted_keys,
+    /// The time for which evicted keys had not been used, added up.
+    evicted_keys_idle_ms,
+    /// Times that writers were held up for a commit or for evacuation.
+    room_waits,
+    /// The time for which they were.
+    room_wait_usec,
     /// Operations that were agreed on and that no replica could apply.
     voided_operations,
     /// Clients closed for too much unparsed input.

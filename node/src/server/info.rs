@@ -613,9 +613,14 @@ fn stats(s: &Snapshot, lines: &mut Lines) {
     count(lines, C::expired_keys);
     count(lines, C::expired_subkeys);
     count(lines, C::evicted_keys);
+    count(lines, C::evicted_keys_idle_ms);
+    count(lines, C::room_waits);
+    count(lines, C::room_wait_usec);
     count(lines, C::voided_operations);
     count(lines, C::keyspace_hits);
     count(lines, C::keyspace_misses);
+    let [hits, misses] = [C::keyspace_hits, C::keyspace_misses].map(|it| s.totals.get(it) as f64);
+    lines.field("keyspace_hit_ratio", format_args!("{:.4}", hits / (hits + misses).max(1.0)));
     let [channels, patterns, shard_channels] = s.subscriptions;
     lines.field("pubsub_channels", channels);
     lines.field("pubsub_patterns", patterns);

@@ -8,32 +8,30 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{Effects, LONG_OPERATIONS};
+use cairn_engine::{Effects, Estimate, LONG_OPERATIONS};
 use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::Space;
 use cairn_protocol::resp::Argv;
-use cairn_store::{Db, Demand, Spare, Ways};
+use cairn_store::Spare;
 
 use crate::routing::client::ShardClient;
 use crate::routing::staging;
 use crate::shard::batch::error_code;
 use crate::shard::replica::Replica;
+use crate::shard::room;
 
 /// Keys of a part that is never parted again, and of a delete that never is.
 const KEYS: usize = 16;
-/// Keys of one operation, and looked at under one hold of the lock: some 100 us.
+/// Keys of one operation: some 100 us.
 const KEYS_AT_ONCE: usize = 256;
 /// Keys of one part: some milliseconds.
 const KEYS_AT_MOST: usize = 4096;
-/// What deleting a key takes for sure, wherever it lies.
-const KEY_BYTES: u64 = 16 << 10;
 
 /// Whether a write must be proposed in parts.
 pub(super) fn is_needed(
     replica: Option<&Arc<Replica>>,
     spec: &'static Spec,
-    db: u64,
     argv: Argv<'_>,
 ) -> bool {
     if spec.space != Space::Deleted || argv.len() <= KEYS + 1 {
@@ -43,30 +41,15 @@ pub(super) fn is_needed(
     if staging::is_too_long(argv) && !replica.takes_version(LONG_OPERATIONS) {
         return true;
     }
-    let most = Demand::of_nodes(KEY_BYTES * argv.len() as u64);
-    if replica.read().store().has_plenty(&most, Spare::Deletes) {
-        return false;
-    }
-    let names: Vec<&[u8]> = argv.iter().skip(1).collect();
-    fitting(replica, db, &names) < names.len()
+    fitting(replica, argv.len() - 1) < argv.len() - 1
 }
 
-/// How many of the first `names` find room to be deleted together, as far as this node's pool tells.
-fn fitting(replica: &Replica, db: u64, names: &[&[u8]]) -> usize {
-    let (mut ways, mut bytes, mut count) = (Ways::default(), 0, 0);
-    for names in names.chunks(KEYS_AT_ONCE) {
-        // No longer under one hold of the lock: it need not be of one moment.
-        let engine = replica.read();
-        for name in names {
-            // Damage is told by the command itself.
-            let way = ways.delete(&engine.store().view(), Db(db), &engine.hash(name));
-            bytes += way.unwrap_or(0);
-        }
-        let demand = Demand::of_nodes(bytes);
-        if !engine.store().room_left().takes(&demand, Spare::AChange) {
-            break;
-        }
-        count += names.len();
+/// How many of so many keys find room to be deleted together, as far as this node's pool tells.
+fn fitting(replica: &Replica, mut count: usize) -> usize {
+    let engine = replica.read();
+    let demand = |count| Estimate::of_deletes(count as u64).demand(engine.store());
+    while count > 0 && !room::takes(engine.store(), &demand(count), Spare::AChange) {
+        count /= 2;
     }
     count
 }
@@ -86,7 +69,7 @@ pub(super) async fn delete(
     let (mut left, mut most) = (&names[..], KEYS_AT_MOST);
     while !left.is_empty() {
         let some = &left[..left.len().min(most)];
-        let fits = way.local().map_or(some.len(), |replica| fitting(replica, db, some));
+        let fits = way.local().map_or(some.len(), |replica| fitting(replica, some.len()));
         let (now, later) = left.split_at(fits.max(KEYS).min(some.len()));
         for names in now.chunks(KEYS_AT_ONCE) {
             let words: Vec<&[u8]> =

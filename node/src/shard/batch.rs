@@ -21,7 +21,7 @@ use std::task::{Poll, Waker};
 
 pub use cairn_engine::first_key;
 use cairn_engine::{
-    Effects, Engine, Staged, Touch, Watch, encode_exec, forks, is_wide, is_wide_with,
+    Effects, Engine, Estimate, Staged, Touch, Watch, encode_exec, forks, is_wide, is_wide_with,
 };
 use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec};
@@ -36,7 +36,6 @@ pub(crate) use self::execute::Done;
 pub use self::rehearsed::NoteRead;
 use self::rehearsed::{Part, Told, Trial};
 pub use self::replies::Ran;
-use self::staged::Ahead;
 use super::pinned_read::PinnedRead;
 use super::replica::Replica;
 use super::turn::let_others_go_first;
@@ -108,7 +107,9 @@ pub struct Batch {
     /// Where its operations lie staged, if they are too long for one record.
     staged: Option<Staged>,
     /// What they may take, where that was found out ahead.
-    ahead: Option<Ahead>,
+    estimate: Option<Estimate>,
+    /// For how long the keys that it evicts were not used, on average.
+    pub(super) victims_idle_ms: u64,
     /// What its client sent, where scripts have been rehearsed, ...
     sent: Option<Part>,
     /// ... and what they answered.
@@ -560,7 +561,7 @@ impl Batch {
         self.steps.clear();
         (self.write_count, self.inner_count, self.wide, self.forks) = (0, 0, false, false);
         (self.engine_version, self.better_with) = (0, 0);
-        (self.located, self.staged, self.ahead) = (None, None, None);
+        (self.located, self.staged, self.estimate) = (None, None, None);
         (self.guard, self.split, self.rest) = (None, None, None);
         (self.touch, self.origin) = (Touch::Use, 0);
         self.commands.clear();

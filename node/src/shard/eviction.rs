@@ -17,6 +17,8 @@ use crate::shard::room;
 const AHEAD_BYTES: u64 = 64 << 10;
 /// The content that a new key counts as beside its operation's bytes, by and large.
 const KEY_BYTES: u64 = 64;
+/// So many victims go together whatever their estimate is.
+const FEW_KEYS: usize = 2;
 /// A part of the pool that is made free at once where it lacks room.
 const SPACE_PART: u64 = 128;
 /// What lies in pieces between blocks, where hardly anything fits: so much, and a part of the pool.
@@ -157,24 +159,23 @@ pub(crate) fn evict(
     spare: Spare,
 ) -> Result<(Arc<Submission>, Foreseen), Demand> {
     let with_snapshots = before.and(engine.store().demand_of_snapshots());
-    let mut room = None;
     // To choose thousands for each few dozen that go takes seconds.
     let least = if spare > Spare::Snapshots { victims.len() / 8 } else { 0 };
     loop {
         let submission = Submission::new();
         push_evictions(&mut submission.batch(), &victims);
-        let plain = room::of_plain(engine, operations(submission.batch().writes()), before);
-        let demand = plain.unwrap_or_else(|| room::demand(engine, submission.batch().writes()));
+        let (store, estimate) = (engine.store(), room::estimate(engine, &submission.batch()));
+        // The estimate for indexes may be far too high, and must not keep the last few from going.
+        let is_few = victims.len() <= FEW_KEYS;
+        let demand = if is_few { room::required(&estimate, store) } else { estimate.demand(store) };
         let sum = with_snapshots.and(demand);
-        let fits = engine.store().has_plenty(&sum, spare)
-            || room.get_or_insert_with(|| engine.store().room_left()).takes(&sum, spare);
-        if fits {
+        if room::takes(store, &sum, spare) {
             let freed = victims.bytes();
             let victims = victims.into_hashes();
             return Ok((submission, Foreseen { need: 0, freed, victims, demand }));
         }
         victims.halve();
-        if victims.is_empty() || victims.len() < least {
+        if victims.is_empty() || victims.len() < least && !engine.has_derived() {
             return Err(sum);
         }
     }
@@ -192,12 +193,15 @@ pub(crate) fn need(engine: &Engine, batch: &Batch, evicts_behind: bool) -> u64 {
         let bytes = batch.write_bytes() as u64 + u64::from(batch.work()) * KEY_BYTES;
         return if is_new { bytes } else { 0 };
     }
-    let ahead = batch.ahead().map(|ahead| ahead.need_bytes);
-    ahead.unwrap_or_else(|| engine.room_needed(operations(&batch.logged())))
+    // Before the fourth engine a write is refused unless its room was made first.
+    let (estimate, limit_bytes) = (room::estimate(engine, batch), engine.store().limit_bytes());
+    let bytes = estimate.added_bytes().min(estimate.asked_bytes.saturating_mul(2));
+    if estimate.asked_bytes > limit_bytes { 0 } else { bytes }
 }
 
 /// Has a batch evict `victims`.
 pub(crate) fn push_evictions(batch: &mut Batch, victims: &Victims) {
     let spec = CommandId::InternalEvict.spec();
+    batch.victims_idle_ms = victims.idle_ms();
     victims.encode(|encode| batch.push_encoded(spec, encode));
 }

@@ -1,19 +1,18 @@
 //! Whether what is about to be proposed will find room in the pool.
 //!
-//! An operation that runs out of room while it is applied stops its replica: another's pool may be
-//! fragmented otherwise, and have room. So whoever proposes looks first. What finds no room waits
-//! while the pool is committed and evacuated, has keys evicted where the policy allows, and is denied
-//! at last: the entry itself says which of its operations are answered `OOM`, on all replicas alike.
+//! An operation that runs out of room while it is applied makes every replica go back. So whoever proposes looks first.
+//! A write without room waits while the pool is committed and evacuated, has keys evicted where the policy allows, and
+//! is denied at last: the entry itself says which of its operations are answered `OOM`, on all replicas alike.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_engine::{
-    Engine, begins_anew, demand_at_most, denied_by, encode_deny, is_wide, spare_behind,
+    Engine, Estimate, demand_at_most, denied_by, encode_deny, is_wide, spare_behind,
 };
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags};
 use cairn_protocol::op::{EntryRef as Entry, OpRef, Ops, operations};
-use cairn_store::{Demand, RoomLeft, Spare, Store, Usage, Ways};
+use cairn_store::{Demand, RoomLeft, Spare, Store, Usage};
 
 use super::batch::{Batch, Submission};
 
@@ -46,31 +45,34 @@ pub(crate) struct Weighed {
     pub wanted: Option<Demand>,
 }
 
-/// The most room that a batch may take, if that is known without a look at the data.
-pub(crate) fn at_most(engine: &Engine, batch: &Batch) -> Option<Demand> {
-    let (bytes, ops) = (batch.write_bytes() as u64, batch.work().into());
-    (!batch.is_wide())
-        .then(|| demand_at_most(bytes, ops).and(engine.demand_of_derived_at_most(bytes, ops)))
-}
-
-/// The same, if it is known at a glance that there is as much; `before` is promised already.
+/// What a batch may take, if its length alone shows that there is as much; `before` is promised already.
 pub(crate) fn at_a_glance(engine: &Engine, batch: &Batch, before: Demand) -> Option<Demand> {
-    let any = with_plenty(engine, at_most(engine, batch)?, before);
-    any.or_else(|| of_plain(engine, operations(&batch.logged()), before))
+    let most = demand_at_most(batch.write_bytes() as u64, batch.work().into());
+    with_plenty(engine, most, before).filter(|_| !batch.is_wide() && !engine.has_derived())
 }
 
-/// What operations take that only set or delete keys, if free slabs have that. A full cache lives by this bound.
-pub(crate) fn of_plain(engine: &Engine, ops: Ops<'_>, before: Demand) -> Option<Demand> {
-    let store = engine.store();
-    // A full medium has nothing for the entry that takes more.
-    let demand = engine.demand_of_plain(ops).filter(|_| !store.refuses_to_grow())?;
-    let room = before.and(demand).and(store.demand_of_snapshots());
-    store.has_plenty(&room, Spare::Deletes).then_some(demand)
+/// The estimate of a batch, with what it tries for clients that wait.
+pub(crate) fn estimate(engine: &Engine, batch: &Batch) -> Estimate {
+    batch.estimate().unwrap_or_else(|| engine.estimate(operations(&batch.logged())))
+}
+
+/// What must find room where no trial tells better. A pool can grow for the rest, unless its medium is full.
+pub(crate) fn required(estimate: &Estimate, store: &Store) -> Demand {
+    if store.refuses_to_grow() { estimate.demand(store) } else { estimate.least_demand(store) }
+}
+
+/// Whether the pool has that room.
+pub(crate) fn takes(store: &Store, demand: &Demand, spare: Spare) -> bool {
+    store.has_plenty(demand, spare) || store.room_left().takes(demand, spare)
 }
 
 /// Whether the trial that is under way has left the room that must be there behind `ops`, and room for `more`.
 pub(crate) fn is_left(engine: &Engine, ops: Ops<'_>, more: Demand) -> bool {
     let (store, more) = (engine.store(), more.and(engine.store().demand_of_snapshots()));
+    if engine.trial_may_exceed() && store.can_exceed() {
+        // A pool grows to twice its limit at most, and a follower's may need more than this one.
+        return store.usage().used_bytes + more.bytes <= store.usage().capacity_bytes / 8 * 15;
+    }
     if store.has_plenty(&more, Spare::Deletes) {
         return true;
     }
@@ -96,7 +98,7 @@ pub(crate) fn with_plenty(engine: &Engine, most: Demand, before: Demand) -> Opti
     engine.store().has_plenty(&room, Spare::Deletes).then_some(most)
 }
 
-/// Holds operations against the room that is left, of which `before` is promised already. Those of a
+/// Holds what operations [require](required) against the room that is left, of which `before` is promised. Those of a
 /// transaction are denied together, and all of them where it `is_full` of content for one: to have done
 /// some would be worse than none, and Redis does none.
 pub(crate) fn weigh(
@@ -106,42 +108,33 @@ pub(crate) fn weigh(
     before: Demand,
     is_full: bool,
 ) -> Weighed {
-    let (mut weighed, mut ways) = (Weighed::default(), Ways::default());
-    // What frees must not be denied for what takes room beside it.
-    let frees =
-        leaves(operations(writes)).filter(|op| spare_behind(op.command) <= Spare::Snapshots);
-    let frees = frees.fold(Demand::default(), |sum, op| sum.and(engine.demand(&op, &mut ways)));
-    let all_free = room.takes(&before.and(frees), Spare::Snapshots);
-    if all_free {
-        weighed.demand = frees;
-    } else {
-        ways = Ways::default();
-    }
-    for (number, op) in leaves(operations(writes)).enumerate() {
-        let spare = spare_behind(op.command);
-        if all_free && spare <= Spare::Snapshots {
-            if begins_anew(op.command) {
-                ways = Ways::default();
+    let (mut weighed, mut admitted, mut all) =
+        (Weighed::default(), Estimate::default(), Estimate::default());
+    let required = |estimate: &Estimate| required(estimate, engine.store());
+    // An operation that frees must not be denied for one that takes room beside it.
+    for frees in [true, false] {
+        for (number, op) in (0u32..).zip(leaves(operations(writes))) {
+            let spare = spare_behind(op.command);
+            if (spare <= Spare::Snapshots) != frees
+                || op.command.spec().answered_by == AnsweredBy::Read
+            {
+                continue;
             }
-            continue;
-        }
-        if op.command.spec().answered_by == AnsweredBy::Read {
-            continue;
-        }
-        let demand = engine.demand(&op, &mut ways);
-        let sum = weighed.demand.and(demand);
-        if room.takes(&before.and(sum), spare) {
-            weighed.demand = sum;
-            continue;
-        }
-        weighed.denied.push(u32::try_from(number).unwrap_or(u32::MAX));
-        // What it would have copied those behind it copy themselves.
-        ways = Ways::default();
-        if room.ever_takes(&demand, spare) {
-            let wanted = weighed.wanted.unwrap_or(before.and(weighed.demand));
-            weighed.wanted = Some(wanted.and(demand));
+            let mut sum = admitted;
+            sum.add(engine, &op);
+            if room.takes(&before.and(required(&sum)), spare) {
+                admitted = sum;
+                continue;
+            }
+            weighed.denied.push(number);
+            if room.ever_takes(&required(&sum), spare) {
+                all = if weighed.wanted.is_some() { all } else { admitted };
+                all.add(engine, &op);
+                weighed.wanted = Some(before.and(required(&all)));
+            }
         }
     }
+    weighed.demand = required(&admitted);
     deny_whole(writes, &mut weighed.denied, is_full);
     weighed
 }
@@ -167,27 +160,10 @@ fn deny_whole(writes: &[u8], denied: &mut Vec<u32>, is_full: bool) {
     denied.sort_unstable();
 }
 
-/// What operations may take at most.
-pub(crate) fn demand(engine: &Engine, writes: &[u8]) -> Demand {
-    let mut ways = Ways::default();
-    leaves(operations(writes))
-        .fold(Demand::default(), |sum, op| sum.and(engine.demand(&op, &mut ways)))
-}
-
-/// Whether it is known at a glance that an entry finds room, and that it does not take long.
-pub(crate) fn is_easy(engine: &Engine, entry: &Entry<'_>, bytes: u64) -> bool {
-    let (mut count, mut wide) = (0, false);
-    for op in leaves(entry.ops()) {
-        count += 1;
-        wide |= is_wide(&op);
-    }
-    let most = demand_at_most(bytes, count).and(engine.demand_of_derived_at_most(bytes, count));
-    let most = engine.store().demand_with_kept(most);
-    let most = most.and(engine.store().demand_at_a_glance());
-    !wide
-        && bytes + count * SHORT_BYTES < SLOW_BYTES
-        && (engine.store().has_plenty(&most, Spare::Deletes)
-            || of_plain(engine, entry.ops(), Demand::default()).is_some())
+/// Whether it is known at a glance that an entry does not take long.
+pub(crate) fn is_quick(engine: &Engine, entry: &Entry<'_>, bytes: u64) -> bool {
+    let count = leaves(entry.ops()).try_fold(0, |count, op| (!is_wide(&op)).then_some(count + 1));
+    count.is_some_and(|count| bytes + count * SHORT_BYTES < SLOW_BYTES) && !engine.has_derived()
 }
 
 /// Whether an entry's operations together take long.
@@ -201,22 +177,24 @@ pub(crate) fn takes_long(engine: &Engine, entry: &Entry<'_>) -> bool {
 
 /// Whether an entry finds room in the pool; else what is wanted for it.
 pub(crate) fn fit(engine: &Engine, entry: &Entry<'_>) -> Result<(), Demand> {
-    let (mut denied, mut ways) = (BTreeSet::new(), Ways::default());
-    let mut sum = engine.store().demand_of_snapshots();
-    let mut spare = Spare::None;
-    for (number, op) in (0u32..).zip(leaves(entry.ops())) {
-        denied.extend(denied_by(&op));
-        if !denied.contains(&number) {
-            sum = sum.and(engine.demand(&op, &mut ways));
-            spare = spare.max(spare_behind(op.command));
+    let (store, said) = (engine.store(), u64::from(entry.header().room_kib) << 10);
+    let (mut sum, mut spare) = (Demand::of_nodes(said), Spare::AChange);
+    if said == 0 || store.refuses_to_grow() {
+        let (mut denied, mut estimate, mut needed) =
+            (BTreeSet::new(), Estimate::default(), Spare::None);
+        for (number, op) in (0u32..).zip(leaves(entry.ops())) {
+            denied.extend(denied_by(&op));
+            if !denied.contains(&number) {
+                estimate.add(engine, &op);
+                needed = needed.max(spare_behind(op.command));
+            }
         }
+        sum = required(&estimate, store);
+        // An operation that frees was admitted to the last room of a full disk, and finds no more by waiting.
+        spare = if store.refuses_to_grow() { needed.min(spare) } else { spare };
     }
-    // What frees was admitted to the last room of a full disk, and finds no more by waiting.
-    let is_last = engine.store().refuses_to_grow();
-    let spare = if is_last { spare.min(Spare::AChange) } else { Spare::AChange };
-    let store = engine.store();
-    let fits = store.has_plenty(&sum, spare) || store.room_left().takes(&sum, spare);
-    if fits { Ok(()) } else { Err(sum) }
+    let sum = sum.and(store.demand_of_snapshots());
+    if takes(store, &sum, spare) { Ok(()) } else { Err(sum) }
 }
 
 /// The operation that denies those of such numbers in the batch that follows it, in an entry that

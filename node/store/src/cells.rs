@@ -6,8 +6,8 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use crate::layout::pool::PAGE;
 use crate::media::allocate;
+use crate::media::large_pages::{self, LARGE_PAGE};
 use crate::media::map::{Map, Sharing};
 
 /// Bytes that are read or written at once.
@@ -40,7 +40,7 @@ impl Cells {
         let len_bytes = buckets_in(file)? * size_of::<Bucket>();
         // A store into a hole of a full tmpfs would end the process.
         allocate(file, 0, len_bytes as u64)?;
-        let map = Map::reserve(len_bytes, PAGE as usize)?;
+        let map = Map::reserve(len_bytes, LARGE_PAGE as usize)?;
         map.map(file, 0, len_bytes as u64, Sharing::Shared)?;
         Ok(Cells(Place::File(map)))
     }
@@ -69,6 +69,13 @@ impl Cells {
             writer.write_all(&cell.load(Relaxed).to_ne_bytes())?;
         }
         writer.flush()
+    }
+
+    /// Has those of a file put on large pages, which takes some milliseconds. They are used in no order.
+    pub fn enlarge_pages(&self) {
+        if let Place::File(map) = &self.0 {
+            large_pages::ask_for(map, 0, map.bytes() as u64);
+        }
     }
 
     /// Whether they lie in a file.

@@ -8,7 +8,6 @@ mod expiring;
 mod list;
 pub(crate) mod numbered;
 mod ranked;
-mod room;
 mod stream;
 
 pub(crate) use expiring::deadlines_bytes;

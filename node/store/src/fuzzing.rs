@@ -226,7 +226,7 @@ pub fn pool(data: &[u8]) {
 fn read_all(view: &View<'_>) -> Result<()> {
     for db in 0..Db::CLASSIC {
         let (mut cursor, mut seen) = (0, 0u32);
-        view.sample(Db(db), 0, |_, _| seen += 1)?;
+        view.sample(Db(db), 0)?.inspect(|_| seen += 1);
         loop {
             cursor = view.scan(Db(db), cursor, &mut |record| {
                 seen += 1;

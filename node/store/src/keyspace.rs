@@ -22,7 +22,7 @@ mod fields;
 mod short;
 mod slot;
 pub(crate) mod walk;
-mod ways;
+mod weights;
 
 use crate::artifacts;
 use crate::blob::{
@@ -41,7 +41,7 @@ use cairn_protocol::slot::{SlotId, slot_of};
 
 pub use slot::{Change, EachChange};
 pub use walk::{CURSOR_HASH_BITS, Visit};
-pub use ways::Ways;
+pub use weights::SlotWeights;
 
 /// A key with what its name decides: computed once a command.
 #[derive(Debug, Clone, Copy, Default)]
@@ -710,9 +710,7 @@ impl Store {
         self.recycle(16);
         let entry = self.own_slot(db, key.slot)?;
         let entries = self.by_key(key);
-        let Some(old) = trie::remove(&mut self.heap, entry.trie, key.hash, &entries)? else {
-            return Ok(None);
-        };
+        let old = trie::take(&mut self.heap, entry.trie, key.hash, &entries)?;
         let record = Record::read(&self.heap.mem, old)?;
         let mut delta = Delta::default();
         delta.add(&record, -1);
@@ -1159,11 +1157,6 @@ impl Store {
     /// Whether a value of that length lies in the blob of its key.
     pub fn holds_inline(key_len: usize, value_len: u64) -> bool {
         blob::is_inline(key_len, value_len)
-    }
-
-    /// What a string without a deadline adds to [`Store::content_bytes`].
-    pub fn lasting_cost(key_len: usize, value_len: u64) -> u64 {
-        content_bytes(key_len, value_len, false) + KEY_BYTES
     }
 }
 

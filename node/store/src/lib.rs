@@ -56,7 +56,8 @@ pub use databases::{Facts, Role, Rules, TableSums};
 pub use error::{Corrupt, Result, StoreError};
 pub use evacuate::{Evacuated, Evacuation, Progress};
 pub use keyspace::{
-    CURSOR_HASH_BITS, Change, Db, Deadline, EachChange, EachDifference, Key, Lookup, View, Ways,
+    CURSOR_HASH_BITS, Change, Db, Deadline, EachChange, EachDifference, Key, Lookup, SlotWeights,
+    View,
 };
 pub use limit::{limit_within, pool_bytes};
 pub use list::Sought;

@@ -125,8 +125,7 @@ fn content(view: View<'_>) -> Content {
     let mut out = Content::new();
     for Db(db) in databases::DATABASES.into_iter().flat_map(|db| [db, db.derived()]) {
         let mut sampled = Vec::new();
-        view.sample(Db(db), 0, |_, record| sampled.push(record.key().unwrap().into_owned()))
-            .unwrap();
+        sampled.extend(view.sample(Db(db), 0).unwrap().map(|it| it.key().unwrap().into_owned()));
         assert_eq!(sampled.is_empty(), view.len(Db(db)) == 0);
         let mut cursor = 0;
         loop {

@@ -26,97 +26,36 @@ pub enum Space {
     /// None: it is no write.
     Nothing,
 
-    /// A whole value for a key, in the place of any other; more arguments may give it a deadline. The
-    /// handler takes a staged value over without copying it.
-    Value,
-    /// The same for several keys, without deadlines.
+    /// Whole values for its keys, in the place of any others. The handler takes a staged value over without copying it.
     Values,
-    /// The same behind their number; more arguments may give them a deadline.
-    ExpiringValues,
-    /// A number in the place of a number.
+    /// An integer in the place of another.
     Number,
-    /// The same, of any length; more arguments may give it a deadline.
-    ExpiringNumber,
-    /// As much as its arguments are long.
-    Arguments,
-    /// A string up to an offset that an argument names.
+    /// Its arguments, and a copy of one place of its key's value.
+    Part,
+    /// The same, in a string up to an offset or a bit that it names.
     Stretched,
-    /// A string up to the last of the bits that it names and may change.
-    StretchedToBit,
-    /// A string as long as the longest of its sources.
-    LongestString,
-    /// A HyperLogLog, which has some 12 KiB at most.
-    Sketch,
-    /// No value: the way to its keys, and their deadlines.
-    Deadline,
-    /// The same, the deadline being an option.
-    OptionalDeadline,
-    /// The way to its key here and in another database.
+    /// Its key here and in another database.
     OtherDatabase,
 
-    /// Elements for a list, from the second argument on.
+    /// Elements for a collection, from the second argument on.
     Elements,
-    /// One element for a list, the last argument.
-    Element,
-    /// An element of the first list for the second.
-    MovedElement,
-    /// Members for a set, from the second argument on.
-    Members,
-    /// A member of the first set for the second.
-    MovedMember,
-    /// Fields with their values for a hash, from the second argument on.
-    Fields,
-    /// A field for a hash, the second argument, with a number.
-    Field,
-    /// Fields with their values for a hash, and deadlines for them, behind the word FIELDS and their number.
-    ExpiringFields,
-    /// Other deadlines for fields that a hash has, behind the word FIELDS and their number.
+    /// An element of the first collection for the second.
+    Moved,
+    /// Other deadlines for fields that a hash has.
     FieldDeadlines,
-    /// Scores with their members for a sorted set, the last argument being a member.
-    ScoredMembers,
-    /// Longitudes and latitudes with their members for a sorted set, the last argument being a member.
-    PlacedMembers,
-    /// Gives back fields or members, as many as it names unless its [`Effort`] says how many.
+    /// Gives back elements anywhere in a collection, as many as it names unless its [`Effort`] says how many.
     Less,
-    /// Gives back elements at the ends of a list, or entries at those of a stream.
-    ListEnds,
-    /// Gives back elements anywhere in a list; the second argument counts them, 0 being all.
-    ListPlaces,
-
-    /// An entry for a stream, all arguments behind the key at most.
-    Entry,
-    /// Gives back entries of a stream, as many as it names.
-    LessEntries,
-    /// What is known beside a stream's entries: groups, consumers, and what was delivered to them. How
-    /// much of it changes is the command's own affair, and the engine's to know.
+    /// What is known beside a stream's entries: groups, consumers, and what was delivered to them.
     Groups,
-
-    /// The parts of a JSON document that change where the path behind its key leads, and the values behind that path.
+    /// The parts of a JSON document that its paths lead to, and the values behind those paths.
     Document,
 
-    /// The description of an artifact, for its key or its stage.
-    Artifact,
-
-    /// A copy of a key.
+    /// A copy of a key, maybe in another database.
     Copy,
+    /// A value that is made of those of other keys.
+    Made,
     /// The value that a payload of DUMP holds, the third argument.
     Restored,
-    /// The list that SORT stores.
-    Sorted,
-    /// A set made of all members of its sources.
-    SetOfAll,
-    /// A set no larger than the least of its sources.
-    SetOfLeast,
-    /// A set no larger than the first of its sources.
-    SetOfFirst,
-    /// The sorted set that a search for positions stores, if it stores one.
-    Nearby,
-    /// As [`Space::SetOfAll`], a sorted set.
-    ZSetOfAll,
-    /// As [`Space::SetOfLeast`], a sorted set.
-    ZSetOfLeast,
-    /// As [`Space::SetOfFirst`], a sorted set.
-    ZSetOfFirst,
 
     /// The definition of an index, or an alias of one.
     Definition,
@@ -127,9 +66,7 @@ pub enum Space {
 
     /// Gives back the keys it names, from the first argument on.
     Deleted,
-    /// Gives back its key if that holds a string.
-    DeletedString,
-    /// Gives back its key if that holds what an argument says.
+    /// Gives back keys under a condition.
     DeletedIf,
     /// Gives back a database.
     Database,
@@ -137,8 +74,7 @@ pub enum Space {
     All,
     /// Gives back what only a snapshot keeps.
     Snapshot,
-    /// Other tables of keys in the place of those there are, or these are kept: the operations that follow
-    /// copy the way to their keys again.
+    /// Other tables of keys in the place of those there are, or these are kept.
     Tables,
 
     /// The root blocks of a family of databases, and no key.
@@ -148,10 +84,6 @@ pub enum Space {
     Root,
     /// A piece of a staged argument.
     Stage,
-    /// Gives back staged arguments.
-    Stages,
-    /// Gives back keys that have expired, as many as the first argument says.
-    Expired,
     /// Gives back the keys it names, from the second argument on.
     Evicted,
     /// Gives back what units hold that the shard has no more.
@@ -164,7 +96,7 @@ impl Space {
     /// Whether the handler takes staged arguments over without copying them.
     #[must_use]
     pub const fn adopts_values(self) -> bool {
-        matches!(self, Self::Value | Self::Values | Self::ExpiringValues)
+        matches!(self, Self::Values)
     }
 }
 

@@ -103,7 +103,7 @@ impl WriteContext<'_> {
         self.store.has_fourth_engine()
             && (matches!(self.room.verdict, Verdict::Admitted)
                 || self.effects.changed > 0
-                || matches!(self.command.spec().space, Space::MovedElement | Space::MovedMember))
+                || self.command.spec().space == Space::Moved)
     }
 
     /// The content that goes for sure when the command writes to `db`: the values that it replaces, and the staged

@@ -11,11 +11,12 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::op::{OpRef, encode_op, encode_op_head};
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, Store, Type};
+use cairn_store::{Db, Key, Store, Type};
 
 use crate::data::limits::{self, Limits};
 use crate::expiry::has_passed;
 use crate::failure::{Failure, Outcome};
+use crate::fetch::{Prefetch, WINDOW};
 use crate::keyspace::{RECORD, WriteContext};
 use crate::long::LONG_OPERATIONS;
 
@@ -240,17 +241,32 @@ pub(super) fn void(_: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) ->
 pub(super) fn evict(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let only_expiring = &argv[1] == b"1";
     let before = cx.effects.evicted;
-    for name in argv.iter().skip(2) {
-        let key = cx.key(name);
+    each_key(cx, argv, 2, |cx, key| {
         // One whose time has passed goes as well, as evicted.
-        let found = cx.store.get(cx.db, &key)?;
-        let expires = found.map(|record| record.deadline_ms().is_some());
-        if expires.is_some_and(|expires| expires || !only_expiring) {
-            cx.remove(&key)?;
+        let goes = !only_expiring
+            || cx.store.get(cx.db, key)?.is_some_and(|it| it.deadline_ms().is_some());
+        if goes && cx.remove(key)? {
             cx.effects.evicted += 1;
         }
-    }
+        Ok(())
+    })?;
     w.int((cx.effects.evicted - before).into());
+    Ok(())
+}
+
+/// Calls `each` with the keys from argument `first` on. Some are fetched together, since a follower has not seen them.
+fn each_key(
+    cx: &mut WriteContext<'_>,
+    argv: Argv<'_>,
+    first: usize,
+    each: impl Fn(&mut WriteContext<'_>, &Key<'_>) -> Outcome,
+) -> Outcome {
+    for from in (first..argv.len()).step_by(WINDOW) {
+        let mut some = Prefetch::default();
+        some.extend((from..argv.len()).map(|at| (cx.db, cx.key(&argv[at]))));
+        cx.store.view().prefetch(some.keys());
+        some.keys().iter().try_for_each(|(_, key)| each(cx, key))?;
+    }
     Ok(())
 }
 
@@ -325,16 +341,14 @@ pub(super) fn drop_stages(
 /// _EXPIRE [key ...]
 pub(super) fn expire(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let before = cx.effects.expired;
-    for name in argv.iter().skip(1) {
-        let key = cx.key(name);
+    each_key(cx, argv, 1, |cx, key| {
         // It may have been written anew since it was named.
-        let deadline_ms = cx.store.get(cx.db, &key)?.and_then(|record| record.deadline_ms());
-        if has_passed(deadline_ms, cx.now_ms) {
-            cx.expire(cx.db, &key, None)?;
-        } else {
-            cx.store.unlist(cx.db, &key)?;
+        let deadline_ms = cx.store.get(cx.db, key)?.and_then(|record| record.deadline_ms());
+        match has_passed(deadline_ms, cx.now_ms) {
+            true => cx.expire(cx.db, key, None),
+            false => Ok(cx.store.unlist(cx.db, key).map(drop)?),
         }
-    }
+    })?;
     w.int((cx.effects.expired - before).into());
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, Demand, Meta, Snapshot, SnapshotOutcome, Store, StoreError};
+use cairn_store::{Db, Meta, Snapshot, SnapshotOutcome, Store, StoreError};
 
 use crate::data::limits::Limits;
 use crate::failure::Outcome;
@@ -144,16 +144,6 @@ fn keep_users(cx: &mut WriteContext<'_>, users: &Users) -> Outcome {
         }
     }
     Ok(())
-}
-
-/// Of the pool, what leaving users as they are may take in a rollback to the snapshot `name`; `way_bytes` is what the
-/// way to one of them takes.
-pub(crate) fn demand_of_users(store: &Store, name: &[u8], way_bytes: u64) -> Demand {
-    // Damage is told by the command itself.
-    let users = changed_users(store, name).unwrap_or_default();
-    let kept = users.iter().filter_map(|(name, user)| Some((name, &user.as_ref()?.1)));
-    let bytes: u64 = kept.map(|(name, rules)| Store::cost(name.len(), rules.len() as u64)).sum();
-    Demand::of_any_size(2 * bytes).and(Demand::of_nodes(users.len() as u64 * way_bytes))
 }
 
 /// CAIRN.SNAPSHOT LIST

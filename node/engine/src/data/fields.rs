@@ -56,12 +56,6 @@ impl<'a> NamedFields<'a> {
         Ok(fields)
     }
 
-    /// Those of a command that is not executed yet, as far as it makes sense.
-    pub(crate) fn found(argv: Argv<'a>, width: usize) -> Option<NamedFields<'a>> {
-        let at = (2..argv.len()).find(|&at| argv[at].eq_ignore_ascii_case(b"FIELDS"))?;
-        NamedFields::at(argv, at, width, "").ok()
-    }
-
     /// The argument behind them.
     pub(crate) fn end(&self) -> usize {
         self.first.saturating_add(self.count.saturating_mul(self.width))

@@ -4,7 +4,10 @@
 //! sweeps the keys in the order of their hashes and takes all that are so cold. So no warmer key goes, and the victims
 //! are neighbours: they share the blocks that their removal copies.
 
-use cairn_store::{CURSOR_HASH_BITS, Db, Record, StoreError};
+use std::collections::BTreeMap;
+
+use cairn_store::databases::cursor_of;
+use cairn_store::{CURSOR_HASH_BITS, Db, Record, SlotWeights, StoreError};
 
 use super::{Eviction, EvictionPolicy, Going, Victims};
 use crate::apply::Engine;
@@ -12,16 +15,18 @@ use crate::expiry::has_passed;
 use crate::recency::in_db;
 use crate::seed::Draws;
 
-/// Keys of one choice: some ten milliseconds.
-const KEYS_MAX: usize = 8192;
+/// Keys of one choice: a few milliseconds.
+const KEYS_MAX: usize = 2048;
 /// Keys that one round of sampling is to find.
 const ROUND_KEYS: u64 = 128;
 /// Databases with a root block that one round looks at.
 const DATABASES_DRAWN: u64 = 128;
+/// The largest so many are looked at in each round.
+const LARGEST_DATABASES: usize = 16;
 /// Slots of a database.
 const SLOTS: u64 = 1 << 14;
-/// Keys of one draw where few have a deadline.
-const NEIGHBOURS: usize = 8;
+/// Keys that one round looks at, at most.
+const ROUND_DRAWS_MAX: u64 = 2048;
 /// Rounds in a row that may find nothing new.
 const FRUITLESS_ROUNDS: u32 = 8;
 
@@ -35,6 +40,9 @@ const COLD_KEYS: usize = 16;
 const SWEPT_TIMES: u64 = 4;
 /// If this part of a database's keys has deadlines, these are found among all keys.
 const EXPIRING_PART: u64 = 4;
+
+/// The age of one in so many victims is noted.
+const TIMED_PART: usize = 8;
 
 /// The score of a key that nobody will miss.
 const EXPIRED: u64 = u64::MAX;
@@ -67,6 +75,7 @@ impl Engine {
             among,
             databases: Vec::new(),
             is_sampled: false,
+            weights: BTreeMap::new(),
             victims: Victims::default(),
         };
         choice.find_databases()?;
@@ -109,6 +118,7 @@ struct Choice<'e, 'b> {
     databases: Vec<(Db, u64)>,
     /// There are too many to look at, so some were drawn.
     is_sampled: bool,
+    weights: BTreeMap<Db, SlotWeights<'e>>,
     victims: Victims,
 }
 
@@ -118,6 +128,11 @@ impl<'e> Choice<'e, '_> {
     }
 
     fn take(&mut self, candidate: &Candidate<'_>) {
+        if self.victims.len().is_multiple_of(TIMED_PART) {
+            let idle_ms =
+                self.engine.recency.idle_ms(in_db(candidate.db, candidate.hash), self.now_ms);
+            self.victims.idle = (self.victims.idle.0 + idle_ms, self.victims.idle.1 + 1);
+        }
         self.victims.add(candidate.db, candidate.hash, &candidate.record);
     }
 
@@ -127,12 +142,14 @@ impl<'e> Choice<'e, '_> {
         let (totals, mut found) = (view.totals(), Vec::new());
         let count = totals.databases + totals.snapshots;
         self.is_sampled = count > DATABASES_DRAWN && !matches!(self.among, Among::Family(_));
+        let largest = if self.is_sampled { self.largest_databases()? } else { Vec::new() };
         if let Among::Family(db) = self.among {
             found.extend(view.family(db)?.into_iter().map(|(db, _)| db));
         } else if self.is_sampled {
             for _ in 0..DATABASES_DRAWN {
                 found.extend(view.random_database(self.draws.bits())?);
             }
+            found.extend(&largest);
             found.sort_unstable();
             found.dedup();
         } else {
@@ -148,8 +165,35 @@ impl<'e> Choice<'e, '_> {
         found.retain(|db| self.engine.units.shows_family(*db));
         let is_meant = |db: &Db| !matches!(self.among, Among::Family(of) if of.family() != *db);
         let classic = Db::classic().filter(is_meant).map(|db| (db, 1));
-        self.databases = classic.chain(found.into_iter().map(|db| (db, weight))).collect();
+        let weighed = |db| (db, if largest.contains(&db) { 1 } else { weight });
+        self.databases = classic.chain(found.into_iter().map(weighed)).collect();
         Ok(())
+    }
+
+    /// The databases with the most keys that may go, as far as they have been found: a draw would miss one among
+    /// thousands. Each call looks at some more, and on until it has one.
+    fn largest_databases(&self) -> Result<Vec<Db>, StoreError> {
+        let (view, only_expiring) = (self.engine.store.view(), self.rules.policy.only_expiring());
+        let (cursor, largest) = &mut *self.engine.recency.largest().lock();
+        let keys = if only_expiring { view.totals().expires } else { view.totals().keys };
+        let has_some =
+            |db: &Db| self.population(*db) > 0 && view.tally(*db).is_ok_and(|it| it.bytes > 0);
+        largest.retain(has_some);
+        let mut seen = 0;
+        view.databases(std::mem::take(cursor), &mut |db, _| {
+            seen += 1;
+            if seen > DATABASES_DRAWN && (keys == 0 || !largest.is_empty()) {
+                *cursor = cursor_of(db);
+                return Ok(false);
+            }
+            if !largest.contains(&db) && has_some(&db) {
+                largest.push(db);
+            }
+            Ok(true)
+        })?;
+        largest.sort_by_cached_key(|db| std::cmp::Reverse(self.population(*db)));
+        largest.truncate(LARGEST_DATABASES);
+        Ok(largest.clone())
     }
 
     /// Keys of a database that may go.
@@ -247,12 +291,14 @@ impl<'e> Choice<'e, '_> {
         let mut fruitless = 0;
         while !self.is_enough() && fruitless < FRUITLESS_ROUNDS {
             let before = self.victims.len();
-            let wanted = self.keys_wanted().min(ROUND_KEYS);
+            let wanted =
+                self.keys_wanted().min(ROUND_KEYS).min(ROUND_DRAWS_MAX / self.samples() as u64);
             if self.is_sampled {
                 self.find_databases()?;
             }
-            let (candidates, all) =
-                self.candidates(wanted.max(ROUND_KEYS_LEAST) * self.samples() as u64)?;
+            // A round that has found nothing is followed by larger ones.
+            let count = (wanted.max(ROUND_KEYS_LEAST) * self.samples() as u64) << fruitless;
+            let (candidates, all) = self.candidates(count.min(ROUND_DRAWS_MAX))?;
             for candidate in best(candidates, wanted as usize) {
                 if self.is_enough() {
                     break;
@@ -292,8 +338,8 @@ impl<'e> Choice<'e, '_> {
             found.retain(|candidate| self.may_go(candidate));
             return Ok((found, !self.is_sampled));
         }
-        // A draw finds nothing where what it falls on cannot be read.
-        for _ in 0..count.saturating_mul(2) {
+        // A draw finds nothing where what it falls on cannot be read, or may not go.
+        for _ in 0..count.saturating_mul(EXPIRING_PART) {
             if found.len() as u64 >= count {
                 break;
             }
@@ -310,11 +356,13 @@ impl<'e> Choice<'e, '_> {
         Ok((found, false))
     }
 
+    fn is_going(&self, db: Db, hash: u64) -> bool {
+        self.but.contains(&(db, hash)) || self.victims.hashes().contains(&(db, hash))
+    }
+
     fn may_go(&self, candidate: &Candidate<'_>) -> bool {
-        let place = (candidate.db, candidate.hash);
         (candidate.record.deadline_ms().is_some() || !self.rules.policy.only_expiring())
-            && !self.but.contains(&place)
-            && !self.victims.hashes().contains(&place)
+            && !self.is_going(candidate.db, candidate.hash)
             && (self.among != Among::Freeing
                 || self.engine.store.frees_room(candidate.db, &candidate.record))
     }
@@ -331,48 +379,40 @@ impl<'e> Choice<'e, '_> {
         self.scan(db, found)
     }
 
-    /// Some keys that are neighbours by hash, which says nothing of
-    /// their use.
+    /// A key that may go, from the slot of the one with that rank.
     fn sample(
         &mut self,
         db: Db,
-        at: u64,
+        rank: u64,
         found: &mut Vec<Candidate<'e>>,
     ) -> Result<(), StoreError> {
-        if !self.is_dense(db) {
-            self.expiring(db, at, found);
-            return Ok(());
+        let (store, only_expiring) = (&self.engine.store, self.rules.policy.only_expiring());
+        let (view, is_dense) = (store.view(), self.is_dense(db));
+        let weights =
+            self.weights.entry(db).or_insert_with(|| view.slot_weights(db, only_expiring));
+        let slot = weights.slot_of(rank) << CURSOR_HASH_BITS;
+        let listed = if is_dense { None } else { view.deadline(db, rank).ok().flatten() };
+        let mut drawn = listed.and_then(|listed| view.key_of(&listed).ok());
+        // The first keys follow the last one.
+        for cursor in [slot | self.draws.bits() >> (u64::BITS - CURSOR_HASH_BITS), 0] {
+            if drawn.is_some() {
+                break;
+            } else if is_dense {
+                match view.sample(db, cursor) {
+                    // The next draw falls elsewhere.
+                    Err(StoreError::Corrupt(_)) => return Ok(()),
+                    seen => drawn = seen?,
+                }
+            } else {
+                let _ = view.unlisted((db, cursor), u64::MAX, &mut |record| {
+                    drawn = record.ok().filter(|it| !self.is_going(db, store.hash_of(it)));
+                    drawn.is_none()
+                });
+            }
         }
-        let before = found.len();
-        // A cursor is a slot's 14 bits and 48 bits of a hash.
-        let cursor = self.draws.bits() >> 2;
-        self.neighbours(db, cursor, found)?;
-        if found.len() == before {
-            // Behind the last key: those at the beginning follow it.
-            self.neighbours(db, 0, found)?;
-        }
-        if self.rules.policy.only_expiring() {
-            found.extract_if(before.., |it| it.record.deadline_ms().is_none()).for_each(drop);
-        }
+        let drawn = drawn.filter(|record| !only_expiring || record.deadline_ms().is_some());
+        found.extend(drawn.map(|record| self.candidate(db, store.hash_of(&record), record)));
         Ok(())
-    }
-
-    /// The keys around a cursor.
-    fn neighbours(
-        &mut self,
-        db: Db,
-        cursor: u64,
-        found: &mut Vec<Candidate<'e>>,
-    ) -> Result<(), StoreError> {
-        let view = self.engine.store.view();
-        let seen = view.sample(db, cursor, |hash, record| {
-            found.push(self.candidate(db, hash, record));
-        });
-        match seen {
-            // What lies there may be damaged, and the next draw falls elsewhere.
-            Err(StoreError::Corrupt(_)) => Ok(()),
-            seen => seen,
-        }
     }
 
     /// All keys of a database that can be read.
@@ -394,32 +434,6 @@ impl<'e> Choice<'e, '_> {
                 }
                 walked => return walked.map(drop),
             }
-        }
-    }
-
-    /// The listed key of that rank, or else the next few with a deadline behind a place that is drawn.
-    fn expiring(&mut self, db: Db, rank: u64, found: &mut Vec<Candidate<'e>>) {
-        let store = &self.engine.store;
-        let (view, enough) = (store.view(), found.len() + NEIGHBOURS);
-        let drawn = self.draws.bits() >> if db.is_flat() { 64 - CURSOR_HASH_BITS } else { 2 };
-        let mut take = |record: Result<Record<'e>, StoreError>| {
-            found.extend(record.map(|record| self.candidate(db, store.hash_of(&record), record)));
-            found.len() < enough
-        };
-        if let Ok(Some(listed)) = view.deadline(db, rank) {
-            take(view.key_of(&listed));
-            return;
-        }
-        let mut cursor = drawn;
-        // Keys with a hash tag fill one slot, and its first keys must not be drawn each time.
-        let next = [drawn, 0]
-            .into_iter()
-            .find_map(|from| view.unlisted((db, from), u64::MAX, &mut |_| false).break_value());
-        if let Some(next) = next {
-            cursor ^= (drawn ^ next) >> CURSOR_HASH_BITS << CURSOR_HASH_BITS;
-        }
-        if view.unlisted((db, cursor), u64::MAX, &mut take).is_continue() {
-            let _ = view.unlisted((db, 0), u64::MAX, &mut take);
         }
     }
 

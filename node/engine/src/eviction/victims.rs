@@ -40,6 +40,8 @@ pub struct Victims {
     hashes: Going,
     /// Content that goes with them.
     bytes: u64,
+    /// For how long some of them were not used, together, and how many those are.
+    pub(super) idle: (u64, u64),
 }
 
 /// Keys of one operation: some hundred microseconds under the lock.
@@ -61,6 +63,11 @@ impl Victims {
         self.bytes
     }
 
+    /// For how long they were not used, on average.
+    pub fn idle_ms(&self) -> u64 {
+        self.idle.0 / self.idle.1.max(1)
+    }
+
     /// Databases and hashes of the keys.
     pub fn hashes(&self) -> &Going {
         &self.hashes
@@ -73,6 +80,11 @@ impl Victims {
 
     /// Those of `others` too.
     pub fn join(&mut self, others: Victims) {
+        if self.is_empty() {
+            *self = others;
+            return;
+        }
+        self.idle = (self.idle.0 + others.idle.0, self.idle.1 + others.idle.1);
         self.of_all_keys.extend(others.of_all_keys);
         for (name, (db, hash, bytes)) in others.names.into_iter().zip(others.counted) {
             if self.hashes.insert((db, hash)) {

@@ -19,7 +19,6 @@ use cairn_store::{Change, Db, Key, Record, Store, View};
 use super::WriteContext;
 use super::door::Door;
 use crate::apply::FOURTH_ENGINE;
-use crate::data::json::Document;
 use crate::search::cache::IndexCache;
 
 /// Something that follows from users' keys.
@@ -36,36 +35,14 @@ pub(crate) trait Derived: Send + Sync {
         now: &[u8],
     ) -> cairn_store::Result<()>;
 
-    /// The most that may change when a command changes a key: `records` are what the key holds, and what may be put in
-    /// its place.
-    fn places(
-        &self,
-        view: &View<'_>,
-        records: &[Option<Record<'_>>],
-        request: &Request<'_>,
-    ) -> Places;
-}
+    /// How many of a value's `bytes` it may cut into words, counted once for each time. A command that changes only
+    /// the `fields` of a hash that it names gives its arguments.
+    fn words_bytes(&self, bytes: u64, fields: Option<Argv<'_>>) -> u64;
 
-/// The request of a command that changes a key.
-pub(crate) struct Request<'a> {
-    pub(crate) key: &'a [u8],
-    /// Its arguments, if it changes only the fields of a hash that it names.
-    pub(crate) fields: Option<Argv<'a>>,
-    /// It may change any part of a JSON document.
-    pub(crate) edits_document: bool,
-    /// Bytes that it makes of more than its arguments.
-    pub(crate) made_bytes: u64,
-    /// The values that it puts into a JSON document, each at its place, where they are known.
-    pub(crate) given: Option<Document<'a>>,
-}
-
-/// Parts of derived data.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Places {
-    /// Those that come, go or change.
-    pub(crate) count: u64,
-    /// The bytes that the new places count as.
-    pub(crate) bytes: u64,
+    /// Whether it has left a key out so far. Any change may bring all of that key's value in.
+    fn lacks(&self, _view: &View<'_>, _key: &[u8]) -> bool {
+        false
+    }
 }
 
 /// The keys that the operation has changed, each with what follows from it and what that was before.
@@ -255,8 +232,8 @@ mod tests {
             put(store, db, &sizes)
         }
 
-        fn places(&self, _: &View<'_>, _: &[Option<Record<'_>>], _: &Request<'_>) -> Places {
-            Places::default()
+        fn words_bytes(&self, _: u64, _: Option<Argv<'_>>) -> u64 {
+            0
         }
     }
 

@@ -11,10 +11,9 @@ fn with_keys(buckets: usize, keys: u64) -> Recency {
     recency
 }
 
-/// How many of those keys it knows to the millisecond. None may look older than it is.
+/// How many of those keys it knows to the millisecond.
 fn known(recency: &Recency, keys: u64) -> u64 {
     let idle_ms = |n: u64| recency.idle_ms(mix(n), START_MS + keys);
-    assert!((0..keys).all(|n| idle_ms(n) <= keys - n));
     (0..keys).filter(|n| idle_ms(*n) == keys - n).count() as u64
 }
 
@@ -83,6 +82,7 @@ fn marks_go_into_a_table_of_any_size() {
     assert!(known(&smaller, 10_000) > 9_900);
     let crowded = with_keys(BUCKETS.start, 100_000);
     assert!(known(&crowded, 100_000) > 32_000);
+    assert!((0..100_000).all(|n| crowded.idle_ms(mix(n), START_MS + 100_000) <= 100_000 - n));
 }
 
 #[test]

@@ -92,22 +92,6 @@ pub(crate) fn values_of(
     Ok(out)
 }
 
-/// The values that a field would have in a document that no key has yet.
-pub(crate) fn values_in(document: &Document<'_>, field: &Field) -> cairn_store::Result<Values> {
-    let mut out = Values::new();
-    if let Place::Path(path) = &field.place {
-        push_counted(&mut out, |out| push_matches(out, document, path, field.kind))?;
-    }
-    Ok(out)
-}
-
-/// The values that a field of a hash would have with this text.
-pub(crate) fn values_with(text: &[u8]) -> Values {
-    let mut out = 1u32.to_le_bytes().to_vec();
-    push(&mut out, Value::Text(text));
-    out
-}
-
 /// Whether a key has the type that the index is on.
 pub(crate) fn is_of(source: Source, record: &Record<'_>) -> bool {
     match source {

@@ -1,18 +1,17 @@
 //! An index as it follows the keys that it covers: a document keeps its number while its key lives, and a change touches
 //! only the postings of fields that differ.
 
-mod size;
-
 use std::collections::BTreeMap;
 
+use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Edit, Record, STREAM_WORDS, Store, Tree, View};
 
 use super::catalogue;
-use super::definition::Definition;
-use super::document::{Fields, Values, values};
+use super::definition::{Definition, Field, Kind};
+use super::document::{Fields, Place, Values, values};
 use super::postings::{DOCUMENT, ERROR, KEY, KEY_MAX, Number, Postings, with_number};
 use super::vector::codes;
-use crate::keyspace::derived::{Derived, Places, Request};
+use crate::keyspace::derived::Derived;
 
 /// The state of an index as a whole, beside its elements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -132,13 +131,24 @@ impl Derived for Index {
         self.edit(store, |edit| self.follow(edit, key, before, now)).map(|_| ())
     }
 
-    fn places(
-        &self,
-        view: &View<'_>,
-        records: &[Option<Record<'_>>],
-        request: &Request<'_>,
-    ) -> Places {
-        size::places(self, view, records, request)
+    fn lacks(&self, view: &View<'_>, key: &[u8]) -> bool {
+        let tree = catalogue::tree(view, self.db, &self.name);
+        tree.is_ok_and(|tree| matches!(number_of(&tree, key), Ok(None)))
+    }
+
+    fn words_bytes(&self, bytes: u64, fields: Option<Argv<'_>>) -> u64 {
+        let has_words = |field: &&Field| {
+            !field.unindexed && matches!(field.kind, Kind::Text { .. } | Kind::Tag(_))
+        };
+        let of_field = |field: &Field| match (&field.place, fields) {
+            (Place::Member(name), Some(argv)) => {
+                let named = (2..argv.len()).filter(|at| argv[*at] == name[..]);
+                named.map(|at| 1 + argv.get(at + 1).map_or(0, <[u8]>::len) as u64).sum()
+            }
+            (Place::Path(_), Some(_)) => 0,
+            (_, None) => bytes,
+        };
+        self.definition.fields.iter().filter(has_words).map(of_field).fold(0, u64::saturating_add)
     }
 }
 

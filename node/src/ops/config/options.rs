@@ -163,7 +163,7 @@ mod tests {
                 "lru",
                 "argument(s) must be one of the following: volatile-lru, volatile-lfu, \
                  volatile-random, volatile-ttl, allkeys-lru, allkeys-lfu, allkeys-random, \
-                 noeviction",
+                 noeviction, volatile-lrfu, allkeys-lrfu",
             ),
             ("bind", "", "argument must name at least one address"),
             ("http-port", "yes", "argument couldn't be parsed into an integer"),

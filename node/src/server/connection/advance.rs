@@ -272,7 +272,7 @@ impl Connection {
                         continue;
                     }
                     let argv = requests.argv(*at);
-                    if parts::is_needed(self.replica(), spec, db, argv) {
+                    if parts::is_needed(self.replica(), spec, argv) {
                         return Next::Part(spec);
                     }
                     if staging::is_needed(argv) && spec.is_write() {

@@ -530,7 +530,7 @@ impl Collector for Scrape {
             encode(&mut encoder, family.name, family.help, family.kind, &samples)?;
         }
         for counter in Counter::ALL {
-            let samples = one(self.0.totals.get(*counter));
+            let samples = one(self.0.totals.get(*counter) as f64 / in_base_unit(*counter).1);
             encode(&mut encoder, &name_of(*counter), counter.doc(), MetricType::Counter, &samples)?;
         }
         Ok(())
@@ -539,7 +539,16 @@ impl Collector for Scrape {
 
 /// `total_reads_processed`, as INFO has it, is `cairn_reads_processed_total` to Prometheus.
 fn name_of(counter: Counter) -> String {
-    format!("cairn_{}", counter.name().trim_start_matches("total_"))
+    format!("cairn_{}", in_base_unit(counter).0.trim_start_matches("total_"))
+}
+
+/// Prometheus has times in seconds: a counter's name there, and what its value is divided by.
+fn in_base_unit(counter: Counter) -> (String, f64) {
+    match counter.name().rsplit_once('_') {
+        Some((name, "ms")) => (format!("{name}_seconds"), 1e3),
+        Some((name, "usec")) => (format!("{name}_seconds"), 1e6),
+        _ => (counter.name().to_owned(), 1.0),
+    }
 }
 
 fn encode(

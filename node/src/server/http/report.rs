@@ -47,6 +47,7 @@ pub fn report(shared: &Shared) -> Value {
         "http": http(&shared.identity.http),
         "clients": s.connected_clients,
         "memory": memory(&s),
+        "cache": cache(&s),
         "log_bytes": s.log.file_bytes,
         "databases": databases(&s),
         "history": points(&shared.history.lately()),
@@ -156,6 +157,19 @@ fn address(shared: &Shared) -> String {
 fn http(at: &[SocketAddr]) -> Value {
     let is_local = at.iter().all(|at| at.ip().to_canonical().is_loopback());
     json!({ "port": at.first().map(SocketAddr::port), "is_local": is_local })
+}
+
+fn cache(s: &Snapshot) -> Value {
+    use crate::ops::metrics::Counter::*;
+    let told = [
+        keyspace_hits,
+        keyspace_misses,
+        evicted_keys,
+        evicted_keys_idle_ms,
+        room_waits,
+        room_wait_usec,
+    ];
+    told.into_iter().map(|counter| (counter.name(), s.totals.get(counter))).collect()
 }
 
 fn memory(s: &Snapshot) -> Value {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use cairn_engine::{
     Asks, At, Effects, Engine, Fatal, PANICKED, Prefetch, Rehearsal, Scripts, Shortage, Stage,
-    Staged, WINDOW, unless_panic,
+    Staged, WINDOW, forks, unless_panic,
 };
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
@@ -97,6 +97,8 @@ pub(crate) enum Ending {
 pub(super) struct Trial {
     /// It needs one even without scripts.
     pub(super) is_asked_for: bool,
+    /// The pool may grow beyond its limit for the next one.
+    may_exceed: bool,
     /// The step that was rehearsed last.
     last_step: usize,
     /// The steps that found no room, with what they are answered.
@@ -166,6 +168,21 @@ impl Batch {
         self.trial.is_asked_for = true;
     }
 
+    /// Whether a client's command in it is left out of a trial.
+    pub(crate) fn has_forks(&self) -> bool {
+        let is_sent = |op: &OpRef<'_>| !op.command.spec().is_internal();
+        room::leaves(operations(&self.writes)).take_while(is_sent).any(|op| forks(op.command))
+    }
+
+    /// Whether the pool may grow beyond its limit for its trial.
+    pub(crate) fn may_exceed(&self) -> bool {
+        self.trial.may_exceed
+    }
+
+    pub(crate) fn allow_excess(&mut self) {
+        self.trial.may_exceed = true;
+    }
+
     /// Has the step refused at which its last rehearsal has ended. False if that step was refused already.
     pub(crate) fn refuse_last_step(&mut self, refusal: WireError) -> bool {
         self.trial.refused.insert(self.trial.last_step, refusal).is_none()
@@ -231,6 +248,14 @@ impl Batch {
             self.trial.last_step = number;
             let refusal = self.trial.refused.get(&number);
             if refusal.is_none() && !holds_scripts(&op) {
+                if let Some(staged) = self.staged {
+                    // Its entry will drop the stage first, too.
+                    let (spec, id) =
+                        (CommandId::InternalDropStages.spec(), staged.id.to_le_bytes());
+                    let words = [spec.name.as_bytes(), &id];
+                    with.stage
+                        .try_out(&OpRef::new(spec.id, Db::STAGE.0, Argv::from(&words)), &at)?;
+                }
                 let shortage = with.stage.try_out(&op, &at)?;
                 if let Some(refusal) = with.refusal_for(shortage)? {
                     self.refuse_last_step(refusal);
@@ -277,7 +302,7 @@ impl Batch {
         mem::swap(&mut self.write_count, &mut made.write_count);
         mem::swap(&mut self.inner_count, &mut made.inner_count);
         mem::swap(&mut self.staged, &mut made.staged);
-        self.ahead = None;
+        self.estimate = None;
         self.engine_version = needed;
         self.told = told;
         self.sent = Some(made);
@@ -391,7 +416,7 @@ impl Batch {
         let Some(sent) = self.sent.take() else { return };
         (self.steps, self.writes) = (sent.steps, sent.writes);
         (self.write_count, self.inner_count) = (sent.write_count, sent.inner_count);
-        (self.staged, self.ahead) = (sent.staged, None);
+        (self.staged, self.estimate) = (sent.staged, None);
         self.told.clear();
         self.rehearsal_nanos = 0;
     }

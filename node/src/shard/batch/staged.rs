@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use cairn_engine::{LONG_OPERATIONS, Staged, encode_long, staged_by};
+use cairn_engine::{Estimate, LONG_OPERATIONS, Staged, encode_long, staged_by};
 use cairn_protocol::cluster::forward::Commands;
 use cairn_protocol::op::OpRef;
 use cairn_store::Demand;
@@ -12,23 +12,14 @@ use super::Batch;
 use super::codec::{HEAD, push_head};
 use crate::shard::room;
 
-/// What a batch may take that is so long that finding it out takes long.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Ahead {
-    /// Of the pool.
-    pub demand: Demand,
-    /// Of the memory limit.
-    pub need_bytes: u64,
-}
-
 impl Batch {
-    /// What it may take, where that was found out ahead.
-    pub(crate) fn ahead(&self) -> Option<Ahead> {
-        self.ahead
+    /// Its estimate, where that takes so long that it was made ahead.
+    pub(crate) fn estimate(&self) -> Option<Estimate> {
+        self.estimate
     }
 
-    pub(crate) fn set_ahead(&mut self, ahead: Ahead) {
-        self.ahead = Some(ahead);
+    pub(crate) fn set_estimate(&mut self, estimate: Estimate) {
+        self.estimate = Some(estimate);
     }
 
     /// Where its operations lie staged, if they do.

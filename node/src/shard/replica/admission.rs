@@ -1,7 +1,7 @@
 //! No entry is proposed that may find no room in the pool, and none of another node's is applied
 //! before this one's pool has made what room it can.
 //!
-//! A bound from above admits nearly every write. A write whose bound does not fit has a trial, and goes by what that
+//! An estimate admits nearly every write. A write whose estimate does not fit has a trial, and goes by what that
 //! takes.
 
 use std::sync::Arc;
@@ -28,7 +28,7 @@ const ROOM_WAIT: Duration = Duration::from_millis(500);
 pub(super) enum Admission {
     /// Its operations find room; that is what they may take.
     Fits(Demand),
-    /// Its bound does not fit, and may be far too high.
+    /// Its estimate does not fit, and may be far too high.
     NeedsTrial,
     /// There may be room when what comes before it is applied.
     Later,
@@ -45,7 +45,7 @@ pub(super) enum Admission {
 pub(super) enum Doubt {
     /// A trial will tell.
     NeedsTrial,
-    /// Its transactions ask for too much, and can have no trial.
+    /// Its transactions may ask for too much, and can have no trial.
     IsFull,
 }
 
@@ -102,15 +102,12 @@ impl Replica {
         ahead: &Foreseen,
     ) -> Option<Admission> {
         let in_flight = self.in_flight_demand().and(ahead.demand);
-        let demand = match batch.ahead() {
-            Some(known) => {
-                let demand = known.demand.and(batch.demand_of_stage());
-                let before = in_flight.and(engine.store().demand_of_snapshots());
-                let fits = engine.store().room_left().takes(&before.and(demand), Spare::Deletes);
-                fits.then_some(demand)?
-            }
-            None => room::at_a_glance(engine, batch, in_flight)?,
-        };
+        let demand = room::at_a_glance(engine, batch, in_flight).or_else(|| {
+            let store = engine.store();
+            let demand = room::estimate(engine, batch).demand(store).and(batch.demand_of_stage());
+            let sum = in_flight.and(store.demand_of_snapshots()).and(demand);
+            store.has_plenty(&sum, Spare::Deletes).then_some(demand)
+        })?;
         driver.patience.renew();
         Some(Admission::Fits(demand))
     }
@@ -153,15 +150,14 @@ impl Replica {
         if !batch.has_transaction() && !engine.forecasts_commands() {
             return None;
         }
-        // Content never exceeds the blocks that it lies in.
-        let most_bytes = match batch.ahead() {
-            Some(known) => Some(known.need_bytes),
-            None => room::at_most(engine, batch).map(|most| most.bytes),
-        };
         // The stage of a long transaction is dropped ahead of it.
         let going_bytes = ahead.freed + batch.staged().map_or(0, |staged| staged.len_bytes);
-        let mut outlook =
-            Outlook { most_bytes, coming_bytes: ahead_bytes, going_bytes, evicts_behind };
+        let mut outlook = Outlook {
+            known: batch.estimate(),
+            coming_bytes: ahead_bytes,
+            going_bytes,
+            evicts_behind,
+        };
         for InFlight { foreseen, may_take_long, .. } in self.in_flight.lock().iter() {
             let wide_bytes = if *may_take_long { foreseen.demand.bytes } else { 0 };
             outlook.coming_bytes =
@@ -171,10 +167,9 @@ impl Replica {
         let ops = operations(batch.writes());
         match engine.forecast(ops.clone(), &outlook) {
             Forecast::Fits => None,
-            // The trial of a long one would count its stage as content.
-            _ if batch.staged().is_none() && can_be_tried(ops) => Some(Doubt::NeedsTrial),
-            Forecast::Unknown => None,
-            Forecast::Overshoots => Some(Doubt::IsFull),
+            _ if can_be_tried(ops) => Some(Doubt::NeedsTrial),
+            Forecast::Unknown if !batch.has_forks() => None,
+            Forecast::Unknown | Forecast::Overshoots => Some(Doubt::IsFull),
         }
     }
 
@@ -185,45 +180,38 @@ impl Replica {
         driver: &mut Driver,
         engine: &Engine,
         batch: &Batch,
-        ahead: &Foreseen,
         has_ahead: bool,
         is_full: bool,
     ) -> Admission {
-        if is_full && has_ahead {
+        if has_ahead {
             return Admission::Later;
         }
-        if is_full && !self.in_flight.lock().is_empty() {
-            // What is on its way may free more than it adds.
+        if !self.in_flight.lock().is_empty() {
+            // Entries on their way mostly take far less than they may, and may free more than they add.
             return Admission::Waits;
         }
-        let in_flight = self.in_flight_demand().and(ahead.demand);
-        let stage = batch.demand_of_stage();
-        let in_flight = in_flight.and(engine.store().demand_of_snapshots()).and(stage);
-        let (writes, mut room) = (batch.logged(), engine.store().room_at_hand());
-        let mut weighed = room::weigh(engine, &writes, &room, in_flight, is_full);
-        // Only where free slabs are short is it worth a look at all the others.
-        if !weighed.denied.is_empty() {
-            room = engine.store().room_left();
-            weighed = room::weigh(engine, &writes, &room, in_flight, is_full);
+        let (store, stage) = (engine.store(), batch.demand_of_stage());
+        let before = self.in_flight_demand().and(store.demand_of_snapshots()).and(stage);
+        let (writes, room, estimate) =
+            (batch.logged(), store.room_left(), room::estimate(engine, batch));
+        let demand = estimate.demand(store);
+        if !is_full && room.takes(&before.and(demand), Spare::Deletes) {
+            driver.patience.renew();
+            return Admission::Fits(demand.and(stage));
         }
+        let is_loose = demand != room::required(&estimate, store) && !is_full;
+        let is_tried = is_loose && !batch.has_hand_overs() && can_be_tried(operations(&writes));
+        if is_tried && room.takes(&before, Spare::Deletes) {
+            return Admission::NeedsTrial;
+        }
+        let mut weighed = room::weigh(engine, &writes, &room, before, is_full);
         if weighed.denied.is_empty() {
             driver.patience.renew();
             return Admission::Fits(weighed.demand.and(stage));
         }
-        if has_ahead {
-            return Admission::Later;
-        }
-        let ops = operations(&writes);
-        let is_loose = !is_full && engine.demand_of_plain(ops.clone()).is_none();
-        if is_loose && !batch.has_hand_overs() && !self.is_medium_full() && can_be_tried(ops) {
-            if !self.in_flight.lock().is_empty() {
-                return Admission::Waits;
-            }
-            if room.takes(&in_flight, Spare::Deletes) {
-                return Admission::NeedsTrial;
-            }
-            // Room is made for a trial, and not for the bound.
-            weighed.wanted = Some(in_flight);
+        if is_tried {
+            // Room is made for a trial, and not for the estimate.
+            weighed.wanted = Some(before);
         }
         let Some(wanted) = weighed.wanted else {
             return Admission::Denied(weighed.denied, weighed.demand);
@@ -233,8 +221,19 @@ impl Replica {
         }
         match self.evict_for_space(driver, engine, room.short_bytes(&wanted, Spare::Deletes)) {
             Some((evicting, foreseen)) => Admission::Evicts(evicting, foreseen),
+            None if self.borrows(driver, engine) => Admission::Waits,
             None => Admission::Denied(weighed.denied, weighed.demand),
         }
+    }
+
+    /// Whether the pool of a cache grows with the next commit, since no key gives room under its snapshots.
+    pub(super) fn borrows(&self, driver: &mut Driver, engine: &Engine) -> bool {
+        let borrows =
+            driver.evicts_behind && self.pace.has_begun() && self.pool_room.borrow(engine.store());
+        if borrows {
+            driver.patience.renew();
+        }
+        borrows
     }
 
     /// The batch that evicts keys for `short_bytes` that the pool lacks; None if no key would give room. Nothing may be
@@ -272,13 +271,22 @@ impl Replica {
                 return;
             }
         }
+        let (evicts, engine) = (self.eviction().is_on(), self.engine.read());
+        if evicts && room::fit(&engine, operations).is_err() {
+            // Its leader may have borrowed, too.
+            self.pool_room.borrow(engine.store());
+        }
     }
 
     /// What writers wait for the pool to have room for, if they do. Until they do not, commits free
     /// what has died as soon as they can.
     pub(crate) fn room_wanted(&self) -> Option<Demand> {
         let wanted = self.pool_room.take_wanted();
-        self.engine.write().store_mut().want_room(wanted.is_some());
+        let mut engine = self.engine.write();
+        engine.store_mut().want_room(wanted.is_some());
+        if let borrowed_bytes @ 1.. = self.pool_room.borrowed_bytes(engine.store()) {
+            Replica::follow_limit(&mut engine, borrowed_bytes);
+        }
         wanted
     }
 
@@ -289,10 +297,11 @@ impl Replica {
 
     /// Has what the pool may take follow the limit, up and down. Not while replaying: what was
     /// acknowledged found room under whatever was the limit then.
-    pub(super) fn follow_limit(engine: &mut Engine) {
+    pub(super) fn follow_limit(engine: &mut Engine, borrowed_bytes: u64) {
         let (limit_bytes, usage) = (engine.store().limit_bytes(), engine.store().usage());
         // A lower limit admits less content, but a pool needs room to work in.
-        let capacity_bytes = engine.store().capacity_under(limit_bytes.max(MEMORY_MIN));
+        let capacity_bytes =
+            engine.store().capacity_under(limit_bytes.max(MEMORY_MIN)) + borrowed_bytes;
         if limit_bytes != 0 && capacity_bytes != usage.capacity_bytes {
             let most_bytes = engine.store().capacity_bytes_max();
             if limit_bytes > most_bytes {

@@ -115,16 +115,16 @@ impl Replica {
         if own.map_or_else(|| staged_for(operations), |own| own.staged).is_some() {
             return true;
         }
-        let looks_easy = match own {
+        let is_quick = match own {
+            // An entry that was proposed here has found room before.
             Some(own) => !own.may_take_long,
-            None => room::is_easy(&self.engine.read(), operations, bytes),
+            None if !self.has_room(operations) => return true,
+            None => room::is_quick(&self.engine.read(), operations, bytes),
         };
-        if looks_easy {
-            return self.executor.sets_aside_at_will();
+        match is_quick {
+            true => self.executor.sets_aside_at_will(),
+            false => room::takes_long(&self.engine.read(), operations),
         }
-        // What was proposed here found room before it was.
-        room::takes_long(&self.engine.read(), operations)
-            || own.is_none() && !self.has_room(operations)
     }
 
     fn has_room(&self, operations: &Operations<'_>) -> bool {
@@ -266,7 +266,8 @@ impl Replica {
         // Reading generations begin anew meanwhile, and evacuation leaves dead blocks too: neither counts.
         let dead_bytes = turn.engine().store().epoch_dead_bytes().saturating_sub(dead_before);
         run.applying.finish(turn.engine());
-        Replica::follow_limit(turn.engine());
+        let borrowed_bytes = self.pool_room.borrowed_bytes(turn.engine().store());
+        Replica::follow_limit(turn.engine(), borrowed_bytes);
         let tight = turn.engine().store().is_tight();
         self.pool_room.note(turn.engine());
         let has_waiters = !self.waiters.is_idle();

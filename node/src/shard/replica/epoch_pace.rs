@@ -3,8 +3,11 @@
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
 
 use parking_lot::Mutex;
+
+use crate::ops::clock;
 
 /// How much an epoch holds, or may.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +41,8 @@ pub(super) struct EpochPace {
     is_committing: AtomicBool,
     /// Writers wait for a commit: they are a whole epoch ahead of it, or lack room.
     is_paused: AtomicBool,
+    /// Since when, for the statistics alone.
+    paused_at: Mutex<Option<Instant>>,
     epoch: OnceLock<Epoch>,
 }
 
@@ -85,6 +90,7 @@ impl EpochPace {
 
     /// Has writers wait for a commit.
     pub(super) fn pause(&self) {
+        self.paused_at.lock().get_or_insert_with(clock::now);
         self.is_paused.store(true, Ordering::SeqCst);
     }
 
@@ -93,9 +99,12 @@ impl EpochPace {
         self.is_paused.load(Ordering::SeqCst)
     }
 
-    /// Lets writers go on; says whether they waited.
-    pub(super) fn resume(&self) -> bool {
-        self.is_paused.swap(false, Ordering::SeqCst)
+    /// Lets writers go on; says for how many nanoseconds they have waited, if they have.
+    pub(super) fn resume(&self) -> Option<u64> {
+        let paused_at = self.paused_at.lock().take();
+        self.is_paused
+            .swap(false, Ordering::SeqCst)
+            .then(|| paused_at.map_or(0, clock::nanos_since))
     }
 
     /// An epoch was sealed, and is being made durable from here on.

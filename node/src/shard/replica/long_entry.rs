@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use cairn_engine::{LONG_OPERATIONS, Staged, encode_drop_stages, encode_stage, staged_for};
+use cairn_engine::{
+    Estimate, LONG_OPERATIONS, Staged, encode_drop_stages, encode_stage, staged_for,
+};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{OpRef, operations, runs};
 use cairn_store::log::LogId;
-use cairn_store::{Demand, Ways};
 
 use super::Replica;
 use super::propose::{Driver, InFlight};
 use crate::raft::state_machine::GroupError;
-use crate::shard::batch::staged::Ahead;
 use crate::shard::batch::{Batch, Submission};
-use crate::shard::room::{RECORD_BYTES, leaves};
+use crate::shard::room::RECORD_BYTES;
 
 /// Bytes of a piece, and pieces that are on their way together.
 const PIECE_BYTES: usize = 1 << 20;
@@ -51,17 +51,9 @@ impl Replica {
         let is_transaction = |op: &OpRef<'_>| op.command == CommandId::InternalExec;
         let first = OpRef::decode(whole).ok().filter(is_transaction);
         let body = first.and_then(|op| op.argv().get(1)).unwrap_or(whole);
-        let (mut ways, mut demand, mut need_bytes) = (Ways::default(), Demand::default(), 0u64);
-        for run in runs(body, RUN_BYTES) {
-            let engine = self.read();
-            for op in leaves(operations(run)) {
-                demand = demand.and(engine.demand(&op, &mut ways));
-            }
-            need_bytes = need_bytes.saturating_add(engine.room_needed(operations(run)));
-        }
-        // Others may have changed something since the first run.
-        let demand = demand.and(Demand::of_any_size(demand.bytes / 8));
-        batch.set_ahead(Ahead { demand, need_bytes });
+        let mut estimate = Estimate::default();
+        runs(body, RUN_BYTES).for_each(|run| estimate.add_all(&self.read(), operations(run)));
+        batch.set_estimate(estimate);
     }
 
     /// The same for a batch that is about to be submitted, where it holds nobody up.

@@ -279,10 +279,12 @@ impl Replica {
         at: At,
         (evicts, evicts_behind): (bool, bool),
     ) -> How {
+        let may_exceed = submission.batch().may_exceed();
         let (running, mut scripts, before) = {
             let mut engine = self.engine.write();
             engine.set_evicts_behind(evicts_behind);
             engine.begin_trial(true);
+            engine.set_trial_may_exceed(may_exceed);
             let before = Taken::of(&engine);
             engine.pause_trial();
             (Arc::clone(engine.running()), self.scripts(&engine), before)

@@ -96,7 +96,7 @@ impl InFlight {
     /// Its header, with `count` operations.
     pub(super) fn header(&self, count: u32) -> EntryHeader {
         let InFlight { now_ms, engine_version, seed, evicts_behind, .. } = *self;
-        EntryHeader { engine_version, count, now_ms, seed, evicts_behind }
+        EntryHeader { engine_version, count, now_ms, seed, evicts_behind, room_kib: 0 }
     }
 }
 
@@ -513,7 +513,7 @@ impl Replica {
                 if is_full { None } else { self.glance(driver, engine, &batch, &foreseen) };
             let admission = glance.unwrap_or_else(|| {
                 let engine = held.take().unwrap_or_else(|| self.engine.read());
-                self.weigh(driver, &engine, &batch, &foreseen, !submissions.is_empty(), is_full)
+                self.weigh(driver, &engine, &batch, !submissions.is_empty(), is_full)
             });
             match admission {
                 Admission::Fits(demand) => foreseen.demand = foreseen.demand.and(demand),
@@ -684,7 +684,12 @@ impl Replica {
             entry.engine_version = better_with;
         }
         let mut payload = Vec::with_capacity(ENTRY_HEADER_BYTES + bytes);
-        encode_entry_header(&mut payload, &entry.header(count));
+        let mut header = entry.header(count);
+        if self.common_version.load(Ordering::Relaxed) >= FOURTH_ENGINE {
+            header.room_kib =
+                entry.foreseen.demand.bytes.div_ceil(1 << 10).try_into().unwrap_or(u32::MAX);
+        }
+        encode_entry_header(&mut payload, &header);
         for submission in &entry.submissions {
             payload.extend_from_slice(&submission.batch().proposed());
         }

@@ -105,6 +105,9 @@ const EVICTIONS: u32 = 8;
 /// What is evicted for them first, beyond what they have added on trial; each time it is twice as much.
 const SCRIPT_BYTES: u64 = 64 << 10;
 
+/// A trial that finds no room after so many bytes lacks more than a commit gives.
+const LARGE_BYTES: u64 = 1 << 20;
+
 const STOPPED: &str = "ERR the script is executed again";
 
 impl Held<'_> {
@@ -390,6 +393,13 @@ impl Replica {
                 submission.finish();
                 continue;
             }
+            if batch.may_exceed() {
+                held.stopped = Some(Stopped::Late);
+                drop(batch);
+                driver.taken.push_front(submission);
+                break;
+            }
+            let is_last = !batch.has_scripts() && batch.has_forks();
             batch.fetch_keys(held.engine);
             let at = At { seed: at.seed.wrapping_add(written), ..at };
             let (databases, engine_version) = (Db::CLASSIC, self.engine_version());
@@ -413,6 +423,10 @@ impl Replica {
             written += u64::from(batch.write_count());
             drop(batch);
             submissions.push(submission);
+            if is_last {
+                // Later scripts would not see what the trial has left out.
+                break;
+            }
             // A batch that is cut off is executed again, so each one that begins has all of the time.
             held.until = clock::now() + HOLD;
         }
@@ -519,36 +533,50 @@ impl Replica {
         Some((InFlight { foreseen, ..InFlight::new(now_ms, seed, vec![evicting]) }, count))
     }
 
-    /// The first batch that waits has filled the pool on trial. It waits for a commit (None), then has keys evicted,
-    /// and at last the step is refused that found no room.
+    /// The first batch that waits has filled the pool on trial. If it has taken much, the pool may grow for its next
+    /// trial: no key must go for a write that is refused in the end. Else it waits for a commit (None), and then has
+    /// keys evicted. At last the step is refused that found no room.
     pub(super) fn find_room_for_trial(
         &self,
         driver: &mut Driver,
         engine: &Engine,
         taken: Taken,
     ) -> Option<(InFlight, u32)> {
-        // Nobody knows how much more it takes. Each further trial gets half as much again.
-        let more_bytes = taken.pool_bytes / 2 + SCRIPT_BYTES;
-        if self.is_worth_waiting(driver, engine, Demand::of_nodes(taken.pool_bytes + more_bytes)) {
+        let (first, store) = (Arc::clone(driver.taken.front()?), engine.store());
+        let is_admitted = driver.evicts_behind
+            || store.room_for(taken.content_bytes) && store.usage().kept_bytes == 0;
+        let may_exceed = first.batch().may_exceed();
+        let is_large = taken.pool_bytes > LARGE_BYTES && store.free_bytes() > 4 * LARGE_BYTES;
+        if !may_exceed && is_admitted && is_large && self.pace.has_begun() {
+            first.batch().allow_excess();
+            // The blocks that have died come back first.
+            self.pool_room.want(Demand::default());
             return None;
         }
-        if let Some(first) = driver.taken.front().cloned() {
-            // A script may never end, and must not empty the cache for nothing.
-            let is_open = first.batch().has_scripts() || first.batch().has_transaction();
-            let is_hopeless = is_open && taken.content_bytes > engine.store().limit_bytes() / 2;
-            if !is_hopeless
-                && let Some((evicting, foreseen)) = self.evict_for_space(driver, engine, more_bytes)
-            {
+        if !may_exceed || taken.pool_bytes < store.usage().capacity_bytes / 2 {
+            // Nobody knows how much more it takes. Each further trial gets half as much again.
+            let more_bytes = taken.pool_bytes / 2 + SCRIPT_BYTES;
+            if self.is_worth_waiting(
+                driver,
+                engine,
+                Demand::of_nodes(taken.pool_bytes + more_bytes),
+            ) {
+                return None;
+            }
+            if let Some((evicting, foreseen)) = self.evict_for_space(driver, engine, more_bytes) {
                 let count = evicting.batch().write_count();
                 let entry = InFlight::new(driver.now_ms, driver.seeds.next_seed(), vec![evicting]);
                 return Some((InFlight { foreseen, ..entry }, count));
             }
-            let is_new = first.batch().refuse_last_step(engine.no_room());
-            if !is_new {
-                // Not even its refusal finds room.
-                driver.taken.pop_front();
-                refuse(&first, &engine.no_room().text());
+            if self.borrows(driver, engine) {
+                return None;
             }
+        }
+        let is_new = first.batch().refuse_last_step(engine.no_room());
+        if !is_new {
+            // Not even its refusal finds room.
+            driver.taken.pop_front();
+            refuse(&first, &engine.no_room().text());
         }
         Some((InFlight::new(driver.now_ms, 0, Vec::new()), 0))
     }

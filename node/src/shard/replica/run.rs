@@ -138,6 +138,8 @@ impl Own {
             *ops += u64::from(batch.work());
             if batch.evicted() > 0 {
                 replica.stats.count(Counter::evicted_keys, batch.evicted().into());
+                let idle_ms = batch.victims_idle_ms * u64::from(batch.evicted());
+                replica.stats.count(Counter::evicted_keys_idle_ms, idle_ms);
             }
             batch.set_apply_nanos(turn.lap());
             drop(batch);

@@ -11,7 +11,7 @@ use cairn_store::{
 };
 use parking_lot::RwLockWriteGuard;
 
-use crate::ops::metrics::{Hold, Shard as Stats};
+use crate::ops::metrics::{Counter, Hold, Shard as Stats};
 use crate::ops::{clock, entropy};
 use crate::shard::pinned_read::PinnedRoot;
 use crate::shard::replica::{EpochSize, Replica};
@@ -126,14 +126,21 @@ impl Replica {
         self.replaced.lock().take()
     }
 
+    /// Has writers wait until the next [`resume`](Self::resume).
+    pub(crate) fn pause(&self) {
+        self.pace.pause();
+    }
+
     /// The commit is over: lets writers that had to wait go on.
     pub(crate) fn resume(&self) {
         self.pace.note_committed();
         self.pool_room.tell_committed();
-        if self.pace.resume() {
+        if let Some(nanos) = self.pace.resume() {
             // Whoever commits must not drive: others would keep it busy, and nothing would commit.
             let first = self.queue.lock().front().cloned();
             if let Some(first) = first {
+                self.upkeep.count(Counter::room_waits, 1);
+                self.upkeep.count(Counter::room_wait_usec, nanos / 1000);
                 first.wake();
             }
         }

@@ -77,8 +77,8 @@ const RESUMABLE_BYTES: u64 = 16 << 20;
 const DEAD_PART: u64 = 16;
 /// How many bytes that are at the least, and at most.
 const DEAD_BYTES: (u64, u64) = (4 << 20, 48 << 20);
-/// Where snapshots keep some of the pool, an epoch leaves no more dead than such a part of what is free...
-const FREE_PART: u64 = 4;
+/// An epoch leaves no more dead than such a part of the room that data and snapshots leave...
+const FREE_PART: u64 = 6;
 /// ... or this.
 const DEAD_BYTES_LEAST: u64 = 1 << 20;
 /// What replaying two epochs may take, so that a restart stays under 50 ms.
@@ -179,6 +179,11 @@ pub struct CommitterThread {
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// Between two slices of evacuation that nobody waits for: it takes a fifth of a core at most.
 const EVACUATION_PAUSE: Duration = Duration::from_micros(400);
+/// While free slabs run out, writers and evacuation take turns. Evacuation's turn is so long when none are left.
+const EVACUATION_TURN: Duration = Duration::from_millis(20);
+const WRITERS_TURN: Duration = Duration::from_millis(4);
+/// Passes after which writers that wait for room are asked again: keys may have to go first.
+const EVACUATION_PASSES: u64 = 2;
 /// Slices between two commits at the least, however hard writers press for the next.
 const EVACUATION_SLICES: u32 = 4;
 /// A pool churns while more than this part of its file is dead, and for so long afterwards.
@@ -332,6 +337,10 @@ struct Worker {
     pass: Evacuation,
     /// No pass begins before then, unless writers wait for room.
     churns_until: Instant,
+    /// Writers have their turn until then.
+    presses_at: Instant,
+    /// Commits that a pass under pressure waits for, until its slabs are free.
+    commits_owed: u32,
     told: Told,
     asked_medium: Instant,
 }
@@ -371,7 +380,8 @@ fn epoch_size(replica: &Replica, pace: Pace) -> EpochSize {
     let engine = replica.read();
     let store = engine.store();
     let mut size = pace.epoch_size(store.usage().extents_bytes, store.is_resumable());
-    if store.usage().kept_bytes > 0 {
+    // A commit on files costs so much that it is better waited for.
+    if store.is_in_memory() || store.usage().kept_bytes > 0 {
         size.dead_bytes =
             size.dead_bytes.min((store.free_bytes() / FREE_PART).max(DEAD_BYTES_LEAST));
     }
@@ -401,6 +411,8 @@ impl Worker {
             slices: 0,
             pass: Evacuation::default(),
             churns_until: clock::now(),
+            presses_at: clock::now(),
+            commits_owed: 0,
             told: Told::default(),
             asked_medium: clock::now(),
         }
@@ -450,20 +462,46 @@ impl Worker {
         // Before the first look at the clock: where writers are never idle the word to commit has
         // come already, and there would never be time for it.
         let has_more = self.evacuate_some();
+        let has_pressed = has_more && self.press();
         self.slices += 1;
-        if has_more && self.slices < EVACUATION_SLICES {
+        if has_more && !has_pressed && self.slices < EVACUATION_SLICES {
             return Ok(Duration::ZERO);
         }
         let rest = self.rest();
-        if self.is_asked.swap(false, Ordering::AcqRel) || rest.is_zero() {
-            self.slices = 0;
+        if self.is_asked.swap(false, Ordering::AcqRel) || rest.is_zero() || self.commits_owed > 0 {
+            (self.slices, self.commits_owed) = (0, self.commits_owed.saturating_sub(1));
             let worked = self.work();
             self.or_stop(worked)?;
             self.since = (clock::now(), self.replica.applied_ops());
             self.until = clock::now() + self.every();
-            return Ok(if has_more { Duration::ZERO } else { self.every() });
+        } else if has_pressed {
+            self.replica.resume();
+        } else {
+            return Ok(if has_more { EVACUATION_PAUSE.min(rest) } else { rest });
         }
-        Ok(if has_more { EVACUATION_PAUSE.min(rest) } else { rest })
+        self.presses_at = clock::now() + WRITERS_TURN;
+        Ok(if self.pass.is_running() { EVACUATION_PAUSE } else { self.rest() })
+    }
+
+    /// Holds writers up for a turn of evacuation, the longer the fewer slabs are free; false if none is due. A pass
+    /// frees slabs only at its end, so writers that had used them all would wait for the rest of it.
+    fn press(&mut self) -> bool {
+        let (start, percent) = (clock::now(), self.replica.read().store().pressure_percent());
+        if percent == 0 || start < self.presses_at {
+            return false;
+        }
+        self.replica.pause();
+        let mut has_more = true;
+        while has_more && start.elapsed() < EVACUATION_TURN * percent / 100 {
+            has_more = self.evacuate_some();
+        }
+        // The blocks that evacuation leaves dead end no epoch by themselves.
+        let dead_bytes = self.replica.read().store().epoch_dead_bytes();
+        self.commits_owed = if has_more { 0 } else { 2 };
+        if dead_bytes >= epoch_size(&self.replica, self.pace).dead_bytes {
+            self.is_asked.store(true, Ordering::Release);
+        }
+        true
     }
 
     /// Stops the replica over an error of the pool's medium.
@@ -516,15 +554,18 @@ impl Worker {
         })
     }
 
-    /// Evacuates until there is `wanted` room, or slabs again, or none can be had, while writers wait.
+    /// Evacuates until there is `wanted` room, or slabs again, or none can be had, while writers wait. Those
+    /// that still find room wait for one turn.
     fn evacuate_now(&mut self, wanted: Option<&Demand>) -> Result<(), StoreError> {
-        let mut waits = 0;
+        let (mut waits, start, passes) = (0, clock::now(), self.pass.done().passes);
         while !self.has_room(wanted)
+            && (wanted.is_some() || start.elapsed() < EVACUATION_TURN)
             && waits < EVACUATION_WAITS
             && self.replica.stop_reason().is_none()
         {
-            let can_help =
-                self.pass.is_running() || self.replica.read().store().should_evacuate(true);
+            let can_help = self.pass.is_running()
+                || self.pass.done().passes < passes + EVACUATION_PASSES
+                    && self.replica.read().store().should_evacuate(true);
             if !can_help {
                 return Ok(());
             }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_engine::{Engine, Place, begins_anew};
+use cairn_engine::{Engine, Place};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::command::databases;
 use cairn_protocol::command::keys::keys_and_flags;
@@ -59,7 +59,9 @@ impl Written {
     }
 
     fn add(&mut self, engine: &Engine, op: &OpRef<'_>) {
-        self.is_all |= begins_anew(op.command);
+        use Space::{All, Database, Family, Snapshot, Tables, Units};
+        self.is_all |=
+            matches!(op.command.spec().space, All | Database | Family | Snapshot | Tables | Units);
         if self.is_all {
             return;
         }
@@ -79,14 +81,15 @@ impl Written {
     /// next.
     fn is_in_vain(&self, engine: &Engine, op: &OpRef<'_>, at: usize) -> bool {
         let spec = op.command.spec();
-        let is_source_empty = spec.space == Space::MovedElement
+        let is_source_empty = (spec.space, spec.docs.group) == (Space::Moved, Group::List)
             && self.held(engine, op, 1).is_some_and(|held| held != Some(Type::List));
         let needs_one = matches!(op.command, CommandId::LPushX | CommandId::RPushX);
-        let has_no_room_for_it = match (self.held(engine, op, at), spec.space) {
+        let has_no_room_for_it = match (self.held(engine, op, at), spec.docs.group) {
             (Some(None), _) => needs_one,
-            (Some(Some(ty)), Space::Elements | Space::MovedElement) => ty != Type::List,
-            (Some(Some(ty)), Space::ScoredMembers | Space::PlacedMembers) => ty != Type::ZSet,
-            (Some(Some(ty)), Space::Entry) => ty != Type::Stream,
+            _ if !matches!(spec.space, Space::Elements | Space::Moved) => false,
+            (Some(Some(ty)), Group::List) => ty != Type::List,
+            (Some(Some(ty)), Group::SortedSet | Group::Geo) => ty != Type::ZSet,
+            (Some(Some(ty)), Group::Stream) => ty != Type::Stream,
             _ => false,
         };
         is_source_empty || has_no_room_for_it
@@ -123,13 +126,13 @@ pub fn add_gifts(
         let place = (db, engine.hash(moved).hash);
         Gift { place, count: UNKNOWN, from: Group::Generic }
     }));
-    let count = match spec.space {
-        Space::Elements => argv.len().saturating_sub(2),
+    let count = match (spec.space, spec.docs.group) {
+        (Space::Elements, Group::List) => argv.len().saturating_sub(2),
         // Each with its score.
-        Space::ScoredMembers => (argv.len().saturating_sub(2) / 2).max(1),
+        (Space::Elements, Group::SortedSet) => (argv.len().saturating_sub(2) / 2).max(1),
         // With a longitude and a latitude.
-        Space::PlacedMembers => (argv.len().saturating_sub(2) / 3).max(1),
-        Space::Element | Space::MovedElement => 1,
+        (Space::Elements, Group::Geo) => (argv.len().saturating_sub(2) / 3).max(1),
+        (Space::Part | Space::Moved, Group::List) => 1,
         _ => UNKNOWN,
     };
     for (at, flags) in keys_and_flags(spec, argv) {

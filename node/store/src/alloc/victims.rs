@@ -88,6 +88,11 @@ impl Choice {
         Choice { below: vec![DEGREES; classes], stay: vec![0; classes], cut: u64::MAX }
     }
 
+    /// Whether blocks of a pool of so many extents are to go into free slabs.
+    pub(crate) fn needs_slabs(&self, extents: u64) -> bool {
+        self.cut < extents
+    }
+
     /// Whether the next of the slabs, from the first extent on, is chosen.
     fn takes(&mut self, slab: &Slab, extent: u64) -> bool {
         let (class, fullest) = (slab.class as usize, degree(slab) + 1);
@@ -323,9 +328,15 @@ impl Alloc {
     pub(crate) fn choose(&self, survey: &Survey, wanted_slabs: u64) -> Option<Choice> {
         let chosen = survey.emptiest(survey.slabs.saturating_sub(wanted_slabs));
         let (gained, extents) = (gain(&chosen), self.extents());
-        let fit = Alloc::extents_for(survey.slabs - gained).max(survey.stuck_upto);
+        let slabs = survey.slabs - gained;
+        // A full pool comes back to its limit, although it has little room to spare there.
+        let most =
+            self.extents_allowed().max((slabs + self.scarce_slabs()).div_ceil(SLABS_PER_EXTENT));
+        let fit = Alloc::extents_for(slabs).min(most).max(survey.stuck_upto);
         let shorter = self.is_long(fit) || extents > self.extents_allowed();
         let cut = if shorter { survey.cut(fit, extents, self.scarce_slabs()) } else { extents };
+        // Extents that the pool grows by meanwhile are not meant.
+        let cut = if cut < extents { cut } else { u64::MAX };
         let (below, stay) = chosen.iter().map(|best| (best.limit, best.stay)).unzip();
         (gained > 0 || cut < extents).then_some(Choice { below, stay, cut })
     }

@@ -32,6 +32,9 @@ const EXTENTS_A_STEP: u64 = 32;
 const SHORT_PART: u64 = 8;
 const TOO_MUCH_PERCENT_IF_SHORT: u64 = 106;
 const WANTED_PERCENT_IF_SHORT: u64 = 102;
+/// So much of the pool is kept in free slabs, for what is written while a pass goes on.
+const AHEAD_PART: u64 = 20;
+const TOO_MUCH_PERCENT_IF_PRESSED: u64 = 104;
 
 /// How a pass goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +76,7 @@ pub struct Evacuation {
     began: Standing,
     /// It was over before its end, for the sake of writers.
     gave_way: bool,
-    /// It was begun as the last resort: what it empties finds its places in slabs that stay.
+    /// It may serve as the last resort: what it empties finds its places in slabs that stay.
     is_last_resort: bool,
 }
 
@@ -128,7 +131,7 @@ impl Store {
         Standing {
             bytes: [usage.used_bytes, usage.live_bytes, usage.kept_bytes, extents_bytes],
             keep_upto: self.heap.keep_upto,
-            is_excessive: self.excess_bytes() > 0,
+            excess_bytes: self.excess_bytes(),
         }
     }
 
@@ -140,6 +143,8 @@ impl Store {
             || alloc.is_long(Alloc::extents_for(used.div_ceil(SLAB)))
             || alloc.extents() > alloc.extents_allowed()
             || (self.is_short() && used > self.wanted_bytes(TOO_MUCH_PERCENT_IF_SHORT))
+            || (self.pressure_percent() > 0
+                && used > self.wanted_bytes(TOO_MUCH_PERCENT_IF_PRESSED))
     }
 
     /// Whether slabs hold much more than what lives, with blocks that have died: those go without a pass.
@@ -156,7 +161,14 @@ impl Store {
 
     /// Whether there is little room left for new slabs.
     fn is_short(&self) -> bool {
-        self.heap.alloc.free_slab_bytes() < self.usage().capacity_bytes / SHORT_PART
+        let free_bytes = self.heap.alloc.free_slab_bytes().saturating_sub(self.excess_bytes());
+        free_bytes < self.usage().capacity_bytes / SHORT_PART
+    }
+
+    /// How much of the free slabs that writers should find is gone, in percent.
+    pub fn pressure_percent(&self) -> u32 {
+        let enough_bytes = (self.usage().capacity_bytes / AHEAD_PART).max(1);
+        (enough_bytes.saturating_sub(self.heap.alloc.free_slab_bytes()) * 100 / enough_bytes) as u32
     }
 
     /// Does some of a pass, beginning one if none is under way: `budget` blocks are looked at, or
@@ -241,7 +253,11 @@ impl Store {
             false => self.heap.alloc.choose(survey, self.wanted_bytes(percent) / SLAB),
         };
         match chosen {
-            Some(choice) => pass.stage = Stage::Closes(choice, 0),
+            Some(choice) => {
+                pass.is_last_resort |=
+                    !pass.everything && !choice.needs_slabs(self.heap.alloc.extents());
+                pass.stage = Stage::Closes(choice, 0);
+            }
             None => self.gain_nothing(),
         }
     }
@@ -369,8 +385,8 @@ pub(crate) struct Standing {
     bytes: [u64; 4],
     /// What snapshots and pins see does not move, however little they alone keep.
     keep_upto: u64,
-    /// It is larger than it is allowed to be.
-    is_excessive: bool,
+    /// By how much it is larger than it is allowed to be.
+    excess_bytes: u64,
 }
 
 /// What a pass left that gained nothing.
@@ -383,7 +399,7 @@ pub(crate) struct Fruitless {
 
 fn are_alike(was: Standing, is: Standing) -> bool {
     let alike = |(was, is): (u64, u64)| is.abs_diff(was) <= was / 32 + SLAB;
-    let is_same = was.keep_upto == is.keep_upto && was.is_excessive == is.is_excessive;
+    let is_same = was.keep_upto == is.keep_upto && was.excess_bytes == is.excess_bytes;
     is_same && was.bytes.into_iter().zip(is.bytes).all(alike)
 }
 

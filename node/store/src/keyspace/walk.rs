@@ -55,35 +55,25 @@ impl<'a> View<'a> {
         Ok(0)
     }
 
-    /// Shows `visit` the keys of one leaf with their hashes, in no order: those around `cursor`, or the
-    /// first behind it. They are neighbours by hash, which says nothing else of them: a cheap sample.
+    /// One key of the leaf around `cursor` or the first behind it: a cheap sample.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when something on the way is not what it should be.
-    pub fn sample(
-        &self,
-        db: Db,
-        cursor: u64,
-        mut visit: impl FnMut(u64, Record<'a>),
-    ) -> Result<()> {
+    pub fn sample(&self, db: Db, cursor: u64) -> Result<Option<Record<'a>>> {
         let mut slot = if db.is_flat() { 0 } else { cursor >> CURSOR_HASH_BITS };
         // In whatever slot: in few that hold many keys each, the first of all would always be drawn.
         let from = cursor << (64 - CURSOR_HASH_BITS);
-        let mut is_found = false;
-        while !is_found && let Some((found, trie)) = self.next_slot(db, slot)? {
+        let mut drawn = None;
+        while drawn.is_none()
+            && let Some((found, trie)) = self.next_slot(db, slot)?
+        {
             visit_from(self.mem, trie, from, &mut |_, entries| {
-                // They lie anywhere: all of them are on their way before the first is read.
-                entries.iter().for_each(|&entry| self.mem.prefetch(entry));
-                for &entry in entries {
-                    let record = Record::read(self.mem, entry)?;
-                    visit(record.key_hash(&self.hash_key), record);
-                }
-                is_found = !entries.is_empty();
-                Ok(!is_found)
+                drawn = entries.get(cursor as usize % entries.len().max(1)).copied();
+                Ok(drawn.is_none())
             })?;
             slot = found + 1;
         }
-        Ok(())
+        drawn.map(|entry| Record::read(self.mem, entry)).transpose()
     }
 
     /// Shows `visit` the keys of some leaves from `cursor` on, with their hashes, in no order. Returns the cursor to go

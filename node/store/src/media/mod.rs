@@ -15,7 +15,7 @@ mod crash;
 mod device;
 mod file;
 mod heap;
-mod large_pages;
+pub(crate) mod large_pages;
 pub(crate) mod lines;
 pub(crate) mod map;
 mod page_cache;

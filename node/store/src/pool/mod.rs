@@ -450,7 +450,7 @@ impl Store {
 
     fn is_dead_needed(&self) -> bool {
         let usage = self.heap.alloc.usage();
-        let little = (usage.capacity_bytes / 16).max(LITTLE_BYTES.min(usage.capacity_bytes / 5));
+        let little = (usage.capacity_bytes / 32).max(LITTLE_BYTES.min(usage.capacity_bytes / 5));
         let alloc = &self.heap.alloc;
         usage.dead_bytes > 0
             && (alloc.free_bytes() < little || alloc.free_slab_bytes() < LITTLE_BYTES)

@@ -19,11 +19,6 @@ impl Store {
         self.heap.alloc.has_plenty(demand, spare)
     }
 
-    /// A lower bound of the room that is left. Unlike [`room_left`](Self::room_left) it walks no slabs.
-    pub fn room_at_hand(&self) -> RoomLeft {
-        self.heap.alloc.room_at_hand()
-    }
-
     /// What there is room for.
     pub fn room_left(&self) -> RoomLeft {
         self.heap.alloc.room_left()
@@ -133,6 +128,11 @@ impl Store {
     /// there is all that there is.
     pub fn medium_refusal(&self) -> Option<StoreError> {
         self.heap.alloc.medium_refusal()
+    }
+
+    /// Whether the medium may have room for twice what the pool is allowed.
+    pub fn can_exceed(&self) -> bool {
+        !self.refuses_to_grow() && self.capacity_bytes_max() / 2 >= self.usage().capacity_bytes
     }
 
     /// Bytes of extents beyond what the pool is allowed.

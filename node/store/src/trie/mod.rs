@@ -182,38 +182,6 @@ pub fn find<E: Entries>(mem: &Mem, root: u64, hash: u64, entries: &E) -> Result<
     }
 }
 
-/// Calls `meet` with each node on the way to where `hash` belongs, and its length. Returns where the way
-/// ends: the leaf, or the directory's word that leads to none yet; 0 below an empty root.
-///
-/// # Errors
-/// As [`find`].
-pub(crate) fn way(
-    mem: &Mem,
-    root: u64,
-    hash: u64,
-    mut meet: impl FnMut(Offset, usize),
-) -> Result<Offset> {
-    let (mut word, mut depth, mut at) = (root, 0, 0);
-    loop {
-        match Pointer::of(word)? {
-            Pointer::Nothing => return Ok(at),
-            Pointer::Leaf(leaf, _) => {
-                meet(leaf, LEAF_LEN);
-                return Ok(leaf);
-            }
-            Pointer::Directory(directory, bits) => {
-                if depth + bits > HASH_BITS {
-                    return Err(StoreError::corrupt("a trie deeper than its hash", directory));
-                }
-                meet(directory, directory_len(bits));
-                at = directory_word(directory, index_in(hash, depth, bits)).at;
-                word = mem.word(at)?;
-                depth += bits;
-            }
-        }
-    }
-}
-
 /// Starts fetching the next node on the way to `hash` and returns where to go on: interleaving
 /// the steps of many keys hides their cache misses. `None` when the leaf's entry is on its way.
 ///
@@ -555,6 +523,16 @@ pub fn remove<E: Entries>(
     if find(&heap.mem, heap.get(root)?, hash, entries)?.is_none() {
         return Ok(None);
     }
+    take(heap, root, hash, entries).map(Some)
+}
+
+/// The same for a key that was just found.
+pub(crate) fn take<E: Entries>(
+    heap: &mut Heap,
+    root: Cell,
+    hash: u64,
+    entries: &E,
+) -> Result<Offset> {
     let branch = descend(heap, root, hash)?;
     let Pointer::Leaf(leaf, local) = Pointer::of(heap.get(branch.cell)?)? else {
         return Err(StoreError::corrupt("a trie that changed while it was read", branch.cell.at));
@@ -576,7 +554,7 @@ pub fn remove<E: Entries>(
         // A neighbour that is damaged stays where it is.
         while tidy(heap, root, hash, entries).or_else(unless_corrupt)? {}
     }
-    Ok(Some(entry))
+    Ok(entry)
 }
 
 fn unless_corrupt(error: StoreError) -> Result<bool> {

@@ -49,7 +49,7 @@ fn what_was_tried_out_in_place_leaves_no_trace() {
 
 #[test]
 fn what_was_tried_out_on_a_branch_leaves_no_trace() {
-    leaves_no_trace(16 << 20, false);
+    leaves_no_trace(5 << 20, false);
 }
 
 fn leaves_no_trace(capacity_bytes: u64, is_in_place: bool) {

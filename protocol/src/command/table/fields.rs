@@ -145,7 +145,7 @@ pub(super) const ROWS: &[Spec] = &[
             .optional(),
             FIELDS,
         ]),
-    Spec::write(Id::HSetEx, "hsetex", -6, Space::ExpiringFields, Effort::Short, Shards::One)
+    Spec::write(Id::HSetEx, "hsetex", -6, Space::Elements, Effort::Short, Shards::One)
         .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)

@@ -79,7 +79,7 @@ const UPPERCASE_CAME: (&str, &str) = ("7.0.0", "Added support for uppercase unit
 const POLYGONS_CAME: (&str, &str) = ("9.0.0", "Added support for the BYPOLYGON option.");
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::write(Id::GeoAdd, "geoadd", -5, Space::PlacedMembers, Effort::Short, Shards::One)
+    Spec::write(Id::GeoAdd, "geoadd", -5, Space::Elements, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::GEO)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -136,7 +136,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Returns the longitude and latitude of members from a geospatial index.")
         .complexity("O(N) where N is the number of members requested.")
         .args(&[Arg::key("key", 0), MEMBER.multiple()]),
-    Spec::write(Id::GeoRadius, "georadius", -6, Space::Nearby, Effort::Area, Shards::One)
+    Spec::write(Id::GeoRadius, "georadius", -6, Space::Made, Effort::Area, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(Categories::GEO)
         .keys(&[
@@ -171,7 +171,7 @@ pub(super) const ROWS: &[Spec] = &[
         Id::GeoRadiusByMember,
         "georadiusbymember",
         -5,
-        Space::Nearby,
+        Space::Made,
         Effort::Area,
         Shards::One,
     )
@@ -266,7 +266,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity(SEARCH_COST)
         .history(&[UPPERCASE_CAME, POLYGONS_CAME])
         .args(&[Arg::key("key", 0), FROM, BY, ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH]),
-    Spec::write(Id::GeoSearchStore, "geosearchstore", -8, Space::Nearby, Effort::Area, Shards::One)
+    Spec::write(Id::GeoSearchStore, "geosearchstore", -8, Space::Made, Effort::Area, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::GEO)
         .keys(&[

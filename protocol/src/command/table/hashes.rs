@@ -6,7 +6,7 @@ use crate::command::spec::{
 };
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::write(Id::HSet, "hset", -4, Space::Fields, Effort::Short, Shards::One)
+    Spec::write(Id::HSet, "hset", -4, Space::Elements, Effort::Short, Shards::One)
         .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
@@ -28,7 +28,7 @@ pub(super) const ROWS: &[Spec] = &[
             )
             .multiple(),
         ]),
-    Spec::write(Id::HSetNx, "hsetnx", 4, Space::Fields, Effort::Short, Shards::One)
+    Spec::write(Id::HSetNx, "hsetnx", 4, Space::Elements, Effort::Short, Shards::One)
         .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
@@ -62,7 +62,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Returns the values of all fields in a hash.")
         .complexity("O(N) where N is the number of fields being requested.")
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String).multiple()]),
-    Spec::write(Id::HMSet, "hmset", -4, Space::Fields, Effort::Short, Shards::One)
+    Spec::write(Id::HMSet, "hmset", -4, Space::Elements, Effort::Short, Shards::One)
         .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
@@ -140,7 +140,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Returns all values in a hash.")
         .complexity("O(N) where N is the size of the hash.")
         .args(&[Arg::key("key", 0)]),
-    Spec::write(Id::HIncrBy, "hincrby", 4, Space::Field, Effort::Short, Shards::One)
+    Spec::write(Id::HIncrBy, "hincrby", 4, Space::Elements, Effort::Short, Shards::One)
         .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
@@ -158,7 +158,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("field", ArgType::String),
             Arg::value("increment", ArgType::Integer),
         ]),
-    Spec::write(Id::HIncrByFloat, "hincrbyfloat", 4, Space::Field, Effort::Short, Shards::One)
+    Spec::write(Id::HIncrByFloat, "hincrbyfloat", 4, Space::Elements, Effort::Short, Shards::One)
         .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)

@@ -8,7 +8,7 @@ use crate::command::spec::{
 };
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::write(Id::PfAdd, "pfadd", -2, Space::Sketch, Effort::Short, Shards::One)
+    Spec::write(Id::PfAdd, "pfadd", -2, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HYPERLOGLOG)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
@@ -40,7 +40,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .args(&[Arg::key("key", 0).multiple()])
         .engine_version(2),
-    Spec::write(Id::PfMerge, "pfmerge", -2, Space::Sketch, Effort::Keys, Shards::One)
+    Spec::write(Id::PfMerge, "pfmerge", -2, Space::Part, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::HYPERLOGLOG)
         .keys(&[
@@ -53,7 +53,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(N) to merge N HyperLogLogs, but with high constant times.")
         .args(&[Arg::key("destkey", 0), Arg::key("sourcekey", 1).optional().multiple()])
         .engine_version(2),
-    Spec::write(Id::PfDebug, "pfdebug", 3, Space::Sketch, Effort::Short, Shards::One)
+    Spec::write(Id::PfDebug, "pfdebug", 3, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::ADMIN))
         .acl(Categories::HYPERLOGLOG)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS))])

@@ -9,20 +9,27 @@ pub(super) const FIRST: usize = 0xff00;
 pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::InternalStage, "_stage", 4, Space::Stage, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing),
-    Spec::write(Id::InternalReclaim, "_reclaim", -1, Space::Expired, Effort::Expired, Shards::One)
-        .changes(ChangedKeys::Nothing),
+    Spec::write(
+        Id::InternalReclaim,
+        "_reclaim",
+        -1,
+        Space::DeletedIf,
+        Effort::Expired,
+        Shards::One,
+    )
+    .changes(ChangedKeys::Nothing),
     Spec::write(
         Id::InternalDropStages,
         "_dropstages",
         -1,
-        Space::Stages,
+        Space::Deleted,
         Effort::Short,
         Shards::One,
     )
     .changes(ChangedKeys::Nothing),
     Spec::write(Id::InternalExec, "_exec", -2, Space::Operations, Effort::Operations, Shards::One)
         .changes(ChangedKeys::OfOperations),
-    Spec::write(Id::InternalLimits, "_limits", -1, Space::Arguments, Effort::Short, Shards::One)
+    Spec::write(Id::InternalLimits, "_limits", -1, Space::Part, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing),
     Spec::write(Id::InternalMemory, "_memory", 2, Space::Root, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing),
@@ -63,7 +70,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::InternalDatabase, "_database", -2, Space::Family, Effort::Keys, Shards::One)
         .changes(ChangedKeys::Any)
         .engine_version(3),
-    Spec::write(Id::InternalArtifact, "_artifact", 4, Space::Artifact, Effort::Short, Shards::One)
+    Spec::write(Id::InternalArtifact, "_artifact", 4, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
         .for_client()

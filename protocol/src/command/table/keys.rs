@@ -86,7 +86,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .history(&[("2.8.0", "Added the -2 reply.")])
         .args(&[Arg::key("key", 0)]),
-    Spec::write(Id::Expire, "expire", -3, Space::Deadline, Effort::Short, Shards::One)
+    Spec::write(Id::Expire, "expire", -3, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -110,7 +110,7 @@ pub(super) const ROWS: &[Spec] = &[
             .since("7.0.0")
             .optional(),
         ]),
-    Spec::write(Id::PExpire, "pexpire", -3, Space::Deadline, Effort::Short, Shards::One)
+    Spec::write(Id::PExpire, "pexpire", -3, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -134,7 +134,7 @@ pub(super) const ROWS: &[Spec] = &[
             .since("7.0.0")
             .optional(),
         ]),
-    Spec::write(Id::ExpireAt, "expireat", -3, Space::Deadline, Effort::Short, Shards::One)
+    Spec::write(Id::ExpireAt, "expireat", -3, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -158,7 +158,7 @@ pub(super) const ROWS: &[Spec] = &[
             .since("7.0.0")
             .optional(),
         ]),
-    Spec::write(Id::PExpireAt, "pexpireat", -3, Space::Deadline, Effort::Short, Shards::One)
+    Spec::write(Id::PExpireAt, "pexpireat", -3, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -200,7 +200,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Returns the expiration time of a key as a Unix milliseconds timestamp.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
-    Spec::write(Id::Persist, "persist", 2, Space::Deadline, Effort::Short, Shards::One)
+    Spec::write(Id::Persist, "persist", 2, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -209,7 +209,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Removes the expiration time of a key.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
-    Spec::write(Id::Rename, "rename", 3, Space::Deadline, Effort::Short, Shards::One)
+    Spec::write(Id::Rename, "rename", 3, Space::Part, Effort::Short, Shards::One)
         .acl(Categories::KEYSPACE)
         .keys(&[
             KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE)),
@@ -220,7 +220,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Renames a key and overwrites the destination.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::key("newkey", 1)]),
-    Spec::write(Id::RenameNx, "renamenx", 3, Space::Deadline, Effort::Short, Shards::One)
+    Spec::write(Id::RenameNx, "renamenx", 3, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE)
         .keys(&[
@@ -632,7 +632,7 @@ pub(super) const ROWS: &[Spec] = &[
             .optional(),
             Arg::key("key", 1).token("KEYS").since("3.0.6").optional().multiple(),
         ]),
-    Spec::write(Id::Sort, "sort", -2, Space::Sorted, Effort::Keys, Shards::One)
+    Spec::write(Id::Sort, "sort", -2, Space::Made, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(
             Categories::DANGEROUS

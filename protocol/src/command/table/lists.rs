@@ -64,7 +64,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .history(&[("4.0.0", "Accepts multiple `element` arguments.")])
         .args(&[Arg::key("key", 0), Arg::value("element", ArgType::String).multiple()]),
-    Spec::write(Id::LPop, "lpop", -2, Space::ListEnds, Effort::Count, Shards::One)
+    Spec::write(Id::LPop, "lpop", -2, Space::Part, Effort::Count, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
@@ -79,7 +79,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::key("key", 0),
             Arg::value("count", ArgType::Integer).since("6.2.0").optional(),
         ]),
-    Spec::write(Id::RPop, "rpop", -2, Space::ListEnds, Effort::Count, Shards::One)
+    Spec::write(Id::RPop, "rpop", -2, Space::Part, Effort::Count, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
@@ -94,7 +94,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::key("key", 0),
             Arg::value("count", ArgType::Integer).since("6.2.0").optional(),
         ]),
-    Spec::write(Id::LMPop, "lmpop", -4, Space::ListEnds, Effort::LastCount, Shards::One)
+    Spec::write(Id::LMPop, "lmpop", -4, Space::Part, Effort::LastCount, Shards::One)
         .flags(Flags::MOVABLEKEYS)
         .acl(Categories::LIST)
         .keys(&[KeySpec::counted(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
@@ -135,7 +135,7 @@ pub(super) const ROWS: &[Spec] = &[
              list O(1).",
         )
         .args(&[Arg::key("key", 0), Arg::value("index", ArgType::Integer)]),
-    Spec::write(Id::LSet, "lset", 4, Space::Element, Effort::Short, Shards::One)
+    Spec::write(Id::LSet, "lset", 4, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -167,7 +167,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("start", ArgType::Integer),
             Arg::value("stop", ArgType::Integer),
         ]),
-    Spec::write(Id::LTrim, "ltrim", 4, Space::ListEnds, Effort::Keys, Shards::One)
+    Spec::write(Id::LTrim, "ltrim", 4, Space::Part, Effort::Keys, Shards::One)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Simple)
@@ -182,7 +182,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("start", ArgType::Integer),
             Arg::value("stop", ArgType::Integer),
         ]),
-    Spec::write(Id::LInsert, "linsert", 5, Space::Element, Effort::Keys, Shards::One)
+    Spec::write(Id::LInsert, "linsert", 5, Space::Part, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
@@ -201,7 +201,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("pivot", ArgType::String),
             Arg::value("element", ArgType::String),
         ]),
-    Spec::write(Id::LRem, "lrem", 4, Space::ListPlaces, Effort::Keys, Shards::One)
+    Spec::write(Id::LRem, "lrem", 4, Space::Less, Effort::Keys, Shards::One)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Integer)
@@ -237,7 +237,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("num-matches", ArgType::Integer).token("COUNT").optional(),
             Arg::value("len", ArgType::Integer).token("MAXLEN").optional(),
         ]),
-    Spec::write(Id::LMove, "lmove", 5, Space::MovedElement, Effort::Short, Shards::One)
+    Spec::write(Id::LMove, "lmove", 5, Space::Moved, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::LIST)
         .keys(&[
@@ -257,7 +257,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::one_of("wherefrom", &[Arg::flag("left", "LEFT"), Arg::flag("right", "RIGHT")]),
             Arg::one_of("whereto", &[Arg::flag("left", "LEFT"), Arg::flag("right", "RIGHT")]),
         ]),
-    Spec::write(Id::RPopLPush, "rpoplpush", 3, Space::MovedElement, Effort::Short, Shards::One)
+    Spec::write(Id::RPopLPush, "rpoplpush", 3, Space::Moved, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::LIST)
         .keys(&[

@@ -6,7 +6,7 @@ use crate::command::spec::{
 };
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::write(Id::SAdd, "sadd", -3, Space::Members, Effort::Short, Shards::One)
+    Spec::write(Id::SAdd, "sadd", -3, Space::Elements, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::SET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
@@ -105,7 +105,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::key("key", 0),
             Arg::value("count", ArgType::Integer).since("2.6.0").optional(),
         ]),
-    Spec::write(Id::SMove, "smove", 4, Space::MovedMember, Effort::Short, Shards::One)
+    Spec::write(Id::SMove, "smove", 4, Space::Moved, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::SET)
         .keys(&[
@@ -149,7 +149,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::key("key", 0).multiple(),
             Arg::value("limit", ArgType::Integer).token("LIMIT").optional(),
         ]),
-    Spec::write(Id::SInterStore, "sinterstore", -3, Space::SetOfLeast, Effort::Keys, Shards::One)
+    Spec::write(Id::SInterStore, "sinterstore", -3, Space::Made, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::SET)
         .keys(&[
@@ -173,7 +173,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Returns the union of multiple sets.")
         .complexity("O(N) where N is the total number of elements in all given sets.")
         .args(&[Arg::key("key", 0).multiple()]),
-    Spec::write(Id::SUnionStore, "sunionstore", -3, Space::SetOfAll, Effort::Keys, Shards::One)
+    Spec::write(Id::SUnionStore, "sunionstore", -3, Space::Made, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::SET)
         .keys(&[
@@ -194,7 +194,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Returns the difference of multiple sets.")
         .complexity("O(N) where N is the total number of elements in all given sets.")
         .args(&[Arg::key("key", 0).multiple()]),
-    Spec::write(Id::SDiffStore, "sdiffstore", -3, Space::SetOfFirst, Effort::Keys, Shards::One)
+    Spec::write(Id::SDiffStore, "sdiffstore", -3, Space::Made, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::SET)
         .keys(&[

@@ -79,7 +79,7 @@ const REFERENCES_CAME: (&str, &str) =
     ("8.2.0", "Added the `KEEPREF`, `DELREF` and `ACKED` options.");
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::write(Id::XAdd, "xadd", -5, Space::Entry, Effort::Short, Shards::One)
+    Spec::write(Id::XAdd, "xadd", -5, Space::Elements, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))
@@ -134,7 +134,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .history(&[("6.2.0", "Added exclusive ranges.")])
         .args(&[Arg::key("key", 0), Arg::value("end", ArgType::String), Arg::value("start", ArgType::String), COUNT]),
-    Spec::write(Id::XDel, "xdel", -3, Space::LessEntries, Effort::Short, Shards::One)
+    Spec::write(Id::XDel, "xdel", -3, Space::Less, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
@@ -147,7 +147,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .args(&[Arg::key("key", 0), ID.multiple()])
         .engine_version(2),
-    Spec::write(Id::XTrim, "xtrim", -4, Space::ListEnds, Effort::Short, Shards::One)
+    Spec::write(Id::XTrim, "xtrim", -4, Space::Part, Effort::Short, Shards::One)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .tips(&["nondeterministic_output"])

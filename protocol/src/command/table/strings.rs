@@ -34,7 +34,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Returns the string value of a key.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
-    Spec::write(Id::Set, "set", -3, Space::Value, Effort::Short, Shards::One)
+    Spec::write(Id::Set, "set", -3, Space::Values, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(
@@ -99,7 +99,7 @@ pub(super) const ROWS: &[Spec] = &[
             )
             .optional(),
         ]),
-    Spec::write(Id::GetDel, "getdel", 2, Space::DeletedString, Effort::Short, Shards::One)
+    Spec::write(Id::GetDel, "getdel", 2, Space::DeletedIf, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
@@ -143,7 +143,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Delete key if value matches string.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("value", ArgType::String)]),
-    Spec::write(Id::GetEx, "getex", -2, Space::OptionalDeadline, Effort::Short, Shards::One)
+    Spec::write(Id::GetEx, "getex", -2, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))
@@ -166,7 +166,7 @@ pub(super) const ROWS: &[Spec] = &[
             )
             .optional(),
         ]),
-    Spec::write(Id::GetSet, "getset", 3, Space::Value, Effort::Short, Shards::One)
+    Spec::write(Id::GetSet, "getset", 3, Space::Values, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
@@ -176,7 +176,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .deprecated("6.2.0", "`SET` with the `!GET` argument")
         .args(&[Arg::key("key", 0), Arg::value("value", ArgType::String)]),
-    Spec::write(Id::SetNx, "setnx", 3, Space::Value, Effort::Short, Shards::One)
+    Spec::write(Id::SetNx, "setnx", 3, Space::Values, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::INSERT))])
@@ -186,7 +186,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .deprecated("2.6.12", "`SET` with the `NX` argument")
         .args(&[Arg::key("key", 0), Arg::value("value", ArgType::String)]),
-    Spec::write(Id::SetEx, "setex", 4, Space::Value, Effort::Short, Shards::One)
+    Spec::write(Id::SetEx, "setex", 4, Space::Values, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
@@ -203,7 +203,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("seconds", ArgType::Integer),
             Arg::value("value", ArgType::String),
         ]),
-    Spec::write(Id::PSetEx, "psetex", 4, Space::Value, Effort::Short, Shards::One)
+    Spec::write(Id::PSetEx, "psetex", 4, Space::Values, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
@@ -260,7 +260,7 @@ pub(super) const ROWS: &[Spec] = &[
             &[Arg::key("key", 0), Arg::value("value", ArgType::String)],
         )
         .multiple()]),
-    Spec::write(Id::MSetEx, "msetex", -4, Space::ExpiringValues, Effort::Short, Shards::One)
+    Spec::write(Id::MSetEx, "msetex", -4, Space::Values, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(Categories::STRING)
         .keys(&[KeySpec::counted_pairs(1, KeyFlags::OW.or(KeyFlags::UPDATE))])
@@ -290,7 +290,7 @@ pub(super) const ROWS: &[Spec] = &[
             )
             .optional(),
         ]),
-    Spec::write(Id::Append, "append", 3, Space::Arguments, Effort::Short, Shards::One)
+    Spec::write(Id::Append, "append", 3, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
@@ -372,7 +372,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("decrement", ArgType::Integer)]),
-    Spec::write(Id::IncrByFloat, "incrbyfloat", 3, Space::Arguments, Effort::Short, Shards::One)
+    Spec::write(Id::IncrByFloat, "incrbyfloat", 3, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
@@ -384,7 +384,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("increment", ArgType::Double)]),
-    Spec::write(Id::IncrEx, "increx", -2, Space::ExpiringNumber, Effort::Short, Shards::One)
+    Spec::write(Id::IncrEx, "increx", -2, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])

@@ -52,7 +52,7 @@ const DIFF_COST: &str = "O(L + (N-K)log(N)) worst case where L is the total numb
      is the size of the first set, and K is the size of the result set.";
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::write(Id::ZAdd, "zadd", -4, Space::ScoredMembers, Effort::Short, Shards::One)
+    Spec::write(Id::ZAdd, "zadd", -4, Space::Elements, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::SORTEDSET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -87,7 +87,7 @@ pub(super) const ROWS: &[Spec] = &[
             )
             .multiple(),
         ]),
-    Spec::write(Id::ZIncrBy, "zincrby", 4, Space::ScoredMembers, Effort::Short, Shards::One)
+    Spec::write(Id::ZIncrBy, "zincrby", 4, Space::Elements, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::SORTEDSET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
@@ -217,7 +217,7 @@ pub(super) const ROWS: &[Spec] = &[
             LIMIT.since("6.2.0").optional(),
             WITHSCORES,
         ]),
-    Spec::write(Id::ZRangeStore, "zrangestore", -5, Space::ZSetOfFirst, Effort::Keys, Shards::One)
+    Spec::write(Id::ZRangeStore, "zrangestore", -5, Space::Made, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::SORTEDSET)
         .keys(&[
@@ -463,7 +463,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::key("key", 0).multiple(),
             WITHSCORES,
         ]),
-    Spec::write(Id::ZUnionStore, "zunionstore", -4, Space::ZSetOfAll, Effort::Keys, Shards::One)
+    Spec::write(Id::ZUnionStore, "zunionstore", -4, Space::Made, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(Categories::SORTEDSET)
         .keys(STORES_COUNTED)
@@ -483,7 +483,7 @@ pub(super) const ROWS: &[Spec] = &[
             WEIGHTS,
             AGGREGATE,
         ]),
-    Spec::write(Id::ZInterStore, "zinterstore", -4, Space::ZSetOfLeast, Effort::Keys, Shards::One)
+    Spec::write(Id::ZInterStore, "zinterstore", -4, Space::Made, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(Categories::SORTEDSET)
         .keys(STORES_COUNTED)
@@ -500,7 +500,7 @@ pub(super) const ROWS: &[Spec] = &[
             WEIGHTS,
             AGGREGATE,
         ]),
-    Spec::write(Id::ZDiffStore, "zdiffstore", -4, Space::ZSetOfFirst, Effort::Keys, Shards::One)
+    Spec::write(Id::ZDiffStore, "zdiffstore", -4, Space::Made, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(Categories::SORTEDSET)
         .keys(STORES_COUNTED)

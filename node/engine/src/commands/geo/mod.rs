@@ -8,10 +8,10 @@ mod search;
 
 pub(super) use add::geoadd;
 pub(super) use read::{geodist, geohash, geopos};
+pub(crate) use search::members_in_reach;
 pub(super) use search::{
     georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore,
 };
-pub(crate) use search::{members_in_reach, stored_at_most};
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;

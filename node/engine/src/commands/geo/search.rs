@@ -6,13 +6,12 @@ use std::ops::Range;
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::Store;
 
 use super::nearest::sort_first;
 use super::query::{Direction, Query};
 use super::{reply_distance, reply_position};
 use crate::data::geo::{Area, Position, Side};
-use crate::data::zset::{ScoreEnd, ScoreRange, ZSet, member_cost};
+use crate::data::zset::{ScoreEnd, ScoreRange, ZSet};
 use crate::failure::Outcome;
 use crate::keyspace::{ReadContext, WriteContext};
 
@@ -77,29 +76,6 @@ pub(crate) fn members_in_reach(
     let query = Query::parse(cx, command, argv)?;
     let spans = query.set.as_ref().map_or(Ok(Vec::new()), |set| spans(set, &query.area))?;
     Ok(count_of(&spans))
-}
-
-/// How many members a command stores at most, and what they count as with their key. `None` when it stores
-/// nothing.
-pub(crate) fn stored_at_most(
-    cx: &mut ReadContext<'_>,
-    command: CommandId,
-    argv: Argv<'_>,
-) -> Outcome<Option<(u64, u64)>> {
-    let query = Query::parse(cx, command, argv)?;
-    let (Some(set), Some(destination)) = (&query.set, query.destination) else { return Ok(None) };
-    let (mut len, mut bytes, mut longest) = (0, 0u64, 0);
-    for span in spans(set, &query.area)? {
-        len += span.end - span.start;
-        set.visit(span, false, &mut |name, _| {
-            let cost = member_cost(name);
-            bytes = bytes.saturating_add(cost);
-            longest = longest.max(cost);
-        })?;
-    }
-    let len = query.count.map_or(len, |count| count.min(len));
-    let bytes = bytes.min(len.saturating_mul(longest));
-    Ok(Some((len, Store::cost(destination.len(), 0).saturating_add(bytes))))
 }
 
 /// A member in the area.

@@ -18,7 +18,6 @@ pub(super) use get::{get, mget};
 pub(super) use inspect::{arrindex, arrlen, memory, objkeys, objlen, resp, strlen, type_of};
 pub(super) use remove::{clear, del};
 pub(super) use scalars::{numincrby, nummultby, numpowby, strappend, toggle};
-pub(crate) use set::length_after;
 pub(super) use set::{merge, mset, set};
 
 use cairn_protocol::resp::{Argv, Writer};

@@ -186,29 +186,6 @@ fn plan_again(earlier: &mut Change, stored: &Document<'_>, path: &Path, value: P
     Ok(())
 }
 
-/// Bytes of a document once these values are set at their paths, one after the other.
-pub(crate) fn length_after<T: AsRef<[u8]>>(
-    stored: Option<&Document<'_>>,
-    sets: impl Iterator<Item = (T, T)>,
-    has_fourth_engine: bool,
-) -> Outcome<usize> {
-    if has_fourth_engine {
-        let sets = sets.map(|(path, value)| read_set(stored, path.as_ref(), value.as_ref()));
-        let Some(change) = plan_all(stored, sets)? else { return Ok(0) };
-        return Ok(change.into_whole(stored.unwrap_or(&Document::of(&[])))?.len());
-    }
-    let mut latest: Option<Vec<u8>> = None;
-    for (path, value) in sets {
-        let (path, value) = (Path::parse(path.as_ref())?, parse(value.as_ref(), None)?);
-        let changed = latest.as_deref().map(Document::of);
-        let document = changed.as_ref().or(stored);
-        if let Some(change) = plan(document, &path, value, Mode::Set)? {
-            latest = Some(change.into_whole(document.unwrap_or(&Document::of(&[])))?);
-        }
-    }
-    Ok(latest.map_or(0, |bytes| bytes.len()))
-}
-
 /// Takes `FORMAT JSON`, which says what is so anyway.
 fn read_format(args: &mut Args<'_>) -> Outcome {
     if !args.keyword("FORMAT") {

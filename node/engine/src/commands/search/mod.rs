@@ -8,8 +8,6 @@ mod find;
 mod tests;
 
 pub(crate) use config::config;
-pub(crate) use define::{
-    alias_add, alias_del, alias_update, alter, create, drop_index, keys_of_index,
-};
+pub(crate) use define::{alias_add, alias_del, alias_update, alter, create, drop_index};
 pub(crate) use explain::{explain, explain_cli};
 pub(crate) use find::{aggregate, hybrid, info, list, profile, search, tag_values};

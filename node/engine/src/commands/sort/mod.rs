@@ -72,22 +72,6 @@ pub(super) fn sort(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     Ok(())
 }
 
-/// How many elements a SORT would store that fetches them from other keys, and what they count as.
-/// None when it stores what stands in the key itself.
-pub(crate) fn fetched(cx: &mut ReadContext<'_>, argv: Argv<'_>) -> Outcome<Option<(u64, u64)>> {
-    let options = Options::parse(argv, true)?;
-    if options.get.is_empty() {
-        return Ok(None);
-    }
-    let (mut len, mut bytes) = (0, 0u64);
-    Chosen::find(cx, &argv[1], &options)?.show(cx, &options, &mut |value| {
-        let cost = Store::element_cost(value.map_or(0, |value| value.len()));
-        (len, bytes) = (len + 1, bytes.saturating_add(cost));
-        Ok(())
-    })?;
-    Ok(Some((len, bytes)))
-}
-
 /// The same SORT by the names of the elements, where it is to leave them in their order. A set has none: so that
 /// scripts find the same everywhere, Redis sorts its members for them.
 pub(crate) fn by_name<'a>(spec: &Spec, argv: Argv<'a>) -> Option<Vec<&'a [u8]>> {

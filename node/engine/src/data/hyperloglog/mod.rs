@@ -215,14 +215,6 @@ impl<'a> Sketch<'a> {
     }
 }
 
-/// How long a sketch of `len` bytes is once so many elements were added; None: merged with others.
-pub(crate) fn expected_bytes(len: u64, elements: Option<u64>) -> u64 {
-    // An element splits a run in two, and has a byte of its own.
-    let longer = |elements: u64| len.max(HEADER_BYTES as u64 + 2).saturating_add(elements * 3);
-    let sparse = elements.map(longer).filter(|len| *len <= SPARSE_BYTES_MAX as u64);
-    sparse.unwrap_or(DENSE_BYTES as u64)
-}
-
 /// How many different elements several sketches have seen that were merged, about.
 pub(crate) fn count_of(registers: &Registers) -> u64 {
     let mut histogram = Histogram::default();

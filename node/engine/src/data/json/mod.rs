@@ -52,14 +52,14 @@ mod sets;
 mod tests;
 mod text;
 
-pub(crate) use change::{Change, PART_BYTES, PART_BYTES_MIN, WHOLE_BYTES_MAX};
+pub(crate) use change::{Change, WHOLE_BYTES_MAX};
 pub(crate) use document::Document;
 pub(crate) use edit::Edits;
 pub(crate) use form::{Kind, Number};
 pub(crate) use merge::merge;
 pub(crate) use node::{Node, bytes_of};
-pub(crate) use packed::{Precision, UNPACKED_BYTES_MAX};
-pub(crate) use parse::{Parsed, SizeBound, parse, parse_restored};
+pub(crate) use packed::Precision;
+pub(crate) use parse::{Parsed, parse, parse_restored};
 pub(crate) use path::{Path, Turn, Work};
 pub(crate) use print::{Layout, print_number};
 pub(crate) use sets::set_all;

@@ -24,8 +24,6 @@ pub(crate) struct Node<'d> {
     parent: u32,
     /// Containers around it.
     depth: u8,
-    /// It is a number of a packed array, and has no tag.
-    is_bare: bool,
 }
 
 /// The name of a member as it is printed, and its value.
@@ -34,7 +32,7 @@ pub(crate) type Member<'d> = (Cow<'d, [u8]>, Node<'d>);
 impl<'d> Node<'d> {
     #[inline]
     pub(super) fn root(mut body: Cursor<'d>) -> Result<Node<'d>> {
-        Ok(Node { head: body.head()?, body, at: 0, from: 0, parent: 0, depth: 0, is_bare: false })
+        Ok(Node { head: body.head()?, body, at: 0, from: 0, parent: 0, depth: 0 })
     }
 
     pub(crate) fn kind(&self) -> Kind {
@@ -170,11 +168,6 @@ impl<'d> Node<'d> {
         self.depth == 0
     }
 
-    /// Whether it is a packed array, or one of the numbers in it.
-    pub(crate) fn is_packed(&self) -> bool {
-        matches!(self.head, Head::Packed { .. }) || self.is_bare
-    }
-
     /// Its bytes with its name, if it is a member.
     pub(super) fn range_with_name(&self) -> Range<usize> {
         self.from as usize..self.range().end
@@ -246,8 +239,7 @@ impl<'d> Children<'d> {
             return Err(damaged());
         }
         let (parent, depth) = (self.of.at, self.of.depth + 1);
-        let is_bare = matches!(self.of.head, Head::Packed { .. });
-        Ok((name, Node { head, body, at, from, parent, depth, is_bare }))
+        Ok((name, Node { head, body, at, from, parent, depth }))
     }
 }
 

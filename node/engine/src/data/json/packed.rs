@@ -9,8 +9,6 @@ use super::form::{Head, Number};
 
 /// Numbers in a packed array at most. A change writes all of them again, and this bounds it.
 pub(super) const COUNT_MAX: usize = 4096;
-/// Bytes of such an array with a tag for each number.
-pub(crate) const UNPACKED_BYTES_MAX: usize = 9 * (COUNT_MAX + 1);
 
 /// The type of the numbers in a packed array. The order is part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

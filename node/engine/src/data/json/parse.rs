@@ -68,33 +68,6 @@ fn parse_up_to(text: &[u8], precision: Option<Precision>, bytes_max: usize) -> O
     }
 }
 
-/// The most that a text comes to in the binary form, told without parsing it.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SizeBound {
-    text_bytes: u64,
-    /// Characters that a value or a name may follow.
-    marks: u64,
-}
-
-impl SizeBound {
-    /// Counts the next piece of the text.
-    pub(crate) fn add(&mut self, text: &[u8]) {
-        self.text_bytes += text.len() as u64;
-        let marks = text.iter().filter(|byte| matches!(byte, b',' | b':' | b'[' | b'{'));
-        self.marks += marks.count() as u64;
-    }
-
-    /// A value or a name is 8 bytes longer than its text at most.
-    pub(crate) fn bytes(self) -> u64 {
-        (self.text_bytes + 8 * (self.marks + 1)).min(BYTES_MAX as u64)
-    }
-
-    /// Values within the text, at most.
-    pub(crate) fn values(self) -> u64 {
-        self.marks + 1
-    }
-}
-
 struct Parser<'t> {
     text: &'t str,
     at: usize,

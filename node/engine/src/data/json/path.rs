@@ -89,13 +89,6 @@ impl Path {
         })
     }
 
-    /// Whether a value that it leads to, or does not, stays so whatever happens to other values.
-    pub(crate) fn is_steady(&self) -> bool {
-        let is_steady =
-            |step: &Step| matches!(step, Step::Names(_) | Step::Children | Step::Descendants);
-        self.steps.iter().all(is_steady)
-    }
-
     /// The path of the container, and the last step. None for the root, and unless the path [is single](Self::is_single).
     pub(crate) fn split_last(&self) -> Option<(Path, Turn<'_>)> {
         let (_, before) = self.steps.split_last().filter(|_| self.is_single())?;

@@ -65,11 +65,6 @@ fn texts_are_taken_and_refused_as_another_parser_does() {
         let printed = Document::of(&ours.bytes).text().unwrap();
         assert_eq!(coarse(&serde_json::from_slice(&printed).unwrap()), coarse(&theirs));
         assert_eq!(parse(&printed, None).unwrap(), ours, "{}", text.escape_ascii());
-        let mut bound = SizeBound::default();
-        bound.add(&text);
-        for precision in [None, Precision::named(b"FP64")] {
-            assert!(parse(&text, precision).unwrap().bytes.len() as u64 <= bound.bytes());
-        }
     }
     assert!((15_000..45_000).contains(&taken), "{taken}");
 }

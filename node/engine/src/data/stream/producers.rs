@@ -35,9 +35,6 @@ const ID_ELEMENTS: u64 = 4;
 /// producer that comes back after a while waits for all of its own.
 const FORGOTTEN: u64 = 2;
 
-/// At how many places of the list beside the entries one more id changes something.
-pub(crate) const ID_PLACES: u64 = ID_ELEMENTS + 2 * (2 * FORGOTTEN) + 1;
-
 /// The most that one more id adds to the content.
 pub(crate) fn cost_of_id() -> u64 {
     Store::list_cost() + ID_ELEMENTS * Store::element_cost(ELEMENT_BYTES)

@@ -101,11 +101,6 @@ pub(crate) fn put(
     }
 }
 
-/// The bytes of an element with one vector.
-pub(crate) fn element_bytes(space: Space) -> usize {
-    HEAD_BYTES + MEASURES_BYTES + space.dimensions
-}
-
 /// A vector as whole numbers, and how far they are from it.
 struct Rounded {
     step: f32,

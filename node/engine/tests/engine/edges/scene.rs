@@ -13,7 +13,7 @@ use cairn_protocol::command::spec::Group;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec, blocking, resolve};
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
-use cairn_store::{Db, Ways};
+use cairn_store::Db;
 
 use crate::harness::Replica;
 
@@ -411,8 +411,12 @@ impl Held {
     fn has_room_for(&self, op: &[u8]) -> bool {
         let (engine, op) = (&self.replica.engine, OpRef::decode(op).expect("encoded"));
         engine.effort(&op);
-        let demand = engine.demand(&op, &mut Ways::default());
-        engine.store().room_left().takes(&demand, spare_behind(op.command))
+        let mut estimate = cairn_engine::Estimate::default();
+        estimate.add(engine, &op);
+        let demand = estimate.demand(engine.store());
+        // One without any estimate would have a trial.
+        estimate.added_bytes() == u64::MAX
+            || engine.store().room_left().takes(&demand, spare_behind(op.command))
     }
 
     fn inquire(&mut self, spec: &Spec, argv: Argv<'_>) -> Vec<u8> {

@@ -143,6 +143,8 @@ function lagOf(node) {
 function nodeCard(node, isCluster) {
   const report = node.report || {};
   const memory = report.memory || {};
+  const cache = report.cache || {};
+  const reads = cache.keyspace_hits + cache.keyspace_misses;
   const [, commands, , , cpu] = last(node);
   const [badge, kind] = !node.answers ? ['Does not answer', 'silent']
     : node.leads && isCluster ? ['Leads', 'leads']
@@ -156,6 +158,9 @@ function nodeCard(node, isCluster) {
     rows.push(
       ['Commands a second', count(commands)],
       ['Memory', `${bytes(memory.live)} of ${bytes(memory.limit)}`],
+      ['Hits', reads > 0 ? `${(100 * cache.keyspace_hits / reads).toFixed(1)} %` : null],
+      ['Evicted', cache.evicted_keys > 0 ? `${count(cache.evicted_keys)}, unused for ${span(cache.evicted_keys_idle_ms / cache.evicted_keys / 1000)}` : null],
+      ['Waited for room', cache.room_waits > 0 ? `${micros(cache.room_wait_usec)} in ${plural(cache.room_waits, 'wait', 'waits')}` : null],
       ['Log', number(report.log_bytes) == null ? null : bytes(report.log_bytes)],
       ['Disk', report.disk ? `${bytes(report.disk.free)} free of ${bytes(report.disk.total)}` : null],
       ['Processors busy', number(cpu) == null ? null : `${cores(cpu)} of ${count(report.processors)}`],

@@ -1,7 +1,7 @@
 //! Short requests that would take memory or time out of all proportion.
 
 use cairn_protocol::command::CommandId;
-use cairn_protocol::op::{OpRef, encode_op};
+use cairn_protocol::op::{encode_op, operations};
 use cairn_protocol::resp::Argv;
 
 use super::{check, run, words};
@@ -43,7 +43,7 @@ fn a_write_that_makes_a_hash_a_document_is_weighed_with_all_its_fields() {
     check(&mut bench, &[(create, "+OK"), (&format!("HSET~h~t~{text}~n~bad"), ":2")]);
     let mut op = Vec::new();
     encode_op(&mut op, CommandId::HSet, 0, Argv::from(&words("HSET~h~n~1")[..]));
-    let growth = |bench: &Bench| bench.engine.growth_of_derived(&OpRef::decode(&op).unwrap());
+    let growth = |bench: &Bench| bench.engine.estimate(operations(&op)).added_bytes();
     let (foreseen, before) = (growth(&bench), bench.engine.store().content_bytes());
     check(&mut bench, &[("HSET~h~n~1", ":0")]);
     let grown = bench.engine.store().content_bytes() - before;

@@ -1,0 +1,51 @@
+//! Drawing a slot as often as its keys deserve. Hash tags may put most keys of a database into one.
+
+use super::{Db, View};
+use crate::layout::pool::{HEADER, root, slots};
+use crate::persist::Mem;
+use crate::trie::earliest::body_words;
+
+/// How many keys the slots of a database have. Those in a damaged table have none.
+pub struct SlotWeights<'a> {
+    mem: &'a Mem,
+    only_expiring: bool,
+    /// Each lower table, with the keys of those before it.
+    tables: Vec<(u64, u64)>,
+}
+
+impl<'a> View<'a> {
+    /// Counts the keys of all slots, or those with a deadline, in some ten microseconds.
+    pub fn slot_weights(&self, db: Db, only_expiring: bool) -> SlotWeights<'a> {
+        let mut weights = SlotWeights { mem: self.mem, only_expiring, tables: Vec::new() };
+        let high = self.row_word(db, root::SLOTS).ok().filter(|high| *high != 0 && !db.is_flat());
+        let (tables, mut before) =
+            (high.and_then(|at| body_words(self.mem, at, slots::HIGH_LEN).ok()), 0);
+        for low in tables.into_iter().flatten() {
+            weights.tables.push((low, before));
+            before += weights.counts(low).map_or(0, Iterator::sum::<u64>);
+        }
+        weights
+    }
+}
+
+impl SlotWeights<'_> {
+    fn counts(&self, low: u64) -> Option<impl Iterator<Item = u64>> {
+        self.mem.verify(Some(low).filter(|low| *low != 0)?, slots::LOW_LEN).ok()?;
+        let body = self.mem.bytes(low + HEADER as u64, slots::LOW_LEN - HEADER).ok()?;
+        let (entries, _) = body.as_chunks::<4>().0.as_chunks::<{ 2 * slots::ENTRY_WORDS }>();
+        let half = 2 + usize::from(self.only_expiring);
+        Some(entries.iter().map(move |entry| u64::from(u32::from_le_bytes(entry[half]))))
+    }
+
+    /// The slot of the key that has `rank` others before it.
+    pub fn slot_of(&self, rank: u64) -> u64 {
+        let table = self.tables.partition_point(|(_, before)| *before <= rank).saturating_sub(1);
+        let Some(&(low, mut upto)) = self.tables.get(table) else { return 0 };
+        let has_it = |count| {
+            upto += count;
+            upto > rank
+        };
+        let within = self.counts(low).and_then(|mut counts| counts.position(has_it));
+        (table * slots::FANOUT + within.unwrap_or(0)) as u64
+    }
+}
