@@ -20,6 +20,7 @@ pub mod balancer;
 pub mod bench;
 pub mod browser;
 pub mod cluster;
+pub mod full_cache;
 pub mod history;
 pub mod hot_keys;
 pub mod http;

@@ -2,11 +2,13 @@
 //!
 //! - `writes`: what new keys cost after the cache has turned over three times, and the longest wait;
 //! - `hot`: how many hot keys it misses, also right after `kill -9` and at a new leader;
-//! - `traces`: how many requests of real applications it misses under each policy.
+//! - `traces`: how many requests of real applications it misses under each policy;
+//! - `soak`: an hour of mixed types, an index, snapshots and kills.
 //!
 //! `cargo bench -p cairn-tests --bench cache`; `CAIRN_BENCH_ONLY` for one of these names, or for a row of `writes`.
 
 mod hot;
+mod soak;
 mod traces;
 mod writes;
 
@@ -28,6 +30,9 @@ fn main() {
     }
     if is_wanted("traces") {
         traces::measure();
+    }
+    if is_wanted("soak") {
+        soak::measure();
     }
 }
 

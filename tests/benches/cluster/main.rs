@@ -137,6 +137,7 @@ fn median_of(samples: &[Sample]) -> Sample {
         per_second: of(|sample| sample.per_second),
         p50_us: of(|sample| sample.p50_us),
         p99_us: of(|sample| sample.p99_us),
+        max_us: of(|sample| sample.max_us),
         cpu_us: of(|sample| sample.cpu_us),
     }
 }

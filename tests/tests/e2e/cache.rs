@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use cairn_tests::bench::pour;
 use cairn_tests::cluster::{Cluster, await_spread, insist};
+use cairn_tests::full_cache::FullCache;
 use cairn_tests::hot_keys::HotKeys;
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::Conn;
-use cairn_tests::rng::Rng;
+use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::shards::check;
@@ -51,6 +52,9 @@ fn a_cache_of_many_keys_misses_none_of_the_hot_ones() {
     let load = HotKeys { hot: 120_000, new: 120_000 };
     assert_eq!(load.run(node.address(), 0..7), load.hot, "they are missing at first");
     assert!(number(&node, "evicted_keys") > 250_000);
+    assert_eq!(node.info("keyspace_hit_ratio"), "0.8571", "six rounds of seven");
+    let idle_ms = number(&node, "evicted_keys_idle_ms") / number(&node, "evicted_keys");
+    assert!((1..=1000 * (number(&node, "uptime_in_seconds") + 1)).contains(&idle_ms), "{idle_ms}");
 }
 
 // Promise: cache.md#after-a-restart-or-a-failover
@@ -176,5 +180,137 @@ fn indexed_documents_move_to_a_shard_that_has_room_for_them() {
     await_spread(node.address(), 2, PATIENCE);
     for db in ["0", "42"] {
         check(&mut conn, &[(&format!("SELECT {db}"), "OK"), ("DBSIZE", "1000")]);
+    }
+}
+
+// Promise: consistency.md#memory-limit-and-eviction
+#[test]
+fn a_full_cache_takes_all_types_through_snapshots_and_kills() {
+    for is_cluster in [false, true] {
+        let mut cache = FullCache::start(is_cluster, 64 << 20, seeds(1)[0]);
+        (0..9).for_each(|_| cache.round());
+        cache.end();
+    }
+}
+
+/// Evicted keys leave gaps that are too small for the new ones.
+// Promise: consistency.md#memory-limit-and-eviction
+#[test]
+fn a_full_cache_stays_full_while_sizes_drift() {
+    let (_scratch, node) = start(Medium::Memory, "32mb", "allkeys-lru");
+    for size in [100, 2000, 300] {
+        let set = |n| {
+            ["SET", &format!("{size}:{n:010}"), &"v".repeat(size), "EX", "1000"]
+                .map(Vec::from)
+                .to_vec()
+        };
+        pour(node.address(), (0..(40 << 20) / (size + 60)).map(set))
+            .expect("a cache takes every write");
+        let keys = insist(node.address(), &["DBSIZE"]).int().expect("a number") as usize;
+        let most_bytes = if size == 100 { 170 } else { size + size / 4 + 70 };
+        assert!((32 << 20) / keys <= most_bytes, "{keys} keys with values of {size} bytes");
+    }
+}
+
+// Promise: cache.md#lmcache
+#[test]
+fn chunks_of_several_writers_never_find_a_cache_full() {
+    let (_scratch, node) = start(Medium::Memory, "128mb", "allkeys-lrfu");
+    std::thread::scope(|threads| {
+        for writer in 0..4 {
+            let mut conn = node.connect();
+            threads.spawn(move || {
+                for (n, mib) in [1, 4, 16].repeat(5).into_iter().enumerate() {
+                    let (key, chunk) = (format!("model@{writer}@{n}"), "c".repeat(mib << 20));
+                    assert_eq!(conn.call(&["SET", &key, &chunk]).expect("a reply").text(), "OK");
+                }
+            });
+        }
+    });
+    assert!(number(&node, "evicted_keys") > 20);
+}
+
+#[test]
+fn many_keys_that_expire_together_do_not_count_and_are_reclaimed() {
+    let (_scratch, node) = start(Medium::Memory, "32mb", "noeviction");
+    let script = "for n = 1, 20000 do redis.call('SET', n, 'v', 'PX', 1) end redis.call('SET', 'stays', 'v', 'EX', 1000)";
+    let mut conn = node.connect();
+    for (times, db) in (1..).zip(["0", "42"]) {
+        check(&mut conn, &[(&format!("SELECT {db}"), "OK")]);
+        assert!(conn.call(&["EVAL", script, "0"]).expect("a reply").is_null());
+        check(&mut conn, &[("DBSIZE", "1")]);
+        assert!(eventually(PATIENCE, || number(&node, "expired_keys") == 20_000 * times));
+    }
+}
+
+fn fill(node: &Node, prefix: &str, count: usize, len: usize, more: &[&str]) {
+    let set = |n| {
+        let (key, value) = (format!("{prefix}{n}"), "v".repeat(len));
+        ["SET", &key, &value].iter().chain(more).map(|word| Vec::from(*word)).collect()
+    };
+    pour(node.address(), (0..count).map(set)).expect("a cache takes every write");
+}
+
+// Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
+#[test]
+fn a_large_write_is_measured_in_few_trials_and_costs_no_key_if_it_is_refused() {
+    let (_scratch, node) = start(Medium::Memory, "16mb", "allkeys-lru");
+    fill(&node, "old", 120_000, 100, &[]);
+    let (mut conn, value) = (node.connect(), "v".repeat(10_000));
+    let script = "redis.log(3, 'trial of ' .. ARGV[2]) for n = 1, ARGV[2] do redis.call('SET', n, ARGV[1]) end";
+    let evicted = number(&node, "evicted_keys");
+    assert!(
+        conn.call(&["EVAL", script, "0", &value, "8000"]).expect("a reply").text().contains("OOM")
+    );
+    assert!(number(&node, "evicted_keys") < evicted + 3000);
+    assert!(conn.call(&["EVAL", script, "0", &value, "1000"]).expect("a reply").is_null());
+    assert!(eventually(PATIENCE, || number(&node, "pool_bytes") <= 30 << 20));
+    assert!((1..8).contains(&node.log().matches("trial of 1000").count()), "{}", node.log());
+}
+
+// Promise: cache.md#what-a-cache-keeps
+#[test]
+fn cold_keys_are_found_in_one_slot_and_in_one_database_of_thousands() {
+    let (_scratch, node) = start(Medium::Memory, "16mb", "volatile-lru");
+    let mut conn = node.connect();
+    fill(&node, "hot", 500, 10, &["EX", "1000"]);
+    let touch =
+        Vec::from_iter(["TOUCH".to_owned()].into_iter().chain((0..500).map(|n| format!("hot{n}"))));
+    for round in 0..10 {
+        fill(&node, &format!("{{tag}}{round}:"), 300, 10_000, &["EX", "1000"]);
+        assert!(conn.call(&touch).expect("a reply").int() > Some(490), "round {round}");
+    }
+    check(&mut conn, &[("FLUSHALL", "OK")]);
+    let words = |line: String| line.split(' ').map(Vec::from).collect();
+    let lasting = (100..3100).map(|db| format!("CAIRN.IN {db} SET key v"));
+    let expiring = (0..25_000).map(|n| format!("CAIRN.IN 50 SET {n} {n:01000} EX 1000"));
+    pour(node.address(), lasting.chain(expiring).map(words)).expect("a cache takes every write");
+}
+
+// Promise: consistency.md#what-a-limit-admits
+#[test]
+fn a_snapshot_does_not_carry_a_transaction_past_its_limit() {
+    let (_scratch, node) = start(Medium::Memory, "32mb", "allkeys-lru");
+    let mut conn = node.connect();
+    let fields: String = (0..20).map(|n| format!(" t AS t{n} TAG")).collect();
+    check(
+        &mut conn,
+        &[
+            ("SELECT 20", "OK"),
+            ("CAIRN.DB SET MAXMEMORY 1mb", "OK"),
+            (&format!("FT.CREATE i SCHEMA{fields}"), "OK"),
+        ],
+    );
+    for (tags, keys) in [(8000, "0"), (1000, "1")] {
+        let tags: String = (0..tags).map(|n| format!("tag{n},")).collect();
+        let commands = [
+            vec!["MULTI"],
+            vec!["CAIRN.DB", "SNAPSHOT", "s"],
+            vec!["HSET", "d", "t", &tags],
+            vec!["EXEC"],
+        ];
+        let exec = conn.call_all(&commands).expect("replies").pop().expect("that of EXEC");
+        assert!(exec.items().iter().all(|reply| reply.is_error() == (keys == "0")), "{exec:?}");
+        check(&mut conn, &[("DBSIZE", keys)]);
     }
 }

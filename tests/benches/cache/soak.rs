@@ -1,0 +1,27 @@
+//! A full node and a full cluster take turns at a [mixed load](FullCache), for `CAIRN_SOAK_MINUTES`.
+
+use std::time::{Duration, Instant};
+
+use cairn_tests::full_cache::FullCache;
+use cairn_tests::rng::seeds;
+
+const LIMIT_BYTES: u64 = 128 << 20;
+
+pub(crate) fn measure() {
+    let minutes = std::env::var("CAIRN_SOAK_MINUTES").map_or(60, |it| it.parse().expect("minutes"));
+    let (seed, start) = (seeds(1)[0], Instant::now());
+    let mut caches =
+        [false, true].map(|is_cluster| FullCache::start(is_cluster, LIMIT_BYTES, seed));
+    while start.elapsed() < Duration::from_mins(minutes) {
+        caches.iter_mut().for_each(FullCache::round);
+        caches.iter().for_each(FullCache::settle);
+    }
+    for (name, cache) in ["a lone node", "three nodes"].into_iter().zip(caches) {
+        let FullCache { rounds, commands, kills, pool_bytes_max, .. } = &cache;
+        println!(
+            "{name}: {rounds} rounds, {commands:?} commands, {kills} kills, pools of {} MiB at most",
+            pool_bytes_max >> 20
+        );
+        cache.end();
+    }
+}

@@ -1,0 +1,198 @@
+//! A cache that stays full under all types, sizes that drift, an index, snapshots and kills. No write may get `OOM`, no
+//! replica may stop, and memory stays within what the manual says.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+use crate::cluster::{Cluster, insist, open};
+use crate::node::{Node, NodeOptions};
+use crate::process::eventually;
+use crate::rng::Rng;
+use crate::scratch::{Medium, Scratch};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const CLIENTS: u64 = 4;
+/// The usual length of values, each for some rounds.
+const SIZES: [u64; 6] = [3000, 200, 30_000, 800, 12_000, 60];
+/// A round writes this part of the limit, or else so many pipelines for each client.
+const ROUND_PART: u64 = 3;
+const PIPELINES_MAX: u64 = 400;
+const SCRIPT: &str =
+    "redis.call('HSET', KEYS[1], 'f', ARGV[1]) return redis.call('EXPIRE', KEYS[1], 600)";
+
+/// Such a cache, and how far its load has come.
+pub struct FullCache {
+    cluster: Cluster,
+    nodes: usize,
+    limit_bytes: u64,
+    rng: Rng,
+    /// Rounds so far.
+    pub rounds: u64,
+    /// Commands that were answered without an error.
+    pub commands: AtomicU64,
+    /// Nodes that were killed.
+    pub kills: u64,
+    /// The longest pool at the end of a round.
+    pub pool_bytes_max: u64,
+    _scratch: Scratch,
+}
+
+impl FullCache {
+    /// One of a lone node, or of three.
+    pub fn start(is_cluster: bool, limit_bytes: u64, seed: u64) -> FullCache {
+        println!("seed {seed}: replay with CAIRN_SEED={seed}");
+        let scratch = Scratch::new(Medium::Memory);
+        let (mut cluster, nodes) = match is_cluster {
+            true => (Cluster::plan(scratch.path()), 3),
+            false => (Cluster::of(vec![NodeOptions::new(scratch.path())]), 1),
+        };
+        cluster.set("memory", &limit_bytes.to_string());
+        cluster.set("maxmemory-policy", "allkeys-lrfu");
+        cluster.up_all(0..nodes);
+        let create = "FT.CREATE i PREFIX 1 doc: SCHEMA t TEXT n NUMERIC";
+        insist(cluster.node(0).address(), &Vec::from_iter(create.split(' ')));
+        let (rng, commands) = (Rng::new(seed), AtomicU64::new(0));
+        FullCache {
+            cluster,
+            nodes,
+            limit_bytes,
+            rng,
+            rounds: 0,
+            commands,
+            kills: 0,
+            pool_bytes_max: 0,
+            _scratch: scratch,
+        }
+    }
+
+    /// Writes a round. Of five rounds one has a snapshot, and of four one has a kill.
+    pub fn round(&mut self) {
+        self.rounds += 1;
+        let size = SIZES[(self.rounds / 4) as usize % SIZES.len()];
+        let (has_snapshot, has_kill) = (self.rounds.is_multiple_of(5), self.rounds % 4 == 3);
+        if has_snapshot {
+            insist(self.cluster.node(0).address(), &["CAIRN.SNAPSHOT", "CREATE", "round"]);
+        }
+        let (bytes, commands) = (self.limit_bytes / ROUND_PART / CLIENTS, &self.commands);
+        let victim = has_kill.then(|| self.rng.below(self.nodes as u64) as usize);
+        scope(|threads| {
+            for client in 0..CLIENTS as usize {
+                let (address, rng) =
+                    (self.cluster.node(client % self.nodes).address(), Rng::new(self.rng.bits()));
+                threads.spawn(move || {
+                    commands
+                        .fetch_add(write(address, rng, size, bytes, has_kill), Ordering::Relaxed)
+                });
+            }
+            if let Some(victim) = victim {
+                sleep(Duration::from_millis(self.rng.below(200)));
+                self.cluster.kill9(victim);
+            }
+        });
+        if let Some(victim) = victim {
+            self.cluster.up(victim);
+            self.kills += 1;
+        }
+        if has_snapshot {
+            insist(self.cluster.node(0).address(), &["CAIRN.SNAPSHOT", "DROP", "round"]);
+        }
+        (0..self.nodes).for_each(|at| self.look_at(at));
+    }
+
+    fn look_at(&mut self, at: usize) {
+        let (node, limit_bytes) = (self.cluster.node(at), self.limit_bytes);
+        insist(node.address(), &["SET", "alive", "1"]);
+        assert_eq!(node.info("stopped"), "", "round {}", self.rounds);
+        assert_eq!(node.info("last_voided"), "", "round {}", self.rounds);
+        self.pool_bytes_max = self.pool_bytes_max.max(number(node, "pool_bytes"));
+        assert!(
+            self.pool_bytes_max <= 2 * cairn_store::pool_bytes(limit_bytes),
+            "round {}",
+            self.rounds
+        );
+    }
+
+    /// Waits until each pool that has grown beyond its limit is back within it.
+    pub fn settle(&self) {
+        for node in (0..self.nodes).map(|at| self.cluster.node(at)) {
+            let is_within = || {
+                insist(node.address(), &["SET", "alive", "1"]);
+                // Evacuation may borrow two extents.
+                number(node, "pool_bytes") <= cairn_store::pool_bytes(self.limit_bytes) + (4 << 20)
+            };
+            let info = || insist(node.address(), &["INFO", "cairn"]).text();
+            assert!(eventually(PATIENCE, is_within), "round {}: {}", self.rounds, info());
+        }
+    }
+
+    /// Ends it: the cache is full, and its replicas are equal.
+    pub fn end(self) {
+        let used_bytes = number(self.cluster.node(0), "used_memory");
+        assert!(used_bytes > self.limit_bytes / 2, "only {used_bytes} bytes are left");
+        if self.nodes > 1 {
+            self.cluster.assert_equal();
+        }
+    }
+}
+
+fn number(node: &Node, field: &str) -> u64 {
+    node.info(field).parse().expect("a number")
+}
+
+/// One client's part of a round; returns how many of its commands have succeeded.
+fn write(address: SocketAddr, mut rng: Rng, size: u64, mut bytes: u64, has_kill: bool) -> u64 {
+    let (mut conn, mut done) = (open(address, PATIENCE), 0);
+    for _ in 0..PIPELINES_MAX {
+        let commands = Vec::from_iter((0..16).flat_map(|_| commands(&mut rng, size)));
+        let Some(replies) = conn.as_mut().ok().and_then(|conn| conn.call_all(&commands).ok())
+        else {
+            assert!(has_kill, "no reply, though nobody was killed");
+            break;
+        };
+        for (command, reply) in commands.iter().zip(&replies) {
+            match reply.items().iter().chain([reply]).find(|reply| reply.is_error()) {
+                Some(error) => assert!(
+                    has_kill && !error.text().contains("OOM"),
+                    "{}: {}",
+                    command[0],
+                    error.text()
+                ),
+                None => done += 1,
+            }
+        }
+        bytes = bytes.saturating_sub(commands.iter().flatten().map(|word| word.len() as u64).sum());
+        if bytes == 0 {
+            break;
+        }
+    }
+    done
+}
+
+/// A command, or those of a transaction.
+fn commands(rng: &mut Rng, size: u64) -> Vec<Vec<String>> {
+    let (new, some) = (rng.below(1 << 40), rng.below(20_000));
+    let line = match rng.below(16) {
+        0..=2 => format!("SET s:{new} VALUE"),
+        3..=5 => format!("SET s:{new} VALUE PX {}", 1 + rng.below(600_000)),
+        6 => format!("HSET h:{some} {new} VALUE"),
+        7 => format!("LPUSH l:{some} VALUE|LTRIM l:{some} 0 20"),
+        8 => format!("ZADD z:{} {new} {new}|SADD set:{some} {new}", some % 100),
+        9 => format!("XADD x:{some} MAXLEN 20 * f VALUE"),
+        10 => format!("JSON.SET j:{new} $ DOCUMENT"),
+        11 => format!("HSET doc:{new} t w{some},w{},w{} n {some} v VALUE", new % 500, new % 7),
+        12 => format!("EVAL SCRIPT 1 e:{new} VALUE"),
+        13 => format!("MULTI|SET m:{some} VALUE|COPY m:{some} c:{new}|INCR n:{some}|EXEC"),
+        14 => format!("CAIRN.IN {} SET s:{new} VALUE EX 300", 16 + some % 50),
+        _ => format!("GETEX m:{some} EX 100|DEL h:{some}|FT.SEARCH i w{some} NOCONTENT"),
+    };
+    let value = "v".repeat((size / 2 + rng.below(size)) as usize);
+    let word = |word: &str| match word {
+        "VALUE" => value.clone(),
+        "DOCUMENT" => format!(r#"{{"v":"{value}"}}"#),
+        "SCRIPT" => SCRIPT.to_owned(),
+        _ => word.to_owned(),
+    };
+    line.split('|').map(|command| command.split(' ').map(word).collect()).collect()
+}
