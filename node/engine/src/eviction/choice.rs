@@ -29,6 +29,9 @@ const SLOTS: u64 = 1 << 14;
 const ROUND_DRAWS_MAX: u64 = 2048;
 /// Rounds in a row that may find nothing new.
 const FRUITLESS_ROUNDS: u32 = 8;
+/// Keys that a choice for room looks at. Under a snapshot few keys give room, and a search for the last of them would
+/// keep a leader from its heartbeats.
+const FREEING_DRAWS_MAX: u64 = 16 << 10;
 
 /// So many keys are looked for even if fewer are needed. The best of one sample of five is hardly a cold key.
 const ROUND_KEYS_LEAST: u64 = 8;
@@ -289,7 +292,8 @@ impl<'e> Choice<'e, '_> {
     /// as are needed, the best first.
     fn by_samples(&mut self) -> Result<(), StoreError> {
         let mut fruitless = 0;
-        while !self.is_enough() && fruitless < FRUITLESS_ROUNDS {
+        let mut left = if self.among == Among::Freeing { FREEING_DRAWS_MAX } else { u64::MAX };
+        while !self.is_enough() && fruitless < FRUITLESS_ROUNDS && left > 0 {
             let before = self.victims.len();
             let wanted =
                 self.keys_wanted().min(ROUND_KEYS).min(ROUND_DRAWS_MAX / self.samples() as u64);
@@ -298,7 +302,9 @@ impl<'e> Choice<'e, '_> {
             }
             // A round that has found nothing is followed by larger ones.
             let count = (wanted.max(ROUND_KEYS_LEAST) * self.samples() as u64) << fruitless;
-            let (candidates, all) = self.candidates(count.min(ROUND_DRAWS_MAX))?;
+            let count = count.min(ROUND_DRAWS_MAX);
+            left = left.saturating_sub(count);
+            let (candidates, all) = self.candidates(count)?;
             for candidate in best(candidates, wanted as usize) {
                 if self.is_enough() {
                     break;
