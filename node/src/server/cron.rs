@@ -21,7 +21,8 @@ pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
     shared.history.note(&shared.metrics, now);
     // A replica that is busy is left to the next look: this thread accepts connections too.
     let here = shared.shards.here();
-    let idle = here.iter().map(|shard| shard.replica()).filter(|replica| !replica.is_aside());
+    let idle =
+        here.iter().map(|shard| shard.replica()).filter(|replica| !replica.is_engine_taken());
     shared.note_memory(idle.map(|replica| replica.read().store().usage().live_bytes).sum());
     let settings = shared.config.get();
     shared.tracking.keep_limit(shared, &settings);

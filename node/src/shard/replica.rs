@@ -299,10 +299,10 @@ impl Replica {
         self.engine.try_read().is_none_or(|engine| engine.store().has_artifacts())
     }
 
-    /// Waits while an entry is being applied aside. For threads with more to do than to wait for the
+    /// Waits while the [engine is taken](Self::is_engine_taken). For threads with more to do than to wait for the
     /// engine: what begins in between they do wait for.
     pub async fn stand_by(&self) {
-        while self.progress.is_aside.load(Ordering::SeqCst) {
+        while self.is_engine_taken() {
             self.executor.rest(STAND_BY).await;
         }
     }

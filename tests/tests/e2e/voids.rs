@@ -188,7 +188,10 @@ fn outgrow_the_pool(address: SocketAddr) {
     check(&mut conn, &[("SELECT 20", "OK"), ("CAIRN.DB SET MAXMEMORY 2mb", "OK"), (&create, "OK")]);
     let tags: Vec<String> = (0..2400).map(|n| format!("{n:0>250}")).collect();
     let set = format!("HSET tmp t {}", tags.join(","));
+    let start = std::time::Instant::now();
     let replies = conn.call_all(&["MULTI", &set, "RENAME tmp d:1", "EXEC"].map(words));
+    // A member closes the connection of a write that takes ten seconds.
+    assert!(replies.is_ok() || start.elapsed().as_secs() < 10, "late: the trials have not ended");
     let replies = replies.expect("answered");
     // The leader's trial refuses each command, and a void the whole.
     let is_oom = |reply: &Reply| reply.is_error() && reply.text().starts_with("OOM");

@@ -42,6 +42,11 @@ impl EngineLock {
         self.lock.try_read_recursive().filter(|_| !self.is_torn.load(Ordering::Relaxed))
     }
 
+    /// Whether a reader gets in within that time.
+    pub(super) fn is_free_within(&self, time: Duration) -> bool {
+        self.lock.try_read_for(time).is_some()
+    }
+
     #[inline]
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, Engine> {
         self.whole(|| self.lock.write())

@@ -233,7 +233,12 @@ impl Replica {
         self.scripting.long.runs.load(Ordering::SeqCst)
     }
 
-    /// Whether one has ended and is to be proposed.
+    /// Whether a reader would wait for long: an entry is applied aside, or a trial is in one long command.
+    pub(crate) fn is_engine_taken(&self) -> bool {
+        self.is_aside() || self.is_running_script() && !self.engine.is_free_within(4 * HOLD)
+    }
+
+    /// Whether a script has ended and is to be proposed.
     pub(super) fn has_script(&self) -> bool {
         self.scripting.long.has_ended.load(Ordering::SeqCst)
     }
