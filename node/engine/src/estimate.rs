@@ -1,4 +1,4 @@
-//! What operations take of the pool and of the memory limits, told roughly by their lengths and their
+//! The room that operations take of the pool and of the memory limits, told roughly by their lengths and their
 //! [effort](crate::effort).
 //!
 //! An estimate can only admit a write. A write whose estimate does not fit is executed on trial, and goes by what that
@@ -26,7 +26,7 @@ const TRIE_SHARE_BYTES: u64 = 32;
 const LISTED_SHARE_BYTES: u64 = 80;
 /// The copies at one place of a value.
 const PLACE_BYTES: u64 = 16 << 10;
-/// What a key, a member or an element counts as beside its bytes.
+/// The overhead of a key, a member or an element.
 const BESIDE_BYTES: u64 = 96;
 /// A packed collection that comes into trees, or a sketch that becomes dense.
 const UNPACKED_BYTES: u64 = 12 << 10;
@@ -52,7 +52,7 @@ pub struct Estimate {
     /// Copies inside of values, and of indexes.
     copied_bytes: u64,
     index_copied_bytes: u64,
-    /// What a key may hold by now that no look at the data shows.
+    /// The bytes that a key may hold by now, unseen in the data.
     unseen_bytes: u64,
 }
 
@@ -81,7 +81,7 @@ impl Estimate {
         self.index_copied_bytes > 0
     }
 
-    /// What they may take of the pool. No block is copied twice.
+    /// The room that they may take of the pool. No block is copied twice.
     pub fn demand(&self, store: &Store) -> Demand {
         // The first keys copy the tables of slots and the upper nodes for all.
         let ways_bytes = self.keys * WAY_TO_KEY_BYTES / 2;
@@ -344,7 +344,7 @@ pub fn demand_at_most(bytes: u64, ops: u64) -> Demand {
     Demand::of_any_size(bytes * (WAY_TO_KEY_BYTES / 4) + ops * 4 * PLACE_BYTES)
 }
 
-/// What must be left when an operation has been applied. One that frees may have all there is.
+/// The room that must be left when an operation has been applied. One that frees may have all there is.
 pub fn spare_behind(command: CommandId) -> Spare {
     use Space::*;
     let spec = command.spec();

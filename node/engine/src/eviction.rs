@@ -68,7 +68,7 @@ impl EvictionPolicy {
         named.map_or("noeviction", |(name, _)| name)
     }
 
-    /// What the record of use has to count for it.
+    /// The measure that the record of use keeps for it.
     pub fn recency(self) -> RecencyPolicy {
         match self {
             EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu => RecencyPolicy::Frequency,

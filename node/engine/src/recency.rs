@@ -45,7 +45,7 @@ pub struct Recency {
     lasting: Arc<Lasting>,
 }
 
-/// What stays when another table takes the place of one.
+/// The state that stays when another table takes the place of one.
 #[derive(Debug, Default)]
 struct Lasting {
     policy: AtomicU8,

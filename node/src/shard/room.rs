@@ -45,7 +45,7 @@ pub(crate) struct Weighed {
     pub wanted: Option<Demand>,
 }
 
-/// What a batch may take, if its length alone shows that there is as much; `before` is promised already.
+/// A batch's demand, if its length alone shows that there is as much; `before` is promised already.
 pub(crate) fn at_a_glance(engine: &Engine, batch: &Batch, before: Demand) -> Option<Demand> {
     let most = demand_at_most(batch.write_bytes() as u64, batch.work().into());
     with_plenty(engine, most, before).filter(|_| !batch.is_wide() && !engine.has_derived())
@@ -56,7 +56,7 @@ pub(crate) fn estimate(engine: &Engine, batch: &Batch) -> Estimate {
     batch.estimate().unwrap_or_else(|| engine.estimate(operations(&batch.logged())))
 }
 
-/// What must find room where no trial tells better. A pool can grow for the rest, unless its medium is full.
+/// The demand that must fit where no trial tells better. A pool can grow for the rest, unless its medium is full.
 pub(crate) fn required(estimate: &Estimate, store: &Store) -> Demand {
     if store.refuses_to_grow() { estimate.demand(store) } else { estimate.least_demand(store) }
 }
@@ -81,7 +81,7 @@ pub(crate) fn is_left(engine: &Engine, ops: Ops<'_>, more: Demand) -> bool {
     spare.is_none_or(|spare| store.room_left().takes(&more, spare))
 }
 
-/// What it takes to stage so many bytes of operations, and to drop the stage. Short ones need none.
+/// The room to stage so many bytes of operations, and to drop the stage. Short ones need none.
 pub(crate) fn demand_of_stage(len_bytes: usize, is_staged: bool) -> Demand {
     let to_stage = match (is_staged, len_bytes) {
         (false, ..=RECORD_BYTES) => return Demand::default(),

@@ -59,7 +59,7 @@ const FETCHED_TOGETHER: usize = 16;
 
 /// What a key counts as beside its blob: an entry in a leaf two thirds full, and the directory above.
 const KEY_BYTES: u64 = 16;
-/// What each deadline of a database counts as while its expiry tree may list keys.
+/// The bytes that each deadline of a database counts as while its expiry tree may list keys.
 const DEADLINE_BYTES: u64 = 48;
 
 /// Blobs of a trie, looked up by key.
@@ -1107,7 +1107,7 @@ impl Store {
         self.view().content_bytes(db)
     }
 
-    /// What a key counts as, with its entry in the trie.
+    /// The bytes that a key counts as, with its entry in the trie.
     pub fn counted_bytes(record: &Record<'_>) -> u64 {
         record.bytes() + KEY_BYTES
     }

@@ -45,7 +45,7 @@ pub enum Space {
     FieldDeadlines,
     /// Gives back elements anywhere in a collection, as many as it names unless its [`Effort`] says how many.
     Less,
-    /// What is known beside a stream's entries: groups, consumers, and what was delivered to them.
+    /// The state beside a stream's entries: groups, consumers, and their deliveries.
     Groups,
     /// The parts of a JSON document that its paths lead to, and the values behind those paths.
     Document,

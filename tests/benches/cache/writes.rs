@@ -123,7 +123,7 @@ const ROWS: [Row; 14] = [
 /// The words of a command for each percent.
 type Commands = Vec<Vec<Vec<u8>>>;
 
-/// What connections send now.
+/// The load that connections send now.
 static LOAD: Mutex<(Row, Commands)> = Mutex::new((SET_EX, Vec::new()));
 /// Commands that were refused since the last line of the table.
 static ERRORS: AtomicU64 = AtomicU64::new(0);

@@ -10,23 +10,23 @@ use super::{Adds, Gauge};
 use crate::apply::Engine;
 use crate::estimate::Estimate;
 
-/// What is known of operations before they are executed.
+/// The verdict on operations before they are executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Forecast {
     /// They stay within the margins.
     Fits,
     /// Only a trial can tell.
     Unknown,
-    /// What they ask for is too much.
+    /// The operations ask for too much.
     Overshoots,
 }
 
-/// What a leader knows beside the data.
+/// A leader's knowledge beside the data.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Outlook {
     /// The estimate of their one operation, where it was made ahead.
     pub known: Option<Estimate>,
-    /// What others may add before them, ...
+    /// The bytes that others may add before them, ...
     pub coming_bytes: u64,
     /// ... and what the shard gives up before them.
     pub going_bytes: u64,

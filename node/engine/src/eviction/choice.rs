@@ -434,7 +434,7 @@ impl<'e> Choice<'e, '_> {
             });
             match walked {
                 Err(StoreError::Corrupt(_)) if slot + 1 < SLOTS => {
-                    // What lies behind the damage in its slot is passed over with it.
+                    // The keys behind the damage in its slot are passed over with it.
                     slot += 1;
                     from = slot << CURSOR_HASH_BITS;
                 }

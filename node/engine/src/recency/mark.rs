@@ -1,4 +1,4 @@
-//! What is remembered of a key's use, and what each policy makes of it.
+//! The record of one key's use, and its meaning under each policy.
 
 /// Milliseconds are kept modulo 2^34 (198 days); Redis keeps seconds for 194.
 const TIME_BITS: u32 = 34;
@@ -26,7 +26,7 @@ const AGEING: [u64; BLENDED_USES_MAX as usize + 1] = {
     ageing
 };
 
-/// What the operator's eviction policy counts, and so which figure `OBJECT` reports.
+/// The measure of the operator's eviction policy, and so the figure that `OBJECT` reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecencyPolicy {
     /// The time of the last use: every policy but these others.

@@ -29,7 +29,7 @@ const MAGIC: u64 = u64::from_le_bytes(*b"CAIRNRC1");
 const FIRST_MS: usize = 1;
 const LAST_MS: usize = 2;
 
-/// What a table knows of a key.
+/// A table's knowledge of a key.
 pub(super) enum Found {
     Own(Mark),
     /// It is colder than this one.

@@ -27,7 +27,7 @@ impl Batch {
         self.staged
     }
 
-    /// What their stage takes of the pool, if they need one.
+    /// The room that their stage takes of the pool, if they need one.
     pub(crate) fn demand_of_stage(&self) -> Demand {
         room::demand_of_stage(self.write_bytes(), self.staged.is_some())
     }

@@ -68,7 +68,7 @@ impl PoolRoom {
             && self.borrowed_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
-    /// What it has borrowed and still needs.
+    /// The bytes that the pool has borrowed and still needs.
     pub(super) fn borrowed_bytes(&self, store: &Store) -> u64 {
         if !has_snapshots(store) {
             self.borrowed_bytes.store(0, Ordering::Relaxed);

@@ -58,7 +58,7 @@ enum Stopped {
     Again,
 }
 
-/// What a trial has taken, noted before it is taken back.
+/// The bytes that a trial has taken, noted before it is taken back.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Taken {
     /// Of the memory limit.
@@ -74,7 +74,7 @@ impl Taken {
         Taken { content_bytes: store.content_bytes(), pool_bytes: store.taken_bytes() }
     }
 
-    /// What has come on top of this.
+    /// The bytes that have come on top of these.
     pub(super) fn since(self, engine: &Engine) -> Taken {
         let now = Taken::of(engine);
         Taken {

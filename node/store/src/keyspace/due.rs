@@ -15,7 +15,7 @@ use crate::persist::Mem;
 use crate::trie::earliest::{Earliest, body_words, check_depth, pointers};
 use crate::trie::{self, Pointer};
 
-/// What a search does with a key, or with the damage that hides some; `false` ends it.
+/// A search's handler for a key, or for the damage that hides some; `false` ends it.
 pub type EachDue<'v, 'a> = dyn FnMut(Result<Record<'a>>) -> bool + 'v;
 
 /// A block on the way to keys. The deeper ones come first in the order.
