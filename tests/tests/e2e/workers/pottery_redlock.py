@@ -1,5 +1,6 @@
 """Pottery's Redlock: one holder at a time, extensions, and a lock that ends by itself."""
 
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -13,7 +14,7 @@ def lock(client, **options):
     return Redlock(key="printer", masters={client}, **options)
 
 
-def hold(client, held, times):
+def hold(client, held, was_held, times):
     for _ in range(times):
         mine = lock(client, auto_release_time=common.LOCK_S)
         # It says no when the server is away, and is asked again.
@@ -21,6 +22,7 @@ def hold(client, held, times):
             assert common.TROUBLE, "nobody gives the lock back"
         assert not held, "two hold the lock at once"
         held.append(mine)
+        was_held.set()
         time.sleep(0.01)
         held.pop()
         try:
@@ -42,12 +44,13 @@ def main():
     common.wait_for(brief.acquire, "the lock is to be had again")
     common.wait_for(lambda: not brief.locked(), "the lock ends by itself")
 
-    held = []
+    # A hold is so short that a poll may miss them all.
+    held, was_held = [], threading.Event()
     # Whoever does not get it at once waits for up to 0.2 s.
     times = max(common.TASKS // 40, 2)
     with ThreadPoolExecutor(THREADS) as pool:
-        holders = [pool.submit(hold, client, held, times) for _ in range(THREADS)]
-        common.wait_for(lambda: held, "somebody holds the lock")
+        holders = [pool.submit(hold, client, held, was_held, times) for _ in range(THREADS)]
+        assert was_held.wait(common.PATIENCE_S), "nobody gets the lock"
         common.half_way()
         for holder in holders:
             holder.result()
