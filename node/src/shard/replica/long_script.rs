@@ -274,8 +274,6 @@ impl Replica {
             replica.scripting.long.has_ended.store(true, Ordering::SeqCst);
             replica.scripting.long.runs.store(false, Ordering::SeqCst);
         }));
-        // Whoever waits for a reply may run no task but what answers it.
-        self.hurry();
     }
 
     fn run_long(

@@ -153,14 +153,16 @@ impl Replica {
         self.drive_until(|| false);
     }
 
-    /// The same for the replica's own thread, which leaves new batches to the connections that wait for them. Under load
-    /// it would never be done otherwise, and each batch would go from thread to thread and back.
+    /// The same, but new batches are left to the connections that wait for them. Under load a thread would never be
+    /// done otherwise, and its own clients would wait for as long as other threads have writes.
     pub(super) fn drive_briefly(self: &Arc<Self>) {
-        self.drive_until(|| {
-            // All are woken: the thread of one may be busy, and the client of another gone.
-            let wake_all = || self.queue.lock().iter().filter(|queued| queued.wake()).count();
-            !self.executor.has_ready() && wake_all() > 0
-        });
+        self.drive_until(|| !self.executor.has_ready() && self.pass_on());
+    }
+
+    /// Has the owners of the queued batches drive next; false if none of them waits.
+    fn pass_on(&self) -> bool {
+        // All are woken: the thread of one may be busy, and the client of another gone.
+        !self.holds_back() && self.queue.lock().iter().filter(|queued| queued.wake()).count() > 0
     }
 
     /// Drives until nothing is left, or until somebody else `goes_on` after a round.
@@ -183,13 +185,17 @@ impl Replica {
     /// entries at once. The replica's own thread does it when nobody else comes.
     pub(crate) fn drive_for_replies(self: &Arc<Self>) {
         if !self.is_alone() {
-            return self.drive();
+            return self.drive_briefly();
         }
-        let has_unanswered = || !self.in_flight.lock().is_empty();
+        let has_unanswered = || !self.in_flight.lock().is_empty() || self.is_running_script();
         while self.has_queued() || self.executor.has_ready() && has_unanswered() {
             let Some(mut driver) = self.driver.try_lock() else { return };
             self.executor.within(|| self.propose_queued(&mut driver));
             self.executor.run_while(has_unanswered);
+            drop(driver);
+            if self.pass_on() {
+                return;
+            }
         }
     }
 

@@ -1,6 +1,8 @@
 //! A group of one: what it does when it is full, torn or stopped.
 
+use std::pin::pin;
 use std::sync::atomic::AtomicUsize;
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use cairn_engine::{ENGINE_VERSION, Eviction, EvictionPolicy, Piece};
@@ -345,4 +347,44 @@ fn pieces_that_are_staged_at_once_are_in_the_log_as_any_others() {
         let staged = engine.store().get(Db::STAGE, &engine.hash(&id)).expect("sound");
         assert!(staged.expect("it is there").value().to_vec().expect("sound") == value);
     }
+}
+
+/// Has a batch's connection look once whether it is answered, and drive for that.
+fn poll_once(submission: &Submission, group: &Arc<Replica>, waker: &Waker) -> bool {
+    pin!(submission.drive_until_done(group)).poll(&mut Context::from_waker(waker)).is_ready()
+}
+
+/// Else the clients of one thread would wait for as long as another thread has writes.
+#[test]
+fn a_connection_leaves_later_batches_to_their_owners() {
+    struct Meanwhile(Arc<Submission>, Arc<Replica>);
+    impl Wake for Meanwhile {
+        fn wake(self: Arc<Self>) {
+            self.1.submit(&self.0);
+            assert!(!poll_once(&self.0, &self.1, Waker::noop()), "the first one drives");
+        }
+    }
+    let dir = tempfile::tempdir_in("/dev/shm").expect("a directory");
+    let (group, first, later) = (group(dir.path()), set(b"a", b"v"), set(b"b", b"v"));
+    let meanwhile = Arc::new(Meanwhile(Arc::clone(&later), Arc::clone(&group)));
+    group.submit(&first);
+    assert!(poll_once(&first, &group, &meanwhile.into()));
+    assert!(!later.is_done() && !later.wake(), "its owner has been woken, and no more");
+    assert!(poll_once(&later, &group, Waker::noop()));
+}
+
+/// The replica's own thread may find the driver's lock taken, and then sleeps for a tenth of a second.
+#[test]
+fn a_slow_script_needs_no_driver_but_its_connection() {
+    let dir = tempfile::tempdir_in("/dev/shm").expect("a directory");
+    let (group, script) = (group(dir.path()), Submission::new());
+    let argv = [&b"EVAL"[..], b"for i = 1, 3000000 do end return 7", b"0"];
+    script.batch().push_write(CommandId::Eval.spec(), 0, Argv::from(&argv), false);
+    group.submit(&script);
+    let is_answered = (0..30_000).any(|_| {
+        std::thread::sleep(Duration::from_millis(1));
+        poll_once(&script, &group, Waker::noop())
+    });
+    assert!(is_answered);
+    assert_eq!(reply_to(&script), b":7\r\n");
 }
