@@ -78,6 +78,9 @@ use socket::Socket;
 
 /// Room for one read from a socket.
 pub(super) const READ_BYTES: usize = 32 << 10;
+/// Long requests in a pipeline are read so many at a time, up to so many bytes: each read costs a reply's system call.
+const READ_REQUESTS: usize = 8;
+const READ_BYTES_MAX: usize = 128 << 10;
 /// Requests decoded before they are answered.
 const BATCH_REQUESTS: usize = 512;
 /// Replies gathered before they are sent though more requests wait.
@@ -316,7 +319,10 @@ impl Connection {
             }
             match decoded {
                 Ok(0) => break,
-                Ok(bytes) => consumed += bytes,
+                Ok(bytes) => {
+                    consumed += bytes;
+                    self.socket.request_bytes = bytes / frames.len().max(1);
+                }
                 Err(error) => {
                     if error == ProtocolError::Tls {
                         // Its library does not show what it is told.

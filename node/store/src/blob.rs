@@ -713,8 +713,8 @@ impl Writing {
         };
         let len = HEADER + whole.len();
         let chunk = heap.make_sealed(kind::CHUNK, 0, whole.len() as u32, len)?;
-        if is_long && len == Alloc::block_bytes(len) {
-            heap.mem.stream_body(chunk, whole)?;
+        if is_long {
+            heap.mem.stream_body(chunk, whole, Alloc::block_bytes(len))?;
         } else {
             heap.mem.store(chunk + HEADER as u64, whole)?;
             heap.seal(chunk, len)?;

@@ -241,17 +241,18 @@ impl Mem {
         self.store_half(offset + BLOCK_CRC as u64, crc)
     }
 
-    /// Stores the whole body of a block that was just made, around the caches, and fills in its CRC.
+    /// Stores the body of a block of `len` bytes that was just made, around the caches, and fills in its CRC.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the block leaves the pool.
-    pub(crate) fn stream_body(&self, offset: u64, body: &[u8]) -> Result<()> {
+    pub(crate) fn stream_body(&self, offset: u64, body: &[u8], len: usize) -> Result<()> {
         self.store_half(offset + BLOCK_CRC as u64, 0)?;
         let mut crc =
             crc32fast::Hasher::new_with_initial(crc_at(offset, self.bytes(offset, HEADER)?));
         let at = self.check(offset + HEADER as u64, body.len())?;
         // SAFETY: as for `store`.
         unsafe { streaming::copy_summed(body, at, &mut crc) };
+        crc.update(&self.bytes(offset, len)?[HEADER + body.len()..]);
         self.store_half(offset + BLOCK_CRC as u64, crc.finalize())
     }
 

@@ -16,7 +16,7 @@ use futures_util::future::{Either, select};
 use tokio::task::yield_now;
 
 use super::ahead::Backlog;
-use super::{Gone, READ_BYTES};
+use super::{Gone, READ_BYTES, READ_BYTES_MAX, READ_REQUESTS};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::server::io_thread::{Scratch, Thread};
@@ -50,6 +50,8 @@ pub(super) struct Socket {
     pub(super) thread: Rc<Thread>,
     /// The beginning of a request whose rest has not come yet.
     pub(super) partial: Vec<u8>,
+    /// The mean length of the last requests.
+    pub(super) request_bytes: usize,
     /// What came behind that while replies waited to be taken.
     ahead: RefCell<Backlog>,
     /// Bytes that one request may have, and that are received ahead at most.
@@ -65,6 +67,7 @@ impl Socket {
             client,
             thread: Rc::clone(thread),
             partial: Vec::new(),
+            request_bytes: 0,
             ahead: RefCell::new(Backlog::new(&thread.shared.sent_ahead)),
             request_bytes_max: Cell::new(0),
             broken: Cell::new(false),
@@ -119,6 +122,8 @@ impl Socket {
             // The buffers are only borrowed for this look: while nothing comes nobody holds them.
             let mut scratch = self.thread.take_scratch();
             self.restore_partial(&mut scratch.input, decoder);
+            let room = self.request_bytes.saturating_mul(READ_REQUESTS).min(READ_BYTES_MAX);
+            scratch.input.reserve_exact(room.saturating_sub(scratch.input.len()));
             if self.take_ahead(&mut scratch.input) {
                 self.partial = Vec::new();
                 return Poll::Ready(Woken::Bytes(scratch));

@@ -4,7 +4,7 @@
 use crc32fast::Hasher;
 
 /// Bytes of one write from which it goes around the caches. A shorter one is likely to be read again soon.
-pub(crate) const FROM_BYTES: usize = 128 << 10;
+pub(crate) const FROM_BYTES: usize = 16 << 10;
 
 /// Bytes that are summed before they are copied. So few are still on their way to memory while the next are summed,
 /// and the checksum costs less than half.
