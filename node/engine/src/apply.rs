@@ -399,8 +399,9 @@ impl Engine {
         self.evicts.store(evicts, Ordering::Relaxed);
     }
 
+    /// Whether they are.
     #[inline]
-    pub(crate) fn evicts(&self) -> bool {
+    pub fn evicts(&self) -> bool {
         self.evicts.load(Ordering::Relaxed)
     }
 

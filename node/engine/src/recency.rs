@@ -51,12 +51,24 @@ struct Lasting {
     policy: AtomicU8,
     /// Some database has had to give up keys under its own limit.
     serves_databases: AtomicBool,
-    /// The database and the cursor at which the sweep for victims goes on.
-    hand: Mutex<(u64, u64)>,
+    hand: Mutex<Hand>,
     /// The cursor at which the search for the largest databases goes on, and those that it has found.
     largest: Mutex<(u64, Vec<Db>)>,
     /// Databases that were read, long after the last use that the log knows of.
     read_databases: Mutex<BTreeSet<Db>>,
+}
+
+/// The state of the sweep for victims.
+#[derive(Debug, Default)]
+pub(crate) struct Hand {
+    /// The database and the cursor at which it goes on.
+    pub at: (u64, u64),
+    /// It takes the keys that had this score or a higher one ...
+    pub least: (u64, u64),
+    /// ... at this time. So a pause of the writers makes no hot key look cold.
+    pub sampled_ms: u64,
+    /// Keys that it may look at before a new sample is due.
+    pub keys_left: u64,
 }
 
 impl Default for Recency {
@@ -86,7 +98,7 @@ impl Recency {
         self.lasting.serves_databases.store(true, Relaxed);
     }
 
-    pub(crate) fn hand(&self) -> &Mutex<(u64, u64)> {
+    pub(crate) fn hand(&self) -> &Mutex<Hand> {
         &self.lasting.hand
     }
 
@@ -97,6 +109,7 @@ impl Recency {
     /// Chooses what is counted from now on.
     pub fn set_policy(&self, policy: RecencyPolicy) {
         self.lasting.policy.store(policy as u8, Relaxed);
+        self.hand().lock().keys_left = 0;
     }
 
     /// What is being counted.

@@ -164,14 +164,17 @@ impl<'a> View<'a> {
 
     /// A word of what is known of a database; 0 where it has never had anything.
     pub(crate) fn row_word(&self, db: Db, word: usize) -> Result<u64> {
+        self.verified_row(db)?.map_or(Ok(0), |row| self.mem.word(word_of(row, word).at))
+    }
+
+    /// As [`row`](Self::row), where the root may be missing or damaged.
+    #[inline]
+    fn verified_row(&self, db: Db) -> Result<Option<Cell>> {
         if self.root == 0 {
-            return Ok(0);
+            return Ok(None);
         }
         self.mem.verify(self.root, root::LEN)?;
-        match self.row(db)? {
-            Some(row) => self.mem.word(word_of(row, word).at),
-            None => Ok(0),
-        }
+        self.row(db)
     }
 
     /// Where that begins which is known of a database.
@@ -204,7 +207,7 @@ impl<'a> View<'a> {
 
     /// The trie that has the keys of a slot; 0 when there is none.
     #[inline]
-    fn trie_of(&self, db: Db, slot: SlotId) -> Result<u64> {
+    pub(crate) fn trie_of(&self, db: Db, slot: SlotId) -> Result<u64> {
         if db.is_flat() {
             return self.row_word(db, root::SLOTS);
         }
@@ -314,11 +317,15 @@ impl<'a> View<'a> {
 
     /// The size of a database's content.
     pub fn content_bytes(&self, db: Db) -> u64 {
-        let row = self.row_word(db, root::SLOTS).and_then(|slots| match slots {
-            0 => Ok(None),
-            _ => self.row(db),
-        });
-        row.ok().flatten().and_then(|row| row_bytes(self.mem, row).ok()).unwrap_or(0)
+        self.verified_row(db).ok().flatten().map_or(0, |row| self.bytes_in(row))
+    }
+
+    #[inline]
+    fn bytes_in(&self, row: Cell) -> u64 {
+        match self.mem.word(word_of(row, root::SLOTS).at) {
+            Ok(1..) => row_bytes(self.mem, row).unwrap_or(0),
+            _ => 0,
+        }
     }
 
     /// Keys in a slot of a database. In a family from 16 on, all count as being in slot 0.
@@ -1098,8 +1105,16 @@ impl Store {
     /// What the content of all databases counts as, in bytes: decided by content alone, so that
     /// every replica admits the same writes.
     pub fn content_bytes(&self) -> u64 {
-        let fixed: u64 = Db::fixed().map(|db| self.content_bytes_of(db)).sum();
-        fixed + self.view().totals().bytes
+        // Each write of a script asks, so a block is looked up once for all its rows.
+        let view = self.view();
+        let rows = |first: Db, count: usize| -> u64 {
+            let Ok(Some(first)) = view.verified_row(first) else { return 0 };
+            let rows = (0..count).map(|at| word_of(first, at * root::ROW_WORDS));
+            rows.map(|row| view.bytes_in(row)).sum()
+        };
+        let classic = Db::CLASSIC as usize;
+        // The row of the stages follows those of the keys.
+        rows(Db(0), classic + 1) + rows(Db(0).derived(), classic) + view.totals().bytes
     }
 
     /// The same of one database.

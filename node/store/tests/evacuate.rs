@@ -504,3 +504,23 @@ fn a_file_that_a_crash_left_long_is_cut_after_the_next_open() {
     assert_thinned(&pool);
     pool.assert_sound();
 }
+
+/// Writers of a full cache wait for this pass, so it must not cost as much as the pool is large.
+#[test]
+fn a_full_pool_frees_slabs_without_a_walk_through_all_keys() {
+    let (mut pool, mut pass, mut keys) = (Pool::new(32 << 20), Evacuation::default(), 0u32);
+    while pool.store.usage().used_bytes <= 26 << 20 {
+        pool.store.put(DB, &pool.store.key(&keys.to_le_bytes()), TEXT, &[7; 300]).unwrap();
+        keys += 1;
+    }
+    for n in (0..keys / 6).filter(|n| n % 10 > 0) {
+        assert!(pool.store.remove(DB, &pool.store.key(&n.to_le_bytes())).unwrap());
+    }
+    pool.commit();
+    let (keys, used_bytes, mut steps) = (pool.store.len(DB), pool.store.usage().used_bytes, 0);
+    pool.one_pass(&mut pass, true, &mut |_| steps += 1);
+    assert!(pool.store.usage().used_bytes < used_bytes - (1 << 20), "{:?}", pool.store.usage());
+    assert!(steps < keys / 1000, "{steps} steps for {keys} keys");
+    assert_eq!((pool.store.len(DB), pass.done().damaged), (keys, 0));
+    pool.assert_sound();
+}

@@ -22,6 +22,8 @@ use super::{ask, info, keys, programs, start};
 const TURNING: Duration = Duration::from_secs(120);
 const PATIENCE: Duration = Duration::from_secs(20);
 const ROOM: &str = "8gb";
+/// A node with room is measured with about as many keys as 128 MB hold.
+const ROOMY_KEYS: u64 = 700_000;
 const SCRIPT: &str =
     "redis.call('HSET', KEYS[1], 'f', ARGV[1]) return redis.call('EXPIRE', KEYS[1], 1000)";
 
@@ -188,7 +190,8 @@ impl Row {
         let turned = loop {
             run(filling, &[(1, self.mix[0].1)], self.sizes[0], Duration::from_millis(500));
             let turned = info(address, "evicted_keys") as f64 / keys(address) as f64;
-            if has_room || turned >= 3.0 || start.elapsed() > TURNING {
+            let is_filled = has_room && (self.keys.0 == 0 || keys(address) >= ROOMY_KEYS);
+            if is_filled || turned >= 3.0 || start.elapsed() > TURNING {
                 break turned;
             }
         };

@@ -31,14 +31,20 @@ const ROUND_DRAWS_MAX: u64 = 2048;
 const FRUITLESS_ROUNDS: u32 = 8;
 /// Keys that a choice for room looks at. Under a snapshot few keys give room, and a search for the last of them would
 /// keep a leader from its heartbeats.
-const FREEING_DRAWS_MAX: u64 = 16 << 10;
+const FREEING_KEYS_MAX: u64 = 64 << 10;
+
+/// A draw costs as much as so many keys that lie side by side.
+const DRAW_KEYS: u64 = 8;
 
 /// So many keys are looked for even if fewer are needed. The best of one sample of five is hardly a cold key.
 const ROUND_KEYS_LEAST: u64 = 8;
 /// From so many keys on the hand finds them.
-const SWEPT_KEYS_LEAST: u64 = 64;
+const SWEPT_KEYS_LEAST: u64 = 16;
 /// Keys of a sample that are at least as cold as the hand's victims.
-const COLD_KEYS: usize = 16;
+const COLD_KEYS: usize = 32;
+/// A sample serves for such a part of the hand's way around all keys, and so long at most.
+const SAMPLES_A_TURN: u64 = 4;
+const SAMPLE_LASTS_MS: u64 = 50;
 /// The hand looks at no more than so many times the keys that it usually needs.
 const SWEPT_TIMES: u64 = 4;
 /// If this part of a database's keys has deadlines, these are found among all keys.
@@ -78,6 +84,7 @@ impl Engine {
             among,
             databases: Vec::new(),
             is_sampled: false,
+            keys_left: if among == Among::Freeing { FREEING_KEYS_MAX } else { u64::MAX },
             weights: BTreeMap::new(),
             victims: Victims::default(),
         };
@@ -108,6 +115,26 @@ pub(super) enum Among {
     Family(Db),
 }
 
+/// A database that has keys which may go.
+#[derive(Clone, Copy)]
+struct Source {
+    db: Db,
+    /// The number of databases that it stands for.
+    weight: u64,
+    /// Its keys that may go, ...
+    population: u64,
+    /// ... and all of them.
+    keys: u64,
+    bytes: u64,
+}
+
+impl Source {
+    /// Whether the keys that may go are so many that they are found among all.
+    fn is_dense(&self) -> bool {
+        self.population * EXPIRING_PART >= self.keys
+    }
+}
+
 /// A choice on its way.
 struct Choice<'e, 'b> {
     engine: &'e Engine,
@@ -117,10 +144,12 @@ struct Choice<'e, 'b> {
     but: &'b Going,
     bytes: u64,
     among: Among,
-    /// The databases to choose from, each with the number of databases that it stands for.
-    databases: Vec<(Db, u64)>,
+    /// The databases to choose from, in order.
+    databases: Vec<Source>,
     /// There are too many to look at, so some were drawn.
     is_sampled: bool,
+    /// Keys that its samples may still look at.
+    keys_left: u64,
     weights: BTreeMap<Db, SlotWeights<'e>>,
     victims: Victims,
 }
@@ -169,7 +198,18 @@ impl<'e> Choice<'e, '_> {
         let is_meant = |db: &Db| !matches!(self.among, Among::Family(of) if of.family() != *db);
         let classic = Db::classic().filter(is_meant).map(|db| (db, 1));
         let weighed = |db| (db, if largest.contains(&db) { 1 } else { weight });
-        self.databases = classic.chain(found.into_iter().map(weighed)).collect();
+        let source = |(db, weight)| {
+            let population = Some(self.population(db)).filter(|keys| *keys > 0)?;
+            Some(Source {
+                db,
+                weight,
+                population,
+                keys: view.len(db),
+                bytes: view.content_bytes(db),
+            })
+        };
+        self.databases = classic.chain(found.into_iter().map(weighed)).filter_map(source).collect();
+        self.databases.sort_unstable_by_key(|source| source.db);
         Ok(())
     }
 
@@ -210,8 +250,9 @@ impl<'e> Choice<'e, '_> {
     /// The nearest deadlines of all databases, in order.
     fn by_deadline(&mut self) {
         let view = self.engine.store.view();
-        let in_order =
-            |(db, _): &(Db, u64)| (*db, view.by_deadline(*db, u64::MAX).flatten().peekable());
+        let in_order = |Source { db, .. }: &Source| {
+            (*db, view.by_deadline(*db, u64::MAX).flatten().peekable())
+        };
         let mut all: Vec<_> = self.databases.iter().map(in_order).collect();
         while !self.is_enough() {
             all.retain_mut(|(_, keys)| keys.peek().is_some());
@@ -225,11 +266,6 @@ impl<'e> Choice<'e, '_> {
                 self.take(&candidate);
             }
         }
-    }
-
-    /// Whether the keys of a database that may go are so many that they are found among all its keys.
-    fn is_dense(&self, db: Db) -> bool {
-        self.population(db) * EXPIRING_PART >= self.engine.store.len(db)
     }
 
     /// Keys that are looked at for each that goes.
@@ -246,28 +282,41 @@ impl<'e> Choice<'e, '_> {
         if self.among != Among::All || self.is_sampled || wanted < SWEPT_KEYS_LEAST {
             return Ok(());
         }
-        let mut swept: Vec<Db> = self.databases.iter().map(|(db, _)| *db).collect();
-        swept.retain(|db| self.population(*db) > 0);
-        swept.sort_unstable();
-        if !swept.iter().all(|db| self.is_dense(*db)) {
+        if self.databases.is_empty() || !self.databases.iter().all(Source::is_dense) {
             return Ok(());
         }
-        // Ahead of the hand twice as many keys are cold as anywhere, and behind it none.
-        let part = 2 * self.samples();
-        let (sample, is_all) = self.candidates((COLD_KEYS * part) as u64)?;
-        let cold = sample.len() / part;
-        let Some(least) = best(sample, cold).pop().filter(|_| !is_all) else { return Ok(()) };
         let engine = self.engine;
-        let (view, mut hand) = (engine.store.view(), engine.recency.hand().lock());
-        let (mut left, mut seen) = (wanted * self.samples() as u64 * SWEPT_TIMES, Vec::new());
-        while !self.is_enough() && left > 0 {
-            let db = *swept.iter().find(|db| db.0 >= hand.0).unwrap_or(&swept[0]);
-            let cursor = if db.0 == hand.0 { hand.1 } else { 0 };
-            let next = view.sweep(db, cursor, |hash, record| {
+        let (mut hand, mut seen) = (engine.recency.hand().lock(), Vec::new());
+        let (mut swept, each) = (0, self.samples() as u64 * SWEPT_TIMES);
+        let is_stale = self.now_ms.abs_diff(hand.sampled_ms) > SAMPLE_LASTS_MS;
+        if hand.keys_left == 0 || is_stale {
+            // Ahead of the hand twice as many keys are cold as anywhere, and behind it none.
+            let part = 2 * self.samples();
+            let (sample, is_all) = self.candidates((COLD_KEYS * part) as u64)?;
+            let cold = sample.len() / part;
+            let Some(least) = best(sample, cold).pop().filter(|_| !is_all) else { return Ok(()) };
+            let keys: u64 = self.databases.iter().map(|it| it.population).sum();
+            (hand.least, hand.sampled_ms) = (least.score, self.now_ms);
+            hand.keys_left = keys / SAMPLES_A_TURN;
+        }
+        while !self.is_enough() {
+            // Cold keys may be far shorter than others, and then more of them are needed.
+            if swept >= (wanted + self.victims.len() as u64).min(KEYS_MAX as u64) * each {
+                hand.keys_left = 0;
+                break;
+            }
+            let db = self
+                .databases
+                .iter()
+                .find(|it| it.db.0 >= hand.at.0)
+                .unwrap_or(&self.databases[0])
+                .db;
+            let cursor = if db.0 == hand.at.0 { hand.at.1 } else { 0 };
+            let next = engine.store.view().sweep(db, cursor, |hash, record| {
                 engine.recency.prefetch(in_db(db, hash));
                 seen.push((hash, record));
             });
-            *hand = match next {
+            hand.at = match next {
                 Ok(0) => (db.0.wrapping_add(1), 0),
                 Ok(next) => (db.0, next),
                 // The rest of its slot is passed over with the damage.
@@ -276,10 +325,12 @@ impl<'e> Choice<'e, '_> {
                 }
                 Err(error) => return Err(error),
             };
-            left = left.saturating_sub(seen.len().max(1) as u64);
+            swept += seen.len().max(1) as u64;
+            hand.keys_left = hand.keys_left.saturating_sub(seen.len() as u64);
             for (hash, record) in seen.drain(..) {
-                let candidate = self.candidate(db, hash, record);
-                let is_cold = candidate.score >= least.score || candidate.score.0 == EXPIRED;
+                let score = self.score(in_db(db, hash), &record, hand.sampled_ms);
+                let candidate = Candidate { db, hash, record, score };
+                let is_cold = score >= hand.least || score.0 == EXPIRED;
                 if is_cold && !self.is_enough() && self.may_go(&candidate) {
                     self.take(&candidate);
                 }
@@ -292,8 +343,7 @@ impl<'e> Choice<'e, '_> {
     /// as are needed, the best first.
     fn by_samples(&mut self) -> Result<(), StoreError> {
         let mut fruitless = 0;
-        let mut left = if self.among == Among::Freeing { FREEING_DRAWS_MAX } else { u64::MAX };
-        while !self.is_enough() && fruitless < FRUITLESS_ROUNDS && left > 0 {
+        while !self.is_enough() && fruitless < FRUITLESS_ROUNDS && self.keys_left > 0 {
             let before = self.victims.len();
             let wanted =
                 self.keys_wanted().min(ROUND_KEYS).min(ROUND_DRAWS_MAX / self.samples() as u64);
@@ -302,9 +352,7 @@ impl<'e> Choice<'e, '_> {
             }
             // A round that has found nothing is followed by larger ones.
             let count = (wanted.max(ROUND_KEYS_LEAST) * self.samples() as u64) << fruitless;
-            let count = count.min(ROUND_DRAWS_MAX);
-            left = left.saturating_sub(count);
-            let (candidates, all) = self.candidates(count)?;
+            let (candidates, all) = self.candidates(count.min(ROUND_DRAWS_MAX))?;
             for candidate in best(candidates, wanted as usize) {
                 if self.is_enough() {
                     break;
@@ -322,23 +370,19 @@ impl<'e> Choice<'e, '_> {
 
     /// How many keys are still needed, were they of middling size.
     fn keys_wanted(&self) -> u64 {
-        let store = &self.engine.store;
-        let sum =
-            |of: &dyn Fn(Db) -> u64| self.databases.iter().map(|(db, _)| of(*db)).sum::<u64>();
-        let mean = (sum(&|db| store.content_bytes_of(db)) / sum(&|db| store.len(db)).max(1)).max(1);
+        let sum = |of: fn(&Source) -> u64| self.databases.iter().map(of).sum::<u64>();
+        let mean = (sum(|it| it.bytes) / sum(|it| it.keys).max(1)).max(1);
         (self.bytes - self.victims.bytes()).div_ceil(mean).max(1)
     }
 
     /// About `count` keys that may go, and whether those are all there are.
     fn candidates(&mut self, count: u64) -> Result<(Vec<Candidate<'e>>, bool), StoreError> {
-        let weighed = |&(db, weight): &(Db, u64)| (db, self.population(db), weight);
-        let populations: Vec<_> =
-            self.databases.iter().map(weighed).filter(|it| it.1 > 0).collect();
-        let total: u64 = populations.iter().map(|(_, n, weight)| n * weight).sum();
+        let sources = self.databases.clone();
+        let total: u64 = sources.iter().map(|it| it.population * it.weight).sum();
         let taken = (self.victims.len() + self.but.len()) as u64;
         let mut found = Vec::new();
         if total <= count.saturating_add(taken) {
-            for (db, ..) in populations {
+            for Source { db, .. } in sources {
                 self.walk(db, &mut found)?;
             }
             found.retain(|candidate| self.may_go(candidate));
@@ -346,16 +390,16 @@ impl<'e> Choice<'e, '_> {
         }
         // A draw finds nothing where what it falls on cannot be read, or may not go.
         for _ in 0..count.saturating_mul(EXPIRING_PART) {
-            if found.len() as u64 >= count {
+            if found.len() as u64 >= count || self.keys_left == 0 {
                 break;
             }
             let mut at = self.draws.below(total);
-            for (db, n, weight) in &populations {
-                if at < n * weight {
-                    self.sample(*db, at % n, &mut found)?;
+            for source in &sources {
+                if at < source.population * source.weight {
+                    self.sample(source, at % source.population, &mut found)?;
                     break;
                 }
-                at -= n * weight;
+                at -= source.population * source.weight;
             }
         }
         found.retain(|candidate| self.may_go(candidate));
@@ -370,7 +414,7 @@ impl<'e> Choice<'e, '_> {
         (candidate.record.deadline_ms().is_some() || !self.rules.policy.only_expiring())
             && !self.is_going(candidate.db, candidate.hash)
             && (self.among != Among::Freeing
-                || self.engine.store.frees_room(candidate.db, &candidate.record))
+                || self.engine.store.frees_room(candidate.db)(&candidate.record))
     }
 
     /// All keys of a database that may go.
@@ -388,19 +432,30 @@ impl<'e> Choice<'e, '_> {
     /// A key that may go, from the slot of the one with that rank.
     fn sample(
         &mut self,
-        db: Db,
+        source: &Source,
         rank: u64,
         found: &mut Vec<Candidate<'e>>,
     ) -> Result<(), StoreError> {
         let (store, only_expiring) = (&self.engine.store, self.rules.policy.only_expiring());
-        let (view, is_dense) = (store.view(), self.is_dense(db));
+        let (view, db, is_dense) = (store.view(), source.db, source.is_dense());
         let weights =
             self.weights.entry(db).or_insert_with(|| view.slot_weights(db, only_expiring));
         let slot = weights.slot_of(rank) << CURSOR_HASH_BITS;
+        let cursor = slot | self.draws.bits() >> (u64::BITS - CURSOR_HASH_BITS);
+        self.keys_left = self.keys_left.saturating_sub(DRAW_KEYS);
+        if self.among == Among::Freeing && is_dense {
+            // Such keys may be rare, so all neighbours are looked at. After damage the next draw falls elsewhere.
+            let frees_room = store.frees_room(db);
+            let _ = view.sweep(db, cursor, |hash, record| {
+                self.keys_left = self.keys_left.saturating_sub(1);
+                found.extend(frees_room(&record).then(|| self.candidate(db, hash, record)));
+            });
+            return Ok(());
+        }
         let listed = if is_dense { None } else { view.deadline(db, rank).ok().flatten() };
         let mut drawn = listed.and_then(|listed| view.key_of(&listed).ok());
         // The first keys follow the last one.
-        for cursor in [slot | self.draws.bits() >> (u64::BITS - CURSOR_HASH_BITS), 0] {
+        for cursor in [cursor, 0] {
             if drawn.is_some() {
                 break;
             } else if is_dense {
@@ -443,23 +498,20 @@ impl<'e> Choice<'e, '_> {
         }
     }
 
-    #[inline]
     fn candidate(&mut self, db: Db, hash: u64, record: Record<'e>) -> Candidate<'e> {
-        let score = if has_passed(record.deadline_ms(), self.now_ms) {
-            EXPIRED
-        } else if self.rules.policy == EvictionPolicy::VolatileTtl {
-            !record.deadline_ms().unwrap_or(u64::MAX)
-        } else {
-            self.score(in_db(db, hash))
-        };
-        Candidate { db, hash, record, score: (score, self.draws.bits()) }
+        Candidate { db, hash, record, score: self.score(in_db(db, hash), &record, self.now_ms) }
     }
 
-    fn score(&self, hash: u64) -> u64 {
-        match self.rules.policy {
+    /// A key's score, with the age that its last use had at `aged_ms`.
+    #[inline]
+    fn score(&mut self, hash: u64, record: &Record<'_>, aged_ms: u64) -> (u64, u64) {
+        let score = match self.rules.policy {
+            _ if has_passed(record.deadline_ms(), self.now_ms) => EXPIRED,
+            EvictionPolicy::VolatileTtl => !record.deadline_ms().unwrap_or(u64::MAX),
             EvictionPolicy::AllKeysRandom | EvictionPolicy::VolatileRandom => 0,
-            policy => self.engine.recency.coldness(hash, policy.recency(), self.now_ms),
-        }
+            policy => self.engine.recency.coldness(hash, policy.recency(), aged_ms),
+        };
+        (score, self.draws.bits())
     }
 }
 

@@ -81,6 +81,14 @@ fn degree(slab: &Slab) -> usize {
     (usize::from(slab.used) * DEGREES / record::capacity(slab.class)).min(DEGREES - 1)
 }
 
+/// The places of a slab that are taken, by dead blocks too.
+fn blocks(number: u64, slab: &Slab) -> impl Iterator<Item = u64> {
+    let bytes = u64::from(CLASS_BYTES[slab.class as usize]);
+    let taken =
+        (0..record::capacity(slab.class)).filter(|at| slab.bits[at / 64] >> (at % 64) & 1 == 1);
+    taken.map(move |at| slab_at(number) + at as u64 * bytes)
+}
+
 impl Choice {
     /// All slabs that can be emptied.
     pub(crate) fn everything() -> Choice {
@@ -211,6 +219,17 @@ impl Alloc {
         self.slabs_leaving > 0
     }
 
+    /// How many those are.
+    pub(crate) fn slabs_leaving(&self) -> u64 {
+        self.slabs_leaving
+    }
+
+    /// The blocks of a slab, if it is one of them.
+    pub(crate) fn blocks_if_leaving(&self, slab: u64) -> Vec<u64> {
+        let state = self.loaded_slab(slab_at(slab)).filter(|state| state.leaving);
+        state.map_or(Vec::new(), |state| blocks(slab, state).collect())
+    }
+
     /// Slabs that may be part empty because blocks of their class are being put there.
     pub(crate) fn slabs_being_filled(&self) -> u64 {
         self.classes.iter().filter(|class| class.current.is_some()).count() as u64
@@ -303,21 +322,13 @@ impl Alloc {
 
     /// Whether the slab holds a block that cannot be moved.
     fn is_stuck(&mut self, slab: u64, stuck: Stuck, births: &mut u64) -> Result<bool> {
-        let state = self.slab(slab);
-        let bytes = u64::from(CLASS_BYTES[state.class as usize]);
-        let bits = state.bits.clone();
-        for (word, &bits) in bits.iter().enumerate() {
-            let mut bits = bits;
-            while bits != 0 {
-                let index = word as u64 * 64 + u64::from(bits.trailing_zeros());
-                bits &= bits - 1;
-                *births = births.saturating_sub(1);
-                let head = self.mem.word(slab_at(slab) + index * bytes)?;
-                let kind = (head >> 48) as u8;
-                let is_list = matches!(kind, kind::KEPT | kind::GARBAGE | kind::DROPPED);
-                if is_list || head & BIRTH_MASK <= stuck.upto {
-                    return Ok(true);
-                }
+        let mem = self.mem.clone();
+        for block in blocks(slab, self.slab(slab)) {
+            *births = births.saturating_sub(1);
+            let head = mem.word(block)?;
+            let is_list = matches!((head >> 48) as u8, kind::KEPT | kind::GARBAGE | kind::DROPPED);
+            if is_list || head & BIRTH_MASK <= stuck.upto {
+                return Ok(true);
             }
         }
         Ok(false)

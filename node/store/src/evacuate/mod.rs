@@ -5,12 +5,14 @@
 //! through the live data from the root down, and copies each block that lies in a chosen slab as
 //! any write copies it. What it leaves behind becomes free two commits later, like all that dies.
 //! Slabs that are not empty by then are opened again: a pass may miss what moved under its feet,
-//! and the next one finds it.
+//! and the next one finds it. Where room is short, a pass tries [lookups](lookup) first, and walks
+//! only if those leave most of its slabs.
 //!
 //! All of it is done in small steps between which anything may be written: the place where a pass
 //! stands is a slot, a hash, a rank, never a block. Nothing of it is replicated, and nothing that
 //! is replicated depends on it. A crash at any point finds the committed state, as ever.
 
+mod lookup;
 mod table;
 mod walk;
 
@@ -78,6 +80,8 @@ pub struct Evacuation {
     gave_way: bool,
     /// It may serve as the last resort: what it empties finds its places in slabs that stay.
     is_last_resort: bool,
+    /// It makes lookups. A walk from this cursor follows if more than so many slabs are left.
+    walk: Option<(Box<Cursor>, u64)>,
 }
 
 #[derive(Default)]
@@ -208,7 +212,7 @@ impl Store {
         self.cut_tail();
         if pass.everything || self.is_wasteful() {
             pass.began = self.evacuation_state();
-            (pass.gave_way, pass.is_last_resort) = (false, last_resort);
+            (pass.gave_way, pass.is_last_resort, pass.walk) = (false, last_resort, None);
             pass.stage = Stage::Surveys(Survey::default());
         }
     }
@@ -268,7 +272,16 @@ impl Store {
         pass.stage = if end < self.heap.alloc.extents() {
             Stage::Closes(choice, end)
         } else if self.heap.alloc.has_leaving() {
-            Stage::Walks(Box::new(Cursor::new(self.heap.keep_upto)))
+            let (alloc, keep_upto) = (&self.heap.alloc, self.heap.keep_upto);
+            let walk = Box::new(Cursor::new(keep_upto));
+            // The file becomes shorter only if no slab at its end is left.
+            if pass.everything || self.is_short() && !choice.needs_slabs(alloc.extents()) {
+                let tolerated = if pass.everything { 0 } else { alloc.slabs_leaving() / 2 };
+                pass.walk = Some((walk, tolerated));
+                Stage::Walks(Box::new(Cursor::of_lookups(keep_upto)))
+            } else {
+                Stage::Walks(walk)
+            }
         } else {
             self.gain_nothing();
             Stage::Idle
@@ -343,7 +356,6 @@ impl Store {
     }
 
     fn end_walk(&mut self, pass: &mut Evacuation) {
-        pass.done.passes += 1;
         self.draining = true;
         pass.stage = Stage::Drains(self.heap.epoch);
     }
@@ -354,7 +366,15 @@ impl Store {
         let is_over = self.is_released(epoch) || self.usage().dead_bytes == 0;
         if is_over || !self.heap.alloc.has_leaving() {
             self.draining = false;
-            pass.stage = reopen(self.heap.alloc.extents());
+            pass.stage = match pass.walk.take() {
+                Some((walk, tolerated)) if self.heap.alloc.slabs_leaving() > tolerated => {
+                    Stage::Walks(walk)
+                }
+                _ => {
+                    pass.done.passes += 1;
+                    reopen(self.heap.alloc.extents())
+                }
+            };
             return Progress::More;
         }
         pass.stage = Stage::Drains(epoch);

@@ -3,13 +3,14 @@
 //! One step looks at one leaf of a tree, reading, and owns the path to it only if something there
 //! has to move. Steps may be repeated: what has moved is not met again.
 
+use super::lookup::Lookups;
 use super::table::TREES;
 use super::{Evacuated, any_leaving};
 use crate::blob::{Chunks, Record, Roots, Type, Value};
 use crate::btree::{Btree, chunk_len};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
-use crate::keyspace::{Db, Deadlines, slot_id};
+use crate::keyspace::{CURSOR_HASH_BITS, Db, Deadlines, slot_id};
 use crate::layout::pool::{HEADER, OFFSET_MASK, blob as layout, list, root, slots};
 use crate::list::{Chunk, Sequence};
 use crate::order;
@@ -24,9 +25,13 @@ pub(super) struct Cursor {
     keep_upto: u64,
     db: Db,
     part: Part,
+    /// The blobs of the database's keys are fetched up to this cursor.
+    fetched: u64,
 }
 
 enum Part {
+    /// No walk is made, but [lookups](super::lookup).
+    Lookups(Lookups),
     /// Nothing was done yet.
     Begins,
     /// One of the trees of the table of databases, and the rank of a leaf there.
@@ -96,7 +101,11 @@ impl InChunks {
 
 impl Cursor {
     pub(super) fn new(keep_upto: u64) -> Cursor {
-        Cursor { keep_upto, db: Db(0), part: Part::Begins }
+        Cursor { keep_upto, db: Db(0), part: Part::Begins, fetched: 0 }
+    }
+
+    pub(super) fn of_lookups(keep_upto: u64) -> Cursor {
+        Cursor { part: Part::Lookups(Lookups::default()), ..Cursor::new(keep_upto) }
     }
 
     /// Whether a snapshot was taken since.
@@ -107,6 +116,7 @@ impl Cursor {
     /// Goes on behind what is damaged.
     pub(super) fn skip(&mut self) {
         match &mut self.part {
+            Part::Lookups(_) => {}
             Part::Begins | Part::Table(..) => self.part = Part::Expiry(0),
             Part::Expiry(_) => self.part = Part::Keys(Keys::default()),
             Part::Keys(keys) => match keys.value.take() {
@@ -251,6 +261,7 @@ impl Store {
     ) -> Result<bool> {
         let db = cursor.db;
         match &mut cursor.part {
+            Part::Lookups(lookups) => return self.look_up_next(lookups, done, left),
             Part::Begins => {
                 *left = left.saturating_sub(1);
                 self.evacuate_tops()?;
@@ -278,9 +289,15 @@ impl Store {
             }
             Part::Keys(keys) => {
                 *left = left.saturating_sub(trie::LEAF_ENTRIES);
+                let at = keys.slot << CURSOR_HASH_BITS | keys.leaf.hash >> (64 - CURSOR_HASH_BITS);
+                if at >= cursor.fetched {
+                    // Damage is told when the walk gets there.
+                    let next = self.view().fetch_blobs(db, at, |_| {}).unwrap_or(at + 1);
+                    cursor.fetched = if next == 0 { u64::MAX } else { next };
+                }
                 if !self.evacuate_keys(db, keys, done)? {
                     let Ok(Some(db)) = self.next_to_evacuate(db) else { return Ok(false) };
-                    *cursor = Cursor { db, part: Part::Expiry(0), ..*cursor };
+                    *cursor = Cursor { db, part: Part::Expiry(0), fetched: 0, ..*cursor };
                 }
             }
         }
@@ -355,10 +372,7 @@ impl Store {
         let mut seen = self.look_at(trie, keys.leaf)?;
         seen.leaving |= self.is_path_leaving(db, slot)?;
         if seen.leaving {
-            let entry = self.own_slot(db, slot)?;
-            trie::own_path(&mut self.heap, entry.trie, keys.leaf.hash, &mut |heap, cell| {
-                move_blob(heap, cell, done)
-            })?;
+            self.move_leaf(db, slot, keys.leaf.hash, done)?;
         }
         match (seen.nested, seen.next) {
             (Some(hash), _) => keys.value = Some((hash, Inside::default())),
@@ -366,6 +380,20 @@ impl Store {
             (None, Position::End) => *keys = Keys { slot: found + 1, ..Keys::default() },
         }
         Ok(true)
+    }
+
+    /// Owns the way to a leaf of keys, and moves those of its blobs that have to move.
+    pub(super) fn move_leaf(
+        &mut self,
+        db: Db,
+        slot: SlotId,
+        hash: u64,
+        done: &mut Evacuated,
+    ) -> Result<()> {
+        let entry = self.own_slot(db, slot)?;
+        trie::own_path(&mut self.heap, entry.trie, hash, &mut |heap, cell| {
+            move_blob(heap, cell, done)
+        })
     }
 
     /// Looks at a leaf of a trie and at its entries.

@@ -9,7 +9,7 @@ use crate::error::{Result, StoreError};
 use crate::heap::Offset;
 use crate::layout::pool::trie::LEAF_ENTRIES;
 use crate::layout::pool::{HEADER, root, slots};
-use crate::trie::{Position, visit_from};
+use crate::trie::{Position, fetch_leaves, fetch_node, visit_from};
 
 /// What a walk does with a key, or with a member of a collection; `false` ends it.
 pub type Visit<'v, 'a> = dyn FnMut(&Record<'a>) -> Result<bool> + 'v;
@@ -87,36 +87,60 @@ impl<'a> View<'a> {
         cursor: u64,
         mut visit: impl FnMut(u64, Record<'a>),
     ) -> Result<u64> {
-        let (mut slot, mut from) = (cursor >> CURSOR_HASH_BITS, cursor << (64 - CURSOR_HASH_BITS));
         let (mut blobs, mut count) = ([0; SWEPT_KEYS + LEAF_ENTRIES], 0);
-        let next = loop {
-            let Some((found, trie)) = self.next_slot(db, slot)? else { break 0 };
-            if found != slot {
-                (slot, from) = (found, 0);
-            }
-            if count >= SWEPT_KEYS {
-                break slot << CURSOR_HASH_BITS;
-            }
-            let position = visit_from(self.mem, trie, from, &mut |_, entries| {
-                // They lie anywhere: all of them are on their way before the first is read.
-                entries.iter().for_each(|&entry| self.mem.prefetch(entry));
-                blobs[count..][..entries.len()].copy_from_slice(entries);
-                count += entries.len();
-                Ok(count < SWEPT_KEYS)
-            })?;
-            match position {
-                Position::At(next) => {
-                    break (slot << CURSOR_HASH_BITS | next >> (64 - CURSOR_HASH_BITS))
-                        .max(cursor + 1);
-                }
-                Position::End => (slot, from) = (slot + 1, 0),
-            }
-        };
+        let next = self.fetch_blobs(db, cursor, |entries| {
+            blobs[count..][..entries.len()].copy_from_slice(entries);
+            count += entries.len();
+        })?;
         for &blob in &blobs[..count] {
             let record = Record::read(self.mem, blob)?;
             visit(record.key_hash(&self.hash_key), record);
         }
         Ok(next)
+    }
+
+    /// Starts fetching the blobs of those leaves, and shows `each` their places. Blobs and nodes lie anywhere, so
+    /// a walk that reads one after the other mostly waits for memory.
+    pub(crate) fn fetch_blobs(
+        &self,
+        db: Db,
+        cursor: u64,
+        mut each: impl FnMut(&[Offset]),
+    ) -> Result<u64> {
+        let (mut slot, mut from) = (cursor >> CURSOR_HASH_BITS, cursor << (64 - CURSOR_HASH_BITS));
+        let mut count = 0;
+        while let Some((found, trie)) = self.next_slot(db, slot)? {
+            if found != slot {
+                (slot, from) = (found, 0);
+            }
+            if count >= SWEPT_KEYS {
+                return Ok(slot << CURSOR_HASH_BITS);
+            }
+            if from > 0 {
+                fetch_leaves(self.mem, trie, from);
+            } else if !db.is_flat() {
+                let ahead = |slots| self.trie_of(db, slot_id((slot + slots) % SLOTS)?);
+                fetch_leaves(self.mem, ahead(1).unwrap_or(0), 0);
+                fetch_node(self.mem, ahead(4).unwrap_or(0));
+            }
+            let position = visit_from(self.mem, trie, from, &mut |_, entries| {
+                for &entry in entries {
+                    // Header, deadline and a short key may lie in two lines.
+                    self.mem.prefetch(entry);
+                    self.mem.prefetch(entry + 47);
+                }
+                each(entries);
+                count += entries.len();
+                Ok(count < SWEPT_KEYS)
+            })?;
+            if let Position::At(next) = position {
+                return Ok(
+                    (slot << CURSOR_HASH_BITS | next >> (64 - CURSOR_HASH_BITS)).max(cursor + 1)
+                );
+            }
+            (slot, from) = (slot + 1, 0);
+        }
+        Ok(0)
     }
 
     /// Shows the keys of a leaf at or above `from`, by hash; `false` when any of them said so.

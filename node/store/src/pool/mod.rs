@@ -641,11 +641,13 @@ impl Store {
 
     /// Whether the places of a record's blocks are free again soon after it was deleted: not while
     /// a snapshot sees them, or somebody who holds a root.
-    pub fn frees_room(&self, db: Db, record: &Record<'_>) -> bool {
-        let oldest = self.pins.held.lock().keys().next().copied();
-        let birth = self.heap.mem.word(record.offset()).map_or(0, |word| word & BIRTH_MASK);
-        let shared_upto = self.view().shared_upto(db).unwrap_or(0);
-        birth > self.heap.keep_upto.max(shared_upto) && oldest.is_none_or(|held| birth > held)
+    pub fn frees_room(&self, db: Db) -> impl Fn(&Record<'_>) -> bool {
+        let oldest = self.pins.held.lock().keys().next().copied().unwrap_or(0);
+        let seen_upto =
+            self.heap.keep_upto.max(oldest).max(self.view().shared_upto(db).unwrap_or(0));
+        move |record| {
+            self.heap.mem.word(record.offset()).is_ok_and(|word| word & BIRTH_MASK > seen_upto)
+        }
     }
 }
 

@@ -14,7 +14,7 @@ mod walk;
 
 pub(crate) use guarded::reach;
 pub use walk::{Node, Position, node, visit_from};
-pub(crate) use walk::{entries, leaf_at, unshared_leaf_at};
+pub(crate) use walk::{entries, fetch_leaves, fetch_node, leaf_at, unshared_leaf_at};
 
 use self::earliest::Earliest;
 use crate::error::{Result, StoreError};
@@ -239,10 +239,7 @@ impl Step {
                 mem.prefetch(directory);
                 mem.prefetch(directory_word(directory, index_in(hash, self.depth, k)).at);
             }
-            Ok(Pointer::Leaf(leaf, _)) => {
-                mem.prefetch(leaf);
-                mem.prefetch(leaf + 64);
-            }
+            Ok(Pointer::Leaf(leaf, _)) => fetch_node(mem, leaf),
             _ => {}
         }
     }

@@ -1,11 +1,14 @@
 //! Going through a trie: in hash order, or node by node.
 
-use super::{HASH_BITS, Pointer, directory_word, index_in, leaf_count, leaf_word};
+use super::{HASH_BITS, Pointer, directory_word, index_in, leaf_count, leaf_word, leaf_words};
 use crate::error::Result;
 use crate::heap::{Offset, expect};
 use crate::layout::pool::trie::{LEAF_ENTRIES, LEAF_LEN, directory_len};
 use crate::layout::pool::{OFFSET_MASK, kind};
 use crate::persist::Mem;
+
+/// Entries of a directory whose nodes are fetched together.
+const FETCHED_LEAVES: usize = 16;
 
 /// Where a walk in hash order stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +67,29 @@ pub(crate) fn leaf_at(
     Ok((leaf, behind(hash, depth)))
 }
 
+/// Starts fetching the leaf whose range contains `hash`, and some that follow it in its directory.
+pub(crate) fn fetch_leaves(mem: &Mem, root: u64, hash: u64) {
+    let (mut word, mut depth, mut last) = (root, 0, None);
+    while let Ok(Pointer::Directory(directory, k)) = Pointer::of(word)
+        && depth + k <= HASH_BITS
+    {
+        let index = index_in(hash, depth, k);
+        word = mem.word(directory_word(directory, index).at).unwrap_or(0);
+        (depth, last) = (depth + k, Some((directory, index..1 << k)));
+    }
+    let Some((directory, rest)) = last else { return };
+    for index in rest.take(FETCHED_LEAVES) {
+        fetch_node(mem, mem.word(directory_word(directory, index).at).unwrap_or(0));
+    }
+}
+
+/// Starts fetching a leaf, or as much of a directory.
+#[inline]
+pub(crate) fn fetch_node(mem: &Mem, pointer: u64) {
+    mem.prefetch(pointer & OFFSET_MASK);
+    mem.prefetch((pointer & OFFSET_MASK) + 64);
+}
+
 /// As [`leaf_at`], without what the trie below `other` has too: no leaf then, and the position behind the part that
 /// both share.
 ///
@@ -102,10 +128,9 @@ fn behind(hash: u64, depth: u32) -> Position {
 /// As [`leaf_at`].
 pub(crate) fn entries(mem: &Mem, leaf: Offset) -> Result<([Offset; LEAF_ENTRIES], usize)> {
     let mut entries = [0; LEAF_ENTRIES];
-    let count = leaf_count(mem, leaf)?;
-    for (index, entry) in entries[..count].iter_mut().enumerate() {
-        *entry = mem.word(leaf_word(leaf, index).at)? & OFFSET_MASK;
-    }
+    let words = leaf_words(mem, leaf)?;
+    let count = words.len();
+    entries.iter_mut().zip(words).for_each(|(entry, word)| *entry = word & OFFSET_MASK);
     Ok((entries, count))
 }
 
