@@ -26,6 +26,22 @@ const TORN_BYTES: u64 = 4 << 20;
 const TORN_PART: u64 = 16;
 /// The part of the pool that a cache has for what is new once its snapshots are dropped.
 const CACHE_PART: u64 = 2;
+/// The part of its limit that a cache may take more while it has snapshots.
+const BORROWED_PART: u64 = 2;
+
+/// The room that a cache's pool has beyond the usual. A snapshot of a full cache sees all keys, so no eviction gives
+/// room for new ones.
+pub(crate) fn borrowed_bytes(engine: &Engine) -> u64 {
+    let store = engine.store();
+    let has_snapshots = store.newest_snapshot() != Epoch(0) || store.usage().kept_bytes > 0;
+    // An older member's pool would not grow.
+    let may_grow = store.has_fourth_engine() && !store.refuses_to_grow();
+    if has_snapshots && engine.evicts() && may_grow {
+        store.limit_bytes() / BORROWED_PART
+    } else {
+        0
+    }
+}
 
 /// What an entry that is not applied yet will do to the content.
 #[derive(Debug, Default)]

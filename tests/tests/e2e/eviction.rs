@@ -376,6 +376,24 @@ fn a_cache_with_snapshots_takes_every_write() {
     }
 }
 
+/// No eviction gives room at first, so the pool grows. Else each new key would push out the last ones.
+// Promise: consistency.md#memory-limit-and-eviction
+#[test]
+fn a_full_cache_keeps_new_keys_beside_a_snapshot() {
+    let (_scratch, node) = node_with(Medium::Memory, "64mb", "allkeys-lru");
+    let mut conn = node.connect();
+    assert_eq!(count_refused(&mut conn, &sets(0..70_000, "old", &[])), 0);
+    assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "full"]), "OK");
+    assert_eq!(count_refused(&mut conn, &sets(0..12_000, "new", &[])), 0);
+    let kept = conn.call(&["KEYS", "new:*"]).expect("a reply").items().len();
+    assert!(kept > 11_000, "{kept} new keys");
+    assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "DROP", "full"]), "OK");
+    assert!(process::eventually(Duration::from_secs(60), || {
+        assert_eq!(text(&mut conn, &["SET", "alive", "1"]), "OK");
+        node.info("pool_bytes").parse::<u64>().expect("a number") <= 84 << 20
+    }));
+}
+
 /// Where no key may go that would give room, the error names what does, and so does MEMORY DOCTOR.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]

@@ -221,19 +221,8 @@ impl Replica {
         }
         match self.evict_for_space(driver, engine, room.short_bytes(&wanted, Spare::Deletes)) {
             Some((evicting, foreseen)) => Admission::Evicts(evicting, foreseen),
-            None if self.borrows(driver, engine) => Admission::Waits,
             None => Admission::Denied(weighed.denied, weighed.demand),
         }
-    }
-
-    /// Whether the pool of a cache grows with the next commit, since no key gives room under its snapshots.
-    pub(super) fn borrows(&self, driver: &mut Driver, engine: &Engine) -> bool {
-        let borrows =
-            driver.evicts_behind && self.pace.has_begun() && self.pool_room.borrow(engine.store());
-        if borrows {
-            driver.patience.renew();
-        }
-        borrows
     }
 
     /// The batch that evicts keys for `short_bytes` that the pool lacks; None if no key would give room. Nothing may be
@@ -271,11 +260,6 @@ impl Replica {
                 return;
             }
         }
-        let (evicts, engine) = (self.eviction().is_on(), self.engine.read());
-        if evicts && room::fit(&engine, operations).is_err() {
-            // Its leader may have borrowed, too.
-            self.pool_room.borrow(engine.store());
-        }
     }
 
     /// What writers wait for the pool to have room for, if they do. Until they do not, commits free
@@ -284,8 +268,9 @@ impl Replica {
         let wanted = self.pool_room.take_wanted();
         let mut engine = self.engine.write();
         engine.store_mut().want_room(wanted.is_some());
-        if let borrowed_bytes @ 1.. = self.pool_room.borrowed_bytes(engine.store()) {
-            Replica::follow_limit(&mut engine, borrowed_bytes);
+        if wanted.is_some() {
+            // A node that has just started has applied no entry yet.
+            Replica::follow_limit(&mut engine);
         }
         wanted
     }
@@ -297,11 +282,11 @@ impl Replica {
 
     /// Has what the pool may take follow the limit, up and down. Not while replaying: what was
     /// acknowledged found room under whatever was the limit then.
-    pub(super) fn follow_limit(engine: &mut Engine, borrowed_bytes: u64) {
+    pub(super) fn follow_limit(engine: &mut Engine) {
         let (limit_bytes, usage) = (engine.store().limit_bytes(), engine.store().usage());
         // A lower limit admits less content, but a pool needs room to work in.
-        let capacity_bytes =
-            engine.store().capacity_under(limit_bytes.max(MEMORY_MIN)) + borrowed_bytes;
+        let capacity_bytes = engine.store().capacity_under(limit_bytes.max(MEMORY_MIN))
+            + eviction::borrowed_bytes(engine);
         if limit_bytes != 0 && capacity_bytes != usage.capacity_bytes {
             let most_bytes = engine.store().capacity_bytes_max();
             if limit_bytes > most_bytes {

@@ -266,8 +266,7 @@ impl Replica {
         // Reading generations begin anew meanwhile, and evacuation leaves dead blocks too: neither counts.
         let dead_bytes = turn.engine().store().epoch_dead_bytes().saturating_sub(dead_before);
         run.applying.finish(turn.engine());
-        let borrowed_bytes = self.pool_room.borrowed_bytes(turn.engine().store());
-        Replica::follow_limit(turn.engine(), borrowed_bytes);
+        Replica::follow_limit(turn.engine());
         let tight = turn.engine().store().is_tight();
         self.pool_room.note(turn.engine());
         let has_waiters = !self.waiters.is_idle();

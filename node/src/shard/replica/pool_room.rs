@@ -1,17 +1,14 @@
 //! What those who propose know of the room in the pool without a look at it, and who waits for more.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_engine::Engine;
-use cairn_protocol::ids::Epoch;
-use cairn_store::{Demand, Spare, Store};
+use cairn_store::{Demand, Spare};
 use parking_lot::{Condvar, Mutex};
 
 /// Room that is little: all of a batch must find room before any of it frees some.
 const SCARCE_ROOM_BYTES: u64 = 8 << 20;
-/// A cache borrows such a part of its limit at a time for its snapshots, and such a part in all.
-const BORROWED_PARTS: (u64, u64) = (8, 2);
 
 /// Whoever changes the room takes note of it here, so that whoever asks need not lock the engine.
 #[derive(Default)]
@@ -24,8 +21,6 @@ pub(super) struct PoolRoom {
     is_medium_full: AtomicBool,
     /// What writers wait for the pool to have room for.
     wanted: Mutex<Option<Demand>>,
-    /// By how much the pool may be longer until its snapshots are gone.
-    borrowed_bytes: AtomicU64,
     /// Commits that are over, for who waits for room.
     commits: (Mutex<u64>, Condvar),
 }
@@ -58,24 +53,6 @@ impl PoolRoom {
         self.is_promised.store(is_promised, Ordering::SeqCst);
     }
 
-    /// Lets a pool grow whose snapshots leave its cache no room; false if it may not.
-    pub(super) fn borrow(&self, store: &Store) -> bool {
-        let (step_bytes, most_bytes) =
-            (store.limit_bytes() / BORROWED_PARTS.0, store.limit_bytes() / BORROWED_PARTS.1);
-        let more = |bytes: u64| (bytes < most_bytes).then(|| (bytes + step_bytes).min(most_bytes));
-        has_snapshots(store)
-            && !store.refuses_to_grow()
-            && self.borrowed_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
-    }
-
-    /// The bytes that the pool has borrowed and still needs.
-    pub(super) fn borrowed_bytes(&self, store: &Store) -> u64 {
-        if !has_snapshots(store) {
-            self.borrowed_bytes.store(0, Ordering::Relaxed);
-        }
-        self.borrowed_bytes.load(Ordering::Relaxed)
-    }
-
     /// Writers wait for that much.
     pub(super) fn want(&self, wanted: Demand) {
         *self.wanted.lock() = Some(wanted);
@@ -103,9 +80,4 @@ impl PoolRoom {
         }
         waits
     }
-}
-
-/// Whether there are snapshots, or blocks that dropped ones have kept.
-fn has_snapshots(store: &Store) -> bool {
-    store.newest_snapshot() != Epoch(0) || store.usage().kept_bytes > 0
 }

@@ -568,9 +568,6 @@ impl Replica {
                 let entry = InFlight::new(driver.now_ms, driver.seeds.next_seed(), vec![evicting]);
                 return Some((InFlight { foreseen, ..entry }, count));
             }
-            if self.borrows(driver, engine) {
-                return None;
-            }
         }
         let is_new = first.batch().refuse_last_step(engine.no_room());
         if !is_new {
