@@ -201,7 +201,7 @@ impl Store {
             Stage::Surveys(survey) => self.survey_some(pass, survey),
             Stage::Closes(choice, next) => self.close_some(pass, choice, next),
             Stage::Walks(cursor) => return self.walk_some(pass, cursor, budget, last_resort),
-            Stage::Drains(epoch) => return Ok(self.drain(pass, epoch)),
+            Stage::Drains(epoch) => return Ok(self.drain(pass, epoch, budget)),
             Stage::Opens(next) => self.open_some(pass, next),
         }
         Ok(if pass.is_running() { Progress::More } else { Progress::Done })
@@ -361,7 +361,9 @@ impl Store {
     }
 
     /// Waits until what was left behind is free.
-    fn drain(&mut self, pass: &mut Evacuation, epoch: u64) -> Progress {
+    fn drain(&mut self, pass: &mut Evacuation, epoch: u64, budget: usize) -> Progress {
+        // Each commit releases more, so a pass that only looked might never find all of it free.
+        self.recycle(budget);
         // Where nothing is dead nothing is waited for, and no commit would come of it.
         let is_over = self.is_released(epoch) || self.usage().dead_bytes == 0;
         if is_over || !self.heap.alloc.has_leaving() {
