@@ -429,7 +429,7 @@ impl Store {
     }
 
     /// Whether there are snapshots, or what is left of them.
-    fn keeps_anything(&self) -> bool {
+    pub(crate) fn keeps_anything(&self) -> bool {
         self.heap.keep_upto > 0 || self.has_garbage()
     }
 

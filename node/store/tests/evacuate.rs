@@ -344,6 +344,24 @@ fn a_limit_below_a_file_without_free_slabs_is_reached() {
     pool.assert_sound();
 }
 
+/// No pass moves a tree that waits to be freed, and one so small changes no figure when it goes.
+#[test]
+fn a_pool_that_is_too_long_shrinks_once_its_end_is_free() {
+    let (mut pool, mut pass) = (Pool::new(64 << 20), Evacuation::default());
+    (0..20_000).for_each(|n| put(&mut pool, n));
+    pool.store.put(DB, &pool.store.key(b"last"), TEXT, &fill(0, 20_000)).unwrap();
+    remove_others(3, 20_000, &mut pool);
+    assert!(pool.store.remove(DB, &pool.store.key(b"last")).unwrap());
+    pool.store.set_capacity_bytes(32 << 20);
+    pool.evacuate(&mut pass);
+    assert!(pool.store.excess_bytes() > 0);
+    while pool.store.reclaim(100).unwrap() {}
+    (0..40).for_each(|_| pool.commit());
+    pool.evacuate(&mut pass);
+    assert_eq!(pool.store.excess_bytes(), 0);
+    pool.assert_sound();
+}
+
 /// A full pool all of whose slabs hold a little: a pass that leaves the last slabs to writers gets
 /// nowhere, and that keeps none from one that writers wait for.
 #[test]

@@ -13,6 +13,7 @@ use parking_lot::RwLockWriteGuard;
 
 use crate::ops::metrics::{Counter, Hold, Shard as Stats};
 use crate::ops::{clock, entropy};
+use crate::shard::eviction;
 use crate::shard::pinned_read::PinnedRoot;
 use crate::shard::replica::{EpochSize, Replica};
 
@@ -150,9 +151,13 @@ impl Replica {
     pub(crate) fn reclaim(&self) -> Result<bool, StoreError> {
         let mut engine = self.engine.write();
         let start = clock::now();
-        let mut more = true;
+        let (mut more, borrowed_bytes) = (true, eviction::borrowed_bytes(&engine));
         while more && clock::nanos_since(start) < RECLAIM_NANOS {
             more = engine.store_mut().reclaim(RECLAIM_NODES)?;
+        }
+        if eviction::borrowed_bytes(&engine) < borrowed_bytes {
+            // The last snapshot is gone, and no entry may come that would notice.
+            Replica::follow_limit(&mut engine);
         }
         self.upkeep.hold(Hold::Write, clock::nanos_since(start));
         Ok(more)

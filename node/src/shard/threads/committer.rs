@@ -577,7 +577,6 @@ impl Worker {
                 }
                 _ => waits = 0,
             }
-            std::thread::yield_now();
         }
         if waits == EVACUATION_WAITS {
             self.replica.stop_evacuation(&mut self.pass);
@@ -601,9 +600,8 @@ impl Worker {
     }
 
     fn recycle(&self) {
-        while self.replica.recycle() {
-            std::thread::yield_now();
-        }
+        // Writers may wait for this, and a thread that yields loses its turn to any other process.
+        while self.replica.recycle() {}
     }
 
     fn work(&mut self) -> Result<(), StoreError> {
@@ -681,9 +679,7 @@ impl Worker {
             self.commits.commit()?;
             self.recycle();
             let until = clock::now() + start.elapsed().max(RECLAIM_LEAST);
-            while clock::now() < until && self.reclaim_some() {
-                std::thread::yield_now();
-            }
+            while clock::now() < until && self.reclaim_some() {}
             if self.has_room(wanted) {
                 return Ok(());
             }

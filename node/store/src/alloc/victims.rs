@@ -69,7 +69,7 @@ pub(crate) struct Choice {
 }
 
 /// What cannot be moved.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stuck {
     /// What was born up to this epoch a snapshot sees: it would only be there twice.
     pub(crate) upto: u64,

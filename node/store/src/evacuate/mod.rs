@@ -9,7 +9,7 @@
 //! only if those leave most of its slabs.
 //!
 //! All of it is done in small steps between which anything may be written: the place where a pass
-//! stands is a slot, a hash, a rank, never a block. Nothing of it is replicated, and nothing that
+//! stands is a slot, a hash or a rank, and a block is only a hint. Nothing of it is replicated, and nothing that
 //! is replicated depends on it. A crash at any point finds the committed state, as ever.
 
 mod lookup;
@@ -37,6 +37,9 @@ const WANTED_PERCENT_IF_SHORT: u64 = 102;
 /// So much of the pool is kept in free slabs, for what is written while a pass goes on.
 const AHEAD_PART: u64 = 20;
 const TOO_MUCH_PERCENT_IF_PRESSED: u64 = 104;
+/// A pool that is longer than allowed gets another pass after so many epochs. One block at its end may have been in
+/// the way, and no figure shows when that has gone.
+const RETRY_EPOCHS: u64 = 32;
 
 /// How a pass goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,8 +126,11 @@ impl Store {
     /// one that gets further than those which give way to writers.
     pub fn should_evacuate(&self, last_resort: bool) -> bool {
         let state = self.evacuation_state();
-        let in_vain =
-            |was: Fruitless| are_alike(was.standing, state) && !(last_resort && was.gave_way);
+        let is_due = |was: Fruitless| match last_resort {
+            true => was.gave_way,
+            false => state.excess_bytes > 0 && self.heap.epoch >= was.epoch + RETRY_EPOCHS,
+        };
+        let in_vain = |was: Fruitless| are_alike(was.standing, state) && !is_due(was);
         !self.fruitless.is_some_and(in_vain) && self.is_wasteful()
     }
 
@@ -134,9 +140,13 @@ impl Store {
         let extents_bytes = usage.extents_bytes.min(usage.capacity_bytes);
         Standing {
             bytes: [usage.used_bytes, usage.live_bytes, usage.kept_bytes, extents_bytes],
-            keep_upto: self.heap.keep_upto,
+            stuck: self.stuck(),
             excess_bytes: self.excess_bytes(),
         }
+    }
+
+    fn stuck(&self) -> Stuck {
+        Stuck { upto: self.heap.keep_upto, any: self.keeps_anything() }
     }
 
     fn is_wasteful(&self) -> bool {
@@ -235,11 +245,12 @@ impl Store {
     }
 
     fn note_fruitless(&mut self, gave_way: bool) {
-        self.fruitless = Some(Fruitless { standing: self.evacuation_state(), gave_way });
+        let (standing, epoch) = (self.evacuation_state(), self.heap.epoch);
+        self.fruitless = Some(Fruitless { standing, epoch, gave_way });
     }
 
     fn survey_some(&mut self, pass: &mut Evacuation, mut survey: Survey) {
-        let stuck = Stuck { upto: self.heap.keep_upto, any: self.catalogue != 0 };
+        let stuck = self.stuck();
         match self.heap.alloc.survey(&mut survey, stuck) {
             Ok(true) => pass.stage = Stage::Surveys(survey),
             Ok(false) => self.choose(pass, &survey),
@@ -262,7 +273,7 @@ impl Store {
                     !pass.everything && !choice.needs_slabs(self.heap.alloc.extents());
                 pass.stage = Stage::Closes(choice, 0);
             }
-            None => self.gain_nothing(),
+            None => self.end_pass(pass),
         }
     }
 
@@ -283,15 +294,18 @@ impl Store {
                 Stage::Walks(walk)
             }
         } else {
-            self.gain_nothing();
+            self.end_pass(pass);
             Stage::Idle
         };
     }
 
-    /// Ends a pass that has nothing to move.
-    fn gain_nothing(&mut self) {
+    /// The next pass comes at once only if the pool has changed since this one began.
+    fn end_pass(&mut self, pass: &Evacuation) {
         self.cut_tail();
-        self.note_fruitless(false);
+        self.fruitless = None;
+        if are_alike(pass.began, self.evacuation_state()) {
+            self.note_fruitless(pass.gave_way);
+        }
     }
 
     fn walk_some(
@@ -391,11 +405,7 @@ impl Store {
             pass.stage = Stage::Opens(begin);
             return;
         }
-        self.cut_tail();
-        self.fruitless = None;
-        if are_alike(pass.began, self.evacuation_state()) {
-            self.note_fruitless(pass.gave_way);
-        }
+        self.end_pass(pass);
     }
 }
 
@@ -406,7 +416,7 @@ pub(crate) struct Standing {
     /// Used, live, kept by snapshots, and the file's.
     bytes: [u64; 4],
     /// What snapshots and pins see does not move, however little they alone keep.
-    keep_upto: u64,
+    stuck: Stuck,
     /// By how much it is larger than it is allowed to be.
     excess_bytes: u64,
 }
@@ -415,13 +425,14 @@ pub(crate) struct Standing {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fruitless {
     standing: Standing,
+    epoch: u64,
     /// It left the room to writers that more of it would have taken.
     gave_way: bool,
 }
 
 fn are_alike(was: Standing, is: Standing) -> bool {
     let alike = |(was, is): (u64, u64)| is.abs_diff(was) <= was / 32 + SLAB;
-    let is_same = was.keep_upto == is.keep_upto && was.excess_bytes == is.excess_bytes;
+    let is_same = was.stuck == is.stuck && was.excess_bytes == is.excess_bytes;
     is_same && was.bytes.into_iter().zip(is.bytes).all(alike)
 }
 

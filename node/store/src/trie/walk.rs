@@ -1,6 +1,6 @@
 //! Going through a trie: in hash order, or node by node.
 
-use super::{HASH_BITS, Pointer, directory_word, index_in, leaf_count, leaf_word, leaf_words};
+use super::{HASH_BITS, Pointer, directory_word, index_in, leaf_words};
 use crate::error::Result;
 use crate::heap::{Offset, expect};
 use crate::layout::pool::trie::{LEAF_ENTRIES, LEAF_LEN, directory_len};
@@ -202,10 +202,7 @@ pub fn node(mem: &Mem, pointer: u64) -> Result<Option<Node>> {
             Ok(Some(Node { at, len: directory_len(k), nodes, entries: Vec::new() }))
         }
         Pointer::Leaf(at, _) => {
-            let mut entries = Vec::with_capacity(LEAF_ENTRIES);
-            for index in 0..leaf_count(mem, at)? {
-                entries.push(mem.word(leaf_word(at, index).at)? & OFFSET_MASK);
-            }
+            let entries = leaf_words(mem, at)?.map(|word| word & OFFSET_MASK).collect();
             Ok(Some(Node { at, len: LEAF_LEN, nodes: Vec::new(), entries }))
         }
     }
