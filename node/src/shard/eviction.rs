@@ -113,15 +113,19 @@ pub(crate) fn choose<'a>(
     let going: u64 = in_flight.clone().map(|entry| entry.freed).sum();
     let more = (wanted.need + AHEAD_BYTES).min(whole).saturating_add(coming);
     wanted.short = store.overflow_bytes(store.limit_bytes(), more).saturating_sub(going);
-    let space_short = reserve.short_bytes(store, coming, going);
-    if wanted.short == 0 && space_short == 0 {
+    let space_bytes = match reserve.short_bytes(store, coming, going) {
+        0 => 0,
+        // The trees of evicted keys count as live until they are taken apart, so less may be missing.
+        short_bytes if store.has_dropped() => short_bytes.min(wanted.need),
+        short_bytes => short_bytes + AHEAD_BYTES,
+    };
+    if wanted.short == 0 && space_bytes == 0 {
         return wanted;
     }
     let mut but: Going = in_flight.flat_map(|entry| entry.victims.iter().copied()).collect();
     let mut bytes = if wanted.short > 0 { wanted.short + AHEAD_BYTES } else { 0 };
     // Damage is told by whatever next meets it while applying.
-    if space_short > 0 {
-        let space_bytes = space_short + AHEAD_BYTES;
+    if space_bytes > 0 {
         let victims = engine.choose_for_space(rules, space_bytes, (now_ms, seed), &but);
         wanted.victims = victims.unwrap_or_default();
         if wanted.victims.is_empty() {
@@ -129,8 +133,9 @@ pub(crate) fn choose<'a>(
             reserve.free_bytes_max = 0;
         }
         bytes = bytes.saturating_sub(wanted.victims.bytes());
-        let usage = store.usage();
-        if store.free_bytes() + usage.kept_bytes < usage.capacity_bytes / CACHE_PART {
+        let capacity_bytes = store.usage().capacity_bytes;
+        let stays_bytes = store.content_bytes().saturating_sub(going);
+        if capacity_bytes.saturating_sub(stays_bytes) < capacity_bytes / CACHE_PART {
             // What the snapshot sees goes too, as the policy says: it gives room once that is dropped. Else
             // what nobody uses any more would stay, and a cache be left with little that is new.
             bytes = bytes.max(wanted.victims.bytes());

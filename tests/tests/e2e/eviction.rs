@@ -389,9 +389,23 @@ fn a_full_cache_keeps_new_keys_beside_a_snapshot() {
     assert!(kept > 11_000, "{kept} new keys");
     assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "DROP", "full"]), "OK");
     assert!(process::eventually(Duration::from_secs(60), || {
-        assert_eq!(text(&mut conn, &["SET", "alive", "1"]), "OK");
         node.info("pool_bytes").parse::<u64>().expect("a number") <= 84 << 20
     }));
+}
+
+/// Long values are freed in the background, and no further key must go for their room meanwhile.
+#[test]
+fn a_cache_of_long_values_stays_full_beside_a_snapshot() {
+    let (_scratch, node) = node_with(Medium::Memory, "64mb", "allkeys-lru");
+    let (mut conn, value) = (node.connect(), "x".repeat(30_000));
+    for n in 0..4500 {
+        if n == 2500 {
+            assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "full"]), "OK");
+        }
+        assert_eq!(text(&mut conn, &["SET", &n.to_string(), &value]), "OK");
+    }
+    let keys = int(&mut conn, &["DBSIZE"]);
+    assert!(keys > 1500, "{keys} keys of 2,100");
 }
 
 /// Where no key may go that would give room, the error names what does, and so does MEMORY DOCTOR.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use cairn_store::databases::cursor_of;
-use cairn_store::{CURSOR_HASH_BITS, Db, Record, SlotWeights, StoreError};
+use cairn_store::{CURSOR_HASH_BITS, Db, Record, SlotWeights, Store, StoreError, Type};
 
 use super::{Eviction, EvictionPolicy, Going, Victims};
 use crate::apply::Engine;
@@ -165,7 +165,23 @@ impl<'e> Choice<'e, '_> {
                 self.engine.recency.idle_ms(in_db(candidate.db, candidate.hash), self.now_ms);
             self.victims.idle = (self.victims.idle.0 + idle_ms, self.victims.idle.1 + 1);
         }
-        self.victims.add(candidate.db, candidate.hash, &candidate.record);
+        let Candidate { db, hash, record, .. } = candidate;
+        self.victims.add(*db, *hash, record, self.freed_bytes(*db, record));
+    }
+
+    /// The content that goes with a key. A document takes its share of the indexes along, which may be most of it.
+    fn freed_bytes(&self, db: Db, record: &Record<'_>) -> u64 {
+        let (store, bytes) = (&self.engine.store, Store::counted_bytes(record));
+        // Before the fourth engine a write is refused if its victims free less than was thought.
+        if record.ty() == Type::String || !store.may_have_derived() || !store.has_fourth_engine() {
+            return bytes;
+        }
+        let view = store.view();
+        if record.key().is_ok_and(|key| self.engine.derived.of(&view, db, &key).is_empty()) {
+            return bytes;
+        }
+        let share = bytes as f64 / view.content_bytes(db).max(bytes) as f64;
+        bytes + (share * view.content_bytes(db.derived()) as f64) as u64
     }
 
     /// Finds the databases to choose from, or draws some of them anew.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasherDefault, Hasher};
 
-use cairn_store::{Db, Record, Store};
+use cairn_store::{Db, Record};
 
 use crate::commands::internal::{encode_evict, runs_of_names};
 
@@ -128,11 +128,10 @@ impl Victims {
         }
     }
 
-    pub(super) fn add(&mut self, db: Db, hash: u64, record: &Record<'_>) {
+    pub(super) fn add(&mut self, db: Db, hash: u64, record: &Record<'_>, bytes: u64) {
         // One that cannot be read cannot be named.
         let Ok(name) = record.key() else { return };
         if self.hashes.insert((db, hash)) {
-            let bytes = Store::counted_bytes(record);
             self.bytes += bytes;
             self.counted.push((db, hash, bytes));
             self.names.push((db, name.into_owned()));
