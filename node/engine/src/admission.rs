@@ -75,6 +75,12 @@ impl Gauge {
         Ok(Some(Gauge { family: Some(db.family()), evicts, ..gauge }))
     }
 
+    /// The lower of the shard's limit and that of a database's family.
+    pub(crate) fn lowest(store: &Store, db: Option<Db>) -> Result<Option<Gauge>, StoreError> {
+        let family = db.map(|db| Gauge::of_family(store, db)).transpose()?.flatten();
+        Ok(family.into_iter().chain(Gauge::of_shard(store)).min_by_key(Gauge::ceiling_bytes))
+    }
+
     fn new(store: &Store, limit_bytes: u64, held_bytes: u64) -> Gauge {
         let margin_bytes = match store.has_fourth_engine() {
             true => (limit_bytes / MARGIN_PART).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX),
@@ -105,7 +111,7 @@ impl Gauge {
     }
 
     #[cold]
-    fn refusal(&self) -> WireError {
+    pub(crate) fn refusal(&self) -> WireError {
         match self.family {
             None => WireError::OutOfMemory,
             Some(_) => WireError::Custom(format!(

@@ -16,6 +16,8 @@ use crate::search::cache::IndexCache;
 /// A use in the log stands for the reads in this part of the database's time to live. A later read waits until its own
 /// use is there. Reads are noted in the background from half that time on, so those of a busy database never wait.
 const TTL_PARTS: u64 = 10;
+/// An index that lacks room for its next keys is looked at again after so long.
+const PUT_OFF_MS: u64 = 1000;
 /// Reads of a database without a deadline are noted once in this time.
 const NOTED_EVERY_MS: u64 = 60_000;
 /// Families that give up keys for one entry, at most.
@@ -117,7 +119,11 @@ pub(crate) fn renew(store: &mut Store, indexes: &IndexCache, db: Db) -> Result<(
         times.extend([view.first_deadline_ms(db), of_fields].map(|ms| ms.unwrap_or(Some(0))));
     }
     if db.is_in_table() && (!is_snapshot || store.has_fourth_engine()) {
-        times.push(backlog::waits(indexes, &view, db).then_some(0));
+        times.push(backlog::waits(indexes, &view, db).then(|| {
+            // An index without room must not keep other databases from their turn.
+            let is_put_off = store.has_fourth_engine() && !backlog::has_room(store, db);
+            if is_put_off { store.clock_ms() + PUT_OFF_MS } else { 0 }
+        }));
     }
     store.set_due(db, times.into_iter().flatten().min())
 }

@@ -40,6 +40,8 @@ pub enum StoreError {
     Stopped(String),
     /// The code that worked on the pool has panicked, with this message.
     Panicked(String),
+    /// The writer has given up a trial in its middle, with this reply for its client.
+    Refused(String),
 }
 
 /// Where damage was found.
@@ -99,6 +101,7 @@ impl fmt::Display for StoreError {
                 path.display()
             ),
             StoreError::Io { doing, source } => write!(f, "{doing}: {source}"),
+            StoreError::Refused(reply) => f.write_str(reply),
             StoreError::Panicked(message) => write!(f, "it panicked, which is a bug ({message})"),
             StoreError::Stopped(why) => {
                 write!(f, "the pool stopped after a failed sync ({why}): restart the node")

@@ -186,21 +186,18 @@ fn outgrow_the_pool(address: SocketAddr) {
     let fields = (0..100).map(|n| format!(" t AS t{n} TAG")).collect::<String>();
     let create = format!("FT.CREATE i PREFIX 1 d: SCHEMA{fields}");
     check(&mut conn, &[("SELECT 20", "OK"), ("CAIRN.DB SET MAXMEMORY 2mb", "OK"), (&create, "OK")]);
-    let tags: Vec<String> = (0..2400).map(|n| format!("{n:0>250}")).collect();
+    let tags: Vec<String> = (0..100_000).map(|n| format!("{n:05}")).collect();
     let set = format!("HSET tmp t {}", tags.join(","));
-    let start = std::time::Instant::now();
     let replies = conn.call_all(&["MULTI", &set, "RENAME tmp d:1", "EXEC"].map(words));
-    // A member closes the connection of a write that takes ten seconds.
-    assert!(replies.is_ok() || start.elapsed().as_secs() < 10, "late: the trials have not ended");
     let replies = replies.expect("answered");
-    // The leader's trial refuses each command, and a void the whole.
-    let is_oom = |reply: &Reply| reply.is_error() && reply.text().starts_with("OOM");
-    let refused = &replies[3];
+    // The database's limit ends the trial, long before the pool is full.
+    let is_oom = |reply: &Reply| reply.is_error() && reply.text().starts_with("OOM this database");
     assert!(
-        is_oom(refused)
-            || matches!(refused.items(), [set, rename] if is_oom(set) && is_oom(rename)),
+        matches!(replies[3].items(), [set, rename] if is_oom(set) && is_oom(rename)),
         "{replies:?}"
     );
+    let script = "redis.call('SET', 'a', 1) redis.pcall('HSET', 'd:1', 't', ARGV[1])";
+    assert!(is_oom(&conn.call(&["EVAL", script, "0", &tags.join(",")]).expect("answered")));
     check(&mut conn, &[("DBSIZE", "0"), ("HSET d:2 t small", "1")]);
     assert_eq!(
         conn.call(&words("FT.SEARCH i @t7:{small}")).expect("answered").items()[0].int(),

@@ -14,10 +14,11 @@ use std::sync::Arc;
 
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::SlotId;
-use cairn_store::{Change, Db, Key, Record, Store, View};
+use cairn_store::{Change, Db, Key, Record, Store, StoreError, View};
 
 use super::WriteContext;
 use super::door::Door;
+use crate::admission::Gauge;
 use crate::apply::FOURTH_ENGINE;
 use crate::search::cache::IndexCache;
 
@@ -26,14 +27,15 @@ pub(crate) trait Derived: Send + Sync {
     /// The data derived from a key as it is stored, or from its absence. The key may have expired.
     fn of(&self, view: &View<'_>, record: Option<&Record<'_>>) -> cairn_store::Result<Vec<u8>>;
 
-    /// Has what follows from a key `now` take the place of what did `before`.
+    /// Has what follows from a key now take the place of what did before, and returns the bytes that this adds. It
+    /// gives up beyond `most_bytes`.
     fn change(
         &self,
         store: &mut Store,
         key: (Db, &[u8]),
-        before: &[u8],
-        now: &[u8],
-    ) -> cairn_store::Result<()>;
+        before_and_now: [&[u8]; 2],
+        most_bytes: u64,
+    ) -> cairn_store::Result<u64>;
 
     /// How many of a value's `bytes` it may cut into words, counted once for each time. A command that changes only
     /// the `fields` of a hash that it names gives its arguments.
@@ -116,12 +118,29 @@ impl WriteContext<'_> {
     fn look_behind(&mut self) -> cairn_store::Result<()> {
         // Derived data grow without asking for room.
         self.room.forget();
+        let mut added_bytes = 0;
         for ((db, name), all) in std::mem::take(&mut self.store.followed) {
+            // A trial ends as soon as it has added more than a limit could ever hold. All other writers wait for it.
+            let limit = match self.store.is_on_trial() {
+                true => Gauge::lowest(&self.store, Some(db).filter(|_| !self.is_arriving))?,
+                false => None,
+            };
+            let most_bytes = limit.map_or(u64::MAX, |limit| limit.ceiling_bytes());
             for (derived, before) in all {
                 let view = self.store.inner.view();
                 let now = derived.of(&view, view.get(db, &view.key(&name))?.as_ref())?;
                 if now != before {
-                    derived.change(self.store.inner, (db, &name), &before, &now)?;
+                    let left_bytes = most_bytes.saturating_sub(added_bytes);
+                    let bytes = derived.change(
+                        self.store.inner,
+                        (db, &name),
+                        [&before, &now],
+                        left_bytes,
+                    )?;
+                    added_bytes += bytes;
+                    if let Some(limit) = limit.filter(|_| bytes > left_bytes) {
+                        return Err(StoreError::Refused(limit.refusal().text().to_string()));
+                    }
                 }
             }
         }
@@ -148,7 +167,7 @@ impl Door<'_> {
         })?;
         for (name, derived, [before, nothing]) in all {
             if before != nothing {
-                derived.change(self.inner, (db, &name), &before, &nothing)?;
+                derived.change(self.inner, (db, &name), [&before, &nothing], u64::MAX)?;
             }
         }
         Ok(())
@@ -219,9 +238,9 @@ mod tests {
             &self,
             store: &mut Store,
             (db, _): (Db, &[u8]),
-            before: &[u8],
-            now: &[u8],
-        ) -> cairn_store::Result<()> {
+            [before, now]: [&[u8]; 2],
+            _: u64,
+        ) -> cairn_store::Result<u64> {
             let mut sizes = kept(&store.view(), db);
             for (value, by) in [(before, -1), (now, 1)] {
                 if let Ok(size) = value.try_into().map(u64::from_le_bytes) {
@@ -229,7 +248,7 @@ mod tests {
                 }
             }
             sizes.retain(|_, count| *count != 0);
-            put(store, db, &sizes)
+            put(store, db, &sizes).map(|()| 0)
         }
 
         fn words_bytes(&self, _: u64, _: Option<Argv<'_>>) -> u64 {

@@ -9,12 +9,13 @@ use std::collections::BTreeSet;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{CURSOR_HASH_BITS, Db, Record, Tree, View};
+use cairn_store::{CURSOR_HASH_BITS, Db, Record, Store, Tree, View};
 
 use super::cache::IndexCache;
 use super::catalogue;
 use super::document::is_of;
 use super::index::{Index, State, document, number_of};
+use crate::admission::Gauge;
 use crate::apply::{Engine, FOURTH_ENGINE};
 use crate::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
@@ -25,6 +26,10 @@ const SEEN_MAX: u64 = 5000;
 const KEYS_MAX: usize = 128;
 /// ... and bytes that they count as, but for the last.
 const BYTES_MAX: u64 = 256 << 10;
+/// A slice ends once it has added so much to its index. No document is left out that adds no more.
+pub(super) const TAKEN_BYTES: u64 = 1 << 20;
+/// A slice has no trial, so one document may add only this part of a memory limit. The pool can grow by as much.
+const DOCUMENT_PART: u64 = 4;
 
 /// Keys that an index is to take in next.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,6 +73,12 @@ pub(crate) fn waits(cache: &IndexCache, view: &View<'_>, db: Db) -> bool {
     })
 }
 
+/// Whether the memory limits let an index of the database take in more keys. Each may be passed by its margin.
+pub(crate) fn has_room(store: &Store, db: Db) -> bool {
+    let family = Gauge::of_family(store, db).ok().flatten();
+    family.into_iter().chain(Gauge::of_shard(store)).all(|gauge| gauge.takes(0, 0))
+}
+
 /// The cursor at which a walk through a database comes to a key.
 pub(crate) fn position(view: &View<'_>, db: Db, name: &[u8]) -> u64 {
     let key = view.key(name);
@@ -82,14 +93,14 @@ fn is_for(index: &Index, key: &[u8], record: &Record<'_>) -> bool {
 }
 
 impl Engine {
-    /// The next keys to index, if any index waits for keys. Damage is reported by the commands that meet it.
+    /// The next keys to index, if any index waits for keys and has room. Damage is reported by the commands that meet it.
     pub fn next_to_index(&self) -> Option<Slice> {
         Db::classic().find_map(|db| self.next_to_index_in(db))
     }
 
     /// The same in one database. Those from 16 on are due while their indexes wait.
     pub fn next_to_index_in(&self, db: Db) -> Option<Slice> {
-        if !self.waits_to_index(db) {
+        if !self.waits_to_index(db) || !has_room(&self.store, db) {
             return None;
         }
         let view = self.store.view().knowing(db);
@@ -172,25 +183,43 @@ pub(crate) fn take_in(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         return Ok(());
     }
     let mut documents = Vec::new();
-    for key in argv.iter().skip(3) {
+    for (at, key) in argv.iter().enumerate().skip(3) {
         let is_left_out = index.definition.skips_existing && number_of(&tree, key)?.is_none();
         let record = view.get(cx.db, &view.key(key))?;
         let values = super::document::values(&index.definition, &view, record.as_ref())?;
         if !values.is_empty() && !is_left_out {
-            documents.push((key, values));
+            documents.push((at, values));
         }
     }
-    let (next, seen) = match cx.version >= FOURTH_ENGINE {
-        true => walk_on(&view, (&index, &tree), state.cursor, &argv.iter().skip(3).collect())?,
+    let (is_bounded, mut end) = (cx.version >= FOURTH_ENGINE, argv.len());
+    let limit = Gauge::lowest(&cx.store, Some(cx.db))?.filter(|_| is_bounded);
+    let most_bytes =
+        limit.map_or(u64::MAX, |it| (it.ceiling_bytes() / DOCUMENT_PART).max(TAKEN_BYTES));
+    cx.change_indexes(&[] as &[&[u8]], |store| {
+        index.edit(store, |edit| {
+            let mut taken_bytes = 0;
+            for (at, values) in &documents {
+                taken_bytes += index.follow(edit, &argv[*at], [values, values], most_bytes)?;
+                if is_bounded && taken_bytes >= TAKEN_BYTES {
+                    end = at + 1;
+                    break;
+                }
+            }
+            Ok(())
+        })
+    })?;
+    let (next, seen) = match is_bounded {
+        true => {
+            let (view, named) = (cx.store.view(), argv.iter().take(end).skip(3).collect());
+            let tree = catalogue::tree(&view, cx.db, &index.name)?;
+            walk_on(&view, (&index, &tree), state.cursor, &named)?
+        }
         false => ((next != 0).then_some(next), seen),
     };
     let (cursor, looked_at) =
         next.map_or((0, 0), |next| (next, state.looked_at.saturating_add(seen)));
     cx.change_indexes(next.is_none().then_some(&index.name).as_slice(), |store| {
         index.edit(store, |edit| {
-            for (key, values) in &documents {
-                index.take_in(edit, key, values)?;
-            }
             let now = State::of(&edit.tree()?)?;
             edit.set_words(State { cursor, looked_at, ..now }.words())
         })

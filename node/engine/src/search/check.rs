@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use cairn_store::{Db, Record, Result, Role, Store, Tree, View};
 
-use super::backlog::position;
+use super::backlog::{TAKEN_BYTES, position};
 use super::catalogue;
+use super::change::Change;
 use super::document::{Fields, is_of, values};
 use super::index::{Index, State, document, number_of};
 use super::postings::{ERROR, KEY_MAX, Number, Postings};
@@ -163,7 +164,7 @@ impl<'a> Tally<'a> {
         }
         let values = values(definition, view, Some(of))?;
         let postings = |number, fields: usize| -> Option<Vec<Postings>> {
-            let each = Fields(&values).take(fields).enumerate();
+            let each = Fields::new(&values).take(fields).enumerate();
             each.map(|(at, values)| Postings::of(definition, number, at, values).ok()).collect()
         };
         let (all, is_ahead) = (
@@ -171,8 +172,16 @@ impl<'a> Tally<'a> {
             self.state.is_filling() && position(view, index.db, key) >= self.state.cursor,
         );
         let Some(number) = number_of(&self.tree, key)? else {
-            // A key with a value of the wrong type is no document.
-            if !is_ahead && !definition.skips_existing && postings(0, all).is_some() {
+            // A key with a value of the wrong type is no document. A large one may have met a memory limit.
+            let most_bytes = if self.state.failures > 0 { TAKEN_BYTES } else { u64::MAX };
+            let mut change = Change::default();
+            let is_taken = |(at, values)| {
+                let new = Postings::of(definition, 0, at, values);
+                new.map(|new| change.replace(at, Postings::default(), new)).is_ok()
+                    && change.new_bytes <= most_bytes
+            };
+            let is_due = !is_ahead && !definition.skips_existing;
+            if is_due && Fields::new(&values).enumerate().all(is_taken) {
                 self.missing.add(key);
             }
             return Ok(());

@@ -3,6 +3,7 @@
 //! Hashes and JSON documents differ here and nowhere else.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use cairn_protocol::number::push_f64;
 use cairn_store::{Record, Type, View};
@@ -20,6 +21,10 @@ use crate::failure::{Failure, Outcome};
 const WHOLE: &[u8] = b"$";
 /// Bytes by which the matches of a field may exceed their document: a path can lead to one value a million times.
 const REPEATED_BYTES_MAX: u64 = 1024;
+/// Values of so many bytes are kept once, however many fields have them...
+const SHARED_BYTES: usize = 1024;
+/// ... and the other fields have this in place of their number, and then where the values begin.
+const SHARED: [u8; 4] = [0xff; 4];
 
 /// Where values stand in a key.
 #[derive(Clone, Debug)]
@@ -74,8 +79,16 @@ pub(crate) fn values(
 ) -> cairn_store::Result<Values> {
     let mut out = Values::new();
     if let Some(record) = record.filter(|record| is_of(definition.source, record)) {
+        let mut long: Vec<Range<usize>> = Vec::new();
         for field in &definition.fields {
+            let start = out.len();
             push_field(&mut out, view, record, field)?;
+            if let Some(same) = long.iter().find(|it| out[it.start..it.end] == out[start..]) {
+                out.truncate(start);
+                out.extend(SHARED.into_iter().chain(same.start.to_le_bytes()));
+            } else if out.len() - start >= SHARED_BYTES {
+                long.push(start..out.len());
+            }
         }
     }
     Ok(out)
@@ -300,21 +313,33 @@ fn push(out: &mut Values, value: Value<'_>) {
 }
 
 /// Goes through the fields that [`values`] has written.
-#[derive(Clone, Copy)]
-pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
+#[derive(Clone)]
+pub(crate) struct Fields<'a> {
+    all: &'a [u8],
+    rest: &'a [u8],
+}
+
+impl<'a> Fields<'a> {
+    pub(crate) fn new(values: &'a [u8]) -> Fields<'a> {
+        Fields { all: values, rest: values }
+    }
+}
 
 impl<'a> Iterator for Fields<'a> {
     /// The bytes of a field, by which two can be compared.
     type Item = &'a [u8];
 
     fn next(&mut self) -> Option<&'a [u8]> {
-        let (count, mut rest) = self.0.split_first_chunk::<4>()?;
+        let (count, mut rest) = self.rest.split_first_chunk::<4>()?;
+        if *count == SHARED {
+            let start;
+            (start, self.rest) = rest.split_first_chunk()?;
+            return Fields::new(self.all.get(usize::from_le_bytes(*start)..)?).next();
+        }
         for _ in 0..u32::from_le_bytes(*count) {
             (_, rest) = take(rest)?;
         }
-        let (field, behind) = self.0.split_at(self.0.len() - rest.len());
-        self.0 = behind;
-        Some(field)
+        self.rest.split_off(..self.rest.len() - rest.len())
     }
 }
 

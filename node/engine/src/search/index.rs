@@ -1,16 +1,14 @@
 //! An index as it follows the keys that it covers: a document keeps its number while its key lives, and a change touches
 //! only the postings of fields that differ.
 
-use std::collections::BTreeMap;
-
 use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Edit, Record, STREAM_WORDS, Store, Tree, View};
 
 use super::catalogue;
+use super::change::Change;
 use super::definition::{Definition, Field, Kind};
-use super::document::{Fields, Place, Values, values};
+use super::document::{Fields, Place, values};
 use super::postings::{DOCUMENT, ERROR, KEY, KEY_MAX, Number, Postings, with_number};
-use super::vector::codes;
 use crate::keyspace::derived::Derived;
 
 /// The state of an index as a whole, beside its elements.
@@ -124,11 +122,11 @@ impl Derived for Index {
         &self,
         store: &mut Store,
         (_, key): (Db, &[u8]),
-        before: &[u8],
-        now: &[u8],
-    ) -> cairn_store::Result<()> {
+        values: [&[u8]; 2],
+        most_bytes: u64,
+    ) -> cairn_store::Result<u64> {
         // An index that the operation itself has dropped follows nothing more.
-        self.edit(store, |edit| self.follow(edit, key, before, now)).map(|_| ())
+        Ok(self.edit(store, |edit| self.follow(edit, key, values, most_bytes))?.unwrap_or(0))
     }
 
     fn lacks(&self, view: &View<'_>, key: &[u8]) -> bool {
@@ -164,24 +162,15 @@ impl Index {
         store.edit(self.db.derived(), &key, change)
     }
 
-    /// Has a key that was there before the index, or before some of its fields, become a document.
-    pub(crate) fn take_in(
+    /// Has the values that a key has now take the place of those that it had. Returns the bytes of the new elements. If
+    /// those exceed `most_bytes`, they are not counted to their end, and the document is left out.
+    pub(crate) fn follow(
         &self,
         edit: &mut Edit<'_>,
         key: &[u8],
-        now: &Values,
-    ) -> cairn_store::Result<()> {
-        self.follow(edit, key, now, now)
-    }
-
-    /// Has the values that a key has now take the place of those that it had.
-    fn follow(
-        &self,
-        edit: &mut Edit<'_>,
-        key: &[u8],
-        before: &[u8],
-        now: &[u8],
-    ) -> cairn_store::Result<()> {
+        [before, now]: [&[u8]; 2],
+        most_bytes: u64,
+    ) -> cairn_store::Result<u64> {
         let tree = edit.tree()?;
         let mut state = State::of(&tree)?;
         let known = match number_of(&tree, key)? {
@@ -190,7 +179,7 @@ impl Index {
         };
         let is_gone = now.is_empty();
         if known.is_none() && is_gone {
-            return Ok(());
+            return Ok(0);
         }
         let number = match known {
             Some(known) => known.number,
@@ -199,29 +188,31 @@ impl Index {
         let mut change = Change::default();
         let mut refusal = (!is_gone && key.len() > KEY_MAX)
             .then(|| format!("its name has {} bytes, and {KEY_MAX} is the most", key.len()));
-        let (mut old, mut new) = (Fields(before), Fields(now));
-        for at in 0..self.definition.fields.len() {
-            let had = old.next().filter(|_| known.is_some_and(|known| at < known.fields));
-            let has = new.next();
-            if had == has && refusal.is_none() {
+        let old = Fields::new(before).take(known.map_or(0, |known| known.fields));
+        let postings = |at, values| Postings::of(&self.definition, number, at, values);
+        let each_old = old.clone().map(Some).chain(std::iter::repeat(None));
+        for (at, (has, had)) in Fields::new(now).zip(each_old).enumerate() {
+            if refusal.is_some() || had == Some(has) {
                 continue;
             }
-            change.differing.extend(had.map(|had| (at, had)));
-            if let Some(has) = has.filter(|_| refusal.is_none()) {
-                match Postings::of(&self.definition, number, at, has) {
-                    Ok(postings) => change.add(at, postings),
-                    Err(reason) => refusal = Some(reason),
+            match postings(at, has) {
+                Ok(new) => {
+                    let old = had.and_then(|had| postings(at, had).ok());
+                    change.replace(at, old.unwrap_or_default(), new);
                 }
+                Err(reason) => refusal = Some(reason),
+            }
+            if change.new_bytes > most_bytes {
+                refusal = Some(format!(
+                    "it takes more than {most_bytes} bytes of the index: raise the memory limit, and make the index anew"
+                ));
             }
         }
+        let new_bytes = change.new_bytes;
         if is_gone || refusal.is_some() {
             change = Change::default();
-            let old = Fields(before).take(known.map_or(0, |known| known.fields));
-            change.differing.extend(old.enumerate());
-        }
-        for (at, had) in std::mem::take(&mut change.differing) {
-            if let Ok(postings) = Postings::of(&self.definition, number, at, had) {
-                change.remove(at, postings);
+            for (at, had) in old.enumerate() {
+                change.replace(at, postings(at, had).unwrap_or_default(), Postings::default());
             }
         }
         change.make(edit, number)?;
@@ -250,7 +241,8 @@ impl Index {
             state.failures += 1;
             note_refusal(edit, key, &reason)?;
         }
-        edit.set_words(state.words())
+        edit.set_words(state.words())?;
+        Ok(new_bytes)
     }
 }
 
@@ -270,55 +262,5 @@ fn free_number(tree: &Tree<'_>, last: u64) -> cairn_store::Result<Number> {
         if document(tree, number)?.is_none() {
             return Ok(number);
         }
-    }
-}
-
-/// The changes to an index that follow from a changed key.
-#[derive(Default)]
-struct Change<'a> {
-    /// Fields that differ, with what they had.
-    differing: Vec<(usize, &'a [u8])>,
-    elements: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// The codes that vector fields have from now on.
-    codes: BTreeMap<usize, Option<Vec<u8>>>,
-    words: i64,
-}
-
-impl Change<'_> {
-    fn add(&mut self, field: usize, postings: Postings) {
-        if !postings.codes.is_empty() {
-            self.codes.insert(field, Some(postings.codes));
-        }
-        self.words += i64::from(postings.len);
-        let elements = postings.elements.into_iter();
-        self.elements.extend(elements.map(|(name, value)| (name, Some(value))));
-    }
-
-    /// Takes out what was there and does not come again with the same value.
-    fn remove(&mut self, field: usize, postings: Postings) {
-        if !postings.codes.is_empty() {
-            self.codes.entry(field).or_insert(None);
-        }
-        self.words -= i64::from(postings.len);
-        for (name, value) in postings.elements {
-            match self.elements.get(&name) {
-                Some(Some(new)) if *new == value => drop(self.elements.remove(&name)),
-                Some(_) => {}
-                None => drop(self.elements.insert(name, None)),
-            }
-        }
-    }
-
-    fn make(&self, edit: &mut Edit<'_>, number: Number) -> cairn_store::Result<()> {
-        for (field, codes) in &self.codes {
-            codes::put(edit, &codes::head(*field, number), codes.as_deref())?;
-        }
-        for (name, value) in &self.elements {
-            match value {
-                Some(value) => edit.put_named(name, value)?,
-                None => edit.remove_named(name)?,
-            };
-        }
-        Ok(())
     }
 }

@@ -19,6 +19,7 @@ pub(crate) mod backlog;
 pub(crate) mod budget;
 pub(crate) mod cache;
 pub(crate) mod catalogue;
+mod change;
 pub(crate) mod check;
 pub(crate) mod definition;
 pub(crate) mod document;

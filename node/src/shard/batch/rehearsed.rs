@@ -214,15 +214,14 @@ impl Batch {
     /// As [`Rehearsal::execute`]; nothing has changed then.
     pub(crate) fn rehearse(&mut self, with: &mut Rehearsing<'_>, at: &At) -> Result<Ending, Fatal> {
         let rehearsed = unless_panic(|| self.rehearse_steps(with, at));
-        match rehearsed.unwrap_or_else(|source| Err(Fatal { command: "script", source })) {
-            // Only that step gets an error.
-            Err(Fatal { source: StoreError::Panicked(_), .. })
-                if self.refuse_last_step(WireError::Static(PANICKED)) =>
-            {
-                Ok(Ending::Again)
-            }
-            ended => ended,
-        }
+        let ended = rehearsed.unwrap_or_else(|source| Err(Fatal { command: "script", source }));
+        let refusal = match ended.as_ref().map_err(|fatal| &fatal.source) {
+            Err(StoreError::Panicked(_)) => WireError::Static(PANICKED),
+            Err(StoreError::Refused(reply)) => WireError::Custom(reply.clone()),
+            _ => return ended,
+        };
+        // Only that step gets an error.
+        if self.refuse_last_step(refusal) { Ok(Ending::Again) } else { ended }
     }
 
     fn rehearse_steps(&mut self, with: &mut Rehearsing<'_>, at: &At) -> Result<Ending, Fatal> {

@@ -13,7 +13,7 @@ use crate::commands::test::Bench;
 use crate::search::postings::tag_name;
 use crate::search::{catalogue, index};
 use crate::seed::Draws;
-use crate::{Slice, check_indexes, encode_exec, state_hash};
+use crate::{Eviction, EvictionPolicy, Going, Slice, check_indexes, encode_exec, state_hash};
 
 pub(super) fn say(bench: &mut Bench, line: &str) -> String {
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
@@ -311,5 +311,65 @@ fn every_index_agrees_with_its_keys_whatever_happens_while_it_fills() {
             Ok(true)
         };
         leader.engine.store().view().databases(0, waits).expect("sound");
+    }
+}
+
+/// Hashes with so many tags each, and then an index that has each tag in fifty fields.
+fn with_wide_index(db: Db, limit_bytes: u64, tags: &[u32]) -> Bench {
+    let mut bench = with_keys(true, db, 0);
+    set_limit(&mut bench, limit_bytes);
+    for (n, tags) in tags.iter().enumerate() {
+        let tags: String = (0..*tags).map(|tag| format!(",{tag:040}")).collect();
+        assert_eq!(say(&mut bench, &format!("HSET k{n} t red{tags}")), ":1");
+    }
+    let fields: String = (0..50).map(|n| format!(" t AS t{n} TAG")).collect();
+    assert_eq!(say(&mut bench, &format!("FT.CREATE i SCHEMA{fields}")), "+OK");
+    fill_all(&mut bench);
+    bench
+}
+
+/// The shard's limit for database 0, and else the database's own.
+fn set_limit(bench: &mut Bench, bytes: u64) {
+    match bench.db {
+        Db(0) => bench.engine.store_mut().set_limit_bytes(bytes),
+        _ => assert_eq!(say(bench, &format!("CAIRN.DB SET MAXMEMORY {bytes}")), "+OK"),
+    }
+}
+
+// Promise: search.md#when-something-is-missing
+#[test]
+fn an_existing_key_that_outgrows_a_limit_is_left_out_and_named() {
+    for db in [Db(0), Db(42)] {
+        let mut bench = with_wide_index(db, 2 << 20, &[1, 1000, 40]);
+        assert_eq!(count(&mut bench, "@t49:{red}"), "*1|:2");
+        assert!(say(&mut bench, "FT.INFO i").contains("raise the memory limit"));
+        assert_eq!(wrong(&bench), [""; 0]);
+    }
+}
+
+// Promise: search.md#when-something-is-missing
+#[test]
+fn an_index_waits_at_a_limit_and_goes_on_when_there_is_room() {
+    for db in [Db(0), Db(42)] {
+        let mut bench = with_wide_index(db, 1 << 20, &[100; 20]);
+        assert!(bench.engine.waits_to_index(db));
+        assert!(bench.engine.store().content_bytes() < 3 << 20);
+        assert_eq!(bench.engine.due_databases(bench.now_ms(), 1), []);
+        set_limit(&mut bench, 32 << 20);
+        bench.advance_ms(2000);
+        fill_all(&mut bench);
+        assert_eq!(count(&mut bench, "@t49:{red}"), "*1|:20");
+        assert_eq!(wrong(&bench), [""; 0]);
+    }
+}
+
+#[test]
+fn an_evicted_document_counts_with_its_share_of_the_index() {
+    let rules = Eviction { policy: EvictionPolicy::AllKeysLru, samples: 5 };
+    for db in [Db(0), Db(42)] {
+        let bench = with_wide_index(db, 32 << 20, &[10; 20]);
+        let (tenth, draw) = (bench.engine.store().content_bytes() / 10, (bench.now_ms(), 1));
+        let victims = bench.engine.choose_victims(rules, tenth, draw, &Going::default());
+        assert!((2..=3).contains(&victims.expect("sound").len()), "in {db}");
     }
 }
