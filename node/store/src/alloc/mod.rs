@@ -896,11 +896,18 @@ impl Alloc {
         if self.extents() > lent { self.extents_meanwhile + EXTENTS_LENT } else { lent }
     }
 
+    /// Whether agreed writes have left no room for deletes, and neither a commit nor a dropped snapshot gives any.
+    fn is_stuck_full(&self) -> bool {
+        !self.has_slabs_for_deletes() && self.held_slabs == 0 && self.dead_bytes < SLAB
+    }
+
     /// An extent beyond what is allowed, for evacuation to begin with where the last slabs are gone: it
     /// frees many for the few that it takes, and gives this back. Says whether there is one.
     pub(crate) fn lend_extent(&mut self) -> bool {
         // What is set aside of a medium without room is for what was agreed on.
-        if self.medium.refuses() || self.extents() >= self.extents_with_lent() {
+        if self.medium.refuses()
+            || self.extents() >= self.extents_with_lent() && !self.is_stuck_full()
+        {
             return false;
         }
         let is_agreed = std::mem::replace(&mut self.is_agreed, true);

@@ -241,6 +241,10 @@ impl Alloc {
     pub(crate) fn look_for_room(&mut self, demand: &Demand, spare: Spare) -> Result<bool> {
         while !self.has_plenty(demand, spare) {
             if !self.load_next()? {
+                // A pool that has outgrown its limit comes back only by deletes, and these need room first.
+                if self.extents() > self.extents_allowed() && self.is_stuck_full() {
+                    self.lend_extent();
+                }
                 return Ok(self.room_left().takes(demand, spare));
             }
         }

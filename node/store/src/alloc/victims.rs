@@ -449,6 +449,7 @@ impl Alloc {
 
 #[cfg(test)]
 mod tests {
+    use crate::alloc::room::{Demand, Spare};
     use crate::heap::Heap;
     use crate::heap::testing::heap;
     use crate::layout::pool::kind;
@@ -470,5 +471,21 @@ mod tests {
         assert!(heap.alloc.has_slabs_for_deletes());
         while heap.alloc.lend_extent() {}
         assert!(heap.alloc.extents() <= before + 6, "{} extents", heap.alloc.extents());
+    }
+
+    #[test]
+    fn deletes_find_room_in_a_pool_that_agreed_writes_have_overfilled() {
+        for extents in 9..16 {
+            let mut heap = heap();
+            heap.alloc.set_capacity(17 << 20);
+            heap.alloc.is_agreed = true;
+            while heap.alloc.extents() < extents || heap.alloc.slabs_at_hand() > 0 {
+                heap.make(kind::LEAF, 0, 0, 4000).unwrap();
+            }
+            heap.alloc.is_agreed = false;
+            assert!(heap.alloc.look_for_room(&Demand::of_nodes(1), Spare::Snapshots).unwrap());
+            assert!(!heap.alloc.look_for_room(&Demand::of_nodes(4 << 20), Spare::Deletes).unwrap());
+            assert_eq!(heap.alloc.extents(), extents + 1);
+        }
     }
 }
