@@ -97,8 +97,7 @@ impl Estimate {
                 view.len(db) * TRIE_SHARE_BYTES + listed * LISTED_SHARE_BYTES
             };
             let ways = Db::classic().map(ways).sum::<u64>() + totals.keys * LISTED_SHARE_BYTES;
-            let indexes: u64 = Db::classic().map(|db| view.content_bytes(db.derived())).sum();
-            let all = [ways, store.usage().live_bytes, 2 * (indexes + totals.derived_bytes)];
+            let all = [ways, store.usage().live_bytes, 2 * index_bytes(store)];
             copies = std::array::from_fn(|at| copies[at].min(all[at] + TABLES_BYTES));
         }
         let bytes = copies.into_iter().fold(self.added_bytes(), u64::saturating_add);
@@ -330,7 +329,18 @@ fn fetches(op: &OpRef<'_>) -> bool {
     op.command == CommandId::Sort && has(b"GET") && has(b"STORE")
 }
 
+fn index_bytes(store: &Store) -> u64 {
+    let view = store.view();
+    Db::classic().map(|db| view.content_bytes(db.derived())).sum::<u64>()
+        + view.totals().derived_bytes
+}
+
 impl Engine {
+    /// The content of all indexes.
+    pub fn index_bytes(&self) -> u64 {
+        index_bytes(&self.store)
+    }
+
     /// That of operations on the data as they are.
     pub fn estimate(&self, ops: Ops<'_>) -> Estimate {
         let mut estimate = Estimate::default();

@@ -52,6 +52,9 @@ const CHUNK_UNITS: u16 = 1024;
 const DATABASE_BYTES: u64 = 2 << 10;
 /// Bytes of the operations that travel together.
 const BODY_BYTES: usize = 256 << 10;
+/// A byte of an index takes so many times as long to write or to delete as a byte of a key.
+const INDEX_TIMES: u64 = 8;
+const WEIGHT_MAX: u64 = 32;
 /// Changes that may be left when clients begin to wait.
 const FEW: usize = 64;
 /// After each piece so many times as long as that took is the clients', while there are some, that is to say
@@ -181,12 +184,13 @@ impl Mover {
         let owned = map.owned().iter().filter(|owned| owned.shard != own);
         let mut units = owned.flat_map(|owned| owned.run.units().map(|unit| (unit, owned.shard)));
         let (first, to) = units.find(|(unit, _)| is_own(*unit))?;
+        let weight = self.weight();
         let engine = self.replica().read();
         let (view, mut bytes, mut last) = (engine.store().view(), 0, first);
         let behind = units.take(usize::from(CHUNK_UNITS));
         for (unit, shard) in behind {
             let load = unit.slots().map(|slot| view.slot_load(Db(unit.db()), slot));
-            bytes += load.map(|load| load.map_or(0, |(_, bytes)| bytes)).sum::<u64>();
+            bytes += load.map(|load| load.map_or(0, |(_, bytes)| bytes * weight)).sum::<u64>();
             let families = databases_in(&view, Run { first: unit, last: unit }).unwrap_or_default();
             bytes += families.iter().map(|db| view.whole_bytes(*db) + DATABASE_BYTES).sum::<u64>();
             let follows = unit.get() == last.get() + 1 && unit.db() == 0 && first.db() == 0;
@@ -196,6 +200,15 @@ impl Mover {
             last = unit;
         }
         Some((Run { first, last }, to))
+    }
+
+    /// How many bytes a byte of this shard's keys counts as. Clients wait while a body is indexed, and while a chunk
+    /// leaves its indexes.
+    fn weight(&self) -> u64 {
+        let engine = self.replica().read();
+        let index_bytes = engine.index_bytes();
+        let key_bytes = engine.store().content_bytes().saturating_sub(index_bytes).max(1);
+        (1 + INDEX_TIMES * index_bytes / key_bytes).min(WEIGHT_MAX)
     }
 
     fn way(&self, to: ShardId) -> Result<Way, String> {
@@ -372,10 +385,12 @@ impl Mover {
         read: impl FnOnce(&mut dyn Bodies) -> Result<(), String> + Send + 'static,
     ) -> Result<usize, String> {
         let (send, bodies) = channel(4);
+        let body_bytes = BODY_BYTES / self.weight() as usize;
         let reading = tokio::task::spawn_blocking(move || {
             let put =
                 &mut |body| send.blocking_send(body).map_err(|_| "it was given up".to_owned());
-            let mut cutter = Cutter { body: Body::begin(attempt, run), attempt, run, put };
+            let mut cutter =
+                Cutter { body: Body::begin(attempt, run), body_bytes, attempt, run, put };
             read(&mut cutter)?;
             if cutter.body.count > 0 { (cutter.put)(cutter.body) } else { Ok(()) }
         });
@@ -565,6 +580,7 @@ fn halves(body: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
 /// Cuts operations into bodies.
 struct Cutter<'p> {
     body: Body,
+    body_bytes: usize,
     attempt: u64,
     run: Run,
     put: &'p mut dyn FnMut(Body) -> Result<(), String>,
@@ -577,7 +593,7 @@ impl Bodies for Cutter<'_> {
     ) -> Result<(), String> {
         encode(&mut self.body.ops)?;
         self.body.count += 1;
-        if self.body.ops.len() < BODY_BYTES {
+        if self.body.ops.len() < self.body_bytes {
             return Ok(());
         }
         (self.put)(std::mem::replace(&mut self.body, Body::begin(self.attempt, self.run)))
