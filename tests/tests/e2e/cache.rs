@@ -193,6 +193,26 @@ fn a_full_cache_takes_all_types_through_snapshots_and_kills() {
     }
 }
 
+/// Each slice of existing keys copies parts of the index, and has keys evicted for them.
+#[test]
+fn a_full_cache_takes_writes_while_a_new_index_is_filled() {
+    let (_scratch, node) = start(Medium::Memory, "16mb", "allkeys-lru");
+    let mut rng = Rng::new(seeds(1)[0]);
+    let document = |n| {
+        let text: String = (0..100).map(|_| format!("word{} ", rng.below(20_000))).collect();
+        ["HSET", &format!("d:{n}"), "t", &text].map(Vec::from).to_vec()
+    };
+    pour(node.address(), (0..18_000).map(document)).expect("a cache takes every write");
+    let mut conn = node.connect();
+    check(&mut conn, &[("FT.CREATE i PREFIX 1 d: SCHEMA t TEXT", "OK")]);
+    assert!(eventually(2 * PATIENCE, || {
+        check(&mut conn, &[("SET a b", "OK"), ("DEL a", "1")]);
+        let found = conn.call(&["FT.SEARCH", "i", "*", "LIMIT", "0", "0"]).expect("a reply");
+        found.items()[0].int() > Some(1500)
+    }));
+    assert_eq!(node.info("last_voided"), "");
+}
+
 /// Evicted keys leave gaps that are too small for the new ones.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
+use cairn_protocol::command::spec::Categories;
+use cairn_protocol::command::{CommandId, Flags};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::SlotId;
 use cairn_store::{Change, Db, Key, Record, Store, StoreError, View};
@@ -20,6 +22,7 @@ use super::WriteContext;
 use super::door::Door;
 use crate::admission::Gauge;
 use crate::apply::FOURTH_ENGINE;
+use crate::search::backlog::{TAKEN_BYTES, document_bytes_max};
 use crate::search::cache::IndexCache;
 
 /// Something that follows from users' keys.
@@ -120,17 +123,12 @@ impl WriteContext<'_> {
         self.room.forget();
         let mut added_bytes = 0;
         for ((db, name), all) in std::mem::take(&mut self.store.followed) {
-            // A trial ends as soon as it has added more than a limit could ever hold. All other writers wait for it.
-            let limit = match self.store.is_on_trial() {
-                true => Gauge::lowest(&self.store, Some(db).filter(|_| !self.is_arriving))?,
-                false => None,
-            };
-            let most_bytes = limit.map_or(u64::MAX, |limit| limit.ceiling_bytes());
+            let (most_bytes, limit) = self.bound_of_derived(db)?;
             for (derived, before) in all {
                 let view = self.store.inner.view();
                 let now = derived.of(&view, view.get(db, &view.key(&name))?.as_ref())?;
                 if now != before {
-                    let left_bytes = most_bytes.saturating_sub(added_bytes);
+                    let left_bytes = most_bytes.saturating_sub(added_bytes).max(TAKEN_BYTES);
                     let bytes = derived.change(
                         self.store.inner,
                         (db, &name),
@@ -138,13 +136,29 @@ impl WriteContext<'_> {
                         left_bytes,
                     )?;
                     added_bytes += bytes;
-                    if let Some(limit) = limit.filter(|_| bytes > left_bytes) {
+                    if let Some(limit) = limit.filter(|_| bytes > 0 && added_bytes > most_bytes) {
                         return Err(StoreError::Refused(limit.refusal().text().to_string()));
                     }
                 }
             }
         }
         Ok(())
+    }
+
+    /// The most that the operation may add to a database's derived data, and the limit that refuses it beyond that.
+    /// Without such a limit the key is left out.
+    fn bound_of_derived(&self, db: Db) -> cairn_store::Result<(u64, Option<Gauge>)> {
+        let (spec, may_leave_out) = (self.command.spec(), self.store.has_fourth_engine());
+        let only_deletes = self.command == CommandId::InternalExpireFields
+            || spec.categories.contains(Categories::HASH) && !spec.flags.contains(Flags::DENYOOM);
+        if may_leave_out && only_deletes {
+            // A field that goes may bring in a key that was left out so far.
+            return Ok((document_bytes_max(&self.store, db)?, None));
+        }
+        let is_on_trial = self.store.is_on_trial();
+        let limit = Gauge::lowest(&self.store, Some(db).filter(|_| !self.is_arriving))?;
+        let bound = limit.filter(|_| may_leave_out || is_on_trial);
+        Ok((bound.map_or(u64::MAX, |it| it.ceiling_bytes()), limit.filter(|_| is_on_trial)))
     }
 }
 

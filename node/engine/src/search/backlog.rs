@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use cairn_protocol::command::CommandId;
-use cairn_protocol::op::encode_op;
+use cairn_protocol::op::{encode_op, operations};
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{CURSOR_HASH_BITS, Db, Record, Store, Tree, View};
+use cairn_store::{CURSOR_HASH_BITS, Db, Record, Spare, Store, Tree, View};
 
 use super::cache::IndexCache;
 use super::catalogue;
@@ -27,8 +27,8 @@ const KEYS_MAX: usize = 128;
 /// ... and bytes that they count as, but for the last.
 const BYTES_MAX: u64 = 256 << 10;
 /// A slice ends once it has added so much to its index. No document is left out that adds no more.
-pub(super) const TAKEN_BYTES: u64 = 1 << 20;
-/// A slice has no trial, so one document may add only this part of a memory limit. The pool can grow by as much.
+pub(crate) const TAKEN_BYTES: u64 = 1 << 20;
+/// A slice has no trial, so one document may add only this part of the shard's limit. The pool can grow by as much.
 const DOCUMENT_PART: u64 = 4;
 
 /// Keys that an index is to take in next.
@@ -76,7 +76,16 @@ pub(crate) fn waits(cache: &IndexCache, view: &View<'_>, db: Db) -> bool {
 /// Whether the memory limits let an index of the database take in more keys. Each may be passed by its margin.
 pub(crate) fn has_room(store: &Store, db: Db) -> bool {
     let family = Gauge::of_family(store, db).ok().flatten();
-    family.into_iter().chain(Gauge::of_shard(store)).all(|gauge| gauge.takes(0, 0))
+    // A family does not count its snapshots, whose indexes grow all the same.
+    family.is_none_or(|family| store.view().content_bytes(db.derived()) <= family.ceiling_bytes())
+        && family.into_iter().chain(Gauge::of_shard(store)).all(|gauge| gauge.takes(0, 0))
+}
+
+/// The most that an existing key may add to an index. Nobody can be told `OOM` for it, so a larger one is left out.
+pub(crate) fn document_bytes_max(store: &Store, db: Db) -> cairn_store::Result<u64> {
+    let family = Gauge::of_family(store, db)?.map(|family| family.ceiling_bytes());
+    let shard = Gauge::of_shard(store).map(|shard| shard.ceiling_bytes() / DOCUMENT_PART);
+    Ok(family.into_iter().chain(shard).min().map_or(u64::MAX, |bytes| bytes.max(TAKEN_BYTES)))
 }
 
 /// The cursor at which a walk through a database comes to a key.
@@ -104,9 +113,21 @@ impl Engine {
             return None;
         }
         let view = self.store.view().knowing(db);
-        self.derived.indexes.with(&view, db, |set| {
+        let mut slice = self.derived.indexes.with(&view, db, |set| {
             set.filling().find_map(|index| slice_of(&view, index).ok().flatten())
-        })
+        })?;
+        // Each word copies a chunk of the index. A whole slice would take all free room of a full pool, and more.
+        while self.store.has_fourth_engine() && slice.keys.len() > 1 && !self.has_plenty_for(&slice)
+        {
+            slice.keys.truncate(slice.keys.len() / 2);
+        }
+        Some(slice)
+    }
+
+    fn has_plenty_for(&self, slice: &Slice) -> bool {
+        let mut op = Vec::new();
+        slice.encode(&mut op);
+        self.store.has_plenty(&self.estimate(operations(&op)).demand(&self.store), Spare::Deletes)
     }
 
     /// Whether an index of a database waits for keys.
@@ -192,9 +213,7 @@ pub(crate) fn take_in(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         }
     }
     let (is_bounded, mut end) = (cx.version >= FOURTH_ENGINE, argv.len());
-    let limit = Gauge::lowest(&cx.store, Some(cx.db))?.filter(|_| is_bounded);
-    let most_bytes =
-        limit.map_or(u64::MAX, |it| (it.ceiling_bytes() / DOCUMENT_PART).max(TAKEN_BYTES));
+    let most_bytes = if is_bounded { document_bytes_max(&cx.store, cx.db)? } else { u64::MAX };
     cx.change_indexes(&[] as &[&[u8]], |store| {
         index.edit(store, |edit| {
             let mut taken_bytes = 0;

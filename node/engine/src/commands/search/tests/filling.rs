@@ -320,10 +320,10 @@ fn with_wide_index(db: Db, limit_bytes: u64, tags: &[u32]) -> Bench {
     set_limit(&mut bench, limit_bytes);
     for (n, tags) in tags.iter().enumerate() {
         let tags: String = (0..*tags).map(|tag| format!(",{tag:040}")).collect();
-        assert_eq!(say(&mut bench, &format!("HSET k{n} t red{tags}")), ":1");
+        assert_eq!(say(&mut bench, &format!("HSET k{n} t red{tags} n 1")), ":2");
     }
     let fields: String = (0..50).map(|n| format!(" t AS t{n} TAG")).collect();
-    assert_eq!(say(&mut bench, &format!("FT.CREATE i SCHEMA{fields}")), "+OK");
+    assert_eq!(say(&mut bench, &format!("FT.CREATE i SCHEMA n NUMERIC{fields}")), "+OK");
     fill_all(&mut bench);
     bench
 }
@@ -343,6 +343,8 @@ fn an_existing_key_that_outgrows_a_limit_is_left_out_and_named() {
         let mut bench = with_wide_index(db, 2 << 20, &[1, 1000, 40]);
         assert_eq!(count(&mut bench, "@t49:{red}"), "*1|:2");
         assert!(say(&mut bench, "FT.INFO i").contains("raise the memory limit"));
+        assert_eq!(say(&mut bench, "HDEL k1 n"), ":1");
+        assert_eq!(count(&mut bench, "@t49:{red}"), "*1|:2");
         assert_eq!(wrong(&bench), [""; 0]);
     }
 }
@@ -361,6 +363,16 @@ fn an_index_waits_at_a_limit_and_goes_on_when_there_is_room() {
         assert_eq!(count(&mut bench, "@t49:{red}"), "*1|:20");
         assert_eq!(wrong(&bench), [""; 0]);
     }
+}
+
+#[test]
+fn the_index_of_a_snapshot_stays_near_the_limit_of_its_family() {
+    let mut bench = with_wide_index(Db(42), 1 << 20, &[100; 40]);
+    say(&mut bench, "CAIRN.DB SNAPSHOT s");
+    assert_eq!(say(&mut bench, "FLUSHDB"), "+OK");
+    bench.advance_ms(2000);
+    assert!(bench.engine.waits_to_index(Db(42).relative(16)));
+    assert_eq!(next_slice(&bench), None);
 }
 
 #[test]
