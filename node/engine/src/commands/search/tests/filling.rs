@@ -356,6 +356,10 @@ fn an_index_waits_at_a_limit_and_goes_on_when_there_is_room() {
         let mut bench = with_wide_index(db, 1 << 20, &[100; 20]);
         assert!(bench.engine.waits_to_index(db));
         assert!(bench.engine.store().content_bytes() < 3 << 20);
+        // Entries set the pool's clock, and a leader tends each database that is due.
+        let now_ms = bench.now_ms();
+        bench.engine.store_mut().set_clock_ms(now_ms);
+        bench.internal(|out| DatabaseChange::Tend.encode(out, db));
         assert_eq!(bench.engine.due_databases(bench.now_ms(), 1), []);
         set_limit(&mut bench, 32 << 20);
         bench.advance_ms(2000);
