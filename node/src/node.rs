@@ -17,8 +17,8 @@ use futures_util::future::join_all;
 use tokio::net::{TcpListener, UnixListener};
 
 use crate::cluster::Peers;
-use crate::cluster::kept::Kept;
 use crate::cluster::shards::KeeperThread;
+use crate::cluster::unsynced::Kept;
 use crate::ops::config::{Settings, unknown_variables};
 use crate::ops::lock_file::LockFile;
 use crate::ops::metrics::Shard as Stats;
@@ -27,14 +27,13 @@ use crate::ops::signals::{self, Signals};
 use crate::ops::{clock, telemetry};
 use crate::routing::Shards;
 use crate::server::Shared;
-use crate::server::drain::drain;
-use crate::server::handshake::Handshakes;
 use crate::server::http::HttpThread;
-use crate::server::listener::{Dealer, Next, accept_all, accept_local};
-use crate::server::messenger::Messenger;
-use crate::server::registry::Filter;
+use crate::server::messages::messenger::Messenger;
+use crate::server::net::unix_socket::UnixSocket;
 use crate::server::stop::{Stop, Why};
-use crate::server::unix_socket::UnixSocket;
+use crate::server::tasks::drain::drain;
+use crate::server::tasks::handshake::Handshakes;
+use crate::server::tasks::listener::{Dealer, Next, accept_all, accept_local};
 use crate::shard::host::Host;
 
 pub use ready::CONSOLE_AT;
@@ -156,14 +155,14 @@ impl Node {
         let mut signals = signals.map_or_else(Signals::hear, Ok)?;
         let stop = Arc::clone(&self.shared.stop);
         if let Some(peers) = &self.peers {
-            accepting.spawn(peers.attend(self.shared.replica()));
+            accepting.spawn(peers.attend(self.shared.first_replica()));
         }
         let why = tokio::select! {
             why = stop.wait() => why,
             name = signals.asked() => Why::Signal(name),
             () = self.keep_house() => Why::Command,
             () = self.shared.artifacts.keep() => Why::Command,
-            () = crate::server::readiness::watch_waits(&self.shared) => Why::Command,
+            () = crate::server::stats::readiness::watch_waits(&self.shared) => Why::Command,
             () = self.learn_users() => Why::Command,
         };
         for router in self.shared.shards.here() {
@@ -191,7 +190,7 @@ impl Node {
             handshakes.finish();
         }
         self.shared.pause.end();
-        let clients = self.shared.clients.matching(&Filter::default());
+        let clients = self.shared.clients.all();
         clients.iter().for_each(|client| client.wake());
         let handles = self.shared.io_threads.finish();
         drain(&self.shared, &handles);
@@ -202,7 +201,7 @@ impl Node {
         }
         self.keeper_thread.stop();
         let committed = self.host.stop();
-        let log = self.shared.replica().log();
+        let log = self.shared.first_replica().log();
         let closed = log.close();
         if let Why::Failed(reason) = why {
             return Err(reason);

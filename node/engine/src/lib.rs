@@ -6,102 +6,83 @@
 //! randomness, no machine float, no order that two replicas could see differently. What is not
 //! replicated, the record of use ([`Recency`]), only reads look at.
 //!
-//! Rooms, bottom up: `data` knows how values are kept, `keyspace` which keys exist at a given
-//! time, `commands` what each command does with them, `apply` and `read` are the doors. `rdb` stands
-//! by itself: it reads and writes Redis's serialisation of values. Imports cairn-protocol and
-//! cairn-store; never knows sockets, threads, the log, or who asks.
+//! Each folder is a floor, and imports only those below it: `node/docs/ARCHITECTURE.md` has their order. The engine
+//! never knows sockets, threads, the log, or who asks.
 #![forbid(unsafe_code)]
 
-mod admission;
-mod apply;
-mod awaited;
-mod census;
+mod base;
+mod chores;
 mod commands;
-mod data;
-mod databases;
-mod effects;
-mod effort;
 mod entry;
-mod estimate;
-mod events;
-mod eviction;
-mod expiry;
-mod export;
-mod failure;
-mod fetch;
+mod index;
 mod keyspace;
-mod long;
-mod member_numbers;
-mod moving;
+mod observe;
+mod query;
 pub mod rdb;
-mod read;
-mod recency;
-mod reclaim;
 #[cfg(test)]
 mod recordings;
 mod rehearsal;
-mod running;
+mod room;
 pub mod script;
 mod search;
-mod seed;
-mod shard_map;
-mod state;
-pub mod system;
-mod transaction;
+mod transfer;
+mod values;
+
+pub use base::effects::Effects;
+pub use base::expiry::has_passed;
+pub use base::failure::{Fatal, PANICKED, unless_panic};
+pub use base::seed::At;
 #[cfg(debug_assertions)]
 #[doc(hidden)]
-pub mod trap;
-mod units;
-mod unread;
-mod void;
-mod watch;
-
-pub use admission::margin::{Forecast, Outlook, can_be_tried, forks};
-pub use admission::trial::Shortage;
-pub use apply::{At, ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine, FOURTH_ENGINE};
-pub use awaited::Place;
-pub use census::Census;
+pub use base::trap;
+pub use base::version::LONG_OPERATIONS;
+pub use base::version::{ENGINE_VERSION, ENGINE_VERSION_USUAL, FOURTH_ENGINE};
+pub use chores::reclaim::{Expired, PassedOver};
+pub use chores::slices::Slice;
 pub use commands::artifacts::{ArtifactStep, LOST_ARTIFACT};
 pub use commands::databases::internal::DatabaseChange;
 pub use commands::internal::{
-    LOST_STAGE, Piece, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict,
-    encode_expire, encode_expire_fields, encode_fill_limit, encode_limits, encode_memory,
-    encode_reclaim, encode_stage, encode_upgrade,
+    Piece, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict, encode_expire,
+    encode_expire_fields, encode_fill_limit, encode_limits, encode_memory, encode_reclaim,
+    encode_stage, encode_upgrade,
 };
 pub use commands::keys::{slots_in, type_name};
 pub use commands::object::encoding_name;
 pub use commands::snapshots::KEEPS_USERS;
-pub use data::limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};
-pub use databases::may_use_by_reading;
-pub use effects::Effects;
-pub use effort::{is_wide, is_wide_with};
-pub use entry::{Applying, Executes, Unapplied, apply_entry};
-pub use estimate::{Estimate, demand_at_most, spare_behind};
-pub use events::{EventClasses, Events, Happened, Happening, Noted};
-pub use eviction::{Eviction, EvictionPolicy, Going, Victims};
-pub use expiry::has_passed;
-pub use export::{Exported, export};
-pub use failure::{Fatal, PANICKED, unless_panic};
-pub use fetch::{Member, Prefetch, WINDOW, fetch_members, first_key, member_of};
+pub use entry::applying::{Applying, Executes, Unapplied, apply_entry};
+pub use entry::engine::Engine;
+pub use entry::long::{Staged, encode_long, staged_by, staged_for};
+pub use entry::read::{read_lent, read_view};
+pub use entry::transaction::{Parts, Transaction, encode_exec};
+pub use entry::void::{Position, Void, VoidCause};
+pub use keyspace::census::Census;
+pub use keyspace::fetch::{Member, Prefetch, WINDOW, fetch_members, first_key, member_of};
+pub use keyspace::policy::EvictionPolicy;
+pub use keyspace::rules::may_use_by_reading;
+pub use keyspace::shard_map::{encode_shard_map, read_shard_map};
+pub use keyspace::staged::LOST_STAGE;
+pub use keyspace::system;
+pub use keyspace::units::{
+    Holding, Units, UnitsChange, databases_in, encode_put, encode_units, reaches_beyond,
+};
 pub use keyspace::{Lent, Touch};
-pub use long::{LONG_OPERATIONS, Staged, encode_long, staged_by, staged_for};
-pub use moving::{Bodies, Definitions, encode_changes, encode_families, encode_key};
-pub use read::{read_lent, read_view};
-pub use recency::{Recency, RecencyPolicy};
-pub use reclaim::{Expired, PassedOver};
+pub use observe::awaited::KeyId;
+pub use observe::events::{EventClasses, Events, Happened, Happening, Noted};
+pub use observe::recency::{Recency, RecencyPolicy};
+pub use observe::running::Running;
+pub use observe::watch::{Watch, Watches};
 pub use rehearsal::{Asks, Rehearsal, Rights, Scripts, Stage, cached_scripts};
-pub use running::Running;
+pub use room::effort::{is_wide, is_wide_with};
+pub use room::estimate::{Estimate, demand_at_most, spare_behind};
+pub use room::eviction::{Eviction, Going, Victims};
+pub use room::margin::{Forecast, Outlook, can_be_tried, forks};
+pub use room::trial::Shortage;
 pub use search::answer::Pages;
-pub use search::backlog::Slice;
 pub use search::check::{IndexReport, check_indexes};
 pub use search::inquiry::{Inquiry, Progress};
 pub use search::redefinition::{Order, Plan, Redefinition};
 pub use search::survey::Survey;
-pub use shard_map::{encode_shard_map, read_shard_map};
-pub use state::{state_hash, value_hash};
-pub use transaction::{Parts, Transaction, encode_exec};
-pub use units::{
-    Holding, Units, UnitsChange, databases_in, encode_put, encode_units, reaches_beyond,
-};
-pub use void::{Position, Void, VoidCause};
-pub use watch::{Watch, Watches};
+pub use transfer::export::{Exported, export};
+pub use transfer::moving::{Bodies, Definitions, encode_changes, encode_families, encode_key};
+pub use transfer::state_hash::{state_hash, value_hash};
+pub use values::limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};

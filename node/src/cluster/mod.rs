@@ -7,12 +7,12 @@ pub mod absent;
 pub mod birth;
 pub mod certificates;
 pub mod identity;
-pub mod kept;
 pub mod placement;
 pub mod report;
 pub mod service;
 pub mod shards;
 mod twin;
+pub mod unsynced;
 pub mod whereabouts;
 
 use std::future::Future;

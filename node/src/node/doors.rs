@@ -7,9 +7,9 @@ use std::sync::Arc;
 use socket2::Socket;
 
 use crate::ops::config::Settings;
-use crate::server::certificate::Certificate;
-use crate::server::derived_port::{self, Bound};
-use crate::server::listener::{bind, is_not_there, is_taken, listen};
+use crate::server::net::certificate::Certificate;
+use crate::server::tasks::derived_port::{self, Bound};
+use crate::server::tasks::listener::{bind, is_not_there, is_taken, listen};
 
 /// Callers of the HTTP port that the kernel may hold until they are accepted.
 const HTTP_BACKLOG: u32 = 64;

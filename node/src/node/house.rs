@@ -9,7 +9,8 @@ use super::Node;
 use crate::background::{eviction, expiry};
 use crate::ops::{clock, host as machine};
 use crate::routing::client::ShardClient;
-use crate::server::{acl, cron};
+use crate::server::acl;
+use crate::server::tasks::cron;
 use crate::shard::batch::Submission;
 use crate::shard::paging;
 
@@ -19,7 +20,7 @@ const KEPT_TICKS: u64 = 100;
 impl Node {
     /// Has a member of a cluster know its users; never ends.
     pub(super) async fn learn_users(&self) {
-        if !self.shared.replica().is_alone() {
+        if !self.shared.first_replica().is_alone() {
             acl::initial::learn(&self.shared, &self.stats).await;
         }
         std::future::pending().await
@@ -32,7 +33,7 @@ impl Node {
         let mut submission = Submission::new();
         let shared = &self.shared;
         let mut last = clock::now();
-        let mut limit_compared = !self.memory_given || shared.replica().is_alone();
+        let mut limit_compared = !self.memory_given || shared.first_replica().is_alone();
         for tick in 1u64.. {
             ticks.tick().await;
             let now = clock::now();
@@ -43,13 +44,13 @@ impl Node {
                 self.review_paging().await;
             }
             // Connections are accepted by this thread too, so it drives the replica for nobody else.
-            shared.replica().stand_by().await;
+            shared.first_replica().stand_by().await;
             acl::follow(shared);
-            if shared.replica().leads() {
+            if shared.first_replica().leads() {
                 let mut way =
                     ShardClient::new(shared.shards.first(), 0, &self.stats, &mut submission);
                 self.keep_users(&mut way).await;
-                if shared.replica().read().store().limit_bytes() == 0 {
+                if shared.first_replica().read().store().limit_bytes() == 0 {
                     // A new group's first leader says what all of them count by.
                     eviction::set_limit(&mut way, self.capacity_bytes).await;
                     way.batch().take_replies(&mut Vec::new());
@@ -94,7 +95,7 @@ impl Node {
         let first = first.filter(|_| way.replica().takes_version(2));
         let hear_all = shared.config.get().users_hear_all;
         if let Some(Ok(users)) = first.as_deref().map(|path| acl::file::read(path, hear_all)) {
-            acl::kept::push(&mut way.batch(), &shared.acl.in_their_place(users));
+            acl::records::push(&mut way.batch(), &shared.acl.in_their_place(users));
         } else if !is_due {
             return;
         }
@@ -110,7 +111,7 @@ impl Node {
             // The shards' shares of the memory are computed anew all the time.
             return true;
         }
-        let replica = self.shared.replica();
+        let replica = self.shared.first_replica();
         let limit = replica.read().store().limit_bytes();
         if limit == 0 || !(replica.leads() || replica.status().hears_leader()) {
             return false;

@@ -17,8 +17,8 @@ use super::ready::{console_text, durability_on, medium_text, ready_line};
 use super::{Node, NotStarted};
 use crate::artifacts::Artifacts;
 use crate::artifacts::shelf::Shelf;
-use crate::cluster::kept::Kept;
 use crate::cluster::shards::{self, Keeper, KeeperThread};
+use crate::cluster::unsynced::Kept;
 use crate::cluster::{Met, Peers, direct_advertise};
 use crate::ops::config::{Config, Settings, read_secret_files};
 use crate::ops::lock_file::LockFile;
@@ -29,26 +29,26 @@ use crate::raft::runtime::{Alarm, Executor};
 use crate::raft::state_machine::GroupError;
 use crate::routing::Shards;
 use crate::server::acl::initial::Knows;
-use crate::server::acl::kept::UserChange;
+use crate::server::acl::records::UserChange;
 use crate::server::acl::user::User;
 use crate::server::acl::{self, Acl};
-use crate::server::certificate::Certificate;
-use crate::server::handshake::{HANDSHAKES_MAX, Handshakes};
-use crate::server::http;
-use crate::server::latency::LatencyMonitor;
-use crate::server::listener::Dealer;
-use crate::server::messenger::Messenger;
-use crate::server::registry::Registry;
+use crate::server::clients::registry::Registry;
+use crate::server::messages::messenger::Messenger;
+use crate::server::messages::notifications;
+use crate::server::net::certificate::Certificate;
+use crate::server::net::unix_socket::UnixSocket;
+use crate::server::stats::latency::LatencyMonitor;
 use crate::server::stop::{Stop, Why};
-use crate::server::unix_socket::UnixSocket;
-use crate::server::{Identity, Shared, notifications, shard_service};
+use crate::server::tasks::handshake::{HANDSHAKES_MAX, Handshakes};
+use crate::server::tasks::listener::Dealer;
+use crate::server::tasks::shard_service;
+use crate::server::{Identity, Shared, http};
 use crate::shard::batch::Submission;
 use crate::shard::host::{self, Host};
-use crate::shard::pool_device;
 use crate::shard::recovery::{self, Found};
 use crate::shard::replica::ReplicaConfig;
-use crate::shard::start as replicas;
 use crate::shard::threads::committer::Pace;
+use crate::shard::{pool_device, start as replicas};
 
 /// Descriptors the node needs beside those of its clients.
 const OWN_FILES: u64 = 128;
@@ -102,7 +102,7 @@ impl Node {
         }
         // It is set here alone.
         let _ = late.set(Arc::downgrade(&shared));
-        shard_service::adopt(&shared, shared.replica());
+        shard_service::adopt(&shared, shared.first_replica());
         know_users(&shared, users_of_file)?;
         keeper.begin_known()?;
         notifications::listen(&shared);
@@ -365,7 +365,7 @@ fn share(
 /// Has the users be those that are stored, or on a lone node those of its file.
 fn know_users(shared: &Shared, of_file: Option<Vec<User>>) -> Result<(), String> {
     acl::follow(shared);
-    if !shared.replica().is_alone() {
+    if !shared.first_replica().is_alone() {
         return Ok(());
     }
     if let Some(users) = of_file {
@@ -384,9 +384,9 @@ fn begin_with(shared: &Shared, users: Vec<User>) -> Result<(), String> {
         return Ok(());
     }
     let submission = Submission::new();
-    acl::kept::push(&mut submission.batch(), &change);
-    shared.replica().submit(&submission);
-    replicas::block_on(submission.wait(shared.replica()));
+    acl::records::push(&mut submission.batch(), &change);
+    shared.first_replica().submit(&submission);
+    replicas::block_on(submission.wait(shared.first_replica()));
     if let Some((spec, code)) = submission.batch().failed().first() {
         return Err(format!(
             "the users of --aclfile could not be kept: {} answers {code}",

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_protocol::cluster::deliveries::{Found, Page, Place};
+use cairn_protocol::cluster::deliveries::{Found, Page, PlaceInLine};
 use cairn_protocol::cluster::envelope::KEEPS_DELIVERIES;
 use cairn_protocol::cluster::forward::{Ask, DELIVERIES, ENQUEUE};
 use cairn_protocol::cluster::message::Forwarded;
@@ -199,7 +199,7 @@ impl RemoteShard {
         let place = match self.ask(leader, Class::Replication, ask).await {
             Ok(Forwarded::Done { flags, count, payload }) if flags & ENQUEUE != 0 => {
                 match (self.line().whole(leader, flags, payload).await, count) {
-                    (Ok(payload), 0) => Place::decode(payload).ok_or(Lost)?,
+                    (Ok(payload), 0) => PlaceInLine::decode(payload).ok_or(Lost)?,
                     (Ok(payload), _) => {
                         return Found::decode(payload).map(Tried::Found).ok_or(Lost);
                     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use cairn_protocol::cluster::deliveries::{Found, LineId, Page, Place, Received};
+use cairn_protocol::cluster::deliveries::{Found, LineId, Page, PlaceInLine, Received};
 use cairn_protocol::ids::LogIndex;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -152,7 +152,7 @@ impl RemoteWaits {
     }
 
     /// It has one.
-    pub fn place(&self, wait: &Wait, place: Place) {
+    pub fn place(&self, wait: &Wait, place: PlaceInLine) {
         if !place.op.is_empty() {
             wait.hear(Found::Ids(place.op));
         }
@@ -261,7 +261,7 @@ mod tests {
     fn placed<'a>(waits: &'a RemoteWaits, line: LineId, since: u64) -> Begun<'a> {
         let begun = waits.begin(LIFE + 99, LogIndex(0));
         waits.ask(&begun);
-        waits.place(&begun, Place { line, since: LogIndex(since), op: Bytes::new() });
+        waits.place(&begun, PlaceInLine { line, since: LogIndex(since), op: Bytes::new() });
         begun
     }
 

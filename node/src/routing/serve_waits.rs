@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_protocol::cluster::deliveries::{Found, LineId, Page, Place, Received};
+use cairn_protocol::cluster::deliveries::{Found, LineId, Page, PlaceInLine, Received};
 use cairn_protocol::cluster::forward::{Ask, Commands, DELIVERIES, ENQUEUE, LEAVE, WAIT};
 use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
 use cairn_protocol::ids::{LogIndex, NodeId};
@@ -121,7 +121,11 @@ impl Router {
             None => {
                 let op = waiter.settled_op().map(|op| op.clone().into()).unwrap_or_default();
                 let line = LineId { term: waiter.term(), ..line };
-                self.answer_waits(from, (NOTHING, ENQUEUE), Place { line, since, op }.encode())
+                self.answer_waits(
+                    from,
+                    (NOTHING, ENQUEUE),
+                    PlaceInLine { line, since, op }.encode(),
+                )
             }
             Some(WaitEnd::Found(what)) => {
                 waiters.deliveries().note_answered(who);

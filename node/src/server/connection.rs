@@ -21,6 +21,7 @@ mod direct;
 mod fan_out;
 mod lent;
 mod long;
+pub(crate) mod many_deletes;
 mod map;
 mod migrate;
 mod moved;
@@ -35,6 +36,7 @@ mod snapshots;
 mod socket;
 mod spread;
 mod tally;
+pub mod thread;
 mod transaction;
 mod uses;
 mod waiting;
@@ -56,11 +58,11 @@ use cairn_protocol::resp::{Argv, Frames, ProtocolError, RequestDecoder, Writer};
 use cairn_protocol::slot_map::Unit;
 use tokio::task::{JoinHandle, yield_now};
 
+use super::clients::registry::{Activity, Client};
 use super::commands::Context;
-use super::io_thread::{Scratch, Thread};
-use super::registry::{Activity, Client};
-use super::session::Session;
-use super::stream::Stream;
+use super::commands::session::Session;
+use super::connection::thread::{Scratch, Thread};
+use super::net::stream::Stream;
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::routing::client::ShardClient;
@@ -148,7 +150,7 @@ pub(super) struct Connection {
     has_settled: bool,
     /// The request at hand has waited for the log to learn of its database's use.
     has_waited_for_uses: bool,
-    /// Which of [`IoThreads::version`](super::io_threads::IoThreads::version) it found its thread under.
+    /// Which of [`IoThreads::version`](super::tasks::io_threads::IoThreads::version) it found its thread under.
     placed_version: u64,
 }
 
@@ -308,7 +310,7 @@ impl Connection {
             if !frames.is_empty() {
                 frames.hide_prefixes(rest, prefix_len);
                 let requests = Requests { frames, input: rest };
-                if self.thread.shared.replica().paging.is_on() {
+                if self.thread.shared.first_replica().paging.is_on() {
                     Box::pin(self.fetch_pages(requests)).await;
                 }
                 self.run_requests(scratch, requests).await?;
@@ -490,7 +492,7 @@ impl Connection {
     /// This node's replica of that shard, if it has one.
     fn replica(&self) -> Option<&Arc<Replica>> {
         match &self.current {
-            None => Some(self.thread.shared.replica()),
+            None => Some(self.thread.shared.first_replica()),
             Some(current) => current.replica(),
         }
     }
@@ -501,8 +503,8 @@ impl Connection {
     }
 
     fn context<'a>(&'a mut self, thread: &'a Thread) -> Context<'a> {
-        let Thread { shared, stats, .. } = thread;
-        let current = self.current.as_ref();
-        Context { thread, shared, stats, session: &mut self.session, client: &self.client, current }
+        let Thread { shared, stats, wake_list, .. } = thread;
+        let (session, client, current) = (&mut self.session, &self.client, self.current.as_ref());
+        Context { settings: thread.settings(), wake_list, shared, stats, session, client, current }
     }
 }

@@ -9,46 +9,15 @@
 //! Imports every room below; the composition root builds [`Shared`] and runs [`listener`].
 
 pub mod acl;
-pub mod certificate;
-pub mod command_log;
+pub mod clients;
 pub mod commands;
 pub mod connection;
-pub mod cron;
-pub mod cursors;
-pub mod derived_port;
-pub mod drain;
-pub mod feeds;
-pub mod handshake;
-pub mod hot_keys;
 pub mod http;
-pub mod info;
-pub mod io_thread;
-pub mod io_threads;
-pub mod latency;
-pub mod listener;
-mod long_buffers;
-pub mod mapped;
-pub mod messenger;
-pub mod monitor;
-pub mod notifications;
-pub mod outbox;
-mod parts;
-pub mod pause;
-pub mod pubsub;
-pub mod queue;
-pub mod readiness;
-pub mod registry;
-mod role;
-pub mod session;
-pub mod shard_service;
-pub mod slot_stats;
+pub mod messages;
+pub mod net;
+pub mod stats;
 pub mod stop;
-mod stream;
-mod top_keys;
-mod topology;
-pub mod tracking;
-pub mod unix_socket;
-pub mod wake_list;
+pub mod tasks;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -66,27 +35,27 @@ use crate::ops::config::Config;
 use crate::ops::metrics::Metrics;
 use crate::ops::telemetry::LogControl;
 use crate::routing::Shards;
+use crate::server::clients::cursors::Cursors;
+use crate::server::clients::mapped::Mapped;
+use crate::server::clients::pause::Pause;
+use crate::server::clients::registry::Registry;
+use crate::server::messages::feeds::Feeds;
+use crate::server::messages::monitor::Monitors;
+use crate::server::messages::pubsub::PubSub;
+use crate::server::messages::tracking::Tracking;
+use crate::server::net::certificate::Certificate;
+use crate::server::stats::command_log::CommandLogs;
+use crate::server::stats::hot_keys::HotKeys;
+use crate::server::stats::latency::LatencyMonitor;
+use crate::server::stats::slot_stats::SlotStats;
+use crate::server::tasks::io_threads::IoThreads;
 use crate::shard::commits::AllCommits;
 use crate::shard::recovery::Found;
 use crate::shard::replica::Replica;
 use crate::shard::threads::scrubber::ScrubStats;
 use crate::transport::SharedTransport;
 use acl::Acl;
-use certificate::Certificate;
-use command_log::CommandLogs;
-use cursors::Cursors;
-use feeds::Feeds;
-use hot_keys::HotKeys;
-use io_threads::IoThreads;
-use latency::LatencyMonitor;
-use mapped::Mapped;
-use monitor::Monitors;
-use pause::Pause;
-use pubsub::PubSub;
-use registry::Registry;
-use slot_stats::SlotStats;
 use stop::Stop;
-use tracking::Tracking;
 
 /// What does not change while the process runs.
 #[derive(Clone, Debug)]
@@ -141,7 +110,7 @@ pub struct Shared {
     /// What commits of the pools have cost.
     pub commits: Arc<AllCommits>,
     /// For how long writes have been waiting.
-    pub waits: readiness::Waits,
+    pub waits: stats::readiness::Waits,
     /// How far scrubbing has come.
     pub scrubbing: Arc<ScrubStats>,
     /// Replies that are copied out of the pool.
@@ -202,9 +171,10 @@ impl Shared {
         self.memory_peak.fetch_max(bytes, Ordering::Relaxed).max(bytes)
     }
 
-    /// This node's replica of the shard that answers for the node as a whole.
+    /// This node's replica of shard 0, which every node has. It holds the users and the map of the shards, and all
+    /// keys until they are spread.
     #[inline]
-    pub fn replica(&self) -> &Arc<Replica> {
+    pub fn first_replica(&self) -> &Arc<Replica> {
         self.shards.first().replica()
     }
 }

@@ -20,10 +20,10 @@
 //!
 //! Lock order: engine, a submission's batch, the line, a waiter.
 
-pub mod deliveries;
 pub mod gifts;
 pub mod hand_over;
 pub mod queues;
+pub mod undelivered;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,7 +34,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_engine::{At, Engine, Place, Watches};
+use cairn_engine::{At, Engine, KeyId, Watches};
 use cairn_protocol::cluster::deliveries::{Found, LineId, Received};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::command::blocking::{awaited, reads_streams};
@@ -49,12 +49,12 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use self::deliveries::Deliveries;
 use self::gifts::{Gift, Written, add_gifts};
 use self::hand_over::{Address, Addressee, HandOver, Keys, serves};
 use self::queues::{Number, Queues};
 use super::batch::{Batch, Outcome, Submission};
 use crate::raft::runtime::Instant;
+use crate::shard::waiters::undelivered::Deliveries;
 
 /// Above the number of a client's connection, and of a wait, stands which of its node's lives it belongs
 /// to.
@@ -98,9 +98,9 @@ struct Line {
     /// The same by who they are, and those for whom it is tried for the first time.
     clients: BTreeMap<Addressee, Arc<Waiter>>,
     /// Those who read streams, by key.
-    readers: BTreeSet<(Place, Number)>,
+    readers: BTreeSet<(KeyId, Number)>,
     /// Keys that hold something for somebody.
-    news: Vec<Place>,
+    news: Vec<KeyId>,
     /// Nodes whose clients stand in line here.
     nodes: BTreeMap<NodeId, Node>,
     /// The last list of such clients that was begun.
@@ -256,7 +256,7 @@ impl Waiter {
     }
 
     /// The keys that it waits for, each with the argument that names it.
-    fn places(&self, engine: &Engine) -> Vec<(Place, usize)> {
+    fn places(&self, engine: &Engine) -> Vec<(KeyId, usize)> {
         let op = self.tried();
         let place = |at: usize| ((Db(op.db), engine.hash(&op.argv()[at]).hash), at);
         awaited(&op).map(place).collect()
@@ -268,7 +268,7 @@ impl Line {
     fn place(&mut self, waiter: &Arc<Waiter>, state: &mut State, engine: &Engine) {
         self.last += 1;
         (state.number, state.term) = (Some(self.last), self.term);
-        let places: Vec<Place> =
+        let places: Vec<KeyId> =
             waiter.places(engine).into_iter().map(|(place, _)| place).collect();
         if reads_streams(waiter.tried().command) {
             self.readers.extend(places.iter().map(|place| (*place, self.last)));
@@ -307,7 +307,7 @@ impl Line {
     }
 
     /// What a key holds for those who wait for it; None if that is nothing.
-    fn found(&self, engine: &Engine, place: Place, now_ms: u64) -> Option<Gift> {
+    fn found(&self, engine: &Engine, place: KeyId, now_ms: u64) -> Option<Gift> {
         let waiting = self.queues.waiting(place).filter_map(|number| self.waiters.get(&number));
         let mut held = None;
         for waiter in waiting {
@@ -348,7 +348,7 @@ impl Line {
 
     /// What a key that is not there is to those who read it: whoever does so for a group is told. Many may wait
     /// for something else there, and are not asked.
-    fn found_by_readers(&self, engine: &Engine, place: Place, now_ms: u64) -> Option<Gift> {
+    fn found_by_readers(&self, engine: &Engine, place: KeyId, now_ms: u64) -> Option<Gift> {
         let readers = self.readers.range((place, Number::MIN)..=(place, Number::MAX));
         let mut readers = readers.filter_map(|(_, number)| self.waiters.get(number));
         let is_news = readers.any(|waiter| engine.finds_entries(&waiter.tried(), now_ms));
@@ -393,7 +393,7 @@ impl Line {
 
 /// Which of `gifts` a client takes from, if it is for one of the keys that the client names before the key that it
 /// was called for. That key keeps its element for the next in line then. A reader of streams gets the entries of all.
-fn taken_instead(waiter: &Waiter, before: &[(Place, usize)], gifts: &[Gift]) -> Option<usize> {
+fn taken_instead(waiter: &Waiter, before: &[(KeyId, usize)], gifts: &[Gift]) -> Option<usize> {
     let command = waiter.tried().command;
     let serves = |gift: &Gift| gift.count > 0 && gift.may_serve(command.spec());
     let mut before = before.iter().filter(|_| !reads_streams(command));
@@ -401,7 +401,7 @@ fn taken_instead(waiter: &Waiter, before: &[(Place, usize)], gifts: &[Gift]) -> 
 }
 
 /// Groups of streams, by the stream's key and the group's name.
-type Groups = BTreeSet<(Place, Vec<u8>)>;
+type Groups = BTreeSet<(KeyId, Vec<u8>)>;
 
 /// The group that an operation reads for.
 fn group_of<'a>(op: &OpRef<'a>) -> Option<&'a [u8]> {
@@ -463,7 +463,7 @@ impl Waiters {
     /// How many keys are waited for in this line, and how many of them by clients that read for groups.
     pub fn keys(&self) -> [usize; 2] {
         let line = self.line.lock();
-        let reads_for_group = |place: Place| {
+        let reads_for_group = |place: KeyId| {
             let mut waiting =
                 line.queues.waiting(place).filter_map(|number| line.waiters.get(&number));
             waiting.any(|waiter| waiter.tried().command == CommandId::XReadGroup)
@@ -592,7 +592,7 @@ impl Waiters {
     }
 
     /// Takes note of a key that may hold something for those who wait for it.
-    fn note_one(&self, line: &mut Line, engine: &Engine, place: Place, now_ms: u64) {
+    fn note_one(&self, line: &mut Line, engine: &Engine, place: KeyId, now_ms: u64) {
         for waiter in line.queues.waiting(place).filter_map(|number| line.waiters.get(&number)) {
             waiter.claim_ms.store(0, Ordering::Relaxed);
         }
@@ -610,7 +610,7 @@ impl Waiters {
         }
         let mut line = self.line.lock();
         let due = line.waiters.values().filter(|waiter| waiter.has_due_claim(engine, now_ms));
-        let places: Vec<Place> =
+        let places: Vec<KeyId> =
             due.flat_map(|waiter| waiter.places(engine)).map(|(place, _)| place).collect();
         for place in places {
             self.note_one(&mut line, engine, place, now_ms);

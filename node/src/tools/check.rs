@@ -11,7 +11,7 @@ use cairn_store::StoreError;
 use cairn_store::check::{Report, check_file, look_at_file};
 use cairn_store::log::{Log, LogError, Recovered};
 
-use super::place::{Place, incoming};
+use super::files::{Files, incoming};
 use super::{Verdict, epoch_text, progress_bar, say};
 use crate::artifacts::crc32_of;
 use crate::artifacts::shelf::tiers_of;
@@ -73,7 +73,7 @@ impl Findings {
 /// # Errors
 /// What kept it from looking.
 pub fn check(args: &CheckArgs) -> Result<Verdict, String> {
-    let place = Place::find(&args.dir)?;
+    let place = Files::find(&args.dir)?;
     let _lock = LockFile::acquire_to_look(&args.dir).map_err(|refusal| refusal.to_string())?;
     let mut findings = Findings::default();
     let mut pools = Vec::new();
@@ -208,7 +208,7 @@ fn checksums_text(deep: bool) -> &'static str {
 }
 
 /// Reads the log, every checksum in it; `None` when it cannot be opened.
-fn check_log(place: &Place, findings: &mut Findings) -> Result<Option<Recovered>, String> {
+fn check_log(place: &Files, findings: &mut Findings) -> Result<Option<Recovered>, String> {
     let path = place.log.display();
     if !place.has_log {
         // What that means depends on the pool, which says what it needs of it.
@@ -240,7 +240,7 @@ fn check_log(place: &Place, findings: &mut Findings) -> Result<Option<Recovered>
 }
 
 fn check_pair(
-    place: &Place,
+    place: &Files,
     (shard, pool): (ShardId, &Path),
     applied: (Term, LogIndex),
     log: &Recovered,

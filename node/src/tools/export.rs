@@ -11,7 +11,7 @@ use cairn_store::layout::backup::moment;
 use cairn_store::{BackupReader, Pin, PoolOptions, Store, View};
 
 use super::backup::{Node, Sink, Stream, Unfinished};
-use super::place::Place;
+use super::files::Files;
 use super::restore::{Failed, put_pools};
 use super::{progress_bar, remark};
 use crate::cluster::identity;
@@ -74,7 +74,7 @@ fn of_running(args: &ExportArgs, dir: &Path, out: Unfinished) -> Result<(), Stri
 }
 
 fn of_stopped(args: &ExportArgs, dir: &Path, out: Unfinished) -> Result<(), String> {
-    let place = Place::find(dir)?;
+    let place = Files::find(dir)?;
     let _lock = LockFile::acquire(dir).map_err(|refusal| refusal.to_string())?;
     if identity::is_in(dir) {
         // Which entries of its log are agreed only the others know.

@@ -15,7 +15,7 @@ use cairn_store::log::{Log, Recovered, SegmentLook};
 use cairn_store::pool::{Copy, CopyLook, Superblock, look_at_superblocks};
 use serde_json::{Value, json};
 
-use super::place::{Place, incoming};
+use super::files::{Files, incoming};
 use super::{Verdict, progress_bar, say};
 use crate::ops::config::InspectArgs;
 use crate::ops::lock_file::{LockError, LockFile};
@@ -23,7 +23,7 @@ use crate::raft::vote::Vote;
 
 /// What was looked at.
 struct Findings {
-    place: Place,
+    place: Files,
     /// The pid of the node that runs there.
     running: Option<String>,
     /// The pool of each shard, the first one's first.
@@ -82,7 +82,7 @@ impl PoolFindings {
 /// # Errors
 /// What kept it from looking.
 pub fn inspect(args: &InspectArgs) -> Result<Verdict, String> {
-    let place = Place::find(&args.dir)?;
+    let place = Files::find(&args.dir)?;
     // Held until everything was read.
     let lock = LockFile::acquire_to_look(&args.dir);
     let running = match &lock {
@@ -99,7 +99,7 @@ pub fn inspect(args: &InspectArgs) -> Result<Verdict, String> {
     Ok(findings.verdict())
 }
 
-fn look(place: Place, running: Option<String>, summary: bool) -> Result<Findings, String> {
+fn look(place: Files, running: Option<String>, summary: bool) -> Result<Findings, String> {
     let holds_still = running.is_none() && !summary;
     let log = (holds_still && place.has_log)
         .then(|| Log::look(&place.log).map_err(|error| error.to_string()));

@@ -9,11 +9,11 @@ mod cluster;
 mod dev;
 mod dial;
 mod export;
+mod files;
 mod health;
 mod import;
 mod inspect;
 mod peer;
-mod place;
 mod repair;
 mod restore;
 

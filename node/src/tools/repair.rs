@@ -15,7 +15,7 @@ use cairn_store::check::check_file;
 use cairn_store::log::{EntryRef, Log, LogError, LogId, LogKind, LogOptions, Salvage};
 use cairn_store::pool::{Copy, Superblock, look_at_superblocks};
 
-use super::place::Place;
+use super::files::Files;
 use super::{Verdict, progress_bar, say};
 use crate::cluster::identity::IdentityFile;
 use crate::ops::config::RepairArgs;
@@ -39,7 +39,7 @@ const DAMAGED: &str = "log.damaged";
 /// # Errors
 /// Why nothing can be done, and what to do instead.
 pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
-    let place = Place::find(&args.dir)?;
+    let place = Files::find(&args.dir)?;
     if let Some(verdict) = give_up_operations(&place, args.accept_loss)? {
         return Ok(verdict);
     }
@@ -89,7 +89,7 @@ pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
 
 /// Shows the operations at which shards are stuck, and gives them up if it is told to. None if there are none. The
 /// node may be running: it only reads the notes.
-fn give_up_operations(place: &Place, accept_loss: bool) -> Result<Option<Verdict>, String> {
+fn give_up_operations(place: &Files, accept_loss: bool) -> Result<Option<Verdict>, String> {
     let mut verdict = None;
     for (shard, path) in place.pools() {
         let copies = look_at_superblocks(&path).into_iter().flatten();
@@ -161,7 +161,7 @@ impl Pool {
 }
 
 /// Why a start would refuse the log, if it would.
-fn what_is_wrong(place: &Place, pools: &[Pool]) -> Result<Option<String>, String> {
+fn what_is_wrong(place: &Files, pools: &[Pool]) -> Result<Option<String>, String> {
     if !place.has_log {
         return Ok(Some(format!("the log {} is missing", place.log.display())));
     }
@@ -269,7 +269,7 @@ fn write(dir: &Path, kept: Vec<Salvage>, node: NodeId) -> Result<(), String> {
 }
 
 /// Moves the damaged log out of the way; says where it is.
-fn set_aside(dir: &Path, place: &Place) -> Result<String, String> {
+fn set_aside(dir: &Path, place: &Files) -> Result<String, String> {
     if !place.has_log {
         return Ok(String::new());
     }

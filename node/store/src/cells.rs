@@ -19,9 +19,9 @@ const BUFFER_BYTES: usize = 256 << 10;
 pub struct Bucket(pub [AtomicU64; 8]);
 
 /// A fixed number of buckets.
-pub struct Cells(Place);
+pub struct Cells(Backing);
 
-enum Place {
+enum Backing {
     Heap(Box<[Bucket]>),
     File(Map),
 }
@@ -29,7 +29,7 @@ enum Place {
 impl Cells {
     /// So many buckets of zeros, on the heap.
     pub fn new(buckets: usize) -> Cells {
-        Cells(Place::Heap((0..buckets).map(|_| Bucket::default()).collect()))
+        Cells(Backing::Heap((0..buckets).map(|_| Bucket::default()).collect()))
     }
 
     /// The buckets of a file, in place. Nobody may cut the file while they live.
@@ -42,7 +42,7 @@ impl Cells {
         allocate(file, 0, len_bytes as u64)?;
         let map = Map::reserve(len_bytes, LARGE_PAGE as usize)?;
         map.map(file, 0, len_bytes as u64, Sharing::Shared)?;
-        Ok(Cells(Place::File(map)))
+        Ok(Cells(Backing::File(map)))
     }
 
     /// A copy of a file's buckets, on the heap.
@@ -73,14 +73,14 @@ impl Cells {
 
     /// Has those of a file put on large pages, which takes some milliseconds. They are used in no order.
     pub fn enlarge_pages(&self) {
-        if let Place::File(map) = &self.0 {
+        if let Backing::File(map) = &self.0 {
             large_pages::ask_for(map, 0, map.bytes() as u64);
         }
     }
 
     /// Whether they lie in a file.
     pub fn is_mapped(&self) -> bool {
-        matches!(self.0, Place::File(_))
+        matches!(self.0, Backing::File(_))
     }
 }
 
@@ -98,10 +98,10 @@ impl Deref for Cells {
     #[inline]
     fn deref(&self) -> &[Bucket] {
         match &self.0 {
-            Place::Heap(buckets) => buckets,
+            Backing::Heap(buckets) => buckets,
             // SAFETY: the mapping begins with a page, is readable and writable over all its bytes, and lives as long
             // as `self`. Any bits are a valid bucket, and every access to them is atomic.
-            Place::File(map) => unsafe {
+            Backing::File(map) => unsafe {
                 std::slice::from_raw_parts(map.base().cast(), map.bytes() / size_of::<Bucket>())
             },
         }

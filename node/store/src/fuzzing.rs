@@ -34,7 +34,7 @@ const ENOUGH: u32 = 20_000;
 
 /// A superblock, a slab record or a block of the sample.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct Checksummed {
     at: u64,
     len: usize,
     crc_at: usize,
@@ -43,7 +43,7 @@ struct Place {
 /// A small pool with every kind of block in it, and where they are.
 struct Sample {
     pages: Pages,
-    places: Vec<Place>,
+    places: Vec<Checksummed>,
 }
 
 fn sample() -> &'static Sample {
@@ -113,9 +113,9 @@ fn fill(mem: &Arc<Mem>) -> Result<()> {
     committer.close()
 }
 
-fn places(bytes: &[u8]) -> Vec<Place> {
+fn places(bytes: &[u8]) -> Vec<Checksummed> {
     let word = |at: u64| u64::from_le_bytes(bytes[at as usize..][..8].try_into().expect("eight"));
-    let superblocks = SUPERBLOCK_AT.map(|at| Place { at, len: SUPERBLOCK, crc_at: sb::CRC });
+    let superblocks = SUPERBLOCK_AT.map(|at| Checksummed { at, len: SUPERBLOCK, crc_at: sb::CRC });
     let mut found = superblocks.to_vec();
     let extents = (0..).take_while(|n| file_bytes(n + 1) <= bytes.len() as u64).count() as u64;
     for slab in 0..extents * SLABS_PER_EXTENT {
@@ -124,13 +124,13 @@ fn places(bytes: &[u8]) -> Vec<Place> {
         if word(newest) == 0 {
             continue;
         }
-        found.push(Place { at: newest, len: RECORD, crc_at: record::CRC });
+        found.push(Checksummed { at: newest, len: RECORD, crc_at: record::CRC });
         let len = CLASS_BYTES[bytes[newest as usize + record::CLASS] as usize] as usize;
         for block in 0..SLAB as usize / len {
             let bits = bytes[newest as usize + record::BITMAP + block / 8];
             if bits >> (block % 8) & 1 == 1 {
                 let at = slab_at(slab) + (block * len) as u64;
-                found.push(Place { at, len, crc_at: BLOCK_CRC });
+                found.push(Checksummed { at, len, crc_at: BLOCK_CRC });
             }
         }
     }
@@ -138,7 +138,7 @@ fn places(bytes: &[u8]) -> Vec<Place> {
 }
 
 /// The bytes of a place.
-fn read(pages: &Pages, place: Place) -> Vec<u8> {
+fn read(pages: &Pages, place: Checksummed) -> Vec<u8> {
     let mut bytes = vec![0; place.len];
     for (n, piece) in bytes.chunks_mut(8).enumerate() {
         pages.read(place.at + n as u64 * 8, piece);
@@ -146,7 +146,7 @@ fn read(pages: &Pages, place: Place) -> Vec<u8> {
     bytes
 }
 
-fn write(pages: &mut Pages, place: Place, bytes: &[u8]) {
+fn write(pages: &mut Pages, place: Checksummed, bytes: &[u8]) {
     for (n, piece) in bytes.chunks(8).enumerate() {
         pages.write(place.at + n as u64 * 8, piece);
     }
@@ -182,7 +182,7 @@ fn edited(edits: &[u8], fits: bool) -> Pages {
     pages
 }
 
-fn crc_of(place: Place, bytes: &[u8]) -> u32 {
+fn crc_of(place: Checksummed, bytes: &[u8]) -> u32 {
     let (front, back) = (&bytes[..place.crc_at], &bytes[place.crc_at + 4..]);
     if slab_of(place.at).is_none() {
         return crc32fast::hash(&[front, back].concat());

@@ -43,7 +43,7 @@ pub struct LineId {
 
 /// A client's place in line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct PlaceInLine {
     /// Where it stands.
     pub line: LineId,
     /// Whatever is found for it comes behind this entry.
@@ -109,7 +109,7 @@ impl LineId {
     }
 }
 
-impl Place {
+impl PlaceInLine {
     /// Its bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -122,9 +122,9 @@ impl Place {
 
     /// Reads it; None where it makes no sense.
     #[must_use]
-    pub fn decode(mut bytes: Bytes) -> Option<Place> {
+    pub fn decode(mut bytes: Bytes) -> Option<PlaceInLine> {
         let line = LineId::take(&mut bytes)?;
-        Some(Place { line, since: LogIndex(take_u64(&mut bytes)?), op: bytes })
+        Some(PlaceInLine { line, since: LogIndex(take_u64(&mut bytes)?), op: bytes })
     }
 }
 
@@ -243,8 +243,8 @@ mod tests {
         let nobody = Page { leader: None, deliveries: Vec::new(), ..page() };
         assert_eq!(Page::decode(nobody.encode()), Some(nobody));
         let (since, op) = (LogIndex(6), Bytes::from_static(b"op"));
-        let place = Place { line: LineId { term: Term(3), number: 2 }, since, op };
-        assert_eq!(Place::decode(place.encode()), Some(place));
+        let place = PlaceInLine { line: LineId { term: Term(3), number: 2 }, since, op };
+        assert_eq!(PlaceInLine::decode(place.encode()), Some(place));
         let received = Received { upto: LogIndex(9), below: 70 };
         let mut rest = Bytes::copy_from_slice(&received.encode());
         assert_eq!(Received::take(&mut rest), Some(received));

@@ -206,7 +206,7 @@ pub enum Ask {
     },
     /// Execute one operation for a client, whose session is the number of its wait, and again when there may be
     /// something for it. The answer counts 1 with what was [`Found`](super::deliveries::Found), or 0 with the
-    /// client's [`Place`](super::deliveries::Place) in line.
+    /// client's [`PlaceInLine`](super::deliveries::PlaceInLine) in line.
     Enqueue(Commands, Received),
     /// A client waits no longer, or its node does not know what became of it. The answer counts 1 with what was
     /// found for it, 0 if nothing was and nothing will be, and 2 where nobody can know any more.

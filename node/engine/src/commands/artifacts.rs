@@ -8,7 +8,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::artifacts::value_of;
 use cairn_store::{Db, Encoding, Meta, Store, Type};
 
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
 
 /// The refusal of a step whose stage was swept: some nodes may have removed the file since.

@@ -4,8 +4,8 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Writer};
 
-use crate::expiry::{Time, to_seconds};
-use crate::failure::{Failure, Outcome};
+use crate::base::expiry::{Time, to_seconds};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
 
 /// TTL key

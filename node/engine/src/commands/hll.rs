@@ -4,9 +4,9 @@ use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Key, Meta, Store, Type};
 
-use crate::data::hyperloglog::{self, DENSE_BYTES, Patch, REGISTERS, Run, Sketch};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
+use crate::values::hyperloglog::{self, DENSE_BYTES, Patch, REGISTERS, Run, Sketch};
 
 /// Elements as which a sketch counts whose registers are all read: some 10 us.
 const ELEMENTS_EACH: u64 = 100;
@@ -199,7 +199,7 @@ pub(super) fn pfselftest(_: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_
 #[cfg(test)]
 mod tests {
     use crate::commands::test::Bench;
-    use crate::data::hyperloglog::DENSE_BYTES;
+    use crate::values::hyperloglog::DENSE_BYTES;
 
     const NOT_ONE: &[u8] = b"-WRONGTYPE Key is not a valid HyperLogLog string value.\r\n";
     const CORRUPT: &[u8] = b"-INVALIDOBJ Corrupted HLL object detected\r\n";

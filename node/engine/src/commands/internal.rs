@@ -13,12 +13,13 @@ use cairn_protocol::op::{OpRef, encode_op, encode_op_head};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Key, Store, Type};
 
-use crate::data::limits::{self, Limits};
-use crate::expiry::has_passed;
-use crate::failure::{Failure, Outcome};
-use crate::fetch::{Prefetch, WINDOW};
+use crate::base::expiry::has_passed;
+use crate::base::failure::Outcome;
+use crate::base::version::LONG_OPERATIONS;
+use crate::keyspace::fetch::{Prefetch, WINDOW};
+use crate::keyspace::staged::missing;
 use crate::keyspace::{RECORD, WriteContext};
-use crate::long::LONG_OPERATIONS;
+use crate::values::limits::{self, Limits};
 
 /// A part of an argument that is staged.
 ///
@@ -308,14 +309,6 @@ pub(super) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     Ok(())
 }
 
-/// What a client is told whose argument was dropped half-way, as after a change of leader.
-pub const LOST_STAGE: &str =
-    "TRYAGAIN a large argument got lost on its way: send the command again";
-
-pub(crate) fn missing() -> Failure {
-    Failure::reply(LOST_STAGE)
-}
-
 /// _LONG id bytes
 ///
 /// An entry gets the operations in its place before it is applied, unless they got lost.
@@ -324,7 +317,7 @@ pub(super) fn long(_: &mut WriteContext<'_>, _: Argv<'_>, _: &mut Writer<'_>) ->
 }
 
 /// _DROPSTAGES id [id ...]
-pub(super) fn drop_stages(
+pub(crate) fn drop_stages(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,
     w: &mut Writer<'_>,

@@ -7,8 +7,8 @@ use cairn_protocol::number::{IntText, parse_i64, parse_u64};
 use cairn_protocol::resp::Writer;
 use cairn_store::Type;
 
-use crate::data::gathered::Gathered;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
+use crate::values::gathered::Gathered;
 
 /// What is looked at when no COUNT is given.
 const COUNT_DEFAULT: u64 = 10;

@@ -17,6 +17,7 @@ pub(crate) mod json;
 pub(crate) mod keys;
 mod lists;
 pub(crate) mod object;
+pub(crate) mod scripts;
 pub(crate) mod search;
 mod sets;
 pub(crate) mod snapshots;
@@ -30,9 +31,8 @@ pub(crate) mod zsets;
 use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::resp::{Argv, Writer};
 
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, WriteContext};
-use crate::running;
 
 pub(crate) type Read = fn(&mut ReadContext<'_>, Argv<'_>, &mut Writer<'_>) -> Outcome;
 pub(crate) type Write = fn(&mut WriteContext<'_>, Argv<'_>, &mut Writer<'_>) -> Outcome;
@@ -335,8 +335,8 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         | Id::FunctionLoad
         | Id::FunctionRestore
         | Id::InternalAs => Rehearsed,
-        Id::ScriptKill | Id::FunctionKill => Read(running::kill),
-        Id::FunctionStats => Read(running::stats),
+        Id::ScriptKill | Id::FunctionKill => Read(scripts::kill),
+        Id::FunctionStats => Read(scripts::stats),
 
         Id::DbSnapshot => Write(databases::snapshot),
         Id::DbSnapshots => Read(databases::snapshots),
@@ -395,7 +395,7 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::InternalLong => Write(internal::long),
         Id::InternalSlots => Read(keys::slots),
         Id::InternalSearch => Read(crate::search::inquiry::answer_part),
-        Id::InternalIndex => Write(crate::search::backlog::take_in),
+        Id::InternalIndex => Write(crate::keyspace::backlog::take_in),
 
         _ => Elsewhere,
     }

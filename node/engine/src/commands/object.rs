@@ -5,10 +5,10 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Encoding;
 
-use crate::data::string;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch};
-use crate::recency::{RecencyPolicy, in_db};
+use crate::observe::recency::{RecencyPolicy, in_db};
+use crate::values::string;
 
 /// Redis keeps one object for each integer below this, and shows so in its reference count.
 const SHARED_INTEGERS: i64 = 10_000;

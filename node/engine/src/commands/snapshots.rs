@@ -10,12 +10,12 @@ use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Meta, Snapshot, SnapshotOutcome, Store, StoreError};
 
-use crate::data::limits::Limits;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
+use crate::keyspace::member_numbers::MemberNumbers;
+use crate::keyspace::shard_map::read_shard_map;
+use crate::keyspace::system::{SystemRecord, scan_but_users};
 use crate::keyspace::{ReadContext, WriteContext};
-use crate::member_numbers::MemberNumbers;
-use crate::shard_map::read_shard_map;
-use crate::system::{SystemRecord, scan_but_users};
+use crate::values::limits::Limits;
 
 /// Snapshots at once: so many are gone through under the shard's lock.
 const COUNT_MAX: usize = 256;
@@ -210,7 +210,7 @@ fn error<T>(text: String) -> Outcome<T> {
     Err(WireError::Custom(text).into())
 }
 
-fn exists(name: &[u8]) -> crate::failure::Failure {
+fn exists(name: &[u8]) -> crate::base::failure::Failure {
     let name = name.escape_ascii();
     WireError::Custom(format!(
         "SNAPSHOTEXISTS there is a snapshot '{name}' already: drop it first, or take another name"
@@ -218,7 +218,7 @@ fn exists(name: &[u8]) -> crate::failure::Failure {
     .into()
 }
 
-fn no_such(name: &[u8]) -> crate::failure::Failure {
+fn no_such(name: &[u8]) -> crate::base::failure::Failure {
     let name = name.escape_ascii();
     WireError::Custom(format!(
         "NOSNAPSHOT there is no snapshot '{name}': CAIRN.SNAPSHOT LIST shows those there are"
@@ -227,7 +227,7 @@ fn no_such(name: &[u8]) -> crate::failure::Failure {
 }
 
 /// Names what was taken after `name`, the newest first.
-fn later(name: &[u8], snapshots: &[Snapshot]) -> crate::failure::Failure {
+fn later(name: &[u8], snapshots: &[Snapshot]) -> crate::base::failure::Failure {
     let later = snapshots.iter().take_while(|snapshot| snapshot.name != name);
     let mut names: Vec<String> =
         later.map(|snapshot| format!("'{}'", snapshot.name.escape_ascii())).collect();
@@ -252,7 +252,7 @@ mod tests {
     use crate::KEEPS_USERS;
     use crate::commands::internal::encode_limits;
     use crate::commands::test::Bench;
-    use crate::watch::Watch;
+    use crate::observe::watch::Watch;
 
     #[test]
     fn data_come_back_whole_and_the_snapshot_stays() {

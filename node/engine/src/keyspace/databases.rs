@@ -5,10 +5,10 @@ use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Facts, Role};
 
 use super::{RECORD, WriteContext};
-use crate::apply::FOURTH_ENGINE;
-use crate::databases::{check_writable, renew};
-use crate::failure::{Failure, Outcome};
-use crate::member_numbers::MemberNumbers;
+use crate::base::failure::{Failure, Outcome};
+use crate::base::version::FOURTH_ENGINE;
+use crate::keyspace::member_numbers::MemberNumbers;
+use crate::keyspace::rules::{check_writable, renew};
 
 impl WriteContext<'_> {
     /// The database that an argument names.

@@ -1,6 +1,6 @@
 //! The one door through which users' keys are changed: a few verbs, and whoever is to know of a change is told by them.
 //!
-//! What is [derived](super::derived) from a key is asked before its first change; listeners (WATCH, events, clients
+//! What is [derived](super::following) from a key is asked before its first change; listeners (WATCH, events, clients
 //! that wait or cache) are told behind it.
 
 use std::ops::Deref;
@@ -9,16 +9,17 @@ use cairn_protocol::slot::SlotId;
 use cairn_store::{Db, Edit, Encoding, Key, Meta, Record, Store, StoreError};
 
 use super::WriteContext;
-use super::derived::{Followed, Followers};
-use crate::events::Named;
-use crate::expiry::has_passed;
-use crate::failure::Outcome;
-use crate::recency::in_db;
+use super::following::Followed;
+use crate::base::expiry::has_passed;
+use crate::base::failure::Outcome;
+use crate::index::derived::AllDerived;
+use crate::observe::events::Named;
+use crate::observe::recency::in_db;
 
 /// The store, as handlers have it: to look at.
 pub(crate) struct Door<'a> {
     pub(super) inner: &'a mut Store,
-    pub(super) derived: &'a mut Followers,
+    pub(super) derived: &'a mut AllDerived,
     pub(super) followed: Followed,
 }
 
@@ -34,7 +35,7 @@ fn ordered<'e, 's>(edit: &'e mut Edit<'s>, engine_version: u16) -> &'e mut Edit<
 }
 
 impl<'a> Door<'a> {
-    pub(crate) fn new(store: &'a mut Store, derived: &'a mut Followers) -> Door<'a> {
+    pub(crate) fn new(store: &'a mut Store, derived: &'a mut AllDerived) -> Door<'a> {
         Door { inner: store, derived, followed: Followed::default() }
     }
 }

@@ -3,7 +3,7 @@
 use cairn_store::Store;
 
 use super::WriteContext;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 
 impl WriteContext<'_> {
     /// Changes the database's indexes. `names` are the indexes and aliases that come, go, change or become full.

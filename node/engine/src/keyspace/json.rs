@@ -5,8 +5,8 @@ use cairn_protocol::command::Flags;
 use cairn_store::{Encoding, Key, Meta, Type};
 
 use super::{Hold, ReadContext, Touch, WriteContext};
-use crate::data::json::{Change, Document, Node, WHOLE_BYTES_MAX, Work};
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
+use crate::values::json::{Change, Document, Node, WHOLE_BYTES_MAX, Work};
 
 /// A change that is ready to be made.
 pub(crate) struct Planned {

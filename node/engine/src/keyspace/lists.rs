@@ -3,10 +3,10 @@
 use cairn_store::{Encoding, Key, Meta, Store, Type};
 
 use super::{ReadContext, Touch, WriteContext};
-use crate::data::list::{List, ListEdit, move_to_tree};
-use crate::data::members::{Stop, require};
-use crate::data::packed::{Packed, PackedBuf};
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
+use crate::values::list::{List, ListEdit, move_to_tree};
+use crate::values::members::{Stop, require};
+use crate::values::packed::{Packed, PackedBuf};
 
 /// What adding elements of these lengths may add to the content. Without elements, 0: what only
 /// removes is never refused.

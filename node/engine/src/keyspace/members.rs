@@ -3,10 +3,10 @@
 use cairn_store::{Encoding, Key, Meta, Record, Store, Type, View};
 
 use super::WriteContext;
-use crate::data::gathered::Gathered;
-use crate::data::members::{Members, MembersEdit, Stop, move_to_tree, require};
-use crate::data::packed::{Packed, PackedBuf};
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
+use crate::values::gathered::Gathered;
+use crate::values::members::{Members, MembersEdit, Stop, move_to_tree, require};
+use crate::values::packed::{Packed, PackedBuf};
 
 /// What a change to members needs to know beforehand.
 #[derive(Debug, Clone, Copy)]

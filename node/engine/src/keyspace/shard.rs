@@ -9,7 +9,7 @@ pub(crate) const RECORD: Meta =
     Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 
 impl Door<'_> {
-    /// Gives a [system record](crate::system) this value.
+    /// Gives a [system record](crate::keyspace::system) this value.
     pub(crate) fn put_record(&mut self, name: &Key<'_>, meta: Meta, value: &[u8]) -> Result<()> {
         self.inner.put(Db::STAGE, name, meta, value)
     }

@@ -3,10 +3,10 @@
 use cairn_store::{Encoding, Key, Meta, Store, Type};
 
 use super::{ReadContext, Touch, WriteContext};
-use crate::data::members::{Stop, require};
-use crate::data::packed::{Packed, PackedBuf};
-use crate::data::stream::{self, Stream, StreamEdit};
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
+use crate::values::members::{Stop, require};
+use crate::values::packed::{Packed, PackedBuf};
+use crate::values::stream::{self, Stream, StreamEdit};
 
 /// A stream made where there is none.
 const FRESH: Meta = Meta { ty: Type::Stream, encoding: Encoding::Stream, deadline_ms: None };

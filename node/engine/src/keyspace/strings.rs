@@ -7,11 +7,10 @@ use cairn_store::layout::pool::CHUNK_BYTES;
 use cairn_store::{Db, Encoding, Key, Meta, Store, Type};
 
 use super::WriteContext;
-use crate::commands::internal;
-use crate::data::string;
-use crate::expiry::has_passed;
-use crate::failure::Outcome;
-use crate::system;
+use crate::base::expiry::has_passed;
+use crate::base::failure::Outcome;
+use crate::keyspace::system;
+use crate::values::string;
 
 /// Bytes of a long string that are made at once: whole chunks, so that none is written twice.
 pub(crate) const PIECE_BYTES: u64 = 64 * CHUNK_BYTES as u64;
@@ -55,7 +54,7 @@ impl WriteContext<'_> {
     fn adopt_string(&mut self, key: &Key<'_>, id: &[u8], deadline_ms: Option<u64>) -> Outcome {
         let stage = self.key(id);
         let Some(record) = self.store.get(Db::STAGE, &stage)? else {
-            return Err(internal::missing());
+            return Err(super::staged::missing());
         };
         if record.value().len() <= string::EMBSTR_BYTES_MAX as u64 {
             let value = string::bytes(&record)?.into_owned();

@@ -3,13 +3,13 @@
 use cairn_store::{Edit, Encoding, Key, Meta, Record, Store, Type, View};
 
 use super::WriteContext;
-use crate::data::limits::Listpack;
-use crate::data::members::Stop;
-use crate::data::packed::{Packed, PackedBuf};
-use crate::data::zset::{
+use crate::base::failure::Outcome;
+use crate::values::limits::Listpack;
+use crate::values::members::Stop;
+use crate::values::packed::{Packed, PackedBuf};
+use crate::values::zset::{
     Draft, Form, Member, ZSet, copy_of, encoding_of, kept_score, member_cost, pack, put_all, sort,
 };
-use crate::failure::Outcome;
 
 /// The way in which an edit treats a key that does not exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

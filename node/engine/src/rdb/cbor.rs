@@ -6,7 +6,7 @@
 use half::{bf16, f16};
 
 use super::{Refused, STRING_BYTES_MAX, array, split};
-use crate::data::json::{DEPTH_MAX, Number, escape, print_number};
+use crate::values::json::{DEPTH_MAX, Number, escape, print_number};
 
 /// Deeper than any document may be, so that the parser of the text refuses those with its own words.
 const NESTING_MAX: usize = 2 * DEPTH_MAX;
@@ -156,8 +156,8 @@ fn float(value: f64, out: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::seed::Draws;
     use crate::rdb::tests::mutated;
-    use crate::seed::Draws;
 
     /// The scalars and containers are from appendix A of RFC 8949.
     const DOCUMENTS: &[(&[u8], &str)] = &[

@@ -14,7 +14,7 @@ use std::fmt;
 use super::skip::{each, skip, skip_module};
 use super::strings::bytes;
 use super::{Each, Part, Refused, Source, array, cbor, read_length, read_string, write};
-use crate::data::json::{DEPTH_MAX, Number, escape, print_number};
+use crate::values::json::{DEPTH_MAX, Number, escape, print_number};
 
 /// The kind of a module's value.
 pub const KIND: u8 = 7;

@@ -215,9 +215,9 @@ pub(super) fn skip_array(source: &mut impl Source) -> Result<(), Refused> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::seed::Draws;
     use crate::commands::test::Bench;
     use crate::rdb::tests::mutated;
-    use crate::seed::Draws;
 
     fn bytes(hex: &str) -> Vec<u8> {
         let digit = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex digits");

@@ -1,7 +1,7 @@
 //! Payloads of Redis, and what damage makes of them.
 
 use super::*;
-use crate::seed::Draws;
+use crate::base::seed::Draws;
 
 /// DUMP of redis-server 7.0.15, and by hand what older ones wrote, each with the value in it.
 pub(crate) const PAYLOADS: &[(&[u8], &str)] = &[

@@ -14,8 +14,8 @@ use cairn_store::Db;
 
 use super::scripts::NoteRead;
 use super::{Rehearsal, Stage};
+use crate::base::failure::Fatal;
 use crate::commands::sort;
-use crate::failure::Fatal;
 
 /// What a script may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

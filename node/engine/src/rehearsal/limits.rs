@@ -1,4 +1,4 @@
-//! How the memory limits admit a script, or a transaction that holds scripts ([`admission`](crate::admission)).
+//! How the memory limits admit a script, or a transaction that holds scripts ([`admission`](crate::keyspace::admission)).
 //!
 //! A limit that was full at the beginning refuses the first write that may add data. Nothing else is refused on the
 //! way. At the end the whole is refused, if it has overshot a limit by more than the margin.
@@ -10,10 +10,10 @@ use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Store, StoreError};
 
 use super::{Rehearsal, Stage};
-use crate::admission::trial::{Baseline, Shortage};
-use crate::admission::{Adds, Verdict};
-use crate::apply::Engine;
-use crate::failure::Fatal;
+use crate::base::failure::Fatal;
+use crate::entry::engine::Engine;
+use crate::keyspace::admission::{Adds, Verdict};
+use crate::room::trial::{Baseline, Shortage};
 
 /// What the limits have said to a rehearsal so far.
 #[derive(Debug, Default)]

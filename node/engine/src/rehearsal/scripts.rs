@@ -4,8 +4,8 @@
 //! in the hidden database, under names that no staged argument has, written by ordinary operations.
 
 mod functions;
-mod kept;
 mod payload;
+pub(crate) mod registry;
 
 use std::sync::Arc;
 
@@ -17,12 +17,12 @@ use cairn_store::Db;
 
 use super::stage::Asked;
 use super::{Rehearsal, Rights, Stage};
-use crate::failure::Fatal;
+use crate::base::failure::Fatal;
+use crate::rehearsal::scripts::registry::Registry;
+pub use crate::rehearsal::scripts::registry::count as cached_scripts;
 use crate::script::{Flags, Machine, Script, Sha};
 use functions::Functions;
-pub(crate) use functions::{counts as function_counts, library_codes};
-use kept::Kept;
-pub use kept::count as cached_scripts;
+pub(crate) use functions::library_codes;
 
 /// A command about scripts, as its client sent it.
 #[derive(Clone, Copy)]
@@ -88,7 +88,7 @@ const NO_SUCH: WireError = WireError::Static("NOSCRIPT No matching script. Pleas
 pub struct Scripts {
     machine: Machine,
     memory_limit_bytes: usize,
-    kept: Kept,
+    kept: Registry,
     functions: Functions,
     /// What [`Scripts::moment_us`] said last.
     last_us: u64,
@@ -106,7 +106,7 @@ impl Scripts {
         Scripts {
             machine: Machine::new(memory_limit_bytes),
             memory_limit_bytes,
-            kept: Kept::default(),
+            kept: Registry::default(),
             functions: Functions::default(),
             last_us: 0,
         }

@@ -10,9 +10,10 @@ use cairn_store::{Db, View};
 
 use super::scripts::NoteRead;
 use super::{Calls, Rehearsal, Rights};
-use crate::admission::trial::Shortage;
-use crate::apply::{At, Engine};
-use crate::failure::Fatal;
+use crate::base::failure::Fatal;
+use crate::base::seed::At;
+use crate::entry::engine::Engine;
+use crate::room::trial::Shortage;
 use crate::script::Host;
 
 /// Where a script is executed: on a branch of the data, or on a root that it only reads.

@@ -3,9 +3,9 @@ use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Proto;
 
 use super::*;
-use crate::apply::ENGINE_VERSION;
+use crate::base::version::ENGINE_VERSION;
 use crate::commands::test::Bench;
-use crate::transaction::encode_exec;
+use crate::entry::transaction::encode_exec;
 
 /// Executes commands on a branch and takes it back; what they answered, and what was recorded.
 fn rehearse(bench: &mut Bench, at: At, commands: &[&str]) -> (Vec<String>, Vec<u8>) {

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use cairn_store::{Db, Record, Result, Role, Store, Tree, View};
 
-use super::backlog::{TAKEN_BYTES, position};
-use super::catalogue;
-use super::change::Change;
-use super::document::{Fields, is_of, values};
-use super::index::{Index, State, document, number_of};
-use super::postings::{ERROR, KEY_MAX, Number, Postings};
-use super::set::IndexSet;
-use super::vector::codes;
-use crate::failure::Failure;
+use crate::base::failure::Failure;
+use crate::index::catalogue;
+use crate::index::change::Change;
+use crate::index::document::{Fields, is_of, values};
+use crate::index::elements::{Index, State, document, number_of};
+use crate::index::postings::{ERROR, KEY_MAX, Number, Postings};
+use crate::index::set::IndexSet;
+use crate::index::vector::codes;
+use crate::keyspace::backlog::{TAKEN_BYTES, position};
 
 /// Bytes of a key's name that a finding shows.
 const SHOWN_BYTES: usize = 100;

@@ -16,18 +16,18 @@ use roaring::RoaringBitmap;
 
 pub(crate) use nearest::{Among, Near, Reach};
 
-use super::budget::Budget;
-use super::definition::{Definition, Field};
-use super::index::{State, document};
-use super::postings::{
+use crate::base::failure::Outcome;
+use crate::index::definition::{Definition, Field};
+use crate::index::elements::{State, document};
+use crate::index::postings::{
     DOCUMENT, MISSING, NUMERIC, Number, PLACE, TERM, behind, last_number, number_of_bits,
     ordered_bits, tag_name, term_name, term_posting, with_number,
 };
-use super::query::ast::{Bound, Kind, Node, TagValue};
-use super::text::terms::stem_term;
-use crate::data::geo::{Area, Position, Shape};
-use crate::failure::Outcome;
 use crate::keyspace::{Hold, ReadContext};
+use crate::query::budget::Budget;
+use crate::query::syntax::ast::{Bound, Kind, Node, TagValue};
+use crate::query::text::terms::stem_term;
+use crate::values::geo::{Area, Position, Shape};
 
 /// Reading a field of a key costs as much as going through so many elements.
 pub(crate) const FIELD_WORK: u64 = 32;

@@ -4,8 +4,8 @@
 use roaring::RoaringBitmap;
 
 use super::evaluate::{Evaluation, FIELD_WORK};
-use super::index::number_of;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
+use crate::index::elements::number_of;
 use crate::keyspace::ReadContext;
 
 /// Keys that are looked for in the index because their time has passed. If there are more, each document is looked up

@@ -7,21 +7,18 @@
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec, TABLE};
 use cairn_protocol::resp::{Argv, Proto, Writer};
-use cairn_protocol::slot::SLOTS;
-use cairn_protocol::slot_map::Unit;
-use cairn_store::Db;
 
 use super::answer::{Moment, Pages, answer};
-use super::budget::Budget;
-use super::catalogue;
 use super::gather::gather;
 use super::part::{Body, Part, Question, decode, encode};
 use super::request::{Asks, Form, Request};
 use super::score::Counts;
 use super::survey::{self, SURVEY};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
+use crate::index::catalogue;
 use crate::keyspace::ReadContext;
-use crate::units::{Holding, Units};
+use crate::keyspace::units::{are_all, own_units};
+use crate::query::budget::Budget;
 
 /// A client's request, and what is known of its answer so far.
 #[derive(Debug)]
@@ -173,34 +170,6 @@ pub(super) fn part_in(reply: &[u8]) -> Option<Part> {
     decode(reply.get(line + 1..)?.strip_suffix(b"\r\n")?)
 }
 
-/// The first and the last unit of a database.
-fn units_of(db: u64) -> (u16, u16) {
-    let whole = Unit::of(db, b"").get();
-    if db == 0 { (0, SLOTS - 1) } else { (whole, whole) }
-}
-
-/// Whether runs of units have each unit of a database once.
-pub(super) fn are_all(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
-    runs.sort_unstable();
-    let (first, last) = units_of(db);
-    let follows =
-        |next: u32, run: &(u16, u16)| (u32::from(run.0) == next).then(|| u32::from(run.1) + 1);
-    runs.iter().try_fold(first.into(), follows) == Some(u32::from(last) + 1)
-}
-
-/// The runs of a database's units that a shard answers for.
-pub(super) fn own_units(units: &Units, db: Db) -> Vec<(u16, u16)> {
-    let (first, last) = units_of(db.0);
-    let own = units.runs().filter(|(_, holding)| *holding == Holding::Own);
-    let cut = own.map(|(run, _)| (run.first.get().max(first), run.last.get().min(last)));
-    cut.filter(|(first, last)| first <= last).collect()
-}
-
-/// Whether a shard has all keys of a database, so that it can answer alone.
-pub(crate) fn has_whole(units: &Units, db: Db) -> bool {
-    units.has_all() || are_all(db.0, own_units(units, db))
-}
-
 /// `_search command question argument ...`
 pub(crate) fn answer_part(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     if &argv[3] == SURVEY {
@@ -223,6 +192,7 @@ pub(crate) fn answer_part(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keyspace::units::units_of;
 
     #[test]
     fn no_key_may_be_left_out_or_answered_for_twice() {

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 
 pub(crate) use wire::{decode, encode};
 
-use super::expression::Value;
-use super::index::State;
-use super::pipeline::Row;
-use super::postings::Number;
 use super::score::Counts;
+use crate::index::elements::State;
+use crate::index::postings::Number;
+use crate::query::expression::Value;
+use crate::query::pipeline::Row;
 
 /// The circumstances of a request, which its own arguments do not tell.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -15,10 +15,11 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::Argv;
 
-use super::catalogue;
-use super::definition::{self, Definition, SEAM};
-use super::inquiry::{Inquiry, are_all};
+use super::inquiry::Inquiry;
 use super::survey::{Meaning, Survey};
+use crate::index::catalogue;
+use crate::index::definition::{self, Definition, SEAM};
+use crate::keyspace::units::are_all;
 
 /// Rounds of repairs after which a change gives up: other clients undo it all the time.
 const ROUNDS_MAX: u32 = 100;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use roaring::RoaringBitmap;
 
-use super::definition::Kind as FieldKind;
-use super::document::{Value, each, values_of};
 use super::evaluate::{Evaluation, FIELD_WORK, LOOK_UP};
-use super::index::{Known, State, document};
-use super::postings::{DOCUMENT, Number, frequency, term_name, term_posting};
-use super::query::ast::{Kind, Node};
-use super::text::terms::{STEM_MARK, Terms};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
+use crate::index::definition::Kind as FieldKind;
+use crate::index::document::{Value, each, values_of};
+use crate::index::elements::{Known, State, document};
+use crate::index::postings::{DOCUMENT, Number, frequency, occurrence, term_name, term_posting};
+use crate::query::syntax::ast::{Kind, Node};
+use crate::query::text::terms::{STEM_MARK, Terms};
 
 /// RediSearch keeps this constant as an f32.
 const K1: f64 = 1.2f32 as f64;
@@ -134,11 +134,6 @@ impl Scores {
         places.sort_unstable_by(compare);
         places.into_iter().map(|at| self.numbers[at]).collect()
     }
-}
-
-/// The count of each occurrence in a text field: a whole number.
-pub(crate) fn occurrence(weight: f64) -> u32 {
-    weight.clamp(1.0, 1e6) as u32
 }
 
 /// Whether a part of a query tells documents apart that match it.

@@ -4,11 +4,12 @@
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
 
-use super::catalogue;
-use super::inquiry::{Inquiry, own_units, part_in};
+use super::inquiry::{Inquiry, part_in};
 use super::part::{Body, Facts, Part, Question, encode};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
+use crate::index::catalogue;
 use crate::keyspace::ReadContext;
+use crate::keyspace::units::own_units;
 
 /// Stands in an inquiry for the name of the command. Builds before the fourth engine take it for FT.INFO.
 pub(super) const SURVEY: &[u8] = b"_survey";

@@ -48,13 +48,13 @@ pub struct SpreadBackup {
 struct Part {
     shard: ShardId,
     about: BackupAbout,
-    place: Place,
+    place: BackupSource,
     /// Pieces that were taken.
     taken: u64,
 }
 
 impl Part {
-    fn new(shard: ShardId, about: BackupAbout, place: Place) -> Part {
+    fn new(shard: ShardId, about: BackupAbout, place: BackupSource) -> Part {
         Part { shard, about, place, taken: 0 }
     }
 
@@ -65,7 +65,7 @@ impl Part {
 }
 
 #[derive(Clone)]
-enum Place {
+enum BackupSource {
     Here(Arc<Replica>, Arc<Backup>),
     There(SharedTransport, NodeId),
 }
@@ -131,7 +131,7 @@ impl Keeper {
         let others = others.map(|(shard, placed)| self.begin_part(*shard, &placed.nodes, id));
         let others = join_all(others).await;
         let about = backup.about().clone();
-        let first = Part::new(ShardId::FIRST, about, Place::Here(replica, backup));
+        let first = Part::new(ShardId::FIRST, about, BackupSource::Here(replica, backup));
         [Ok(first)].into_iter().chain(others).collect()
     }
 
@@ -148,14 +148,14 @@ impl Keeper {
             match replica.begin_backup(id, Holds::Moment(id)).await {
                 Ok(backup) => {
                     let about = backup.about().clone();
-                    return Ok(Part::new(shard, about, Place::Here(replica, backup)));
+                    return Ok(Part::new(shard, about, BackupSource::Here(replica, backup)));
                 }
                 Err(why) => refusal = why,
             }
         }
         let Some((transport, _)) = &self.peers else { return Err(refusal) };
         for node in nodes.iter().rev().filter(|node| **node != transport.node()) {
-            let place = Place::There(Arc::clone(transport), *node);
+            let place = BackupSource::There(Arc::clone(transport), *node);
             let answer = place.ask(shard, id, BackupStep::Begin).await;
             let about = answer.and_then(|about| {
                 let about = about.as_deref().and_then(|about| about.first_chunk());
@@ -192,7 +192,7 @@ where
     }
 }
 
-impl Place {
+impl BackupSource {
     /// Has the node there do a step; the bytes that come next, if any do.
     async fn ask(
         &self,
@@ -201,8 +201,8 @@ impl Place {
         step: BackupStep,
     ) -> Result<Option<Vec<u8>>, String> {
         let (transport, to) = match self {
-            Place::There(transport, to) => (transport, *to),
-            Place::Here(replica, backup) => {
+            BackupSource::There(transport, to) => (transport, *to),
+            BackupSource::Here(replica, backup) => {
                 let (replica, backup) = (Arc::clone(replica), Arc::clone(backup));
                 if step != BackupStep::Next {
                     backup.keep(&replica);
@@ -236,8 +236,8 @@ impl SpreadBackup {
     /// The other nodes that hold pools for it.
     pub fn holders(&self) -> Vec<NodeId> {
         let there = self.parts.iter().filter_map(|part| match part.place {
-            Place::There(_, node) => Some(node),
-            Place::Here(..) => None,
+            BackupSource::There(_, node) => Some(node),
+            BackupSource::Here(..) => None,
         });
         there.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
     }
@@ -306,7 +306,7 @@ impl Drop for SpreadBackup {
         // A runtime that ends lets go of nothing elsewhere: then the nodes there find out by the silence.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         for Part { shard, place, .. } in self.parts.drain(..) {
-            if let Place::There(..) = place {
+            if let BackupSource::There(..) = place {
                 runtime.spawn(async move { place.ask(shard, id, BackupStep::End).await });
             }
         }

@@ -8,7 +8,7 @@ mod cli;
 mod cluster;
 mod facts;
 mod import;
-mod kept;
+mod inert;
 mod live;
 mod load;
 mod notify;
@@ -20,6 +20,7 @@ mod slot_stats;
 mod url;
 mod values;
 
+pub use crate::ops::config::inert::KeptValues;
 pub use backup::{BackupArgs, RestoreArgs};
 pub use cli::{
     CheckArgs, CommandLineError, DEV_VARIABLE, DevArgs, InspectArgs, Invocation, RepairArgs,
@@ -27,7 +28,6 @@ pub use cli::{
 };
 pub use cluster::ClusterArgs;
 pub use import::{ExportArgs, ImportArgs, ImportExisting, ImportFrom, SourceServer};
-pub use kept::KeptValues;
 pub use live::{Config, SetError};
 pub use load::ConfigError;
 pub use notify::Notify;

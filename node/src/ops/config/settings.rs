@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use cairn_engine::{Eviction, EvictionPolicy};
 
-use super::kept::KeptValues;
+use super::inert::KeptValues;
 use super::notify::Notify;
 use super::options::OPTIONS;
 use super::slot_stats::SlotMetrics;

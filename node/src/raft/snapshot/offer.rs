@@ -36,10 +36,10 @@ struct State {
     /// The pool that members are sent: the same one for all of them, and for every try.
     offer: Option<Arc<Offer>>,
     /// Places of pools that have arrived a moment ago.
-    places: Vec<Place>,
+    places: Vec<Retained>,
 }
 
-struct Place {
+struct Retained {
     kept: Kept,
     until: Instant,
 }
@@ -157,7 +157,7 @@ impl State {
         tries.is_withdrawn |= now >= until;
         let is_wanted = !tries.wanting.is_empty() || tries.under_way > 0;
         if tries.has_arrived && !is_wanted && !tries.is_withdrawn {
-            self.places.push(Place { kept: offer.kept, until });
+            self.places.push(Retained { kept: offer.kept, until });
         }
         // openraft asks for a pool at its start, and looks no further at it than what it is called.
         let is_asked_for = Arc::strong_count(offer) > 1 && !tries.has_arrived;

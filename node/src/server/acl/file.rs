@@ -58,7 +58,7 @@ fn user_of(line: &[u8], hear_all: bool) -> Result<User, String> {
 ///
 /// # Errors
 /// What failed.
-pub fn write(path: &Path, users: &super::kept::Rules) -> io::Result<()> {
+pub fn write(path: &Path, users: &super::records::Rules) -> io::Result<()> {
     let lines =
         users.iter().map(|(name, rules)| [b"user ", &name[..], b" ", rules, b"\n"].concat());
     let content = lines.collect::<Vec<_>>().concat();

@@ -13,7 +13,7 @@ use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
 use cairn_store::Db;
 use tokio::time::{sleep, timeout};
 
-use super::kept::{CHANGES, USER, Users};
+use super::records::{CHANGES, USER, Users};
 use super::{follow, take_over, warn_if_open};
 use crate::ops::clock;
 use crate::ops::metrics::Shard as Stats;
@@ -46,7 +46,7 @@ const NAMES: &[u8] = b"500";
 
 /// Has a member know the users, and lets clients in once it does. Ends when it hears itself what the cluster agrees on.
 pub async fn learn(shared: &Shared, stats: &Stats) {
-    let (replica, start) = (shared.replica(), clock::now());
+    let (replica, start) = (shared.first_replica(), clock::now());
     let has_file = shared.config.get().aclfile.is_some();
     let awaits_file =
         || has_file && shared.acl.changes() == 0 && clock::now() - start < FILE_WITHIN;

@@ -1,6 +1,6 @@
 //! Who may do what: users, as ACL SETUSER makes them.
 //!
-//! The cluster agrees on its users: they lie with the data, in the hidden database ([`kept`]), and every node
+//! The cluster agrees on its users: they lie with the data, in the hidden database ([`records`]), and every node
 //! looks there ten times a second. A [`user`] has passwords and [`selector`]s; a [`log`] remembers what was
 //! denied on this node; [`file`] reads and writes users as Redis's `aclfile` has them. [`initial`] is what a node knows
 //! of them at its start: until it does, nobody is let in.
@@ -8,8 +8,8 @@
 pub mod databases;
 pub mod file;
 pub mod initial;
-pub mod kept;
 pub mod log;
+pub mod records;
 pub mod selector;
 #[cfg(test)]
 mod tests;
@@ -30,14 +30,13 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use self::initial::Knows;
-use self::kept::{Rules, UserChange, Users};
 use self::log::Log;
 use self::selector::denied_text;
 use self::user::{DEFAULT, User};
 use super::Shared;
-use super::registry::Filter;
 use crate::ops::clock;
 use crate::ops::config::{AuthClients, Settings};
+use crate::server::acl::records::{Rules, UserChange, Users};
 use crate::shard::batch::Batch;
 use crate::shard::replica::Replica;
 
@@ -104,12 +103,12 @@ impl Acl {
         };
         let in_memory = self.kept.read().rules.as_ref().map(|all| all.get(name).cloned());
         let rules = in_memory.unwrap_or_else(|| match view {
-            Some(view) => kept::rules(view, name),
-            None => kept::rules(self.first.get()?.upgrade()?.read().store().view(), name),
+            Some(view) => records::rules(view, name),
+            None => records::rules(self.first.get()?.upgrade()?.read().store().view(), name),
         });
         let user = rules.map(|rules| {
             let same = known.filter(|(known, _)| *known == rules);
-            same.unwrap_or_else(|| (rules.clone(), Arc::new(kept::made(name, &rules))))
+            same.unwrap_or_else(|| (rules.clone(), Arc::new(records::made(name, &rules))))
         });
         let found = user.as_ref().map(|(_, user)| Arc::clone(user));
         let mut parsed = self.parsed.lock();
@@ -131,7 +130,7 @@ impl Acl {
         let (mut rules, mut cursor) = (Rules::new(), 0);
         while let Some(first) = self.first.get().and_then(Weak::upgrade) {
             let most = IN_MEMORY_MAX as usize;
-            cursor = kept::read_some(first.read().store().view(), cursor, most, &mut rules);
+            cursor = records::read_some(first.read().store().view(), cursor, most, &mut rules);
             if cursor == 0 {
                 break;
             }
@@ -181,12 +180,12 @@ impl Acl {
     pub fn bring_back(&self, view: View<'_>, batch: &mut Batch) -> bool {
         let known = self.kept.read();
         // What the node has only been told of may be on its way here, with more behind it.
-        let is_older = kept::changes(view) < self.own_changes.load(Ordering::Relaxed);
+        let is_older = records::changes(view) < self.own_changes.load(Ordering::Relaxed);
         let Some(rules) = known.rules.as_ref().filter(|_| is_older) else { return false };
-        kept::push_again(
+        records::push_again(
             batch,
             (rules, known.changes),
-            &kept::read(view).rules.unwrap_or_default(),
+            &records::read(view).rules.unwrap_or_default(),
         );
         true
     }
@@ -221,7 +220,7 @@ impl Acl {
 
 /// Looks whether the cluster has changed its users, and closes the connections that are not allowed any more.
 pub fn follow(shared: &Shared) {
-    let (known, first) = (shared.acl.changes(), shared.replica());
+    let (known, first) = (shared.acl.changes(), shared.first_replica());
     shared.acl.first.get_or_init(|| Arc::downgrade(first));
     let most = match first.takes_version(KEEPS_USERS) {
         true => IN_MEMORY_MAX,
@@ -230,7 +229,7 @@ pub fn follow(shared: &Shared) {
     let found = {
         let engine = first.read();
         let view = engine.store().view();
-        let found = kept::changes(view);
+        let found = records::changes(view);
         shared.acl.own_changes.fetch_max(found, Ordering::Relaxed);
         if found <= known {
             return;
@@ -238,7 +237,7 @@ pub fn follow(shared: &Shared) {
         if count_users(&view) > most {
             Users { rules: None, changes: found }
         } else {
-            kept::read(view)
+            records::read(view)
         }
     };
     take_over(shared, found);
@@ -249,7 +248,7 @@ fn take_over(shared: &Shared, found: Users) {
     let settings = shared.config.get();
     shared.acl.take(found);
     let was_former = shared.acl.knows() == Knows::Former;
-    for client in shared.clients.matching(&Filter::default()) {
+    for client in shared.clients.all() {
         // A client that has no user yet gets it after this change.
         let Some(before) = client.user() else { continue };
         let Some(user) = shared.acl.user(before.name(), &settings) else {
@@ -304,7 +303,7 @@ pub fn warn_if_open(shared: &Shared) {
 
 /// Whether some clients still wait for what they may not have any more.
 pub fn is_unsettled(shared: &Shared) -> bool {
-    let clients = shared.clients.matching(&Filter::default());
+    let clients = shared.clients.all();
     clients.iter().any(|client| client.is_blocked() && (client.is_to_judge() || client.is_killed()))
 }
 
@@ -322,9 +321,9 @@ pub fn permit(
 ) -> Result<Option<u64>, WireError> {
     let settings = shared.config.get();
     // Who has just been made at another node may be here before the next look at the users.
-    let changes = kept::changes(view);
-    let newer = (changes > shared.acl.changes()).then(|| kept::rules(view, name)).flatten();
-    let newer = newer.map(|rules| Arc::new(kept::made(name, &rules)));
+    let changes = records::changes(view);
+    let newer = (changes > shared.acl.changes()).then(|| records::rules(view, name)).flatten();
+    let newer = newer.map(|rules| Arc::new(records::made(name, &rules)));
     // Only the first shard has users.
     let user = newer.or_else(|| shared.acl.kept_user(name, (changes > 0).then_some(view)));
     let user = user.or_else(|| (name == DEFAULT).then(|| shared.acl.usual(&settings)));

@@ -11,7 +11,7 @@ use super::{After, Context, SharedSettings, lossy};
 use crate::ops::{clock, entropy};
 use crate::server::acl::databases::Databases;
 use crate::server::acl::file;
-use crate::server::acl::kept::UserChange;
+use crate::server::acl::records::UserChange;
 use crate::server::acl::selector::{Selector, denied_text};
 use crate::server::acl::user::{DEFAULT, User, merge_selectors};
 

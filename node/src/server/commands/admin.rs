@@ -9,9 +9,10 @@ use cairn_protocol::resp::{Argv, Writer};
 use super::any_caller::Caller;
 use super::{After, Context, Waiting};
 use crate::ops::clock;
-use crate::server::command_log::CommandLog;
+use crate::server::Shared;
+use crate::server::stats::command_log::CommandLog;
+use crate::server::stats::info;
 use crate::server::stop::Why;
-use crate::server::{Shared, info};
 
 /// Entries that SLOWLOG GET returns unless told otherwise, as in Redis.
 const LOG_GET: usize = 10;

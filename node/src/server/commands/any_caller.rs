@@ -9,8 +9,8 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 
 use super::{After, Waiting, admin, diagnostics, persistence, pubsub};
 use crate::server::Shared;
-use crate::server::info::{self, Snapshot};
-use crate::server::registry::Names;
+use crate::server::clients::registry::Names;
+use crate::server::stats::info::{self, Snapshot};
 use crate::shard::replica::Replica;
 
 /// What such a command may see.

@@ -9,8 +9,8 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::{After, Context, lossy};
 use crate::ops::clock;
-use crate::server::registry::{Class, Filter, Trait, Unblock};
-use crate::server::session::ReplyMode;
+use crate::server::clients::registry::{Class, Filter, Trait, Unblock};
+use crate::server::commands::session::ReplyMode;
 
 /// CLIENT INFO
 pub(super) fn info(cx: &Context<'_>, w: &mut Writer<'_>) {

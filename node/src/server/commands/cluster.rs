@@ -14,8 +14,8 @@ use cairn_store::{CURSOR_HASH_BITS, Db};
 use super::{Context, lossy, replication};
 use crate::ops::clock;
 use crate::ops::config::SlotMetrics;
-use crate::server::slot_stats::Use;
-use crate::server::topology::{Node, Slots, Topology};
+use crate::server::stats::slot_stats::Use;
+use crate::server::stats::topology::{Node, Slots, Topology};
 use crate::shard::replica::Replica;
 
 /// Any of the subcommands.

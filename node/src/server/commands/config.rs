@@ -13,7 +13,7 @@ use cairn_store::media::is_device;
 use super::{After, Context, SharedSettings};
 use crate::ops::config::{MEMORY_MIN, SetError, TlsSettings};
 use crate::ops::host;
-use crate::server::notifications;
+use crate::server::messages::notifications;
 use crate::shard::recovery::pool_path;
 
 /// The one setting of Redis's that is a limit of the shard's pool.
@@ -24,7 +24,7 @@ pub(super) fn get(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
     let patterns: Vec<&[u8]> = argv.iter().skip(2).collect();
     let mut found = cx.shared.config.matching(&patterns);
     let (limits, memory) = {
-        let engine = cx.shared.replica().read();
+        let engine = cx.shared.first_replica().read();
         (*engine.limits(), engine.store().limit_bytes())
     };
     for (name, value) in &mut found {
@@ -68,8 +68,8 @@ pub(super) fn set(
                 }
             }
             Some((number, limit)) => {
-                let is_known =
-                    number < FIRST_LATE_LIMIT || cx.shared.replica().read().store().fills_limit();
+                let is_known = number < FIRST_LATE_LIMIT
+                    || cx.shared.first_replica().read().store().fills_limit();
                 if !is_known {
                     let reason = "all nodes of the cluster must have been upgraded before";
                     return Err(refused(pair[0], reason.to_owned()));
@@ -125,7 +125,7 @@ fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
         return refuse("argument must be a memory value".to_owned());
     };
     let (limit, usage, most) = {
-        let engine = cx.shared.replica().read();
+        let engine = cx.shared.first_replica().read();
         let store = engine.store();
         (store.limit_bytes(), store.usage(), store.capacity_bytes_max())
     };
@@ -135,7 +135,7 @@ fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
         bytes => bytes,
     };
     // A lone node's pool stays as large as it must be. Members of other builds would cut theirs.
-    if bytes < MEMORY_MIN && !cx.shared.replica().is_alone() {
+    if bytes < MEMORY_MIN && !cx.shared.first_replica().is_alone() {
         return refuse(format!("the pools of a cluster need {MEMORY_MIN} bytes at least"));
     }
     if bytes > most {

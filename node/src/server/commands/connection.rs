@@ -11,8 +11,8 @@ use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::server::acl::log::{Entry, Reason};
 use crate::server::acl::user::DEFAULT;
-use crate::server::info::REDIS_VERSION;
-use crate::server::session::{ReplyMode, Session};
+use crate::server::commands::session::{ReplyMode, Session};
+use crate::server::stats::info::REDIS_VERSION;
 
 /// PING [message]
 pub(super) fn ping(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {

@@ -6,7 +6,7 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::Context;
 use crate::ops::clock;
-use crate::server::cursors::Owner;
+use crate::server::clients::cursors::Owner;
 
 /// FT.CURSOR READ index id [COUNT rows] | FT.CURSOR DEL index id
 pub(super) fn cursor(
@@ -34,7 +34,7 @@ pub(super) fn cursor(
         }
     }
     args.expect_end()?;
-    let (cursors, node) = (&cx.shared.cursors, cx.shared.replica().status().node);
+    let (cursors, node) = (&cx.shared.cursors, cx.shared.first_replica().status().node);
     let cursor = cursors.take(id, &owner, node, clock::now())?;
     match reads {
         true => cursors.read(cursor, count, clock::now(), w),

@@ -151,7 +151,7 @@ fn object(cx: &Context<'_>, key: &[u8], w: &mut Writer<'_>) -> Result<(), WireEr
     let key = view.key(key);
     let found = view.get(db, &key).map_err(|damage| WireError::Corrupt(damage.to_string()))?;
     let record = found.ok_or(WireError::Static("ERR no such key"))?;
-    let idle = engine.recency().idle_seconds(key.hash, cx.shared.replica().wall_ms());
+    let idle = engine.recency().idle_seconds(key.hash, cx.shared.first_replica().wall_ms());
     w.simple(&format!(
         "Value at:{:#x} refcount:1 encoding:{} serializedlength:{} lru:0 lru_seconds_idle:{idle}",
         record.offset(),

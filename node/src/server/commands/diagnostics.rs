@@ -13,8 +13,8 @@ use crate::ops::metrics::{COMMAND_BUCKETS, CommandTotals, command_bucket_end};
 use crate::ops::units::human_bytes;
 use crate::ops::{clock, entropy};
 use crate::server::http::problems;
-use crate::server::info::{MODULES, REDIS_VERSION, Snapshot};
-use crate::server::latency::{Event, Sample};
+use crate::server::stats::info::{MODULES, REDIS_VERSION, Snapshot};
+use crate::server::stats::latency::{Event, Sample};
 
 /// Samples that LATENCY GRAPH draws, and how long its longest bar is.
 const GRAPH_LINES: usize = 40;

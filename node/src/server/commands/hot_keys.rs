@@ -10,7 +10,7 @@ use cairn_protocol::slot::{SLOTS, SlotId};
 
 use super::Context;
 use crate::ops::clock;
-use crate::server::hot_keys::{Session, Wish};
+use crate::server::stats::hot_keys::{Session, Wish};
 
 /// Keys that are told unless somebody asks for another number, and at most.
 const COUNT: usize = 10;

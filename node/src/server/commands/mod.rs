@@ -18,10 +18,12 @@ mod pause;
 mod persistence;
 mod pubsub;
 mod replication;
+pub mod session;
 mod shards;
 mod tracking;
 mod transaction;
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,17 +37,19 @@ pub(super) use self::any_caller::answer_script;
 pub(super) use self::debug::Population;
 pub(super) use self::migrate::Migration;
 use super::Shared;
-use super::acl::kept::UserChange;
-use super::io_thread::Thread;
-use super::registry::Client;
-use super::session::Session;
+use super::acl::records::UserChange;
+use super::clients::registry::Client;
+use super::clients::wake_list::WakeList;
+use super::commands::session::Session;
 use crate::cluster::shards::Order;
+use crate::ops::config::Settings;
 use crate::ops::metrics::Shard as Stats;
 use crate::routing::Way;
 
 /// What a handler may see and change.
 pub(super) struct Context<'a> {
-    pub thread: &'a Thread,
+    pub settings: Rc<Settings>,
+    pub wake_list: &'a WakeList,
     pub shared: &'a Arc<Shared>,
     pub stats: &'a Arc<Stats>,
     pub session: &'a mut Session,

@@ -6,7 +6,7 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::replication::named;
 use super::{After, Context, lossy};
-use crate::server::info::Snapshot;
+use crate::server::stats::info::Snapshot;
 
 /// LASTSAVE: when the pool was last committed. A node that has had nothing to commit says when it started.
 pub(super) fn last_save(snapshot: &Snapshot, w: &mut Writer<'_>) {
@@ -31,7 +31,7 @@ pub(super) fn replica_of(
 ) -> Result<(), WireError> {
     let is_no_one = argv[1].eq_ignore_ascii_case(b"no") && argv[2].eq_ignore_ascii_case(b"one");
     match is_no_one {
-        true if cx.shared.replica().leads() => w.ok(),
+        true if cx.shared.first_replica().leads() => w.ok(),
         true => {
             return Err(WireError::Static(
                 "ERR the nodes of this cluster elect who leads: FAILOVER, sent to the leader, has \
@@ -72,7 +72,7 @@ pub(super) fn failover(cx: &Context<'_>, argv: Argv<'_>) -> Result<After, WireEr
             _ => return Err(WireError::Syntax),
         }
     }
-    let replica = cx.shared.replica();
+    let replica = cx.shared.first_replica();
     if replica.is_alone() || replica.members().len() < 2 {
         return Err(WireError::Static("ERR FAILOVER requires connected replicas."));
     }

@@ -6,7 +6,7 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::{Context, lossy};
 use crate::server::Shared;
-use crate::server::pubsub::subscriber::Subscriber;
+use crate::server::messages::pubsub::subscriber::Subscriber;
 
 /// How a subject's commands call themselves in their replies.
 fn verbs(subject: Subject) -> (&'static [u8], &'static [u8]) {
@@ -79,8 +79,8 @@ fn confirm(verb: &[u8], name: Option<&[u8]>, count: usize, w: &mut Writer<'_>) {
 
 /// PUBLISH channel message | SPUBLISH shardchannel message
 pub(super) fn publish(cx: &Context<'_>, is_sharded: bool, argv: Argv<'_>, w: &mut Writer<'_>) {
-    let limits = cx.thread.settings().output_limits;
-    let (pubsub, wake_list) = (&cx.shared.pubsub, &cx.thread.wake_list);
+    let limits = cx.settings.output_limits;
+    let (pubsub, wake_list) = (&cx.shared.pubsub, cx.wake_list);
     w.int(pubsub.publish(is_sharded, &argv[1], &argv[2], &limits, wake_list) as i64);
 }
 

@@ -6,13 +6,13 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::{After, Context};
 use crate::server::Shared;
-use crate::server::role::is_master;
+use crate::server::clients::role::is_master;
 use crate::shard::replica::{GroupMember, Role};
 
 /// ROLE, as Redis words it: the leader is a master, the others are its replicas, but before clients that
 /// need a master everywhere.
 pub(super) fn role(cx: &mut Context<'_>, w: &mut Writer<'_>) {
-    let replica = cx.shared.replica();
+    let replica = cx.shared.first_replica();
     let offset = i64::try_from(replica.read().store().applied().1.0).unwrap_or(i64::MAX);
     let (role, members) = (replica.role(), replica.members());
     let is_master = match cx.session.is_direct {
@@ -58,7 +58,7 @@ pub(super) fn read_only(
     allowed: bool,
     w: &mut Writer<'_>,
 ) -> Result<(), WireError> {
-    if cx.shared.replica().is_alone() && !cx.session.is_direct {
+    if cx.shared.first_replica().is_alone() && !cx.session.is_direct {
         return Err(no_cluster());
     }
     cx.session.readonly = allowed;
@@ -73,7 +73,7 @@ pub(super) fn no_cluster() -> WireError {
 
 /// CAIRN.RAFT REMOVE node|address
 pub(super) fn remove(cx: &mut Context<'_>, argv: Argv<'_>) -> Result<After, WireError> {
-    let found = named(&super::lossy(&argv[2]), &cx.shared.replica().members());
+    let found = named(&super::lossy(&argv[2]), &cx.shared.first_replica().members());
     found.map(After::Remove).map_err(WireError::Custom)
 }
 
@@ -103,7 +103,7 @@ pub(super) fn named(text: &str, members: &[GroupMember]) -> Result<NodeId, Strin
 
 /// CAIRN.RAFT STATUS
 pub(super) fn status(cx: &mut Context<'_>, w: &mut Writer<'_>) {
-    let replica = cx.shared.replica();
+    let replica = cx.shared.first_replica();
     let (status, members, voters) = (replica.status(), replica.members(), replica.agreed_voters());
     let (role, leader) = match replica.role() {
         Role::Leader => ("leader", Some(status.node)),

@@ -17,7 +17,7 @@ pub(super) fn order(
     argv: Argv<'_>,
 ) -> Result<Order, WireError> {
     let count = |at: usize| parse_u64(&argv[at]).ok_or(WireError::NotInteger);
-    let members = cx.shared.replica().members();
+    let members = cx.shared.first_replica().members();
     let node = |at: usize| -> Result<NodeId, WireError> {
         named(&lossy(&argv[at]), &members).map_err(WireError::Custom)
     };

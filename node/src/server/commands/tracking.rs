@@ -7,8 +7,8 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::{Context, lossy};
 use crate::routing::session_of;
-use crate::server::notifications;
-use crate::server::tracking::{Mode, Prefixes, Wishes};
+use crate::server::messages::notifications;
+use crate::server::messages::tracking::{Mode, Prefixes, Wishes};
 
 /// The options of CLIENT TRACKING, as they are given.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use cairn_store::Db;
 
 use super::Context;
 use crate::routing::Way;
-use crate::server::queue::{Queue, Watching};
+use crate::server::clients::queue::{Queue, Watching};
 
 /// Keys that begin to be watched under one hold of the shard's lock.
 const KEYS_AT_ONCE: usize = 64;
@@ -43,7 +43,7 @@ pub(super) fn watch(
     if cx.session.queue.is_some() {
         return Err(WireError::Static("ERR WATCH inside MULTI is not allowed"));
     }
-    let replica = cx.current.map_or(Some(cx.shared.replica()), Way::replica);
+    let replica = cx.current.map_or(Some(cx.shared.first_replica()), Way::replica);
     let Some(replica) = replica else {
         // Who leads the shard is told, and knows what has changed.
         let nobody = || Watching::new(&Arc::default(), Term::default());

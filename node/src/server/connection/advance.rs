@@ -25,11 +25,11 @@ use crate::ops::metrics::Counter;
 use crate::routing::staging;
 use crate::routing::target::Target;
 use crate::server::acl::log::{self, Entry};
-use crate::server::acl::selector::is_search;
-use crate::server::acl::selector::{Denied, denied_text};
+use crate::server::acl::selector::{Denied, denied_text, is_search};
 use crate::server::acl::user::User;
-use crate::server::io_thread::Scratch;
-use crate::server::{commands, parts, row};
+use crate::server::connection::many_deletes;
+use crate::server::connection::thread::Scratch;
+use crate::server::{commands, row};
 use crate::shard::batch::{Batch, HOLD_READS, Ran, is_brief, is_long};
 
 /// Bytes of a batch's writes, reads and ready replies after which it is submitted.
@@ -89,7 +89,7 @@ impl Connection {
         self.follow_table();
         let current = self.current.clone();
         let replica = match &current {
-            None => Some(thread.shared.replica()),
+            None => Some(thread.shared.first_replica()),
             Some(current) => current.replica(),
         };
         let mut run = Run { thread: &thread, replica, reading: None };
@@ -272,7 +272,7 @@ impl Connection {
                         continue;
                     }
                     let argv = requests.argv(*at);
-                    if parts::is_needed(self.replica(), spec, argv) {
+                    if many_deletes::is_needed(self.replica(), spec, argv) {
                         return Next::Part(spec);
                     }
                     if staging::is_needed(argv) && spec.is_write() {
@@ -407,7 +407,7 @@ impl Connection {
             AnsweredBy::Server if spec.keys.is_empty() => spec.engine_version_of(argv),
             _ => spec.engine_version_in(db, argv),
         };
-        match needed <= 1 || self.thread.shared.replica().takes_version(needed) {
+        match needed <= 1 || self.thread.shared.first_replica().takes_version(needed) {
             true => Ok(()),
             false => Err(WireError::NotUpgraded(spec.name)),
         }

@@ -19,8 +19,8 @@ use super::whole::Refusal;
 use super::{Connection, Gone};
 use crate::artifacts::{Draft, aside};
 use crate::ops::clock;
-use crate::server::io_thread::Scratch;
-use crate::server::session::OwnDraft;
+use crate::server::commands::session::OwnDraft;
+use crate::server::connection::thread::Scratch;
 use crate::shard::batch::Batch;
 use crate::shard::replica::Replica;
 

@@ -10,7 +10,7 @@ use cairn_protocol::resp::frame::reply_end;
 use super::tally::{note_call, note_failure};
 use super::{Connection, Gone, Requests};
 use crate::ops::clock;
-use crate::server::io_thread::Scratch;
+use crate::server::connection::thread::Scratch;
 use crate::shard::batch::Ran;
 
 impl Connection {

@@ -11,7 +11,7 @@ use cairn_protocol::resp::Argv;
 use super::{Connection, Gone};
 use crate::ops::clock;
 use crate::routing::staging;
-use crate::server::tracking::{Mode, Tracker};
+use crate::server::messages::tracking::{Mode, Tracker};
 use crate::shard::batch::NoteRead;
 
 impl Connection {

@@ -10,7 +10,7 @@ use crate::artifacts::ArtifactsBackup;
 use crate::ops::entropy;
 use crate::server::Shared;
 use crate::server::commands::BackupStep;
-use crate::server::session::{TakenBackup, TakenPools};
+use crate::server::commands::session::{TakenBackup, TakenPools};
 use crate::shard::backup::Holds;
 
 /// After each piece the node rests for so many times as long as that took, while it has clients to
@@ -110,7 +110,7 @@ async fn next_of_pools(shared: &Shared, pools: &mut TakenPools) -> Result<Option
     match pools {
         TakenPools::One(backup) => {
             tokio::time::sleep(backup.took() * rests).await;
-            let (backup, replica) = (Arc::clone(backup), Arc::clone(shared.replica()));
+            let (backup, replica) = (Arc::clone(backup), Arc::clone(shared.first_replica()));
             let piece = tokio::task::spawn_blocking(move || backup.next(&replica)).await;
             piece.map_err(|_| "it failed inside; see the server's log")?
         }

@@ -21,8 +21,8 @@ use crate::ops::clock;
 use crate::routing::blocking::{Asked, Waited};
 use crate::routing::router::Lost;
 use crate::routing::target::{self, Target};
-use crate::server::io_thread::Scratch;
-use crate::server::registry::Unblock;
+use crate::server::clients::registry::Unblock;
+use crate::server::connection::thread::Scratch;
 use crate::server::row;
 use crate::shard::batch::Ran;
 

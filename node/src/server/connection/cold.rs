@@ -43,7 +43,7 @@ impl Connection {
     /// The replica on this node that will execute a request, if one will.
     fn executor_of(&self, spec: &'static Spec, argv: Argv<'_>) -> Option<&Arc<Replica>> {
         let replica = match self.table() {
-            None => self.thread.shared.replica(),
+            None => self.thread.shared.first_replica(),
             Some(table) => match target::of(spec, self.session.db, argv) {
                 Ok(Target::Unit(unit)) => table.way(table.holder(unit))?.replica()?,
                 _ => return None,

@@ -17,7 +17,7 @@ use super::Connection;
 use crate::ops::clock;
 use crate::routing::several::PAUSE;
 use crate::routing::{Way, target};
-use crate::server::topology::address_of;
+use crate::server::stats::topology::address_of;
 
 /// As Redis Cluster says it: there is no other database to go to.
 const CROSS_SLOT: WireError =
@@ -63,7 +63,7 @@ impl Connection {
             }
         }
         let leader = shared.keeper.leader(&way)?;
-        if leader == shared.replica().status().node {
+        if leader == shared.first_replica().status().node {
             return None;
         }
         let (host, port) = address_of(shared, leader, self.client.local.ip())?;

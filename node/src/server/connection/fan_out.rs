@@ -10,7 +10,7 @@ use crate::ops::clock;
 use crate::routing::Way;
 use crate::routing::several::{Asker, ShardReply};
 use crate::routing::target::Target;
-use crate::server::io_thread::Scratch;
+use crate::server::connection::thread::Scratch;
 use crate::shard::batch::{Batch, Ran};
 
 impl Connection {

@@ -14,7 +14,7 @@ use super::run::Right;
 use super::tally::{note_call, note_failure};
 use super::{Connection, FLUSH_BYTES, Gone, Requests};
 use crate::ops::clock;
-use crate::server::io_thread::{Scratch, Thread};
+use crate::server::connection::thread::{Scratch, Thread};
 use crate::shard::batch::{Ran, Ticket};
 use crate::shard::pinned_read::{PinnedRead, PinnedReply};
 
@@ -53,7 +53,7 @@ impl Connection {
         self.last_command = spec.id;
         let start = clock::now();
         let command = (spec, self.session.db, requests.argv(at));
-        let now_ms = self.thread.shared.replica().wall_ms();
+        let now_ms = self.thread.shared.first_replica().wall_ms();
         let argv = requests.argv(at);
         let time = At { now_ms, seed: self.thread.next_seed() };
         let (proto, silent) = (self.session.proto, self.session.is_silent());

@@ -18,8 +18,8 @@ use super::{Connection, Gone};
 use crate::ops::{clock, entropy};
 use crate::routing::Way;
 use crate::routing::router::Router;
-use crate::server::io_thread::Scratch;
-use crate::server::mapped::{MappedValue, Room, Short, Source};
+use crate::server::clients::mapped::{MappedValue, Room, Short, Source};
+use crate::server::connection::thread::Scratch;
 use crate::shard::replica::Replica;
 
 const NOT_LOCAL: &str = "ERR CAIRN.MAP passes a descriptor, which only the Unix socket can: connect to the path \
@@ -176,7 +176,7 @@ impl Connection {
         let used = |router: &Arc<Router>| router.replica().read().store().usage().live_bytes;
         let limit_bytes = match shared.shards.is_spread() {
             true => settings.memory.unwrap_or_default(),
-            false => shared.replica().read().store().limit_bytes(),
+            false => shared.first_replica().read().store().limit_bytes(),
         };
         let bytes = limit_bytes.saturating_sub(shared.shards.here().iter().map(used).sum());
         let files = settings.maxclients.saturating_sub(shared.clients.len() as u64);

@@ -17,9 +17,9 @@ use tokio::time::timeout;
 use super::transaction::Executed;
 use super::whole::Refusal;
 use super::{Connection, Gone};
+use crate::server::clients::queue::Queue;
 use crate::server::commands::Migration;
-use crate::server::io_thread::Scratch;
-use crate::server::queue::Queue;
+use crate::server::connection::thread::Scratch;
 
 /// Keys that are sent together, and the bytes of their values at which no more are added.
 const KEYS_AT_ONCE: usize = 64;
@@ -143,7 +143,7 @@ impl Connection {
             let deadline = self.read_whole(scratch, CommandId::PExpireTime.spec(), key).await?;
             let ttl_ms = match deadline {
                 Value::Int(deadline @ 0..) => {
-                    let now_ms = self.thread.shared.replica().wall_ms();
+                    let now_ms = self.thread.shared.first_replica().wall_ms();
                     deadline.unsigned_abs().saturating_sub(now_ms).max(1)
                 }
                 // It has expired meanwhile.

@@ -14,10 +14,10 @@ use cairn_protocol::slot_map::Unit;
 use super::Connection;
 use super::socket::Socket;
 use crate::routing::{Table, Way};
-use crate::server::io_thread::{Arrival, Thread};
-use crate::server::registry::Client;
-use crate::server::session::Session;
-use crate::server::stream::{Parted, Stream};
+use crate::server::clients::registry::Client;
+use crate::server::commands::session::Session;
+use crate::server::connection::thread::{Arrival, Thread};
+use crate::server::net::stream::{Parted, Stream};
 
 /// All that a connection is but for what belongs to its thread.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Argv, Frames, Limits, RequestDecoder};
 
 use super::{Connection, Gone, Requests};
-use crate::server::io_thread::Scratch;
+use crate::server::connection::thread::Scratch;
 
 /// Where RESTORE has the value.
 const PAYLOAD: usize = 3;

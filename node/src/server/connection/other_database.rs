@@ -10,7 +10,7 @@ use cairn_protocol::slot_map::Unit;
 use super::spread::on_the_move;
 use super::{Connection, Gone};
 use crate::ops::clock;
-use crate::server::io_thread::Scratch;
+use crate::server::connection::thread::Scratch;
 
 impl Connection {
     /// Has the next command be executed in the database that the words `CAIRN.IN db` before it name.

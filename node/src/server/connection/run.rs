@@ -17,8 +17,8 @@ use super::{Connection, Requests};
 use crate::ops::clock;
 use crate::ops::metrics::Hold;
 use crate::raft::lease::Lease;
-use crate::server::io_thread::{Scratch, Thread};
-use crate::server::session::Session;
+use crate::server::commands::session::Session;
+use crate::server::connection::thread::{Scratch, Thread};
 use crate::shard::batch::{Ran, first_key, is_long};
 use crate::shard::replica::Replica;
 
@@ -143,12 +143,12 @@ impl Run<'_> {
             keys.extend(key.map(|key| (Db(session.db), key)));
             *slot = Some((spec, key));
         }
-        keys.fetch(engine);
+        keys.fetch(engine.store().view(), engine.recency());
         let reads = ahead.reads.iter().zip(first..).map_while(|(read, at)| Some(((*read)?, at)));
         let member = |((spec, key), at): ((&'static Spec, Option<Key<'a>>), usize)| {
             member_of(spec, requests.argv(at), (Db(session.db), key?))
         };
-        fetch_members(engine, reads.filter_map(member));
+        fetch_members(engine.store().view(), reads.filter_map(member));
         ahead
     }
 

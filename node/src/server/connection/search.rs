@@ -9,7 +9,7 @@ use super::{Connection, Gone};
 use crate::ops::clock;
 use crate::routing::several::{Outcome, Searched};
 use crate::server::acl::selector::{Denied, is_search};
-use crate::server::cursors::Owner;
+use crate::server::clients::cursors::Owner;
 
 impl Connection {
     /// Whether a search by a user with some keys only is to be judged by the shards, which know the prefixes of its
@@ -40,7 +40,7 @@ impl Connection {
             Searched::Denied => Outcome::Refused(self.deny(user, Denied::Key(1), spec, argv)),
             Searched::Pages(pages) => {
                 let owner = Owner { user: user.name().to_vec(), index: argv[1].to_vec() };
-                let node = shared.replica().status().node;
+                let node = shared.first_replica().status().node;
                 Outcome::One(self.written(|w| {
                     if let Err(error) = shared.cursors.open(pages, owner, node, clock::now(), w) {
                         w.error(&error);

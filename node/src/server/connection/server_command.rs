@@ -18,10 +18,10 @@ use crate::routing::Table;
 use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
 use crate::server::acl;
-use crate::server::acl::kept::{self, UserChange};
+use crate::server::acl::records::{self, UserChange};
 use crate::server::commands::{self, After, SharedSettings};
-use crate::server::io_thread::Scratch;
-use crate::server::{feeds, notifications};
+use crate::server::connection::thread::Scratch;
+use crate::server::messages::{feeds, notifications};
 use crate::shard::batch::{Batch, Ran, error_code};
 use crate::shard::pinned_read::PinnedRoot;
 
@@ -93,7 +93,7 @@ impl Connection {
                 Ok(())
             }
             After::HandOver(to) => {
-                let handed = self.thread.shared.replica().hand_over(to).await;
+                let handed = self.thread.shared.first_replica().hand_over(to).await;
                 let mut w = Writer::new(&mut scratch.out, self.session.proto);
                 match handed {
                     true => w.ok(),
@@ -127,7 +127,7 @@ impl Connection {
                 Ok(())
             }
             After::Save(said) => {
-                let is_saved = self.thread.shared.replica().sync_log().await;
+                let is_saved = self.thread.shared.first_replica().sync_log().await;
                 let mut w = Writer::new(&mut scratch.out, self.session.proto);
                 match is_saved {
                     true => w.simple(said),
@@ -247,7 +247,7 @@ impl Connection {
         let shared = Arc::clone(&self.thread.shared);
         let before = shared.acl.changes();
         let mut way = self.way_to_first(&mut scratch.submission);
-        kept::push(&mut way.batch(), change);
+        records::push(&mut way.batch(), change);
         way.run().await;
         replace_by_error(&way, &mut scratch.out, from);
         if way.is_lost() {

@@ -14,9 +14,9 @@ use super::tally::{note_call, take_replies};
 use super::{Connection, Gone, Requests};
 use crate::ops::clock;
 use crate::routing::staging;
-use crate::server::io_thread::Scratch;
-use crate::server::latency::Event;
-use crate::server::parts;
+use crate::server::connection::many_deletes;
+use crate::server::connection::thread::Scratch;
+use crate::server::stats::latency::Event;
 use crate::shard::batch::Ran;
 use crate::shard::pinned_read::HOLD;
 
@@ -154,7 +154,8 @@ impl Connection {
         let (argv, mut done) = (requests.argv(at), (0, Effects::default()));
         let deleted = loop {
             let mut way = self.way(&mut scratch.submission);
-            let deleted = parts::delete(&mut way, spec, self.session.db, argv, &mut done).await;
+            let deleted =
+                many_deletes::delete(&mut way, spec, self.session.db, argv, &mut done).await;
             if way.is_lost() {
                 return Err(Gone);
             }

@@ -19,10 +19,10 @@ use super::ahead::Backlog;
 use super::{Gone, READ_BYTES, READ_BYTES_MAX, READ_REQUESTS};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
-use crate::server::io_thread::{Scratch, Thread};
-use crate::server::outbox::Piece;
-use crate::server::registry::Client;
-use crate::server::stream::Stream;
+use crate::server::clients::outbox::Piece;
+use crate::server::clients::registry::Client;
+use crate::server::connection::thread::{Scratch, Thread};
+use crate::server::net::stream::Stream;
 
 /// A request that came in part is moved into the socket's own buffer by swapping rather than copying when
 /// it is longer than this.

@@ -17,7 +17,7 @@ use crate::ops::clock;
 use crate::routing::several::{LaneReplies, PATIENCE, PAUSE, take_lane};
 use crate::routing::target::{self, Target};
 use crate::routing::{Table, Way};
-use crate::server::io_thread::{Lane, Scratch};
+use crate::server::connection::thread::{Lane, Scratch};
 use crate::shard::batch::replies::Sent;
 use crate::shard::batch::{Batch, Submission};
 

@@ -7,12 +7,12 @@ use cairn_protocol::slot::slot_of;
 use super::{Connection, Requests};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
-use crate::server::command_log::{Entry, cut_args, is_kept, request_bytes};
-use crate::server::hot_keys::Taken;
-use crate::server::io_thread::Thread;
-use crate::server::latency::Event;
+use crate::server::connection::thread::Thread;
 use crate::server::row;
-use crate::server::slot_stats::Use;
+use crate::server::stats::command_log::{Entry, cut_args, is_kept, request_bytes};
+use crate::server::stats::hot_keys::Taken;
+use crate::server::stats::latency::Event;
+use crate::server::stats::slot_stats::Use;
 use crate::shard::batch::{Batch, Ran, error_code};
 
 /// With a lower threshold than this the slow log times every command on its own.

@@ -22,11 +22,10 @@ use super::spread::on_the_move;
 use super::tally::{note_call, note_failure, take_replies};
 use crate::ops::clock;
 use crate::ops::metrics::Hold;
-use crate::routing::staging;
-use crate::routing::{Way, target};
+use crate::routing::{Way, staging, target};
+use crate::server::clients::queue::{Queue, Watching};
 use crate::server::commands::{self, After};
-use crate::server::io_thread::Scratch;
-use crate::server::queue::{Queue, Watching};
+use crate::server::connection::thread::Scratch;
 use crate::shard::batch::{Ran, is_long};
 
 /// The replies of a transaction's commands that the engine answers.
@@ -439,9 +438,10 @@ impl Connection {
                 // As in Redis: nothing waits inside a transaction.
                 After::Wait(waiting) => {
                     let found = self.others_in_step();
-                    let found = found.unwrap_or_else(|| thread.shared.replica().replicas_in_step());
+                    let found =
+                        found.unwrap_or_else(|| thread.shared.first_replica().replicas_in_step());
                     let local =
-                        waiting.local.map(|_| !thread.shared.replica().acknowledges_early());
+                        waiting.local.map(|_| !thread.shared.first_replica().acknowledges_early());
                     self.answer_waiting(local, found, &mut scratch.out);
                 }
                 then if after == After::Continue => after = then,

@@ -5,7 +5,7 @@ use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
 
 use super::Connection;
 use super::tally::take_replies;
-use crate::server::io_thread::Scratch;
+use crate::server::connection::thread::Scratch;
 
 /// The reason why such a command stops.
 pub(super) enum Refusal {

@@ -26,11 +26,11 @@ struct Told {
 
 /// Asks every member.
 pub async fn status(shared: &Shared) -> Value {
-    let own = shared.replica().status().node;
-    let asked = shared.replica().members().into_iter().map(|member| async {
+    let own = shared.first_replica().status().node;
+    let asked = shared.first_replica().members().into_iter().map(|member| async {
         let report = match &shared.peers {
             Some(peers) if member.node != own => {
-                let asked = ask(peers, shared.replica().shard(), member.node, ANSWER).await;
+                let asked = ask(peers, shared.first_replica().shard(), member.node, ANSWER).await;
                 // Whatever it sent, it is there.
                 asked.and_then(|text| {
                     serde_json::from_slice(&text).map_err(|_| NoReport::OtherBuild)
@@ -56,7 +56,7 @@ pub async fn status(shared: &Shared) -> Value {
         };
         told.push(Told { member, report: Ok(report(shared)) });
     }
-    let leader = match shared.replica().role() {
+    let leader = match shared.first_replica().role() {
         Role::Leader => Some(own),
         Role::Follower(leader) => leader,
     };

@@ -40,10 +40,11 @@ use tokio::sync::Mutex;
 
 pub use serve::HttpThread;
 
+use super::Shared;
 use super::acl::user::User;
-use super::info::{self, Snapshot};
-use super::registry::Names;
-use super::{Shared, readiness};
+use super::clients::registry::Names;
+use super::stats::info::{self, Snapshot};
+use super::stats::readiness;
 use crate::ops::metrics::{Counter, Shard as Stats};
 use crate::ops::{clock, host};
 use guard::{Caller, Refusal};

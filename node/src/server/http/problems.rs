@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use crate::cluster::shards::Troubles;
 use crate::ops::config::Settings;
 use crate::ops::units::human_bytes;
-use crate::server::info::Snapshot;
-use crate::server::readiness::STALLED;
+use crate::server::stats::info::Snapshot;
+use crate::server::stats::readiness::STALLED;
 use crate::shard::replica::{BEHIND, Role};
 
 /// How full memory may be before it is worth a word, and before it is urgent, in percent.

@@ -12,7 +12,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use crate::ops::metrics::{CommandTotals, Counter, Totals, command_bucket_end};
-use crate::server::info::{ShardHere, Snapshot};
+use crate::server::stats::info::{ShardHere, Snapshot};
 use crate::shard::replica::{GroupMember, Role};
 use crate::transport::{Class, LinkState, LinkStatus, RefusedCounts};
 

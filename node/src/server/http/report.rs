@@ -16,9 +16,8 @@ use super::history::Point;
 use super::{look, problems};
 use crate::ops::{clock, host};
 use crate::server::Shared;
-use crate::server::command_log::Entry;
-use crate::server::info::Snapshot;
-use crate::server::registry::Filter;
+use crate::server::stats::command_log::Entry;
+use crate::server::stats::info::Snapshot;
 use crate::shard::replica::{GroupMember, Role};
 
 /// Slow commands told, and characters of each.
@@ -111,7 +110,7 @@ fn clients(shared: &Shared) -> Vec<Value> {
         last: &'static str,
     }
     let (now, mut groups) = (clock::now(), BTreeMap::<(String, String, String), Group>::new());
-    for client in shared.clients.matching(&Filter::default()) {
+    for client in shared.clients.all() {
         let names = client.names();
         let name = if names.name.is_empty() { names.lib_name } else { names.name };
         let user = String::from_utf8_lossy(&names.user).into_owned();

@@ -99,8 +99,9 @@ impl Batch {
                 };
                 keys.extend(at.key());
             }
-            keys.fetch(turn.engine());
-            fetch_members(turn.engine(), located.iter().filter_map(Located::member));
+            let engine = turn.engine();
+            keys.fetch(engine.store().view(), engine.recency());
+            fetch_members(engine.store().view(), located.iter().filter_map(Located::member));
             for located in &located[..count] {
                 let (step, start) = (self.steps[done.steps], self.replies.len());
                 match located {

@@ -203,7 +203,7 @@ impl Batch {
             let first = keys_of(op.command.spec(), op.argv()).next()?;
             Some((Db(op.db), engine.hash(op.argv().get(first)?)))
         }));
-        keys.fetch(engine);
+        keys.fetch(engine.store().view(), engine.recency());
     }
 
     /// Rehearses it: all its writes are executed, and those of its scripts recorded. Its operations will

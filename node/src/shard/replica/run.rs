@@ -189,5 +189,5 @@ fn prefetch(engine: &Engine, next: &[Arc<Submission>]) {
     }
     let mut keys = Prefetch::default();
     keys.extend(next.iter().take(WINDOW).filter_map(|next| next.batch().locate(engine)));
-    keys.fetch(engine);
+    keys.fetch(engine.store().view(), engine.recency());
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_engine::{Engine, Place};
+use cairn_engine::{Engine, KeyId};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::command::databases;
 use cairn_protocol::command::keys::keys_and_flags;
@@ -21,7 +21,7 @@ const UNKNOWN: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gift {
     /// To which key.
-    pub place: Place,
+    pub place: KeyId,
     /// How many at most.
     pub count: usize,
     /// The chapter of the command that brings them: what brings elements to a list brings no members to
@@ -43,7 +43,7 @@ impl Gift {
 /// Keys that are written before the next step is executed: what they will hold then is not known.
 #[derive(Debug)]
 pub struct Written {
-    keys: BTreeSet<Place>,
+    keys: BTreeSet<KeyId>,
     is_all: bool,
 }
 

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_engine::Place;
+use cairn_engine::KeyId;
 use cairn_store::Db;
 
 /// A waiter's place in line: whoever came first has the least.
@@ -15,16 +15,16 @@ pub type Number = u64;
 /// The queues of all keys.
 #[derive(Debug, Default)]
 pub struct Queues {
-    waiters: BTreeMap<Number, Vec<Place>>,
+    waiters: BTreeMap<Number, Vec<KeyId>>,
     /// Those who wait for each key and are not called.
-    keys: BTreeMap<Place, BTreeSet<Number>>,
+    keys: BTreeMap<KeyId, BTreeSet<Number>>,
     /// Those who are called, each for which key.
-    called: BTreeMap<Number, Place>,
+    called: BTreeMap<Number, KeyId>,
 }
 
 impl Queues {
     /// Puts somebody into the queues of some keys; a key that is named twice counts once.
-    pub fn add(&mut self, number: Number, mut places: Vec<Place>) {
+    pub fn add(&mut self, number: Number, mut places: Vec<KeyId>) {
         places.sort_unstable();
         places.dedup();
         self.stand(number, &places);
@@ -32,7 +32,7 @@ impl Queues {
     }
 
     /// Takes somebody out, called or not; the keys that it waited for.
-    pub fn remove(&mut self, number: Number) -> Vec<Place> {
+    pub fn remove(&mut self, number: Number) -> Vec<KeyId> {
         let places = self.waiters.remove(&number).unwrap_or_default();
         self.leave(number, &places);
         self.called.remove(&number);
@@ -41,9 +41,9 @@ impl Queues {
 
     /// Calls the first in a key's queue that `fits`. None, too, while somebody who came before is called
     /// for another key, perhaps in vain: then this is theirs.
-    pub fn call(&mut self, place: Place, fits: impl Fn(Number) -> bool) -> Option<Number> {
+    pub fn call(&mut self, place: KeyId, fits: impl Fn(Number) -> bool) -> Option<Number> {
         let number = self.waiting(place).find(|number| fits(*number))?;
-        let is_theirs = |(called, elsewhere): (&Number, &Place)| {
+        let is_theirs = |(called, elsewhere): (&Number, &KeyId)| {
             *elsewhere != place && fits(*called) && self.places(*called).contains(&place)
         };
         if self.called.range(..number).any(is_theirs) {
@@ -57,7 +57,7 @@ impl Queues {
     }
 
     /// The key for which somebody is called.
-    pub fn called_for(&self, number: Number) -> Option<Place> {
+    pub fn called_for(&self, number: Number) -> Option<KeyId> {
         self.called.get(&number).copied()
     }
 
@@ -71,38 +71,38 @@ impl Queues {
     }
 
     /// The keys that are waited for by somebody who is not called.
-    pub fn keys(&self) -> impl Iterator<Item = Place> {
+    pub fn keys(&self) -> impl Iterator<Item = KeyId> {
         self.keys.keys().copied()
     }
 
     /// Those of a database.
-    pub fn keys_in(&self, db: Db) -> impl Iterator<Item = Place> {
+    pub fn keys_in(&self, db: Db) -> impl Iterator<Item = KeyId> {
         self.keys.range((db, 0)..=(db, u64::MAX)).map(|(place, _)| *place)
     }
 
     /// The keys that somebody waits for.
-    pub fn places(&self, number: Number) -> &[Place] {
+    pub fn places(&self, number: Number) -> &[KeyId] {
         self.waiters.get(&number).map_or(&[], Vec::as_slice)
     }
 
     /// Whether anybody waits for a key, called or not.
-    pub fn is_awaited(&self, place: Place) -> bool {
+    pub fn is_awaited(&self, place: KeyId) -> bool {
         let is_called = |number: &Number| self.places(*number).contains(&place);
         self.keys.contains_key(&place) || self.called.keys().any(is_called)
     }
 
     /// Those who wait for a key and are not called, in order.
-    pub fn waiting(&self, place: Place) -> impl Iterator<Item = Number> {
+    pub fn waiting(&self, place: KeyId) -> impl Iterator<Item = Number> {
         self.keys.get(&place).into_iter().flatten().copied()
     }
 
-    fn stand(&mut self, number: Number, places: &[Place]) {
+    fn stand(&mut self, number: Number, places: &[KeyId]) {
         for place in places {
             self.keys.entry(*place).or_default().insert(number);
         }
     }
 
-    fn leave(&mut self, number: Number, places: &[Place]) {
+    fn leave(&mut self, number: Number, places: &[KeyId]) {
         for place in places {
             let Some(queue) = self.keys.get_mut(place) else { continue };
             queue.remove(&number);
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
     use crate::ops::entropy::Seeds;
 
-    fn place(key: u64) -> Place {
+    fn place(key: u64) -> KeyId {
         (Db(0), key)
     }
 
@@ -155,14 +155,14 @@ mod tests {
             let mut seeds = Seeds::from_seed(seed);
             let mut below = |most: u64| seeds.next_seed() % most;
             let (mut queues, mut list) =
-                (Queues::default(), Vec::<(Number, Vec<Place>, Option<Place>)>::new());
+                (Queues::default(), Vec::<(Number, Vec<KeyId>, Option<KeyId>)>::new());
             for step in 0..400 {
-                let some = |list: &[(Number, Vec<Place>, Option<Place>)], at: u64| {
+                let some = |list: &[(Number, Vec<KeyId>, Option<KeyId>)], at: u64| {
                     list.get(at as usize % list.len().max(1)).map(|waiter| waiter.0)
                 };
                 match below(5) {
                     0 | 1 => {
-                        let places: Vec<Place> =
+                        let places: Vec<KeyId> =
                             (0..1 + below(3)).map(|_| place(below(4))).collect();
                         queues.add(step, places.clone());
                         list.push((step, places, None));

@@ -19,19 +19,19 @@ use super::{
 };
 
 /// A connection's place, for as long as it lives.
-struct Place(Arc<Net>);
+struct ConnectionPermit(Arc<Net>);
 
-impl Place {
+impl ConnectionPermit {
     /// One more, unless there are as many as there may be.
-    fn new(net: &Arc<Net>) -> Option<Place> {
-        let place = Place(net.clone());
+    fn new(net: &Arc<Net>) -> Option<ConnectionPermit> {
+        let place = ConnectionPermit(net.clone());
         // It takes back what was added, also when that was too much.
         let before = net.connections.fetch_add(1, Ordering::Relaxed);
         (before < net.limits.connections_max).then_some(place)
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }
@@ -80,7 +80,7 @@ pub(super) async fn accept(net: Arc<Net>) {
             }
             Entry::Full => None,
         };
-        let (Some(handshake), Some(place)) = (handshake, Place::new(&net)) else {
+        let (Some(handshake), Some(place)) = (handshake, ConnectionPermit::new(&net)) else {
             net.count(|refused| refused.busy += 1);
             incoming.refuse();
             continue;
@@ -90,7 +90,12 @@ pub(super) async fn accept(net: Arc<Net>) {
 }
 
 /// A guest: proves itself, says Hello, and is served until its connection ends.
-async fn receive(net: Arc<Net>, incoming: quinn::Incoming, handshake: Handshake, _place: Place) {
+async fn receive(
+    net: Arc<Net>,
+    incoming: quinn::Incoming,
+    handshake: Handshake,
+    _place: ConnectionPermit,
+) {
     let (limit, address) = (net.limits.handshake_timeout, incoming.remote_address());
     let welcomed = time::timeout(limit, welcome(&net, incoming)).await;
     drop(handshake);

@@ -247,14 +247,14 @@ impl Step {
 
 /// Where an entry is, or was put.
 #[derive(Debug, Clone, Copy)]
-pub struct Place {
+pub struct EntryAt {
     word: Cell,
     tag: u16,
     /// The entry that was there.
     pub old: Option<Offset>,
 }
 
-impl Place {
+impl EntryAt {
     /// Writes the entry. A place from [`upsert`] must be filled before the trie is touched again.
     ///
     /// # Errors
@@ -304,12 +304,12 @@ fn step_into(heap: &mut Heap, branch: Branch, k: u32, hash: u64) -> Result<Branc
 }
 
 /// Finds the place of a key below `root` (a cell of an owned block), making room for it. The
-/// caller writes the entry with [`Place::fill`].
+/// caller writes the entry with [`EntryAt::fill`].
 ///
 /// # Errors
 /// [`StoreError::Full`]; [`StoreError::TooLong`] when more than 14 keys share all 64 bits of
 /// their hash, which takes knowing the hash key.
-pub fn upsert<E: Entries>(heap: &mut Heap, root: Cell, hash: u64, entries: &E) -> Result<Place> {
+pub fn upsert<E: Entries>(heap: &mut Heap, root: Cell, hash: u64, entries: &E) -> Result<EntryAt> {
     let mut branch = descend(heap, root, hash)?;
     loop {
         match Pointer::of(heap.get(branch.cell)?)? {
@@ -325,7 +325,7 @@ pub fn upsert<E: Entries>(heap: &mut Heap, root: Cell, hash: u64, entries: &E) -
                         set_leaf_count(heap, leaf, count + 1)?;
                     }
                     let old = found.map(|(_, entry)| entry);
-                    return Ok(Place {
+                    return Ok(EntryAt {
                         word: leaf_word(leaf, index),
                         tag: tag_at(hash, depth),
                         old,
@@ -337,12 +337,12 @@ pub fn upsert<E: Entries>(heap: &mut Heap, root: Cell, hash: u64, entries: &E) -
     }
 }
 
-fn first_in_leaf(heap: &mut Heap, branch: Branch, hash: u64) -> Result<Place> {
+fn first_in_leaf(heap: &mut Heap, branch: Branch, hash: u64) -> Result<EntryAt> {
     let local = branch.parent.map_or(0, |(_, k, _)| k);
     let leaf = heap.make(kind::LEAF, 0, 1, LEAF_LEN)?;
     heap.set(branch.cell, to_leaf(leaf, local))?;
     let tag = tag_at(hash, branch.leaf_depth(local));
-    Ok(Place { word: leaf_word(leaf, 0), tag, old: None })
+    Ok(EntryAt { word: leaf_word(leaf, 0), tag, old: None })
 }
 
 /// Owns the path to the leaf whose range contains `hash`, if there is one, and shows `visit` the

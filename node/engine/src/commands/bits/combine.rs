@@ -4,10 +4,10 @@ use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Store, Value};
 
-use crate::data::bits::BitOp;
-use crate::data::string;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{PIECE_BYTES, WriteContext};
+use crate::values::bits::BitOp;
+use crate::values::string;
 
 /// BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key ...]
 pub(crate) fn bitop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

@@ -9,11 +9,11 @@ use cairn_store::layout::pool::CHUNK_BYTES;
 use cairn_store::{Key, Value};
 
 use super::{BITS_MAX, NO_OFFSET, offset};
+use crate::base::failure::{Failure, Outcome};
 use crate::commands::strings::Stored;
-use crate::data::bitfield::{Canvas, Field, Kind, Overflow, WORD_BYTES};
-use crate::data::string;
-use crate::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
+use crate::values::bitfield::{Canvas, Field, Kind, Overflow, WORD_BYTES};
+use crate::values::string;
 
 /// What is done with one field.
 #[derive(Clone, Copy)]

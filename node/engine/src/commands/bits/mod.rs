@@ -14,8 +14,8 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::op::OpRef;
 
-use crate::data::string;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
+use crate::values::string;
 
 /// Bits of the longest string.
 const BITS_MAX: u64 = string::LEN_BYTES_MAX * 8;

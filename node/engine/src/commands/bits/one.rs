@@ -4,10 +4,10 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::offset;
+use crate::base::failure::{Failure, Outcome};
 use crate::commands::strings::{Stored, write_at};
-use crate::data::{bits, string};
-use crate::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
+use crate::values::{bits, string};
 
 /// SETBIT key offset value
 pub(crate) fn setbit(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

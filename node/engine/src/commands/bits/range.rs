@@ -6,9 +6,9 @@ use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
-use crate::data::{bits, string};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{READ_BYTES_MAX, ReadContext, Touch};
+use crate::values::{bits, string};
 
 /// BITCOUNT key [start end [BYTE | BIT]]
 pub(crate) fn bitcount(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

@@ -9,11 +9,11 @@ use cairn_store::databases::{cursor_of, unit_at};
 use cairn_store::{CURSOR_HASH_BITS, Db, Facts, Role, View};
 
 use super::{count, snapshot_named, snapshots_of};
-use crate::census::Census;
-use crate::eviction::EvictionPolicy;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::units::Holding;
+use crate::keyspace::census::Census;
+use crate::keyspace::policy::EvictionPolicy;
+use crate::keyspace::units::Holding;
 
 /// Snapshots that a page passes over for each database that it may list.
 const PASSED_OVER: u64 = 10;

@@ -7,10 +7,10 @@ use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Record, View};
 
 use super::{count, snapshot_named};
-use crate::data::equal::same_value;
-use crate::databases::check_exists;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
+use crate::keyspace::rules::check_exists;
+use crate::values::equal::same_value;
 
 /// Nodes and keys that a page looks at for each key that it may name.
 const STEPS_A_KEY: u64 = 40;

@@ -8,11 +8,11 @@ use cairn_store::layout::pool::state::NAME_MAX;
 use cairn_store::{Db, Facts, Role, Rules};
 
 use super::{refusal, snapshot_named, snapshots_of, unsigned};
-use crate::apply::FOURTH_ENGINE;
-use crate::databases::check_exists;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
+use crate::base::version::FOURTH_ENGINE;
 use crate::keyspace::WriteContext;
-use crate::member_numbers::MemberNumbers;
+use crate::keyspace::member_numbers::MemberNumbers;
+use crate::keyspace::rules::check_exists;
 
 /// Snapshots and branches of a family: so many are gone through under the shard's lock.
 pub(super) const RELATIVES_MAX: u64 = 1024;

@@ -7,11 +7,11 @@ use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Facts, Role, Rules};
 
-use crate::apply::FOURTH_ENGINE;
-use crate::databases::deadline_ms;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
+use crate::base::version::FOURTH_ENGINE;
 use crate::keyspace::WriteContext;
-use crate::member_numbers::MemberNumbers;
+use crate::keyspace::member_numbers::MemberNumbers;
+use crate::keyspace::rules::deadline_ms;
 
 /// A change of one database.
 #[derive(Debug, Clone, PartialEq, Eq)]

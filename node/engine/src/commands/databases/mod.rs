@@ -18,7 +18,7 @@ use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_u64;
 use cairn_store::{Db, Facts, Role, View};
 
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 
 /// Entries of a page, unless COUNT says otherwise; and at most.
 const COUNT: u64 = 100;

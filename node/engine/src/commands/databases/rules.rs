@@ -8,9 +8,9 @@ use cairn_store::{Db, Rules};
 
 use super::history::RELATIVES_MAX;
 use super::{refusal, unsigned};
-use crate::eviction::EvictionPolicy;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
+use crate::keyspace::policy::EvictionPolicy;
 
 /// CAIRN.DB SET [RESET] [TTL milliseconds] [MAXMEMORY bytes] [POLICY policy] [KEEP snapshots] [BRANCHES branches]
 pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

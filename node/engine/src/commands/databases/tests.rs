@@ -6,8 +6,8 @@ use cairn_protocol::slot_map::Run;
 use cairn_store::{Db, Pin};
 
 use super::internal::DatabaseChange;
+use crate::base::seed::Draws;
 use crate::commands::test::Bench;
-use crate::seed::Draws;
 use crate::{Bodies, ENGINE_VERSION, encode_families, state_hash};
 
 const DB: Db = Db(42);

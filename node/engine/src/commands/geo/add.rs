@@ -5,8 +5,8 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::take_position;
+use crate::base::failure::Outcome;
 use crate::commands::zsets::add::{Options, add_scored};
-use crate::failure::Outcome;
 use crate::keyspace::WriteContext;
 
 /// GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]

@@ -17,9 +17,9 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Proto, Writer};
 
-use crate::data::geo::Position;
-use crate::data::long_double::LongDouble;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
+use crate::values::geo::Position;
+use crate::values::long_double::LongDouble;
 
 /// What distances are given in.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -133,7 +133,7 @@ fn middle_of<T>(items: &[T], compare: &mut impl FnMut(&T, &T) -> Ordering) -> us
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::seed::Draws;
+    use crate::base::seed::Draws;
 
     #[test]
     fn the_first_are_those_of_a_whole_sort() {

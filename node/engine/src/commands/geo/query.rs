@@ -5,11 +5,11 @@ use cairn_protocol::command::{Args, CommandId};
 use cairn_protocol::resp::Argv;
 
 use super::{Unit, take_position};
+use crate::base::failure::{Failure, Outcome};
 use crate::commands::zsets::find;
-use crate::data::geo::{Area, Position, Shape};
-use crate::data::zset::ZSet;
-use crate::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
+use crate::values::geo::{Area, Position, Shape};
+use crate::values::zset::ZSet;
 
 /// A search, and what becomes of what it finds.
 pub(super) struct Query<'a, 'v> {

@@ -4,10 +4,10 @@ use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::{Unit, reply_distance, reply_position};
+use crate::base::failure::Outcome;
 use crate::commands::zsets::find;
-use crate::data::geo::Position;
-use crate::failure::Outcome;
 use crate::keyspace::ReadContext;
+use crate::values::geo::Position;
 
 /// GEODIST key member1 member2 [M | KM | FT | MI]
 pub(crate) fn geodist(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

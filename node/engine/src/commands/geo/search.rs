@@ -10,10 +10,10 @@ use cairn_protocol::resp::{Argv, Writer};
 use super::nearest::sort_first;
 use super::query::{Direction, Query};
 use super::{reply_distance, reply_position};
-use crate::data::geo::{Area, Position, Side};
-use crate::data::zset::{ScoreEnd, ScoreRange, ZSet};
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, WriteContext};
+use crate::values::geo::{Area, Position, Side};
+use crate::values::zset::{ScoreEnd, ScoreRange, ZSet};
 
 /// GEOSEARCH key <<FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius unit |
 /// BYBOX width height unit> | BYPOLYGON vertices longitude latitude ...> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]

@@ -6,10 +6,10 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Store, Value};
 
 use super::edit::plan;
-use crate::data::hash;
-use crate::data::long_double::LongDouble;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
+use crate::values::hash;
+use crate::values::long_double::LongDouble;
 
 /// HINCRBY key field increment
 pub(crate) fn hincrby(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

@@ -5,9 +5,9 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Store, Type};
 
-use crate::data::hash;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{Plan, WriteContext};
+use crate::values::hash;
 
 /// HSET key field value [field value ...]
 pub(crate) fn hset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

@@ -6,12 +6,12 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Key, Store, Type};
 
 use super::edit::plan;
-use crate::data::fields::{self, NamedFields};
-use crate::data::members::Members;
-use crate::events::Named;
-use crate::expiry::has_passed;
-use crate::failure::{Failure, Outcome};
+use crate::base::expiry::has_passed;
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
+use crate::observe::events::Named;
+use crate::values::fields::{self, NamedFields};
+use crate::values::members::Members;
 
 /// What is told of a field that is not there.
 const NO_FIELD: i64 = -2;

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Key, Type};
 
-use crate::data::fields::NamedFields;
-use crate::data::string;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, WriteContext};
+use crate::values::fields::NamedFields;
+use crate::values::string;
 
 /// HGET key field
 pub(crate) fn hget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

@@ -4,11 +4,11 @@ use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::{Type, Value};
 
+use crate::base::failure::Outcome;
+use crate::base::seed::Draws;
 use crate::commands::iterate::{check_repeats, parse_draw_count};
-use crate::data::string;
-use crate::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::seed::Draws;
+use crate::values::string;
 
 /// HRANDFIELD key [count [WITHVALUES]]
 pub(crate) fn hrandfield(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

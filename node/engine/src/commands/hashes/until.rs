@@ -8,13 +8,13 @@ use cairn_store::Store;
 use super::edit::plan;
 use super::expire::{OnlyIf, SECOND_MS, change_deadlines, check_type, missing, twice, unknown};
 use super::get::reply_values;
-use crate::data::fields::{self, NamedFields};
-use crate::data::hash;
-use crate::data::members::Members;
-use crate::events::Named;
-use crate::expiry::has_passed;
-use crate::failure::{Failure, Outcome};
+use crate::base::expiry::has_passed;
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
+use crate::observe::events::Named;
+use crate::values::fields::{self, NamedFields};
+use crate::values::hash;
+use crate::values::members::Members;
 
 /// What HSETEX and HGETEX do with deadlines.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -142,7 +142,7 @@ pub(crate) fn hsetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         }
         Ok(true)
     };
-    let before = cx.event_place();
+    let before = cx.event_mark();
     if is_past {
         cx.name_changes(Named::HDEL);
     }
@@ -178,7 +178,7 @@ pub(crate) fn hsetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         },
     )?;
     if set && is_past {
-        let behind = cx.event_place();
+        let behind = cx.event_mark();
         cx.note_event(&Named::HSET, &key);
         cx.put_last_first(before, behind);
     } else if set && matches!(until, Until::Deadline(_)) {

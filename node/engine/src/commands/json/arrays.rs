@@ -8,9 +8,9 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::nested::Format;
 use super::{NO_ARRAY, bytes_of, edit, path_at, reply_each, reply_len};
-use crate::data::json::{Kind, Node, Parsed, Path, parse};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
+use crate::values::json::{Kind, Node, Parsed, Path, parse};
 
 /// JSON.ARRAPPEND key path value [value ...]
 pub(crate) fn arrappend(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

@@ -8,9 +8,9 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::nested::Format;
 use super::{NO_PATH, bytes_of, find};
-use crate::data::json::{Document, Layout, Node, Path, escape};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch};
+use crate::values::json::{Document, Layout, Node, Path, escape};
 
 /// Bytes of the values that one JSON.MGET answers with. A short command can name a long document many times.
 const MGET_BYTES_MAX: u64 = 1 << 30;

@@ -4,9 +4,9 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
 use super::{NO_ARRAY, NO_KEY, NO_PATH, NO_STRING, bytes_of, find, nested, path_at, reply_len};
-use crate::data::json::{Document, Kind, Node, Path, parse};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
+use crate::values::json::{Document, Kind, Node, Path, parse};
 
 const NO_OBJECT: &str = "ERR Path does not exist or not an object";
 

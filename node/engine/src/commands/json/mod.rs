@@ -22,9 +22,9 @@ pub(super) use set::{merge, mset, set};
 
 use cairn_protocol::resp::{Argv, Writer};
 
-use crate::data::json::{self, BYTES_MAX, Document, Edits, Node, Path};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
+use crate::values::json::{self, BYTES_MAX, Document, Edits, Node, Path};
 
 const NO_KEY: &str = "ERR could not perform this operation on a key that doesn't exist";
 const NO_PATH: &str = "ERR Path does not exist";

@@ -2,8 +2,8 @@
 
 use cairn_protocol::resp::Writer;
 
-use crate::data::json::{Kind, Node, Number};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
+use crate::values::json::{Kind, Node, Number};
 
 /// How a command answers with a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

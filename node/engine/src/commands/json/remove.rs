@@ -4,9 +4,9 @@ use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::{edit, outermost, path_at, reply_len};
-use crate::data::json::{Edits, Kind, Node, Number};
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
+use crate::values::json::{Edits, Kind, Node, Number};
 
 /// JSON.DEL key [path], JSON.FORGET key [path]
 pub(crate) fn del(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

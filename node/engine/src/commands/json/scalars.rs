@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
 use super::{NO_STRING, bytes_of, edit, nested, path_at, reply_each, reply_len};
-use crate::data::json::{Document, Kind, Number, Path, parse, print_number};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
+use crate::values::json::{Document, Kind, Number, Path, parse, print_number};
 
 /// An operation on two integers, which gives None on overflow, and the same on two floats.
 type Operation = (fn(i64, i64) -> Option<i64>, fn(f64, f64) -> f64);

@@ -9,11 +9,11 @@ use cairn_store::Key;
 
 use super::{MATCHED_BYTES_MAX, outermost};
 use crate::FOURTH_ENGINE;
-use crate::data::json::{
+use crate::base::failure::{Failure, Outcome};
+use crate::keyspace::{Planned, WriteContext};
+use crate::values::json::{
     self, Change, Document, Edits, Kind, Parsed, Path, Precision, Turn, parse,
 };
-use crate::failure::{Failure, Outcome};
-use crate::keyspace::{Planned, WriteContext};
 
 const ONLY_AT_ROOT: &str = "ERR new objects must be created at the root";
 /// Times that JSON.MSET may go through a document of any length. More must not exceed [`MATCHED_BYTES_MAX`] together.

@@ -5,14 +5,14 @@ use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Record, Tree, Type, Value, View};
 
-use crate::data::json::Document;
-use crate::data::list::List;
-use crate::data::members::Members;
-use crate::data::stream::{Stream, serial};
-use crate::data::zset::ZSet;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
 use crate::rdb::{Crc64, fields, modules, payload, write};
+use crate::values::json::Document;
+use crate::values::list::List;
+use crate::values::members::Members;
+use crate::values::stream::{Stream, serial};
+use crate::values::zset::ZSet;
 
 const NO_FORM: &str = "ERR an artifact has no form for DUMP: read it with CAIRN.READ";
 

@@ -5,7 +5,7 @@ use cairn_protocol::command::databases::FAMILY;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Db;
 
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
 
 /// FLUSHDB [ASYNC | SYNC]: either way the keys are gone at once and freed later. FAMILY at the end empties all that a

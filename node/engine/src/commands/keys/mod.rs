@@ -22,10 +22,10 @@ pub use slots::slots_in;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Record, Type};
 
-use crate::census::Census;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
+use crate::base::seed::mix;
+use crate::keyspace::census::Census;
 use crate::keyspace::{ReadContext, Touch, WriteContext};
-use crate::seed::mix;
 
 /// How often RANDOMKEY draws before it takes the first key that exists.
 const DRAWS_MAX: u64 = 32;

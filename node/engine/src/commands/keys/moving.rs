@@ -6,7 +6,7 @@ use cairn_protocol::database;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Store};
 
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 
 /// RENAME key newkey

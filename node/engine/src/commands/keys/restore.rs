@@ -8,21 +8,21 @@ use cairn_store::list::listpack_len;
 use cairn_store::{Edit, Encoding, Key, Meta, Store, Type};
 
 use crate::FOURTH_ENGINE;
+use crate::base::expiry::{Time, has_passed};
+use crate::base::failure::{Failure, Outcome};
 use crate::commands::streams::cost_of_name;
-use crate::data::hash::check_name;
-use crate::data::json::{self, Change};
-use crate::data::limits::Limits;
-use crate::data::list::LISTPACK_EMPTY_BYTES;
-use crate::data::members::Stop;
-use crate::data::packed::{PACKED_BYTES_MAX, PackedBuf, entry_bytes};
-use crate::data::stream::serial::Maker;
-use crate::data::stream::{self, StreamEdit, TOTALS_BYTES, entry};
-use crate::data::zset::{self, kept_score};
-use crate::data::{set, string};
-use crate::expiry::{Time, has_passed};
-use crate::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 use crate::rdb::{self, Part, Refused, StreamPart, fields, modules, payload, read_value};
+use crate::values::hash::check_name;
+use crate::values::json::{self, Change};
+use crate::values::limits::Limits;
+use crate::values::list::LISTPACK_EMPTY_BYTES;
+use crate::values::members::Stop;
+use crate::values::packed::{PACKED_BYTES_MAX, PackedBuf, entry_bytes};
+use crate::values::stream::serial::Maker;
+use crate::values::stream::{self, StreamEdit, TOTALS_BYTES, entry};
+use crate::values::zset::{self, kept_score};
+use crate::values::{set, string};
 
 const BAD_FORMAT: &str = "ERR Bad data format";
 /// The engine version that restores JSON documents.
@@ -47,7 +47,7 @@ pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     if has_passed(deadline_ms, cx.now_ms) {
         cx.remove(&key)?;
     } else {
-        let hash = crate::recency::in_db(cx.db, key.hash);
+        let hash = crate::observe::recency::in_db(cx.db, key.hash);
         put(cx, &key, content, &survey, deadline_ms)?;
         cx.recency.backdate(hash, cx.now_ms, options.idle_seconds, options.uses);
     }
@@ -399,10 +399,10 @@ fn pack(content: &[u8], ty: Type, encoding: Encoding) -> Outcome<PackedBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::seed::Draws;
     use crate::commands::test::Bench;
     use crate::rdb::tests::{CONTENTS, PAYLOADS, mutated};
     use crate::rdb::write;
-    use crate::seed::Draws;
 
     fn bulk(reply: &[u8]) -> Vec<u8> {
         let start = reply.iter().position(|&byte| byte == b'\n').expect("a line") + 1;

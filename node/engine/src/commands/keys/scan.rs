@@ -12,10 +12,10 @@ use cairn_protocol::slot::{SlotId, slot_of, tag_of};
 use cairn_store::{CURSOR_HASH_BITS, Db};
 
 use super::type_name;
+use crate::base::failure::{Failure, Outcome};
 use crate::commands::iterate::{Options, parse_cursor, reply_with_cursor};
-use crate::data::gathered::Gathered;
-use crate::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
+use crate::values::gathered::Gathered;
 
 /// KEYS pattern
 pub(crate) fn keys(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

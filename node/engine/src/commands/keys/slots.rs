@@ -3,9 +3,9 @@
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot::SLOTS;
 
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::units::Holding;
+use crate::keyspace::units::Holding;
 
 /// `_slots`: one string with the first and the last slot of each run, two bytes each.
 pub(crate) fn slots(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

@@ -5,10 +5,10 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Key;
 
 use super::{int, invertible, range};
-use crate::data::list::equals;
-use crate::events::Named;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{WriteContext, cost_of};
+use crate::observe::events::Named;
+use crate::values::list::equals;
 
 /// LSET key index element
 pub(crate) fn lset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

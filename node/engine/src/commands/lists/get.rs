@@ -5,10 +5,10 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::{count, int, invertible, range};
-use crate::data::list::{List, equals};
-use crate::data::string;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
+use crate::values::list::{List, equals};
+use crate::values::string;
 
 /// LLEN key
 pub(crate) fn llen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

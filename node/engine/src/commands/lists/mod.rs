@@ -15,8 +15,8 @@ pub(super) use push::{lpush, lpushx, rpush, rpushx};
 use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
 
-use crate::data::list::End;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
+use crate::values::list::End;
 
 /// LEFT or RIGHT.
 fn end(word: &[u8]) -> Outcome<End> {

@@ -4,10 +4,10 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::{end, pop};
-use crate::data::list::End;
-use crate::events::Named;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{WriteContext, cost_of};
+use crate::observe::events::Named;
+use crate::values::list::End;
 
 /// LMOVE source destination LEFT|RIGHT LEFT|RIGHT
 pub(crate) fn lmove(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

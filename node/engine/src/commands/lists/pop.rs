@@ -6,11 +6,11 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Key;
 
 use super::{count, end};
-use crate::data::list::End;
-use crate::data::string;
-use crate::events::Named;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
+use crate::observe::events::Named;
+use crate::values::list::End;
+use crate::values::string;
 
 /// LPOP key [count]
 pub(crate) fn lpop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

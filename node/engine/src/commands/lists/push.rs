@@ -2,9 +2,9 @@
 
 use cairn_protocol::resp::{Argv, Writer};
 
-use crate::data::list::{End, ListEdit};
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{WriteContext, cost_of};
+use crate::values::list::{End, ListEdit};
 
 /// LPUSH key element [element ...]
 pub(crate) fn lpush(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

@@ -3,7 +3,7 @@
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
 use crate::search::request::RESULTS_MAX;
 

@@ -4,13 +4,13 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Store, Tree};
 
-use crate::apply::FOURTH_ENGINE;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
+use crate::base::version::FOURTH_ENGINE;
+use crate::index::catalogue;
+use crate::index::definition::{Definition, encode, push, push_apart};
+use crate::index::elements::State;
+use crate::index::postings::DOCUMENT;
 use crate::keyspace::WriteContext;
-use crate::search::catalogue;
-use crate::search::definition::{Definition, encode, push, push_apart};
-use crate::search::index::State;
-use crate::search::postings::DOCUMENT;
 
 /// Keys that DD deletes at once.
 pub(crate) const DELETED_MAX: usize = 10_000;

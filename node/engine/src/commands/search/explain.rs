@@ -3,10 +3,10 @@
 use cairn_protocol::command::{Args, CommandId};
 use cairn_protocol::resp::{Argv, Writer};
 
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
+use crate::index::catalogue;
 use crate::keyspace::ReadContext;
-use crate::search::catalogue;
-use crate::search::query::explain as print;
+use crate::query::syntax::explain as print;
 use crate::search::request::Search;
 
 fn explained(cx: &ReadContext<'_>, argv: Argv<'_>) -> Outcome<String> {

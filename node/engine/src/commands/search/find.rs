@@ -3,11 +3,11 @@
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Writer};
 
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
+use crate::index::catalogue;
 use crate::keyspace::{Hold, ReadContext};
+use crate::query::budget::Budget;
 use crate::search::answer::{Moment, answer};
-use crate::search::budget::Budget;
-use crate::search::catalogue;
 use crate::search::gather::gather;
 use crate::search::part::Question;
 use crate::search::request::Request;

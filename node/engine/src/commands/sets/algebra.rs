@@ -6,12 +6,12 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Meta, Type};
 
-use crate::data::gathered::Gathered;
-use crate::data::limits::SetLimits;
-use crate::data::members::{Members, require};
-use crate::data::set;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
+use crate::values::gathered::Gathered;
+use crate::values::limits::SetLimits;
+use crate::values::members::{Members, require};
+use crate::values::set;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation {

@@ -3,11 +3,11 @@
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Key, Store, Type};
 
-use crate::data::members::require;
-use crate::data::set;
-use crate::events::Named;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{Plan, WriteContext};
+use crate::observe::events::Named;
+use crate::values::members::require;
+use crate::values::set;
 
 /// SADD key member [member ...]
 pub(crate) fn sadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -64,10 +64,10 @@ pub(crate) fn smove(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     let moved = is_member(cx, &from, &to, member)?;
     if moved && from.bytes != to.bytes {
         // Added first: if there is no room, nothing has changed.
-        let first = cx.event_place();
+        let first = cx.event_mark();
         cx.name_changes(Named::SADD);
         add_members(cx, &to, argv.slice_from(3))?;
-        let second = cx.event_place();
+        let second = cx.event_mark();
         cx.name_changes(Named::SREM);
         cx.remove_members(&from, Type::Set, std::iter::once(member))?;
         cx.put_last_first(first, second);

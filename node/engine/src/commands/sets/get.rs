@@ -4,11 +4,11 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Type};
 
+use crate::base::failure::Outcome;
 use crate::commands::iterate::{Options, parse_cursor, reply_with_cursor};
-use crate::data::gathered::Gathered;
-use crate::data::members::Members;
-use crate::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
+use crate::values::gathered::Gathered;
+use crate::values::members::Members;
 
 /// SISMEMBER key member
 pub(crate) fn sismember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

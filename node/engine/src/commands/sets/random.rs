@@ -5,12 +5,12 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Key, Meta, Type};
 
+use crate::base::failure::Outcome;
+use crate::base::seed::Draws;
 use crate::commands::iterate::{check_repeats, parse_draw_count};
-use crate::data::gathered::Gathered;
-use crate::data::set;
-use crate::failure::Outcome;
 use crate::keyspace::{Plan, ReadContext, WriteContext};
-use crate::seed::Draws;
+use crate::values::gathered::Gathered;
+use crate::values::set;
 
 /// Removes members and makes nothing.
 const REMOVAL: Plan = Plan { ty: Type::Set, fresh: Encoding::Listpack, cost: 0 };

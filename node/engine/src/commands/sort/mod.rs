@@ -10,13 +10,13 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::list::listpack_len;
 use cairn_store::{Store, Type, Value};
 
-use crate::data::gathered::Gathered;
-use crate::data::list::{End, List};
-use crate::data::members::Members;
-use crate::data::string;
-use crate::data::zset::ZSet;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch, WriteContext};
+use crate::values::gathered::Gathered;
+use crate::values::list::{End, List};
+use crate::values::members::Members;
+use crate::values::string;
+use crate::values::zset::ZSet;
 use order::sorted;
 use pattern::Pattern;
 

@@ -8,9 +8,9 @@ use cairn_store::Value;
 
 use super::Options;
 use super::pattern::Pattern;
-use crate::data::gathered::Gathered;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
+use crate::values::gathered::Gathered;
 
 /// Brings places of `elements` into the order that is asked for. What compares equal keeps the
 /// order it had.

@@ -2,9 +2,9 @@
 
 use cairn_store::{Type, Value};
 
-use crate::data::members::Members;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
+use crate::values::members::Members;
 
 /// A pattern, taken apart.
 pub(super) struct Pattern<'a> {

@@ -7,12 +7,12 @@ use cairn_store::Store;
 
 use super::int;
 use super::remove::{Options, trim};
-use crate::data::stream::entry;
-use crate::data::stream::id::{Asked, StreamId};
-use crate::data::stream::producers::{Producers, Sent, cost_of_id};
-use crate::events::Named;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
+use crate::observe::events::Named;
+use crate::values::stream::entry;
+use crate::values::stream::id::{Asked, StreamId};
+use crate::values::stream::producers::{Producers, Sent, cost_of_id};
 
 const NOT_GREATER: &str =
     "ERR The ID specified in XADD is equal or smaller than the target stream top item";

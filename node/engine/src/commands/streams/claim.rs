@@ -6,14 +6,14 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::{Replies, check_name, has_group, no_group, refusal, text};
-use crate::data::members::Stop;
-use crate::data::stream::entry;
-use crate::data::stream::group::Pending;
-use crate::data::stream::id::{RangeEnd, StreamId};
-use crate::data::stream::ledger::Ledger;
-use crate::events::Named;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
+use crate::observe::events::Named;
+use crate::values::members::Stop;
+use crate::values::stream::entry;
+use crate::values::stream::group::Pending;
+use crate::values::stream::id::{RangeEnd, StreamId};
+use crate::values::stream::ledger::Ledger;
 
 /// Entries that XAUTOCLAIM claims unless it is told otherwise.
 const COUNT: u64 = 100;

@@ -5,12 +5,12 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Key, Store};
 
 use super::{check_name, int, refusal, text};
-use crate::data::stream::group::{ELEMENT_BYTES_MAX, Group, all_within, group_name};
-use crate::data::stream::id::StreamId;
-use crate::data::stream::ledger::Ledger;
-use crate::data::stream::{Progress, Stream};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
+use crate::values::stream::group::{ELEMENT_BYTES_MAX, Group, all_within, group_name};
+use crate::values::stream::id::StreamId;
+use crate::values::stream::ledger::Ledger;
+use crate::values::stream::{Progress, Stream};
 
 /// What a group or a consumer of such a name may add to the content.
 pub(crate) fn cost_of_name(name: &[u8]) -> u64 {

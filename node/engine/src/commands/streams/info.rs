@@ -5,13 +5,13 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::{Replies, refusal, shown, text};
-use crate::data::limits;
-use crate::data::stream::group::{Consumer, Group, Groups};
-use crate::data::stream::id::StreamId;
-use crate::data::stream::producers::Producers;
-use crate::data::stream::{Progress, Stream, entry};
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
+use crate::values::limits;
+use crate::values::stream::group::{Consumer, Group, Groups};
+use crate::values::stream::id::StreamId;
+use crate::values::stream::producers::Producers;
+use crate::values::stream::{Progress, Stream, entry};
 
 /// Entries, and deliveries of each group and consumer, that FULL tells unless it is told otherwise.
 const COUNT: u64 = 10;
@@ -104,7 +104,7 @@ pub(crate) fn info_stream(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
     }
 }
 
-fn unknown(argv: Argv<'_>) -> crate::failure::Failure {
+fn unknown(argv: Argv<'_>) -> crate::base::failure::Failure {
     refusal(format!(
         "ERR unknown subcommand or wrong number of arguments for '{}'. Try XINFO HELP.",
         text(&argv[1])

@@ -32,9 +32,9 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Proto, Writer};
 use cairn_store::Store;
 
-use crate::data::stream::id::StreamId;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
+use crate::values::stream::id::StreamId;
 
 /// An integer.
 fn int(text: &[u8]) -> Outcome<i64> {

@@ -4,11 +4,11 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::{has_group, ids, int, no_group, refusal, text};
-use crate::data::stream::group::{NOBODY, Pending};
-use crate::data::stream::id::StreamId;
-use crate::data::stream::ledger::Ledger;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
+use crate::values::stream::group::{NOBODY, Pending};
+use crate::values::stream::id::StreamId;
+use crate::values::stream::ledger::Ledger;
 
 /// As often as an entry can have been delivered: consumers take such a one for poison.
 const DELIVERIES_MAX: u64 = i64::MAX as u64;
@@ -102,7 +102,7 @@ pub(crate) fn xnack(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         let mut count = 0;
         for id in &request.ids {
             let before = ledger.pending(*id)?;
-            let is_forced = || -> Result<bool, crate::data::members::Stop> {
+            let is_forced = || -> Result<bool, crate::values::members::Stop> {
                 Ok(request.is_forced && ledger.edit.stream()?.seek(*id)?.is_there)
             };
             if before.is_some() || is_forced()? {

@@ -7,11 +7,11 @@ use cairn_protocol::number::IntText;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::{Replies, ids, int, no_group, shown};
-use crate::data::stream::group::{Group, Groups, NOBODY};
-use crate::data::stream::id::{RangeEnd, StreamId};
-use crate::data::stream::ledger::Ledger;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{Growth, ReadContext, WriteContext};
+use crate::values::stream::group::{Group, Groups, NOBODY};
+use crate::values::stream::id::{RangeEnd, StreamId};
+use crate::values::stream::ledger::Ledger;
 
 /// XACK key group id [id ...]
 pub(crate) fn xack(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

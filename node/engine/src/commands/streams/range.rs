@@ -5,10 +5,10 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::int;
-use crate::data::stream::entry;
-use crate::data::stream::id::RangeEnd;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
+use crate::values::stream::entry;
+use crate::values::stream::id::RangeEnd;
 
 /// XLEN key
 pub(crate) fn xlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

@@ -7,14 +7,14 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
 use super::{Replies, check_name, has_group, int, refusal, shown, text};
-use crate::data::members::Stop;
-use crate::data::stream::group::Pending;
-use crate::data::stream::id::StreamId;
-use crate::data::stream::ledger::Ledger;
-use crate::data::stream::{Progress, Stream, entry};
-use crate::events::Named;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, ReadContext, WriteContext};
+use crate::observe::events::Named;
+use crate::values::members::Stop;
+use crate::values::stream::group::Pending;
+use crate::values::stream::id::StreamId;
+use crate::values::stream::ledger::Ledger;
+use crate::values::stream::{Progress, Stream, entry};
 
 /// From where on a stream is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,14 +8,14 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Key;
 
 use super::{has_group, ids};
-use crate::data::members::Stop;
-use crate::data::stream::StreamEdit;
-use crate::data::stream::id::StreamId;
-use crate::data::stream::ledger::Ledger;
-use crate::data::stream::readers::{Readers, forget};
-use crate::events::Named;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
+use crate::observe::events::Named;
+use crate::values::members::Stop;
+use crate::values::stream::StreamEdit;
+use crate::values::stream::id::StreamId;
+use crate::values::stream::ledger::Ledger;
+use crate::values::stream::readers::{Readers, forget};
 
 /// What becomes of an entry that is to be deleted, and of its deliveries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -6,13 +6,13 @@ use cairn_store::View;
 
 use super::references::References;
 use super::{ids, int};
-use crate::data::limits;
-use crate::data::members::Stop;
-use crate::data::stream::id::{Asked, StreamId};
-use crate::data::stream::readers::{Readers, forget};
-use crate::data::stream::{Stream, StreamEdit, Totals, entry};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
+use crate::values::limits;
+use crate::values::members::Stop;
+use crate::values::stream::id::{Asked, StreamId};
+use crate::values::stream::readers::{Readers, forget};
+use crate::values::stream::{Stream, StreamEdit, Totals, entry};
 
 /// Nodes that an approximate trim takes out at most, unless it is told otherwise; and entries.
 const TRIMMED_NODES_MAX: u64 = 100;

@@ -4,7 +4,7 @@ use cairn_protocol::resp::Proto;
 
 use crate::commands::internal::encode_limits;
 use crate::commands::test::Bench;
-use crate::data::limits::LIMITS;
+use crate::values::limits::LIMITS;
 
 const INVALID: &str = "-ERR Invalid stream ID specified as stream command argument";
 const NOT_GREATER: &str =
@@ -386,9 +386,9 @@ fn a_stream_forgets_the_oldest_ids_of_its_producers() {
     }
     let cx = &mut bench.engine;
     let record = cx.record(cairn_store::Db(0), b"s").expect("a stream");
-    let stream = crate::data::stream::Stream::of(&cx.store().view(), &record).expect("sound");
+    let stream = crate::values::stream::Stream::of(&cx.store().view(), &record).expect("sound");
     let tree = stream.groups().expect("in trees").0;
-    assert_eq!(crate::data::stream::producers::Producers::stored(tree).expect("sound"), 2);
+    assert_eq!(crate::values::stream::producers::Producers::stored(tree).expect("sound"), 2);
 }
 
 // Promise: differences.md#limits

@@ -8,12 +8,12 @@ use cairn_store::{Encoding, Key};
 
 use super::counter::float;
 use super::set::take_time;
-use crate::data::long_double::LongDouble;
-use crate::data::string;
-use crate::events::Named;
-use crate::expiry::{Time, has_passed};
-use crate::failure::{Failure, Outcome};
+use crate::base::expiry::{Time, has_passed};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
+use crate::observe::events::Named;
+use crate::values::long_double::LongDouble;
+use crate::values::string;
 
 #[derive(Clone, Copy)]
 enum By {

@@ -6,10 +6,9 @@ use cairn_protocol::command::{Args, CommandId};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Key, Type, Value};
 
-use crate::commands::internal;
-use crate::data::{digest, string};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
+use crate::values::{digest, string};
 
 /// Bytes of long values that are compared at once.
 const PIECE_BYTES: u64 = 256 << 10;
@@ -58,7 +57,7 @@ impl<'a> Comparison<'a> {
             }
             match view.get(Db::STAGE, &view.key(self.argument))? {
                 Some(stage) => Ok(is_same(record.value(), stage.value())?),
-                None => Err(internal::missing()),
+                None => Err(crate::keyspace::staged::missing()),
             }
         })?;
         Ok(is_same.unwrap_or(false) == self.wants_same())

@@ -5,10 +5,10 @@ use cairn_protocol::number::{IntText, parse_i64};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Record};
 
-use crate::data::long_double::LongDouble;
-use crate::data::string;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
+use crate::values::long_double::LongDouble;
+use crate::values::string;
 
 /// INCR key
 pub(crate) fn incr(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

@@ -5,9 +5,9 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Key, Meta, Record, Store, Type};
 
-use crate::data::string;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
+use crate::values::string;
 
 /// APPEND key value
 pub(crate) fn append(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

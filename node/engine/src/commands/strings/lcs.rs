@@ -7,10 +7,10 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Record, Type};
 
-use crate::data::lcs::{self, Lcs, Match};
-use crate::data::string;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch};
+use crate::values::lcs::{self, Lcs, Match};
+use crate::values::string;
 
 /// LCS key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]
 pub(crate) fn lcs(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

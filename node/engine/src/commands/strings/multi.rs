@@ -7,12 +7,12 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Store, Type};
 
 use super::set::{Accepts, Options};
-use crate::data::string;
-use crate::events::Named;
-use crate::expiry::has_passed;
-use crate::failure::{Failure, Outcome};
-use crate::fetch::{Prefetch, WINDOW};
+use crate::base::expiry::has_passed;
+use crate::base::failure::{Failure, Outcome};
+use crate::keyspace::fetch::{Prefetch, WINDOW};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
+use crate::observe::events::Named;
+use crate::values::string;
 
 /// MGET key [key ...]
 pub(crate) fn mget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -22,7 +22,7 @@ pub(crate) fn mget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     while names.peek().is_some() {
         let mut some = Prefetch::default();
         some.extend(names.by_ref().take(WINDOW).map(|name| (cx.db, cx.view.key(name))));
-        some.fetch_by(cx.view, cx.recency);
+        some.fetch(cx.view, cx.recency);
         for (_, key) in some.keys() {
             match cx.find_hashed(key, Touch::Use)? {
                 Some(record) if record.ty() == Type::String => string::reply(&record, w)?,
@@ -129,7 +129,7 @@ fn set_pairs(
     while pairs.len() > 0 {
         let mut some = Prefetch::default();
         some.extend(pairs.clone().take(WINDOW).map(|at| (cx.db, cx.key(&argv[at]))));
-        some.fetch_by(cx.store.view(), cx.recency);
+        some.fetch(cx.store.view(), cx.recency);
         for ((_, key), at) in some.keys().iter().zip(&mut pairs) {
             let deadline_ms = match lifetime {
                 Lifetime::Endless => None,

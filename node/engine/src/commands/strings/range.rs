@@ -6,9 +6,9 @@ use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
-use crate::data::{digest, string};
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
+use crate::values::{digest, string};
 
 /// GET key
 pub(crate) fn get(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

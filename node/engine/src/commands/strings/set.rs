@@ -6,11 +6,11 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Key;
 
 use super::compare::Comparison;
-use crate::data::string;
-use crate::events::Named;
-use crate::expiry::Time;
-use crate::failure::Outcome;
+use crate::base::expiry::Time;
+use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
+use crate::observe::events::Named;
+use crate::values::string;
 
 /// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
 /// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]

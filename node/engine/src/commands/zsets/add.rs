@@ -4,11 +4,11 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 
-use crate::data::members::Stop;
-use crate::data::zset::member_cost;
-use crate::events::Named;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Missing, WriteContext, ZSetPlan};
+use crate::observe::events::Named;
+use crate::values::members::Stop;
+use crate::values::zset::member_cost;
 
 /// ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]
 pub(crate) fn zadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

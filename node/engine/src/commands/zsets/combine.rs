@@ -7,10 +7,10 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Key, Record, Type, View};
 
 use super::{begin_members, reply_member};
-use crate::data::members::Members;
-use crate::data::zset::{self, Member, ZSet};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
+use crate::values::members::Members;
+use crate::values::zset::{self, Member, ZSet};
 
 /// ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX | COUNT]
 /// [WITHSCORES]

@@ -26,9 +26,9 @@ use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Proto, Writer};
 
-use crate::data::zset::ZSet;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
+use crate::values::zset::ZSet;
 
 /// The sorted set at a key, if there is one.
 pub(super) fn find<'a>(cx: &mut ReadContext<'a>, key: &[u8]) -> Outcome<Option<ZSet<'a>>> {

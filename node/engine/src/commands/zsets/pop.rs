@@ -6,10 +6,10 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
 use super::mirrored;
-use crate::data::members::Stop;
-use crate::events::Named;
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{WriteContext, ZSetPlan};
+use crate::observe::events::Named;
+use crate::values::members::Stop;
 
 /// Which end of a set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,10 +8,10 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::{begin_members, find, reply_member, reply_span};
+use crate::base::failure::{Failure, Outcome};
+use crate::base::seed::Draws;
 use crate::commands::iterate::check_repeats;
-use crate::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
-use crate::seed::Draws;
 
 /// ZRANDMEMBER key [count [WITHSCORES]]
 pub(crate) fn zrandmember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

@@ -8,10 +8,10 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Encoding;
 
 use super::{RankRange, find, mirrored, reply_span};
-use crate::data::limits::Listpack;
-use crate::data::zset::{self, LexRange, Member, ScoreRange, ZSet};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
+use crate::values::limits::Listpack;
+use crate::values::zset::{self, LexRange, Member, ScoreRange, ZSet};
 
 /// ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
 pub(crate) fn zrange(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

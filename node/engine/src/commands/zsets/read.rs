@@ -6,9 +6,9 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::find;
-use crate::data::zset::{LexRange, ScoreRange};
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
+use crate::values::zset::{LexRange, ScoreRange};
 
 /// ZSCORE key member
 pub(crate) fn zscore(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

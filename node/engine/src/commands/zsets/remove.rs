@@ -5,10 +5,10 @@ use std::ops::Range;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::RankRange;
-use crate::data::members::Stop;
-use crate::data::zset::{LexRange, ScoreRange, ZSet};
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
 use crate::keyspace::{WriteContext, ZSetPlan};
+use crate::values::members::Stop;
+use crate::values::zset::{LexRange, ScoreRange, ZSet};
 
 /// ZREM key member [member ...]
 pub(crate) fn zrem(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

@@ -1,8 +1,8 @@
 //! Files of Redis and of our own, whole, cut and damaged.
 
 use super::*;
+use crate::base::seed::Draws;
 use crate::rdb::tests::mutated;
-use crate::seed::Draws;
 
 /// `SAVE` of redis-server 7.0.15: keys of all types, small and large, in two databases, some with a deadline,
 /// all with an idle time, and a library.

@@ -7,24 +7,23 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Flags};
-use cairn_protocol::glob;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::{WireError, glob};
 use cairn_store::{Db, View};
 
 use super::payload::{self, Refused};
-use super::{Asks, Outcome, Scripts, is_flush, kept, rights};
-use crate::apply::ENGINE_VERSION;
+use super::{Asks, Outcome, Scripts, is_flush, registry, rights};
+use crate::base::version::ENGINE_VERSION;
+use crate::commands::scripts::COUNTS;
+use crate::keyspace::system;
 use crate::rdb::newer::in_known_form;
 use crate::rehearsal::stage::Asked;
 use crate::rehearsal::{Rehearsal, Rights, Stage};
 use crate::script::{Function, Library, Script};
 
 const LIBRARY: &[u8] = b"{script}library:";
-/// How many libraries and functions there are, for who must not wait for a script to end.
-const COUNTS: &[u8] = b"{script}functions";
 /// How long the code of a library may take that a client loads, as in Redis.
 const LOAD: Duration = Duration::from_millis(500);
 
@@ -376,19 +375,11 @@ fn stored(name: &str) -> Vec<u8> {
 /// The code of each library that is kept, by name.
 pub(crate) fn library_codes(view: View<'_>) -> Vec<Arc<[u8]>> {
     let mut names = Vec::new();
-    kept::for_each(view, &mut |name, _| {
+    registry::for_each(view, &mut |name, _| {
         if name.starts_with(LIBRARY) {
             names.push(name.to_vec());
         }
     });
     names.sort_unstable();
-    names.iter().filter_map(|name| kept::read(view, name)).collect()
-}
-
-/// How many libraries and functions there are, as the hidden database has it.
-pub(crate) fn counts(view: View<'_>) -> (i64, i64) {
-    let text = kept::read(view, COUNTS);
-    let text = text.as_deref().map(String::from_utf8_lossy).unwrap_or_default();
-    let mut numbers = text.split(' ').map(|number| number.parse().unwrap_or(0));
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+    names.iter().filter_map(|name| system::read(view, name)).collect()
 }

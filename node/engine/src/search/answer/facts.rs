@@ -3,7 +3,7 @@
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Proto, Writer};
 
-use crate::search::definition::{Definition, Field, Kind};
+use crate::index::definition::{Definition, Field, Kind};
 use crate::search::part::Facts;
 
 impl Facts {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::failure::Outcome;
-use crate::search::budget::Budget;
+use crate::base::failure::Outcome;
+use crate::query::budget::Budget;
+use crate::query::pipeline::set;
 use crate::search::part::{Found, Hit};
-use crate::search::pipeline::set;
 use crate::search::request::{Fusion, Method};
 
 /// Leaves the documents of both searches as the hits, each once and with its fused score, the best first.

@@ -10,13 +10,13 @@ use cairn_protocol::resp::Writer;
 
 pub use reply::Pages;
 
-use super::budget::Budget;
-use super::definition::Definition;
 use super::part::{Body, Facts, Found, Hit};
-use super::pipeline::{Rows, compare, set};
 use super::request::{Aggregation, Asks, Form, Listing, Request, Search};
 use super::score::Scorer;
-use crate::failure::Outcome;
+use crate::base::failure::Outcome;
+use crate::index::definition::Definition;
+use crate::query::budget::Budget;
+use crate::query::pipeline::{Rows, compare, set};
 
 /// The circumstances in which a reply is made.
 #[derive(Clone, Copy, Debug)]

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use cairn_protocol::number::push_f64;
 use cairn_protocol::resp::{Proto, Writer};
 
-use crate::search::expression::{Value, print_number};
+use crate::query::expression::{Value, print_number};
+use crate::query::pipeline::{Row, row_bytes};
 use crate::search::part::{Found, Hit};
-use crate::search::pipeline::{Row, row_bytes};
 use crate::search::request::{Listing, Paging};
 
 /// The reply to FT.SEARCH.

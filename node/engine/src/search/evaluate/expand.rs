@@ -3,12 +3,12 @@
 use memchr::memmem::Finder;
 
 use super::{Evaluation, LOOK_UP, terms_of};
-use crate::failure::Outcome;
-use crate::search::budget::Budget;
-use crate::search::postings::{TAG, TERM, push_word, read_word, tag_of, term_posting};
-use crate::search::query::ast::{Kind, Node, TagValue};
-use crate::search::text::fuzzy::Fuzzy;
-use crate::search::text::wildcard::Pattern;
+use crate::base::failure::Outcome;
+use crate::index::postings::{TAG, TERM, push_word, read_word, tag_of, term_posting};
+use crate::query::budget::Budget;
+use crate::query::syntax::ast::{Kind, Node, TagValue};
+use crate::query::text::fuzzy::Fuzzy;
+use crate::query::text::wildcard::Pattern;
 
 /// The least byte that a word begins with. Below it stand the stems.
 const FIRST_OF_WORDS: u8 = 2;

@@ -7,11 +7,11 @@ use cairn_store::Value as Element;
 use roaring::RoaringBitmap;
 
 use super::{Evaluation, FIELD_WORK, LOOK_UP};
-use crate::failure::{Failure, Outcome};
-use crate::search::definition::{Field, Kind};
-use crate::search::document::{Value, each, values_of};
-use crate::search::postings::Number;
-use crate::search::vector::codes::{self, Probe};
+use crate::base::failure::{Failure, Outcome};
+use crate::index::definition::{Field, Kind};
+use crate::index::document::{Value, each, values_of};
+use crate::index::postings::Number;
+use crate::index::vector::codes::{self, Probe};
 
 /// Candidates that are gathered before their vectors are read, the most promising first.
 const BATCH: usize = 4096;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::failure::Outcome;
-use crate::search::budget::Budget;
+use crate::base::failure::Outcome;
+use crate::query::budget::Budget;
 
 /// Whether the words stand in this order, with at most `slop` others between the first and the last.
 pub(super) fn stand_in_order(
@@ -84,7 +84,7 @@ pub(super) fn stand_together(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::seed::Draws;
+    use crate::base::seed::Draws;
 
     /// Tries every way to give each word of the query a place of its own.
     fn can_choose(

@@ -6,10 +6,10 @@ use roaring::RoaringBitmap;
 
 use super::nearness::{stand_in_order, stand_together};
 use super::{Evaluation, LOOK_UP};
-use crate::failure::Outcome;
-use crate::search::budget::Budget;
-use crate::search::postings::{Number, read_positions, term_name, term_posting, with_number};
-use crate::search::query::ast::{Kind, Node};
+use crate::base::failure::Outcome;
+use crate::index::postings::{Number, read_positions, term_name, term_posting, with_number};
+use crate::query::budget::Budget;
+use crate::query::syntax::ast::{Kind, Node};
 use crate::search::score::has_words;
 
 /// The memory that the places of a word in one document take, beside the numbers themselves.

@@ -4,12 +4,12 @@
 use roaring::RoaringBitmap;
 
 use super::{Evaluation, LOOK_UP, area, is_within, terms_of};
-use crate::failure::Outcome;
-use crate::search::definition::Kind as FieldKind;
-use crate::search::document::{Value, each, values_of};
-use crate::search::index::document;
-use crate::search::postings::{Number, place, tag_name, term_name, with_number};
-use crate::search::query::ast::{Bound, Kind, Node, TagValue};
+use crate::base::failure::Outcome;
+use crate::index::definition::Kind as FieldKind;
+use crate::index::document::{Value, each, values_of};
+use crate::index::elements::document;
+use crate::index::postings::{Number, place, tag_name, term_name, with_number};
+use crate::query::syntax::ast::{Bound, Kind, Node, TagValue};
 
 impl Evaluation<'_> {
     /// The words, tags and values that a single document is asked for; `None` if it cannot be asked for this part.
@@ -93,7 +93,7 @@ impl Evaluation<'_> {
                     Value::Text(text) => {
                         // As precisely as the index has it.
                         let place = place(text)
-                            .map(|place| crate::data::geo::Position::of_score(place.score()));
+                            .map(|place| crate::values::geo::Position::of_score(place.score()));
                         place.is_some_and(|place| is_within(&area, place))
                     }
                     _ => false,

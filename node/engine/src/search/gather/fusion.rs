@@ -1,11 +1,11 @@
 //! FT.HYBRID: the best documents by text, and the nearest by vector.
 
 use super::Gathering;
-use crate::failure::{Failure, Outcome};
-use crate::search::definition::Kind as FieldKind;
+use crate::base::failure::{Failure, Outcome};
+use crate::index::definition::Kind as FieldKind;
+use crate::query::syntax::ast::{Kind, Node};
 use crate::search::evaluate::{Near, Reach};
 use crate::search::part::{Found, Hit};
-use crate::search::query::ast::{Kind, Node};
 use crate::search::request::{Aggregation, Fusion};
 
 impl Gathering<'_> {

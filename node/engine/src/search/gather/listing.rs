@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use super::order::SortedBy;
 use super::{Gathering, has_words};
-use crate::failure::Outcome;
-use crate::search::arguments::Load;
-use crate::search::definition::{Field, Kind, Source};
-use crate::search::expression::Value;
+use crate::base::failure::Outcome;
+use crate::index::definition::{Field, Kind, Source};
+use crate::index::postings::Number;
+use crate::query::arguments::Load;
+use crate::query::expression::Value;
+use crate::query::syntax::ast::Query;
+use crate::query::text::excerpt::Marked;
 use crate::search::part::{Found, Hit};
-use crate::search::postings::Number;
-use crate::search::query::ast::Query;
 use crate::search::request::{ForFields, Listing};
 use crate::search::score::Scores;
-use crate::search::text::excerpt::Marked;
 
 /// Whether scores are shown, or decide the order.
 pub(super) fn is_scored(listing: &Listing<'_>, query: &Query) -> bool {

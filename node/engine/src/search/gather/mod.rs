@@ -9,18 +9,18 @@ use cairn_protocol::glob;
 use cairn_store::{Store, Tree};
 use roaring::RoaringBitmap;
 
-use super::catalogue;
-use super::definition::{Field, Kind};
 use super::evaluate::{Among, Evaluation, Near, Reach};
-use super::index::{Index, State, number_of};
 use super::part::{Body, Facts, Found, Question};
-use super::postings::ERROR;
-use super::query::ast::{Kind as Asked, Node, Query, TagValue};
-use super::query::explain::explain;
 use super::request::{Asks, Form, Matching, Request, Search};
 use super::score::{Counts, Scorer, Scores, has_words};
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
+use crate::index::catalogue;
+use crate::index::definition::{Field, Kind};
+use crate::index::elements::{Index, State, number_of};
+use crate::index::postings::ERROR;
 use crate::keyspace::ReadContext;
+use crate::query::syntax::ast::{Kind as Asked, Node, Query, TagValue};
+use crate::query::syntax::explain::explain;
 
 /// Answers a request as far as this shard can; with the definition of its index as that is kept.
 pub(crate) fn gather(

@@ -4,17 +4,17 @@ use cairn_protocol::number::parse_f64;
 use roaring::RoaringBitmap;
 
 use super::Gathering;
-use crate::failure::Outcome;
-use crate::search::arguments::property_name;
-use crate::search::definition::{Field, Kind};
-use crate::search::document::{Value as Stored, each, values_of};
+use crate::base::failure::Outcome;
+use crate::index::definition::{Field, Kind};
+use crate::index::document::{Value as Stored, each, values_of};
+use crate::index::elements::State;
+use crate::index::postings::{NUMERIC, Number, behind, last_number, ordered_bits};
+use crate::query::arguments::property_name;
+use crate::query::expression::Value;
+use crate::query::pipeline::{compare, unknown_property};
+use crate::query::text::case::lower_case;
 use crate::search::evaluate::FIELD_WORK;
-use crate::search::expression::Value;
-use crate::search::index::State;
-use crate::search::pipeline::{compare, unknown_property};
-use crate::search::postings::{NUMERIC, Number, behind, last_number, ordered_bits};
 use crate::search::request::Listing;
-use crate::search::text::case::lower_case;
 
 /// So few documents are always looked at one by one.
 const FEW: u64 = 200;

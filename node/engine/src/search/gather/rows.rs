@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use cairn_store::Record;
 
 use super::{Gathering, Matches};
-use crate::failure::{Failure, Outcome};
-use crate::search::arguments::Load;
-use crate::search::definition::{Definition, Kind};
-use crate::search::document::{Place, Style, show_all, shown};
+use crate::base::failure::{Failure, Outcome};
+use crate::index::definition::{Definition, Kind};
+use crate::index::document::{Locator, Style, show_all, shown};
+use crate::index::postings::Number;
+use crate::query::arguments::Load;
+use crate::query::expression::Value;
+use crate::query::pipeline::{KEY, Row, SCORE, needed, property_bytes, unknown_property};
 use crate::search::evaluate::FIELD_WORK;
-use crate::search::expression::Value;
 use crate::search::part::{Found, Hit};
-use crate::search::pipeline::{KEY, Row, SCORE, needed, property_bytes, unknown_property};
-use crate::search::postings::Number;
 use crate::search::request::Aggregation;
 use crate::search::score::Scores;
 
@@ -37,7 +37,7 @@ enum Origin {
     Score,
     /// The distances of the evaluation that stand at this place.
     Distance(usize),
-    Place(Place),
+    Locator(Locator),
 }
 
 /// The properties that each row gets.
@@ -65,7 +65,7 @@ impl Gathering<'_> {
                 (_, Some(at)) => Some(Origin::Distance(at)),
                 (KEY, _) => Some(Origin::Key),
                 (SCORE, _) if keeps_numbers => Some(Origin::Score),
-                _ => Place::named(self.evaluation.definition, path)?.map(Origin::Place),
+                _ => Locator::named(self.evaluation.definition, path)?.map(Origin::Locator),
             };
             taken.extend(origin.is_some().then_some(name));
             named.extend(origin.map(|origin| (name.clone(), origin)));
@@ -94,7 +94,7 @@ impl Gathering<'_> {
     ) -> Outcome<Row> {
         let (view, mut row) = (self.evaluation.view, Row::new());
         if columns.has_all
-            || columns.named.iter().any(|(_, origin)| matches!(origin, Origin::Place(_)))
+            || columns.named.iter().any(|(_, origin)| matches!(origin, Origin::Locator(_)))
         {
             self.cx.may_copy(cairn_store::Store::counted_bytes(record))?;
             self.evaluation.charge(FIELD_WORK + 4 * columns.named.len() as u64)?;
@@ -107,7 +107,7 @@ impl Gathering<'_> {
                 Origin::Distance(at) => {
                     self.evaluation.distances[*at].1.get(&number).copied().map(Value::Number)
                 }
-                Origin::Place(place) => {
+                Origin::Locator(place) => {
                     shown(&view, record, place, columns.style, &mut self.evaluation.budget)?
                 }
             };

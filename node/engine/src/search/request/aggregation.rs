@@ -3,9 +3,9 @@
 use cairn_protocol::command::Args;
 
 use super::{Fusion, Matching};
-use crate::failure::{Failure, Outcome};
-use crate::search::arguments::{Load, loads, property_name, size, unknown};
-use crate::search::pipeline::{self, KEY, SCORE, Step};
+use crate::base::failure::{Failure, Outcome};
+use crate::query::arguments::{Load, loads, property_name, size, unknown};
+use crate::query::pipeline::{self, KEY, SCORE, Step};
 
 /// Rows that FT.HYBRID answers unless LIMIT says otherwise.
 const FUSED_ROWS: usize = 10;

@@ -4,9 +4,9 @@ use cairn_protocol::command::Args;
 use cairn_protocol::number::{parse_f64, parse_u64};
 
 use super::Matching;
-use crate::failure::{Failure, Outcome};
-use crate::search::arguments::{counted, property_name, size, unknown};
-use crate::search::query::Dialect;
+use crate::base::failure::{Failure, Outcome};
+use crate::query::arguments::{counted, property_name, size, unknown};
+use crate::query::syntax::Dialect;
 use crate::search::score::Scorer;
 
 /// Neighbours that are looked for unless K says otherwise.

@@ -4,10 +4,10 @@ use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_f64;
 
 use super::Matching;
-use crate::failure::{Failure, Outcome};
-use crate::search::arguments::{Load, counted, loads, size, unknown};
-use crate::search::query::ast::{Bound, Kind, Node, Unit};
-use crate::search::text::excerpt::{Summary, Tags};
+use crate::base::failure::{Failure, Outcome};
+use crate::query::arguments::{Load, counted, loads, size, unknown};
+use crate::query::syntax::ast::{Bound, Kind, Node, Unit};
+use crate::query::text::excerpt::{Summary, Tags};
 
 /// Documents that one reply may have, as in RediSearch.
 pub(crate) const RESULTS_MAX: u64 = 1_000_000;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use cairn_protocol::command::Args;
 
-use crate::failure::{Failure, Outcome};
-use crate::search::arguments::counted;
-use crate::search::definition::Definition;
-use crate::search::query::ast::{Kind, Node, Query};
-use crate::search::query::{self, Dialect};
+use crate::base::failure::{Failure, Outcome};
+use crate::index::definition::Definition;
+use crate::query::arguments::counted;
+use crate::query::syntax::ast::{Kind, Node, Query};
+use crate::query::syntax::{self, Dialect};
+use crate::query::text::language::Language;
+use crate::query::text::stop_words::StopWords;
 use crate::search::score::Scorer;
-use crate::search::text::language::Language;
-use crate::search::text::stop_words::StopWords;
 
 /// Options that all queries may have.
 #[derive(Debug, Default)]
@@ -90,7 +90,7 @@ impl<'a> Matching<'a> {
         if self.no_stop_words {
             analysis.stop_words = StopWords::only([]);
         }
-        let request = query::Request {
+        let request = syntax::Request {
             dialect: self.dialect.unwrap_or(Dialect::One),
             schema: definition,
             analysis: &analysis,
@@ -99,7 +99,7 @@ impl<'a> Matching<'a> {
             in_fields: self.in_fields.as_deref(),
         };
         let mut query =
-            query::parse(text, request).map_err(|error| Failure::text(format!("ERR {error}")))?;
+            syntax::parse(text, request).map_err(|error| Failure::text(format!("ERR {error}")))?;
         if !self.filters.is_empty() {
             if request.dialect > Dialect::One {
                 self.filters.iter().try_for_each(|filter| check_field(definition, filter))?;

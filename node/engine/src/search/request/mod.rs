@@ -13,7 +13,7 @@ pub(crate) use fusion::{Fusion, Method};
 pub(crate) use listing::{ForFields, Listing, RESULTS_MAX};
 pub(crate) use matching::Matching;
 
-use crate::failure::{Failure, Outcome};
+use crate::base::failure::{Failure, Outcome};
 
 /// A command that each shard has a part of the answer to.
 #[derive(Debug)]

@@ -2,10 +2,9 @@
 
 use cairn_store::Db;
 
-use crate::PassedOver;
 use crate::commands::test::Bench;
-use crate::events::{EventClasses, Happening};
-use crate::{encode_fill_limit, encode_memory};
+use crate::observe::events::{EventClasses, Happening};
+use crate::{PassedOver, encode_fill_limit, encode_memory};
 
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 

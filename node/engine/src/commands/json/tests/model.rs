@@ -4,8 +4,8 @@ use cairn_store::Db;
 
 use super::{run, text_of};
 use crate::ENGINE_VERSION;
+use crate::base::seed::Draws;
 use crate::commands::test::Bench;
-use crate::seed::Draws;
 
 #[derive(Clone, Debug, PartialEq)]
 enum Model {

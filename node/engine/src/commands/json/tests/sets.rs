@@ -1,8 +1,8 @@
 //! JSON.MSET with many values for one document.
 
 use super::{refuses, run, text_of};
+use crate::base::seed::Draws;
 use crate::commands::test::Bench;
-use crate::seed::Draws;
 
 fn mset(sets: &[(String, String)]) -> Vec<&str> {
     let triples = sets.iter().flat_map(|(path, value)| ["k", path.as_str(), value.as_str()]);

@@ -7,12 +7,11 @@ use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Db;
 
-use crate::apply::At;
+use crate::base::seed::{At, Draws};
 use crate::commands::databases::internal::DatabaseChange;
 use crate::commands::test::Bench;
-use crate::search::postings::tag_name;
-use crate::search::{catalogue, index};
-use crate::seed::Draws;
+use crate::index::postings::tag_name;
+use crate::index::{catalogue, elements};
 use crate::{Eviction, EvictionPolicy, Going, Slice, check_indexes, encode_exec, state_hash};
 
 pub(super) fn say(bench: &mut Bench, line: &str) -> String {
@@ -144,8 +143,8 @@ fn the_check_finds_each_way_in_which_an_index_differs_from_its_keys() {
         ),
         (
             |edit| {
-                let state = index::State::of(&edit.tree()?)?;
-                edit.set_words(index::State { documents: 3, ..state }.words())
+                let state = elements::State::of(&edit.tree()?)?;
+                edit.set_words(elements::State { documents: 3, ..state }.words())
             },
             "counts 3 documents",
         ),

@@ -8,13 +8,13 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Type};
 
 use super::{index_all, run};
-use crate::apply::{At, ENGINE_VERSION};
+use crate::base::expiry::exists_at;
+use crate::base::seed::{At, Draws};
+use crate::base::version::ENGINE_VERSION;
 use crate::commands::test::Bench;
-use crate::data::members::Members;
-use crate::expiry::exists_at;
+use crate::entry::transaction::encode_exec;
 use crate::rehearsal::Rehearsal;
-use crate::seed::Draws;
-use crate::transaction::encode_exec;
+use crate::values::members::Members;
 
 const WORDS: [&str; 6] = ["red", "green", "blue", "redder", "x", "late"];
 

@@ -9,9 +9,9 @@ use cairn_protocol::slot_map::{Run, Unit};
 use cairn_store::{Db, Pin};
 
 use super::filling::{count, fill_all, say, with_keys, wrong};
+use crate::base::seed::Draws;
 use crate::commands::test::Bench;
-use crate::search::catalogue;
-use crate::seed::Draws;
+use crate::index::catalogue;
 use crate::{
     At, Bodies, Definitions, Order, Plan, Redefinition, Survey, UnitsChange, encode_changes,
     encode_exec, encode_put, encode_units,

@@ -5,10 +5,10 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::slot_map::{Run, Unit};
 
 use super::{run, words};
-use crate::apply::At;
+use crate::base::seed::At;
 use crate::commands::test::Bench;
+use crate::keyspace::units::{UnitsChange, encode_units};
 use crate::search::inquiry::{Inquiry, Progress};
-use crate::units::{UnitsChange, encode_units};
 
 const RUNS: [(u16, u16); 3] = [(0, 4999), (5000, 10_999), (11_000, 16_383)];
 const CREATE: &str = "FT.CREATE~i~PREFIX~1~k~SCHEMA~t~TAG~n~NUMERIC~SORTABLE~w~TEXT\

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{check, index_all, run};
+use crate::base::seed::Draws;
 use crate::commands::test::Bench;
-use crate::search::vector::{Element, Metric, Space};
-use crate::seed::Draws;
+use crate::index::vector::{Element, Metric, Space};
 
 /// The keys with their tag and vector, and the index on them.
 struct Model {

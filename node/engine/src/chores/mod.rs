@@ -1,0 +1,4 @@
+//! The work that a leader finds for itself. Its choices reach the replicas as operations.
+
+pub(crate) mod reclaim;
+pub(crate) mod slices;

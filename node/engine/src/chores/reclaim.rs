@@ -1,0 +1,242 @@
+//! Which keys to reclaim whose time has passed, and fields of hashes: the choice, made by whoever proposes.
+//!
+//! What cannot be read is passed over, for an operation that names it could not be applied. Bytes
+//! differ between replicas in nothing but damage, so the names are logged, and every replica deletes
+//! just those.
+
+use cairn_store::{Db, Demand, Record, Spare, StoreError};
+
+use crate::commands::internal::{encode_expire, encode_expire_fields, runs_of_names};
+use crate::entry::engine::Engine;
+
+/// Where the search goes on in each database.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PassedOver {
+    cursors: [u64; DATABASES],
+    /// How many listed deadlines, from the first on, belong to keys that cannot be read.
+    of: [u64; DATABASES],
+    /// The same of hashes whose expired fields cannot be read.
+    of_fields: [u64; DATABASES],
+    /// The database that is looked at first.
+    turn: usize,
+}
+
+/// A name counts as another key for each so many bytes: all of them are held in memory.
+const LONG_BYTES: usize = 4 << 10;
+/// Keys are unlisted while the pool has so much room.
+const UNLISTING_BYTES: u64 = 1 << 20;
+/// That of staged arguments among them.
+const DATABASES: usize = Db::CLASSIC as usize + 1;
+
+/// Keys and fields whose time has passed.
+#[derive(Debug, Default)]
+pub struct Expired {
+    names: Vec<(Db, Vec<u8>)>,
+    /// Hashes, and of each how many fields.
+    fields: Vec<(Db, Vec<u8>, u64)>,
+    /// How many were passed over.
+    pub unreadable: u64,
+    /// Why the first of those was.
+    pub damage: Option<StoreError>,
+    /// Some are named only to be [unlisted](cairn_store::Store::unlist).
+    pub unlists: bool,
+    /// There may be more.
+    pub has_more: bool,
+}
+
+impl Expired {
+    /// Whether there are none that can be read.
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty() && self.fields.is_empty()
+    }
+
+    /// Calls `push` with each operation that removes fields.
+    pub fn encode_fields(&self, mut push: impl FnMut(&dyn Fn(&mut Vec<u8>))) {
+        for (db, name, most) in &self.fields {
+            push(&|out| encode_expire_fields(out, *db, name, *most));
+        }
+    }
+
+    /// Calls `push` with each operation that deletes some of the keys.
+    pub fn encode(&self, mut push: impl FnMut(&dyn Fn(&mut Vec<u8>))) {
+        for (db, names) in runs_of_names(&self.names, usize::MAX) {
+            push(&|out| encode_expire(out, db, names.clone()));
+        }
+    }
+
+    /// Names a key, which takes from what is `left`; false if it cannot be read.
+    fn name(&mut self, db: Db, found: Result<Record<'_>, StoreError>, left: &mut usize) -> bool {
+        let name = found.and_then(|record| record.key());
+        *left = left.saturating_sub(1 + name.as_ref().map_or(0, |name| name.len() / LONG_BYTES));
+        let named = name.map(|name| self.names.push((db, name.into_owned())));
+        named.map_err(|damage| self.pass_over(damage)).is_ok()
+    }
+
+    fn pass_over(&mut self, damage: StoreError) {
+        self.unreadable += 1;
+        self.damage.get_or_insert(damage);
+    }
+}
+
+impl Engine {
+    /// Keys and fields whose deadline is at or before `now_ms`, database by database, each one first in its
+    /// turn, behind those `passed_over`; `most` of them are looked at.
+    pub fn expired(&self, now_ms: u64, passed_over: &mut PassedOver, most: usize) -> Expired {
+        let mut expired = Expired::default();
+        let mut left = most;
+        let fixed = Db::classic().chain([Db::STAGE]).enumerate().cycle();
+        for (db, named) in fixed.skip(passed_over.turn).take(DATABASES) {
+            self.expired_of(named, now_ms, &mut passed_over.cursors[db], &mut left, &mut expired);
+            let from = &mut passed_over.of_fields[db];
+            self.expired_fields_of(named, now_ms, from, &mut left, &mut expired);
+            self.listed_of(named, now_ms, &mut passed_over.of[db], &mut left, &mut expired);
+        }
+        passed_over.turn = (passed_over.turn + 1) % DATABASES;
+        expired.has_more = left == 0;
+        expired
+    }
+
+    /// The same in databases that are [due](Engine::due_databases). Each gets its share of `most`.
+    pub fn expired_in(&self, databases: &[Db], now_ms: u64, most: usize) -> Expired {
+        let mut expired = Expired::default();
+        for &db in databases.iter().filter(|db| db.is_in_table()) {
+            let mut left = most.div_ceil(databases.len());
+            self.expired_of(db, now_ms, &mut 0, &mut left, &mut expired);
+            self.expired_fields_of(db, now_ms, &mut 0, &mut left, &mut expired);
+            self.listed_of(db, now_ms, &mut 0, &mut left, &mut expired);
+        }
+        expired
+    }
+
+    /// Keys are found in the order of their hashes, so that they share the blocks which their removal copies.
+    fn expired_of(
+        &self,
+        db: Db,
+        now_ms: u64,
+        cursor: &mut u64,
+        left: &mut usize,
+        expired: &mut Expired,
+    ) {
+        if *left == 0 {
+            return;
+        }
+        let mut due = Vec::new();
+        let search = self.store.view().unlisted((db, *cursor), now_ms, &mut |found| {
+            match found {
+                Ok(record) => due.push(record),
+                Err(damage) => expired.pass_over(damage),
+            }
+            due.len() < *left
+        });
+        *cursor = search.break_value().unwrap_or(0);
+        due.sort_by_key(Record::deadline_ms);
+        for record in due {
+            if *left > 0 {
+                expired.name(db, Ok(record), left);
+            }
+        }
+    }
+
+    /// Keys of the expiry tree. A branch keeps them listed, since it shares that tree and its trie.
+    fn listed_of(
+        &self,
+        db: Db,
+        now_ms: u64,
+        passed_over: &mut u64,
+        left: &mut usize,
+        expired: &mut Expired,
+    ) {
+        let view = self.store.view();
+        let mut rank = *passed_over;
+        let unlists = self.store.has_fourth_engine()
+            && db.member() < Db::CLASSIC
+            && self.store.has_plenty(&Demand::of_nodes(UNLISTING_BYTES), Spare::Deletes);
+        while *left > 0 && view.may_list(db) && rank < view.expires(db) {
+            let found = match view.deadline(db, rank) {
+                Ok(Some(deadline)) if deadline.ms() <= now_ms || unlists => {
+                    expired.unlists |= deadline.ms() > now_ms;
+                    view.key_of(&deadline)
+                }
+                Ok(_) => return,
+                Err(error) => Err(error),
+            };
+            *passed_over += u64::from(!expired.name(db, found, left));
+            rank += 1;
+        }
+    }
+
+    fn expired_fields_of(
+        &self,
+        db: Db,
+        now_ms: u64,
+        passed_over: &mut u64,
+        left: &mut usize,
+        expired: &mut Expired,
+    ) {
+        let view = self.store.view().at(now_ms);
+        let mut rank = *passed_over;
+        while *left > 0 {
+            let found = match view.deadline_of_fields(db, rank) {
+                Ok(Some(deadline)) if deadline.ms() <= now_ms => view.key_of(&deadline),
+                Ok(_) => return,
+                Err(error) => Err(error),
+            };
+            let (count, damage) = match found {
+                Ok(record) => {
+                    let tree = view.tree(&record);
+                    let found = tree.map_or((0, None), |tree| tree.readable_due(*left as u64));
+                    match record.key() {
+                        Ok(key) if found.0 > 0 => {
+                            expired.fields.push((db, key.into_owned(), found.0));
+                            found
+                        }
+                        Ok(_) => found,
+                        Err(error) => (0, Some(error)),
+                    }
+                }
+                Err(error) => (0, Some(error)),
+            };
+            if count == 0 {
+                *passed_over += 1;
+            }
+            if let Some(damage) = damage {
+                expired.pass_over(damage);
+            }
+            rank += 1;
+            *left -= (count as usize).max(1).min(*left);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::test::Bench;
+
+    fn reclaim(bench: &mut Bench) -> bool {
+        let expired = bench.engine.expired(bench.now_ms(), &mut PassedOver::default(), 100);
+        expired.encode(|encode| drop(bench.internal(encode)));
+        expired.has_more
+    }
+
+    #[test]
+    fn listed_keys_are_unlisted_after_the_switch_and_expire_on_time() {
+        let mut bench = Bench::before_the_switch();
+        (1..=1000).for_each(|n| bench.check(&[(&format!("SET key{n} v EX {n}"), "+OK")]));
+        bench.check(&[("CAIRN.SNAPSHOT CREATE listed", "+OK")]);
+        let listed_bytes = bench.engine.store.content_bytes();
+        assert!(!reclaim(&mut bench), "older members could not follow");
+        bench.engine.store.begin_fourth_engine();
+        while reclaim(&mut bench) {}
+        assert_eq!(listed_bytes - bench.engine.store.content_bytes(), 1000 * 48);
+
+        bench.check(&[("CAIRN.SNAPSHOT ROLLBACK listed", "+OK")]);
+        (0..3).for_each(|_| assert!(reclaim(&mut bench)));
+        assert_eq!(bench.engine.store.view().listed(Db(0), u64::MAX).unwrap(), 700);
+        bench.advance_ms(500_000);
+        bench.check(&[("DBSIZE", ":500"), ("TTL key501", ":1")]);
+        while reclaim(&mut bench) {}
+        assert_eq!(bench.engine.store.len(Db(0)), 500);
+        assert!(!bench.engine.store.view().may_list(Db(0)));
+    }
+}

@@ -1,0 +1,96 @@
+//! The keys that an index takes in next.
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::{encode_op, operations};
+use cairn_protocol::resp::Argv;
+use cairn_store::{Db, Spare, View};
+
+use crate::entry::engine::Engine;
+use crate::index::catalogue;
+use crate::index::elements::Index;
+use crate::keyspace::backlog::{BYTES_MAX, SEEN_MAX, has_room, is_for, waits};
+
+/// Keys that one slice takes in...
+const KEYS_MAX: usize = 128;
+
+/// Keys that an index is to take in next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Slice {
+    db: Db,
+    index: Vec<u8>,
+    identity: u64,
+    /// Where the leader's walk has ended, or 0 at the end, and the keys that it saw. Entries before the fourth engine go
+    /// by these.
+    next: u64,
+    seen: u64,
+    keys: Vec<Vec<u8>>,
+}
+
+impl Slice {
+    /// The same with so many of its keys at most.
+    #[cfg(test)]
+    pub(crate) fn first(mut self, keys: usize) -> Slice {
+        self.keys.truncate(keys);
+        self
+    }
+
+    /// Appends the operation that has the keys taken in.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let numbers = [self.identity, self.next, self.seen].map(u64::to_le_bytes);
+        let head = [&b"_index"[..], &self.index, numbers.as_flattened()];
+        let argv: Vec<&[u8]> =
+            head.into_iter().chain(self.keys.iter().map(Vec::as_slice)).collect();
+        encode_op(out, CommandId::InternalIndex, self.db.0, Argv::from(&argv[..]));
+    }
+}
+
+impl Engine {
+    /// The next keys to index, if any index waits for keys and has room. Damage is reported by the commands that meet it.
+    pub fn next_to_index(&self) -> Option<Slice> {
+        Db::classic().find_map(|db| self.next_to_index_in(db))
+    }
+
+    /// The same in one database. Those from 16 on are due while their indexes wait.
+    pub fn next_to_index_in(&self, db: Db) -> Option<Slice> {
+        if !self.waits_to_index(db) || !has_room(&self.store, db) {
+            return None;
+        }
+        let view = self.store.view().knowing(db);
+        let mut slice = self.derived.indexes.with(&view, db, |set| {
+            set.filling().find_map(|index| slice_of(&view, index).ok().flatten())
+        })?;
+        // Each word copies a chunk of the index. A whole slice would take all free room of a full pool, and more.
+        while self.store.has_fourth_engine() && slice.keys.len() > 1 && !self.has_plenty_for(&slice)
+        {
+            slice.keys.truncate(slice.keys.len() / 2);
+        }
+        Some(slice)
+    }
+
+    fn has_plenty_for(&self, slice: &Slice) -> bool {
+        let mut op = Vec::new();
+        slice.encode(&mut op);
+        self.store.has_plenty(&self.estimate(operations(&op)).demand(&self.store), Spare::Deletes)
+    }
+
+    /// Whether an index of a database waits for keys.
+    pub fn waits_to_index(&self, db: Db) -> bool {
+        waits(&self.derived.indexes, &self.store.view().knowing(db), db)
+    }
+}
+
+fn slice_of(view: &View<'_>, index: &Index) -> cairn_store::Result<Option<Slice>> {
+    let db = index.db;
+    let Some(state) = catalogue::state(view, db, &index.name)? else { return Ok(None) };
+    let (mut keys, mut seen, mut bytes) = (Vec::new(), 0, 0);
+    let next = view.scan(db, state.cursor, &mut |record| {
+        seen += 1;
+        let key = record.key()?;
+        if is_for(index, &key, record) {
+            bytes += record.bytes();
+            keys.push(key.into_owned());
+        }
+        Ok(seen < SEEN_MAX && keys.len() < KEYS_MAX && bytes < BYTES_MAX)
+    })?;
+    Ok(Some(Slice { db, index: index.name.clone(), identity: state.identity, next, seen, keys }))
+}

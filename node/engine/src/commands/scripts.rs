@@ -1,0 +1,60 @@
+//! The commands about scripts that are answered while one runs.
+
+use cairn_protocol::WireError;
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_store::View;
+
+use crate::base::failure::Outcome;
+use crate::keyspace::ReadContext;
+use crate::keyspace::system;
+use crate::observe::running::Running;
+
+/// SCRIPT KILL, FUNCTION KILL
+pub(super) fn kill(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    if !cx.running.is_some_and(Running::kill) {
+        let text = "NOTBUSY No scripts in execution right now.";
+        return Err(WireError::Static(text).into());
+    }
+    w.ok();
+    Ok(())
+}
+
+/// FUNCTION STATS
+pub(super) fn stats(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    w.map(2);
+    w.bulk(b"running_script");
+    match cx.running.map(Running::script).as_deref() {
+        Some(Some(about)) => {
+            w.map(3);
+            w.bulk(b"name");
+            w.bulk(&about.name);
+            w.bulk(b"command");
+            w.array(about.command.len());
+            about.command.iter().for_each(|word| w.bulk(word));
+            w.bulk(b"duration_ms");
+            w.int(cx.now_ms.saturating_sub(about.since_ms) as i64);
+        }
+        _ => w.null(),
+    }
+    let (libraries, functions) = function_counts(cx.view);
+    w.bulk(b"engines");
+    w.map(1);
+    w.bulk(b"LUA");
+    w.map(2);
+    w.bulk(b"libraries_count");
+    w.int(libraries);
+    w.bulk(b"functions_count");
+    w.int(functions);
+    Ok(())
+}
+
+/// How many libraries and functions there are, for who must not wait for a script to end.
+pub(crate) const COUNTS: &[u8] = b"{script}functions";
+
+/// How many libraries and functions there are, as the hidden database has it.
+fn function_counts(view: View<'_>) -> (i64, i64) {
+    let text = system::read(view, COUNTS);
+    let text = text.as_deref().map(String::from_utf8_lossy).unwrap_or_default();
+    let mut numbers = text.split(' ').map(|number| number.parse().unwrap_or(0));
+    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+}

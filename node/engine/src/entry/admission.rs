@@ -1,0 +1,100 @@
+//! Holds each write against the memory limits when it begins. [`crate::keyspace::admission`] has the rule.
+
+use cairn_protocol::WireError;
+use cairn_protocol::op::{OpRef, operations};
+use cairn_store::{Db, StoreError};
+
+use crate::entry::engine::Engine;
+use crate::entry::transaction::is_admitted;
+use crate::keyspace::admission::{Adds, Gauge, Room, Verdict};
+
+impl Engine {
+    /// Says whether keys are evicted behind the operations that come next. It holds until their entry or trial ends.
+    #[inline]
+    pub fn set_evicts_behind(&mut self, evicts_behind: bool) {
+        self.room.evicts_behind = evicts_behind;
+    }
+
+    /// Says whether the trial that has begun gets the room of operations that are agreed on.
+    pub fn set_trial_may_exceed(&mut self, may_exceed: bool) {
+        self.room.trial_may_exceed = may_exceed;
+    }
+
+    /// Whether it does.
+    pub fn trial_may_exceed(&self) -> bool {
+        self.room.trial_may_exceed
+    }
+
+    /// The refusal of a write that is about to be executed; None if it is admitted.
+    #[inline]
+    pub(crate) fn admit(&mut self, op: &OpRef<'_>) -> Result<Option<WireError>, StoreError> {
+        if !self.store.has_fourth_engine() {
+            return Ok(None);
+        }
+        self.room.ahead_bytes = self.room.ahead_bytes.saturating_sub(Room::UNASKED_BYTES);
+        match &self.room.verdict {
+            Verdict::Open => {
+                // Its own long arguments have come ahead of it.
+                let own_bytes = if op.has_staged() { self.staged_bytes(op) } else { 0 };
+                self.refusal_of(Adds::of(op.command.spec(), Db(op.db), op.argv()), own_bytes)
+            }
+            Verdict::Admitted => Ok(None),
+            Verdict::Refused(refusal) => Ok(Some(refusal.clone())),
+        }
+    }
+
+    /// Decides for all operations of a transaction that begins.
+    pub(crate) fn admit_transaction(&mut self, op: &OpRef<'_>) {
+        if !self.store.has_fourth_engine() {
+            return;
+        }
+        self.room.verdict = Verdict::Admitted;
+        if is_admitted(op) {
+            return;
+        }
+        let mut last = Adds::default();
+        for part in operations(op.argv().get(1).unwrap_or_default()).flatten() {
+            let adds = Adds::of(part.command.spec(), Db(part.db), part.argv());
+            if adds == Adds::default() || std::mem::replace(&mut last, adds) == adds {
+                continue;
+            }
+            self.room.verdict = match self.refusal_of(adds, 0) {
+                Ok(None) => continue,
+                Ok(Some(refusal)) => Verdict::Refused(refusal),
+                // The operation meets the same damage, and tells of it.
+                Err(_) => Verdict::Open,
+            };
+            return;
+        }
+    }
+
+    /// The refusal by the first of these limits that is full. `own_bytes` of the shard's content do not count.
+    #[inline]
+    fn refusal_of(&mut self, adds: Adds, own_bytes: u64) -> Result<Option<WireError>, StoreError> {
+        // Keys that come from another shard were admitted by their family there.
+        if let Some(db) = adds.to_family.filter(|_| self.puts.is_none())
+            && let Some(family) = Gauge::of_family(&self.store, db)?.filter(Gauge::is_full)
+        {
+            return Ok(Some(family.refusal()));
+        }
+        if !adds.to_shard {
+            return Ok(None);
+        }
+        let is_full = |shard: &Gauge| {
+            Gauge { held_bytes: shard.held_bytes.saturating_sub(own_bytes), ..*shard }.is_full()
+        };
+        Ok(self.room.gauge_if_near(&self.store).filter(is_full).map(|shard| shard.refusal()))
+    }
+
+    /// Bytes of the operation's arguments that were staged.
+    #[inline]
+    pub(crate) fn staged_bytes(&self, op: &OpRef<'_>) -> u64 {
+        if !op.has_staged() {
+            return 0;
+        }
+        let argv = op.argv();
+        let staged = (0..argv.len()).filter(|&at| op.staged(at).is_some());
+        let lengths = staged.map(|at| self.record(Db::STAGE, &argv[at]));
+        lengths.map(|record| record.map_or(0, |record| record.bytes())).sum()
+    }
+}

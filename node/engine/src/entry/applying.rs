@@ -1,0 +1,256 @@
+//! The one way in which an entry of the log takes effect. Every replica goes it: the one that proposed the entry, its
+//! followers, and any that replays its log. A rule that only one of them knew would make that replica differ.
+//!
+//! The callers differ only in where they have the operations from, and where the replies go.
+
+use std::fmt;
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::{LogIndex, Term};
+use cairn_protocol::op::{EntryHeader, EntryRef, OpError, OpRef};
+use cairn_protocol::resp::Writer;
+use cairn_store::{Key, StoreError};
+
+use crate::base::effects::Effects;
+use crate::base::failure::Fatal;
+use crate::base::seed::At;
+use crate::base::version::ENGINE_VERSION;
+use crate::entry::engine::Engine;
+use crate::entry::transaction::Parts;
+use crate::entry::void::{Position, Void};
+
+/// An entry that is being applied, and how far that has come.
+#[derive(Clone, Copy, Debug)]
+pub struct Applying {
+    term: Term,
+    /// Of the next operation.
+    position: Position,
+    /// The time of all operations, and the seed of the first.
+    first: At,
+    engine_version: u16,
+    evicts_behind: bool,
+}
+
+impl Applying {
+    /// Stands before the first operation of an entry.
+    ///
+    /// # Errors
+    /// [`Unapplied::Newer`].
+    pub fn new(term: Term, index: LogIndex, header: &EntryHeader) -> Result<Applying, Unapplied> {
+        let EntryHeader { engine_version, now_ms, seed, evicts_behind, .. } = *header;
+        if engine_version > ENGINE_VERSION {
+            return Err(Unapplied::Newer(engine_version));
+        }
+        let (position, first) = (Position { entry: index, op: 0 }, At { now_ms, seed });
+        Ok(Applying { term, position, first, engine_version, evicts_behind })
+    }
+
+    /// For reads that are answered as those between operations are, although there is no entry.
+    #[must_use]
+    pub fn without_entry(first: At) -> Applying {
+        let position = Position { entry: LogIndex(0), op: 0 };
+        Applying {
+            term: Term(0),
+            position,
+            first,
+            engine_version: ENGINE_VERSION,
+            evicts_behind: false,
+        }
+    }
+
+    /// The term of the entry.
+    #[must_use]
+    pub fn term(&self) -> Term {
+        self.term
+    }
+
+    /// The place of the next operation.
+    #[must_use]
+    pub fn position(&self) -> Position {
+        self.position
+    }
+
+    /// The time and the seed of the next operation.
+    #[inline]
+    #[must_use]
+    pub fn at(&self) -> At {
+        At { seed: self.first.seed.wrapping_add(self.position.op.into()), ..self.first }
+    }
+
+    /// Executes the next operation, unless it is void, and writes its reply.
+    ///
+    /// # Errors
+    /// [`Unapplied`]. The operation stays the next one, nothing is written into `w`, and nobody is told of its
+    /// changes. It may have been done in part: only [`Engine::rewind`] makes the engine whole again.
+    #[inline]
+    pub fn next(
+        &mut self,
+        engine: &mut Engine,
+        op: &OpRef<'_>,
+        key: Option<Key<'_>>,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, Unapplied> {
+        self.next_in_parts(engine, op, key, w, None)
+    }
+
+    /// The same for a caller that wants the replies of a transaction one by one.
+    ///
+    /// # Errors
+    /// As [`next`](Self::next).
+    pub fn next_in_parts(
+        &mut self,
+        engine: &mut Engine,
+        op: &OpRef<'_>,
+        key: Option<Key<'_>>,
+        w: &mut Writer<'_>,
+        parts: Option<Parts<'_>>,
+    ) -> Result<Effects, Unapplied> {
+        if let Some(void) = Void::of(op).filter(|void| !engine.is_void(void.at)) {
+            return Err(Unapplied::Executed(void));
+        }
+        engine.begin_entry(self.engine_version);
+        engine.set_evicts_behind(self.evicts_behind);
+        let start = w.position();
+        engine.watches.events.open();
+        let applied = match self.voided(engine, op) {
+            None => engine.apply_in_parts(op, key, &self.at(), w, parts),
+            Some(reply) => {
+                w.error(&reply);
+                engine.skip(op, &self.at())
+            }
+        };
+        let effects = applied.map_err(|fatal| {
+            w.truncate_to(start);
+            engine.break_off();
+            engine.watches.events.take_back();
+            Unapplied::Failed(fatal)
+        })?;
+        engine.watches.events.close();
+        self.position.op += 1;
+        Ok(effects)
+    }
+
+    /// Counts the next operation as done, for its trial was [kept](Engine::keep_trial).
+    pub fn next_is_kept(&mut self) {
+        self.position.op += 1;
+    }
+
+    /// The reply of the next operation, if it is void.
+    #[inline]
+    pub fn voided(&self, engine: &Engine, op: &OpRef<'_>) -> Option<WireError> {
+        if engine.voids.is_empty() {
+            return None;
+        }
+        let own = engine.voids.iter().find(|(void, _)| void.at == self.position);
+        let spoiled = || self.spoiled(engine).filter(|_| op.command == CommandId::InternalExec);
+        own.map(|(void, _)| void.cause.reply()).or_else(spoiled)
+    }
+
+    /// The reply of a script that comes next, if its trial has seen the writes of a void operation.
+    #[inline]
+    pub fn spoiled(&self, engine: &Engine) -> Option<WireError> {
+        engine.voids.iter().any(|(void, _)| void.spoils(self.position)).then_some(WireError::Static(
+            "TRYAGAIN a command before this one failed inside the server, and nothing of this one was done",
+        ))
+    }
+
+    /// Ends the entry.
+    pub fn finish(&self, engine: &mut Engine) {
+        engine.finish_entry(self.term, self.position.entry, self.first.now_ms);
+    }
+}
+
+/// Whoever applies an entry that it has not proposed.
+pub trait Executes {
+    /// The engine, locked for writing.
+    fn engine(&mut self) -> &mut Engine;
+
+    /// Executes the next operation.
+    ///
+    /// # Errors
+    /// As [`Applying::next`].
+    fn execute(&mut self, op: &OpRef<'_>, applying: &mut Applying) -> Result<(), Unapplied> {
+        applying.next(self.engine(), op, None, &mut Writer::suppressed()).map(drop)
+    }
+}
+
+impl Executes for &mut Engine {
+    fn engine(&mut self) -> &mut Engine {
+        self
+    }
+}
+
+/// Why an entry could not be applied.
+#[derive(Debug)]
+pub enum Unapplied {
+    /// It needs a version of the engine that this build does not have.
+    Newer(u16),
+    /// Its bytes are no operations.
+    Damaged(OpError),
+    /// An operation could not be executed.
+    Failed(Fatal),
+    /// It declares an operation void that this replica has executed.
+    Executed(Void),
+}
+
+impl fmt::Display for Unapplied {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Unapplied::Newer(needed) => write!(
+                f,
+                "it asks for engine version {needed}, this build has {ENGINE_VERSION}: start a newer cairn"
+            ),
+            Unapplied::Damaged(damage) => damage.fmt(f),
+            Unapplied::Failed(fatal) => fatal.fmt(f),
+            Unapplied::Executed(void) => {
+                write!(f, "it declares {} void, which was executed here", void.at)
+            }
+        }
+    }
+}
+
+impl From<Fatal> for Unapplied {
+    fn from(fatal: Fatal) -> Unapplied {
+        Unapplied::Failed(fatal)
+    }
+}
+
+/// Executes the operations of an entry from the next one on, and before the one at `until`. The entry must be
+/// [unfolded](Engine::unfold).
+///
+/// # Errors
+/// As [`Applying::next`].
+pub fn apply_entry(
+    to: &mut impl Executes,
+    entry: &EntryRef<'_>,
+    applying: &mut Applying,
+    until: Option<Position>,
+) -> Result<(), Unapplied> {
+    for op in entry.ops().skip(applying.position.op as usize) {
+        if until == Some(applying.position) {
+            break;
+        }
+        to.execute(&op.map_err(Unapplied::Damaged)?, applying)?;
+    }
+    Ok(())
+}
+
+impl Engine {
+    /// Goes back to the end of the pool's last epoch. `replay` applies entries from there on, and nobody is told
+    /// of their changes a second time.
+    ///
+    /// # Errors
+    /// As [`Store::rewind`](cairn_store::Store::rewind).
+    pub fn rewind<T>(&mut self, replay: impl FnOnce(&mut Engine) -> T) -> Result<T, StoreError> {
+        self.store.rewind()?;
+        self.begin_anew();
+        self.follow_store();
+        self.set_deaf(true);
+        let replayed = replay(self);
+        // Messages of scripts are noted whether anybody listens or not.
+        drop(self.watches.events.take());
+        self.set_deaf(false);
+        Ok(replayed)
+    }
+}

@@ -1,0 +1,98 @@
+//! Applies the rules of a database around each write, and tells its leader what is due.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::spec::Space;
+use cairn_protocol::command::{CommandId, Spec};
+use cairn_store::{Db, StoreError};
+
+use crate::entry::engine::Engine;
+use crate::keyspace::admission::limit_of;
+use crate::keyspace::policy::EvictionPolicy;
+use crate::keyspace::rules::{
+    TTL_PARTS, check_exists, check_writable, deadline_ms, is_about_selected, renew, with_family,
+};
+
+/// Bytes given up ahead of need, so that not every entry evicts: a part of the limit, up to so many bytes.
+const AHEAD_PART: u64 = 32;
+
+const AHEAD_BYTES: u64 = 64 << 10;
+
+impl Engine {
+    /// The databases whose uses must be in the log before `db` is read at `now_ms`. They could else go too early.
+    pub fn unlogged_uses(&self, db: Db, now_ms: u64) -> impl Iterator<Item = Db> {
+        let (view, now_ms) = (self.store.view(), now_ms.max(self.store.clock_ms()));
+        // Damage is told by the read.
+        with_family(db).filter(move |db| {
+            view.used_and_ttl_ms(*db).ok().flatten().is_some_and(|(used_ms, ttl_ms)| {
+                ttl_ms > 0 && now_ms > used_ms.saturating_add(ttl_ms / TTL_PARTS)
+            })
+        })
+    }
+
+    /// The refusal of a write in a database that may have a root block.
+    pub(crate) fn before_write(
+        &self,
+        spec: &Spec,
+        db: Db,
+    ) -> Result<Option<WireError>, StoreError> {
+        match spec.id {
+            _ if self.puts.is_some() || !is_about_selected(spec) => Ok(None),
+            CommandId::DbBranch | CommandId::DbForget => check_exists(&self.store.view(), db),
+            _ => check_writable(&self.store.view(), db),
+        }
+    }
+
+    /// After such a write: it was a use, and may have left work for the leader.
+    pub(crate) fn after_write(
+        &mut self,
+        spec: &Spec,
+        db: Db,
+        now_ms: u64,
+    ) -> Result<(), StoreError> {
+        for db in with_family(db).filter(|_| self.puts.is_none() && is_about_selected(spec)) {
+            let ttl_ms = self.store.note_use(db, now_ms)?;
+            if let Some(deadline_ms) = deadline_ms(now_ms, ttl_ms) {
+                self.store.hasten(db, deadline_ms)?;
+            }
+        }
+        if spec.space == Space::Definition && db.is_in_table() {
+            renew(&mut self.store, &self.derived.indexes, db)?;
+        }
+        if self.store.is_on_trial() || self.puts.is_some() {
+            return Ok(());
+        }
+        match self.excess_of(db)? {
+            Some(_) => {
+                self.crowded.insert(db.family());
+                self.recency.serve_databases();
+                self.store.hasten(db.family(), now_ms)
+            }
+            None => {
+                self.crowded.remove(&db.family());
+                Ok(())
+            }
+        }
+    }
+
+    /// How many bytes a family has to give up, and by which policy; None if it need not, or may not.
+    pub(crate) fn excess_of(&self, db: Db) -> Result<Option<(u64, EvictionPolicy)>, StoreError> {
+        let view = self.store.view().knowing(db.family());
+        let limit =
+            limit_of(&view, db)?.filter(|(_, policy)| *policy != EvictionPolicy::NoEviction);
+        let Some((limit_bytes, policy)) = limit else { return Ok(None) };
+        let excess = view.family_bytes(db)?.saturating_sub(limit_bytes);
+        Ok((excess > 0).then(|| (excess + (limit_bytes / AHEAD_PART).min(AHEAD_BYTES), policy)))
+    }
+
+    /// Whether a write has brought a family above its limit, so that it has to give up keys.
+    #[inline]
+    pub fn is_crowded(&self) -> bool {
+        !self.crowded.is_empty()
+    }
+
+    /// The databases of this shard that are due at `now_ms`, and `most` at most.
+    pub fn due_databases(&self, now_ms: u64, most: usize) -> Vec<Db> {
+        // Damage is told by whoever scrubs.
+        self.store.view().due_databases(now_ms, most).unwrap_or_default()
+    }
+}

@@ -1,0 +1,631 @@
+//! The door for replicated operations.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::{Epoch, LogIndex, Term};
+use cairn_protocol::op::OpRef;
+use cairn_protocol::resp::Writer;
+use cairn_protocol::slot_map::Run;
+use cairn_store::{Db, Key, Store, StoreError};
+
+use crate::base::effects::Effects;
+use crate::base::failure::{Failure, Fatal, unless_panic};
+use crate::base::seed::At;
+use crate::base::version::{ENGINE_VERSION_USUAL, FOURTH_ENGINE};
+use crate::commands::{Handler, handler};
+use crate::entry::transaction::{Parts, Transaction};
+use crate::entry::void::Void;
+use crate::index::derived::AllDerived;
+use crate::keyspace::admission::Room;
+use crate::keyspace::staged::{apply_staged, drop_stages};
+use crate::keyspace::units::{Holding, Units};
+use crate::keyspace::{Door, WriteContext, fetch};
+use crate::observe::recency::Recency;
+use crate::observe::running::Running;
+use crate::observe::watch::Watches;
+use crate::values::limits::Limits;
+
+/// Redis over one shard's store.
+pub struct Engine {
+    pub(crate) store: Store,
+    pub(crate) recency: Arc<Recency>,
+    /// Keys are evicted where there is no room.
+    evicts: AtomicBool,
+    pub(crate) watches: Arc<Watches>,
+    pub(crate) running: Arc<Running>,
+    /// Takes the place of `watches` while what is changed does not last.
+    pub(crate) no_watches: Arc<Watches>,
+    pub(crate) is_deaf: bool,
+    limits: Limits,
+    pub(crate) room: Room,
+    /// The engine version that the entry names which is being applied; [`Engine::rules`] is the one that counts.
+    pub(crate) version: u16,
+    /// The number in its entry of the operation that comes next.
+    pub(crate) number: u32,
+    /// Those of the entry's that are answered `OOM` and not executed.
+    denied: BTreeSet<u32>,
+    /// Which keys the shard has...
+    pub(crate) units: Arc<Units>,
+    /// ... and had before that was ever said.
+    pub(crate) begins_with: Holding,
+    /// Units that the transaction which is being executed fills.
+    pub(crate) puts: Option<Run>,
+    /// Data that follow from keys and are kept beside them.
+    pub(crate) derived: AllDerived,
+    /// Families that a write has brought above their limit. Only the leader acts on that.
+    pub(crate) crowded: BTreeSet<Db>,
+    /// Operations to skip, each with the entry that says so. They stay until an epoch holds that entry.
+    pub(crate) voids: Vec<(Void, LogIndex)>,
+}
+
+impl Engine {
+    /// An engine over what the store holds. Nothing is read: opening takes no time.
+    pub fn new(store: Store) -> Engine {
+        let limits = Limits::of(&store.view());
+        let mut engine = Engine {
+            store,
+            recency: Arc::default(),
+            evicts: AtomicBool::new(false),
+            watches: Arc::default(),
+            running: Arc::default(),
+            no_watches: Arc::default(),
+            is_deaf: false,
+            limits,
+            room: Room::default(),
+            version: ENGINE_VERSION_USUAL,
+            number: 0,
+            denied: BTreeSet::new(),
+            units: Arc::default(),
+            begins_with: Holding::Own,
+            puts: None,
+            derived: AllDerived::default(),
+            crowded: BTreeSet::new(),
+            voids: Vec::new(),
+        };
+        engine.follow_units();
+        engine
+    }
+
+    /// The store, to look at.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// The store, to commit, configure and measure; what it holds is changed by operations only.
+    pub fn store_mut(&mut self) -> &mut Store {
+        // The limit may be about to change.
+        self.room.forget();
+        &mut self.store
+    }
+
+    /// The store, for what changes it beside a client's operation.
+    pub(crate) fn door(&mut self) -> Door<'_> {
+        Door::new(&mut self.store, &mut self.derived)
+    }
+
+    /// Puts another store in the place of this one, as a replica does that gets a peer's; returns the
+    /// old one. Whoever watches anything finds it changed.
+    pub fn replace_store(&mut self, store: Store) -> Store {
+        self.watches.events.begin_operation(&store, Db(0));
+        self.watches.touch_every_one();
+        let old = std::mem::replace(&mut self.store, store);
+        self.voids.clear();
+        self.begin_anew();
+        self.follow_store();
+        old
+    }
+
+    /// Reads anew all that is kept in memory of what the store holds.
+    pub(crate) fn follow_store(&mut self) {
+        self.limits = Limits::of(&self.store.view());
+        self.room.forget();
+        self.follow_units();
+        self.follow_indexes();
+    }
+
+    /// Says whether changes are kept from those who watch or listen.
+    pub(crate) fn set_deaf(&mut self, is_deaf: bool) {
+        if std::mem::replace(&mut self.is_deaf, is_deaf) != is_deaf {
+            std::mem::swap(&mut self.watches, &mut self.no_watches);
+        }
+    }
+
+    /// When encodings change.
+    pub fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    /// The script that is being executed aside.
+    pub fn running(&self) -> &Arc<Running> {
+        &self.running
+    }
+
+    /// Says which version the entry needs whose operations come next. Without this it is the usual one.
+    pub fn begin_entry(&mut self, engine_version: u16) {
+        self.version = engine_version;
+    }
+
+    /// The engine version by whose rules the next operation is executed.
+    #[inline]
+    pub(crate) fn rules(&self) -> u16 {
+        if self.store.has_fourth_engine() { FOURTH_ENGINE } else { self.version }
+    }
+
+    /// Executes one replicated operation and writes its reply into `w`.
+    ///
+    /// A command that is wrong, or for which there is no room, is answered with Redis's error and
+    /// changes nothing.
+    ///
+    /// # Errors
+    /// [`Fatal`]: the operation may have been executed in part. Nothing more must be applied before its trial is
+    /// taken back, or the engine is [rewound](Self::rewind).
+    pub fn apply(&mut self, op: &OpRef<'_>, at: &At, w: &mut Writer<'_>) -> Result<Effects, Fatal> {
+        self.apply_hashed(op, None, at, w)
+    }
+
+    /// As [`apply`](Self::apply), with the hash of one of its keys known from
+    /// [`prefetch`](Self::prefetch): `key` borrows the very bytes that the operation borrows.
+    ///
+    /// # Errors
+    /// As [`apply`](Self::apply).
+    pub fn apply_hashed(
+        &mut self,
+        op: &OpRef<'_>,
+        key: Option<Key<'_>>,
+        at: &At,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, Fatal> {
+        self.apply_in_parts(op, key, at, w, None)
+    }
+
+    /// As [`apply_hashed`](Self::apply_hashed), for a caller that may want the replies of a transaction one by one.
+    pub(crate) fn apply_in_parts(
+        &mut self,
+        op: &OpRef<'_>,
+        key: Option<Key<'_>>,
+        at: &At,
+        w: &mut Writer<'_>,
+        parts: Option<Parts<'_>>,
+    ) -> Result<Effects, Fatal> {
+        self.as_agreed(op, |engine| engine.execute(op, key, at, w, parts))
+    }
+
+    /// Gives an operation the room of one that is agreed on, and makes an error of its panic.
+    #[inline]
+    fn as_agreed(
+        &mut self,
+        op: &OpRef<'_>,
+        run: impl FnOnce(&mut Engine) -> Result<Effects, Fatal>,
+    ) -> Result<Effects, Fatal> {
+        self.store.begin_entry();
+        self.store.set_agreed(!self.store.is_on_trial() || self.room.trial_may_exceed);
+        let applied = unless_panic(|| run(self)).unwrap_or_else(|source| {
+            self.break_off();
+            Err(Fatal { command: op.command.spec().name, source })
+        });
+        self.store.set_agreed(false);
+        applied
+    }
+
+    /// Forgets where an operation was that has failed in its middle.
+    #[cold]
+    pub(crate) fn break_off(&mut self) {
+        self.store.break_off();
+        self.end_exec();
+    }
+
+    /// Passes over a void operation. It takes its numbers, and its stages go.
+    #[cold]
+    pub(crate) fn skip(&mut self, op: &OpRef<'_>, at: &At) -> Result<Effects, Fatal> {
+        let parts: Vec<OpRef<'_>> = match op.command {
+            // One that cannot be read has never had numbers.
+            CommandId::InternalExec => {
+                Transaction::new(op, at).into_iter().flatten().map(|(part, _)| part).collect()
+            }
+            _ => vec![*op],
+        };
+        self.as_agreed(op, |engine| {
+            for part in &parts {
+                engine.is_next_denied();
+                let dropped = drop_stages(&mut engine.context(part.command, Db::STAGE, *at), part);
+                let dropped = dropped.or_else(|failure| write_error(failure).map(drop));
+                dropped.map_err(|source| Fatal { command: part.command.spec().name, source })?;
+            }
+            Ok(Effects::default())
+        })
+    }
+
+    fn execute(
+        &mut self,
+        op: &OpRef<'_>,
+        key: Option<Key<'_>>,
+        at: &At,
+        w: &mut Writer<'_>,
+        parts: Option<Parts<'_>>,
+    ) -> Result<Effects, Fatal> {
+        let (spec, argv) = (op.command.spec(), op.argv());
+        let is_denied = op.command != CommandId::InternalExec && self.is_next_denied();
+        if !spec.accepts(argv.len()) {
+            w.error(&WireError::WrongArity(spec.name));
+            return Ok(Effects::default());
+        }
+        if self.watches.is_attended() {
+            self.watches.events.begin_operation(&self.store, Db(op.db));
+        }
+        let write = match handler(op.command) {
+            Handler::Write(write) => write,
+            Handler::Read(_) => return self.read_hashed(spec, Db(op.db), argv, key, at, w),
+            Handler::Several => return self.exec(op, at, w, parts),
+            Handler::Units => {
+                let changed = match op.command {
+                    CommandId::InternalShardMap => self.change_shard_map(argv, w),
+                    _ => self.change_units(argv, w),
+                };
+                return changed.map_err(|source| Fatal { command: spec.name, source });
+            }
+            Handler::Rehearsed => {
+                w.error_text("ERR scripts are executed before the log, not by it");
+                return Ok(Effects::default());
+            }
+            Handler::Elsewhere
+                if matches!(op.command, CommandId::Publish | CommandId::SPublish) =>
+            {
+                // A script has published it. Who subscribes here is told by this replica.
+                self.watches.events.begin_operation(&self.store, Db(op.db));
+                self.watches.events.note_published(op);
+                return Ok(Effects::default());
+            }
+            Handler::Elsewhere => {
+                w.error_text("ERR this command is answered by the server, not by the log");
+                return Ok(Effects::default());
+            }
+        };
+        let is_elsewhere = self.lacks(spec, Db(op.db), argv);
+        let fatal = |source| Fatal { command: spec.name, source };
+        let (db, now_ms) = (Db(op.db), at.now_ms.max(self.store.clock_ms()));
+        let may_have_block = self.store.view().may_have_block(db);
+        let mut refusal = self.refuses(spec, db, argv);
+        if may_have_block && refusal.is_none() {
+            refusal = self.before_write(spec, db).map_err(fatal)?;
+        }
+        if refusal.is_none() {
+            refusal = self.admit(op).map_err(fatal)?;
+        }
+        let is_executed = !is_elsewhere && refusal.is_none() && !is_denied;
+        let (start, evicts) = (w.position(), self.evicts());
+        let has_unit = !may_have_block || self.has(db, b"");
+        let mut cx = self.context(op.command, db, At { now_ms, ..*at });
+        (cx.has_unit, cx.hashed, cx.op) = (has_unit, key, Some(*op));
+        cx.staged = (op.has_staged() && spec.space.adopts_values()).then_some(*op);
+        let outcome = if is_elsewhere {
+            drop_stages(&mut cx, op).and(Err(WireError::Elsewhere.into()))
+        } else if let Some(refusal) = refusal {
+            drop_stages(&mut cx, op).and(Err(refusal.into()))
+        } else if is_denied {
+            drop_stages(&mut cx, op).and(Err(no_room(&cx.store, evicts).into()))
+        } else if op.has_staged() {
+            apply_staged(&mut cx, op, |cx, argv| write(cx, argv, w))
+        } else {
+            write(&mut cx, argv, w)
+        };
+        #[cfg(debug_assertions)]
+        crate::base::trap::pass(argv, cx.store.is_on_trial());
+        cx.settle().map_err(fatal)?;
+        let mut effects = cx.effects;
+        if may_have_block && is_executed {
+            self.after_write(spec, db, now_ms).map_err(fatal)?;
+        }
+        if op.command == CommandId::SnapshotRollback {
+            self.follow_units();
+        }
+        match outcome {
+            Ok(()) => Ok(effects),
+            Err(failure) => {
+                w.truncate_to(start);
+                let error = write_error(failure).map_err(fatal)?;
+                effects.elsewhere = u32::from(error.is_elsewhere());
+                w.error(&error);
+                Ok(effects)
+            }
+        }
+    }
+
+    /// The context of a write without staged arguments, in a database that the shard has.
+    #[inline]
+    fn context(&mut self, command: CommandId, db: Db, at: At) -> WriteContext<'_> {
+        let version = self.rules();
+        WriteContext {
+            now_ms: at.now_ms,
+            has_unit: true,
+            is_arriving: self.puts.is_some(),
+            store: Door::new(&mut self.store, &mut self.derived),
+            recency: &self.recency,
+            watches: &self.watches,
+            command,
+            named: None,
+            limits: &mut self.limits,
+            room: &mut self.room,
+            denied: &mut self.denied,
+            version,
+            entry_version: self.version,
+            db,
+            seed: at.seed,
+            op: None,
+            staged: None,
+            hashed: None,
+            effects: Effects::default(),
+        }
+    }
+
+    /// Counts the next operation; says whether it is denied.
+    #[inline]
+    fn is_next_denied(&mut self) -> bool {
+        let number = self.number;
+        self.number = number.wrapping_add(1);
+        !self.denied.is_empty() && self.denied.contains(&number)
+    }
+
+    /// Takes note of whether keys are evicted where there is no room.
+    pub fn set_evicts(&self, evicts: bool) {
+        self.evicts.store(evicts, Ordering::Relaxed);
+    }
+
+    /// Whether they are.
+    #[inline]
+    pub fn evicts(&self) -> bool {
+        self.evicts.load(Ordering::Relaxed)
+    }
+
+    /// What is answered for an operation that finds no room in the pool.
+    pub fn no_room(&self) -> WireError {
+        no_room(&self.store, self.evicts())
+    }
+
+    /// Forgets what holds within one entry only.
+    #[inline]
+    pub(crate) fn begin_anew(&mut self) {
+        self.number = 0;
+        self.version = ENGINE_VERSION_USUAL;
+        self.room.evicts_behind = false;
+        self.denied.clear();
+    }
+
+    /// Takes note that all operations up to a log entry have been applied, and of its time.
+    pub fn finish_entry(&mut self, term: Term, index: LogIndex, now_ms: u64) {
+        self.begin_anew();
+        let sealed = self.store.sealed_applied().1;
+        self.voids.retain(|(_, logged_at)| *logged_at > sealed);
+        let clock_ms = self.store.clock_ms().max(now_ms);
+        self.store.set_applied(term, index, clock_ms);
+        self.store.end_entry();
+        self.watches.events.ring();
+    }
+
+    /// The key with its slot and hash, for [`prefetch`](Self::prefetch) and what follows it.
+    #[inline]
+    pub fn hash<'k>(&self, key: &'k [u8]) -> Key<'k> {
+        self.store.key(key)
+    }
+
+    /// Starts fetching what commands on these keys will touch.
+    pub fn prefetch(&self, keys: &[(Db, Key<'_>)]) {
+        fetch::fetch(keys, self.store.view(), &self.recency);
+    }
+}
+
+/// What is answered for an operation that finds no room in the pool, in words that say what takes it: the
+/// medium, snapshots or the data. Replies are this replica's own; what it does is the same everywhere.
+fn no_room(store: &Store, evicts: bool) -> WireError {
+    if let Some(refusal) = store.medium_refusal() {
+        return WireError::Custom(format!(
+            "OOM {refusal}; free space there, and writes are taken again within a second"
+        ));
+    }
+    if !store.is_filled_by_snapshots() {
+        // A limit alone refuses no write where keys can go.
+        return match evicts && store.newest_snapshot() != Epoch(0) {
+            true => WireError::Static(
+                "OOM keys that a snapshot sees give no room when they are evicted: drop it (CAIRN.SNAPSHOT \
+                 LIST, CAIRN.SNAPSHOT DROP) or raise maxmemory",
+            ),
+            false => WireError::OutOfMemory,
+        };
+    }
+    let kept_mb = store.usage().kept_bytes.div_ceil(1 << 20);
+    WireError::Custom(match store.newest_snapshot() {
+        Epoch(0) => {
+            format!("OOM {kept_mb} MB that dropped snapshots kept are being freed: try again")
+        }
+        _ => format!(
+            "OOM snapshots keep {kept_mb} MB beside the data, and no room is left: drop some \
+             (CAIRN.SNAPSHOT LIST, CAIRN.SNAPSHOT DROP) or raise maxmemory"
+        ),
+    })
+}
+
+/// What of a writer's failures is a reply. The rest would let replicas diverge: a pool that has
+/// physically no room left too, for another replica's may have, and the operation may have been done
+/// in part. Whoever proposes operations sees to it that they find room (`estimate`).
+fn write_error(failure: Failure) -> Result<WireError, StoreError> {
+    match failure {
+        Failure::Reply(error) => Ok(error),
+        Failure::Deferred => Ok(WireError::Static("ERR a write cannot be put off")),
+        Failure::Store(error @ StoreError::TooLong { .. }) => {
+            Ok(WireError::Custom(format!("ERR {error}")))
+        }
+        Failure::Store(error) => Err(error),
+    }
+}
+
+impl Engine {
+    /// To be called when the store was changed otherwise than by an operation: the definitions are read anew.
+    pub(crate) fn follow_indexes(&mut self) {
+        self.derived.indexes.forget_all(&self.store);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::op::encode_op;
+    use cairn_protocol::resp::Argv;
+    use cairn_protocol::resp::Proto;
+
+    use super::*;
+    use crate::commands::internal;
+    use crate::commands::test::Bench;
+
+    fn op(command: CommandId, words: &[&[u8]]) -> Vec<u8> {
+        let mut op = Vec::new();
+        encode_op(&mut op, command, 0, Argv::from(words));
+        op
+    }
+
+    #[test]
+    fn an_engine_is_shared_by_readers_on_many_threads() {
+        fn shared<T: Send + Sync>() {}
+        shared::<Engine>();
+    }
+
+    #[test]
+    fn operations_that_make_no_sense_are_answered_and_change_nothing() {
+        let mut bench = Bench::new();
+        let arity = b"-ERR wrong number of arguments for 'set' command\r\n";
+        assert_eq!(bench.internal(|out| out.extend(op(CommandId::Set, &[b"SET", b"k"]))), arity);
+        let reply = bench.internal(|out| out.extend(op(CommandId::Ping, &[b"PING"])));
+        assert!(reply.starts_with(b"-ERR"));
+        let reply = bench.internal(|out| out.extend(op(CommandId::InternalReclaim, &[b"x", b"y"])));
+        assert!(reply.starts_with(b"-ERR"));
+        bench.check(&[("DBSIZE", ":0")]);
+    }
+
+    #[test]
+    fn a_read_among_the_operations_is_answered() {
+        let mut bench = Bench::new();
+        bench.check(&[("SET k v", "+OK")]);
+        let reply = bench.internal(|out| out.extend(op(CommandId::Get, &[b"GET", b"k"])));
+        assert_eq!(reply, b"$1\r\nv\r\n");
+    }
+
+    #[test]
+    fn effects_count_what_happened() {
+        let effects = |changed, expired, hits, misses| Effects {
+            changed,
+            expired,
+            hits,
+            misses,
+            ..Effects::default()
+        };
+        let mut bench = Bench::new();
+        let rows: &[(&[&[u8]], Effects)] = &[
+            (&[b"SET", b"k", b"v"], effects(1, 0, 0, 0)),
+            (&[b"GET", b"k"], effects(0, 0, 1, 0)),
+            (&[b"GET", b"x"], effects(0, 0, 0, 1)),
+            (&[b"MGET", b"k", b"x", b"k"], effects(0, 0, 2, 1)),
+            (&[b"MSET", b"a", b"1", b"b", b"2"], effects(2, 0, 0, 0)),
+            (&[b"SET", b"a", b"1", b"GET", b"PX", b"5"], effects(1, 0, 1, 0)),
+            (&[b"SET", b"a", b"1", b"NX"], effects(0, 0, 0, 0)),
+            (&[b"INCR", b"k"], effects(0, 0, 0, 0)),
+            (&[b"DEL", b"k", b"b", b"x"], effects(2, 0, 0, 0)),
+            (&[b"EXPIRE", b"x", b"1"], effects(0, 0, 0, 0)),
+        ];
+        for (words, wanted) in rows {
+            bench.run(words);
+            assert_eq!(bench.effects, *wanted, "{}", words[0].escape_ascii());
+        }
+        bench.advance_ms(5);
+        bench.run(&[b"DEL", b"a"]);
+        assert_eq!(bench.effects, effects(0, 1, 0, 0));
+        bench.run(&[b"FLUSHALL"]);
+        assert_eq!(bench.effects, Effects::default());
+    }
+
+    #[test]
+    fn time_runs_backwards_only_where_an_operation_says_so() {
+        let mut bench = Bench::new();
+        bench.check(&[("SET k v PX 100", "+OK")]);
+        let now_ms = bench.now_ms();
+        bench.engine.finish_entry(Term(1), LogIndex(1), now_ms + 1000);
+        bench.check(&[("GET k", "$-1"), ("SET k v PX 100 GET", "$-1"), ("PTTL k", ":100")]);
+        bench.engine.finish_entry(Term(1), LogIndex(2), now_ms);
+        assert_eq!(bench.engine.store().clock_ms(), now_ms + 1000);
+        bench.check(&[("SET k v PX 100", "+OK"), ("OBJECT IDLETIME k", ":0")]);
+        assert_eq!(bench.internal(|out| internal::encode_clock(out, now_ms)), b"+OK\r\n");
+        // What was written meanwhile keeps the deadline that it was given.
+        bench.check(&[("PTTL k", ":1100"), ("OBJECT IDLETIME k", ":0"), ("SET k v PX 100", "+OK")]);
+        bench.engine.finish_entry(Term(1), LogIndex(3), now_ms);
+        assert_eq!(bench.engine.store().clock_ms(), now_ms);
+        bench.advance_ms(100);
+        bench.check(&[("GET k", "$-1")]);
+    }
+
+    #[test]
+    fn a_hash_known_before_changes_nothing_but_the_cost() {
+        let mut bench = Bench::new();
+        let at = At { now_ms: bench.now_ms(), seed: 0 };
+        let set = op(CommandId::Set, &[b"SET", b"k", b"v"]);
+        let set = OpRef::decode(&set).unwrap();
+        let name = set.argv().get(1).unwrap();
+        let key = bench.engine.hash(name);
+        bench.engine.prefetch(&[(Db(0), key)]);
+        let mut w = Writer::suppressed();
+        bench.engine.apply_hashed(&set, Some(key), &at, &mut w).unwrap();
+        for (other, wanted) in [(name, &b"$1\r\nv\r\n"[..]), (b"x", b"$-1\r\n")] {
+            let (mut reply, argv) = (Vec::new(), [&b"GET"[..], other]);
+            let mut w = Writer::new(&mut reply, Proto::Resp2);
+            let (argv, spec) = (Argv::from(&argv), CommandId::Get.spec());
+            bench.engine.read_hashed(spec, Db(0), argv, Some(key), &at, &mut w).unwrap();
+            assert_eq!(reply, wanted);
+        }
+    }
+
+    #[test]
+    fn the_limit_is_met_whatever_was_asked_before() {
+        // What one replica knows from asking ahead, another that has just started asks anew.
+        let mut bench = Bench::full_at(3 << 20);
+        let mut fresh = Bench::full_at(3 << 20);
+        let value = vec![b'x'; 30_000];
+        let mut refused = 0;
+        for n in 0..150 {
+            let name = format!("key:{n}");
+            let reply = bench.run(&[b"SET", name.as_bytes(), &value]);
+            fresh.engine.store_mut();
+            assert_eq!(fresh.run(&[b"SET", name.as_bytes(), &value]), reply, "{n}");
+            refused += u32::from(reply.starts_with(b"-OOM"));
+        }
+        assert!((20..100).contains(&refused), "{refused}");
+    }
+
+    #[test]
+    fn what_grows_without_asking_is_counted() {
+        let long_name = [b'n'; 200];
+        let growing: [&[&[u8]]; 2] =
+            [&[b"EXPIRE", b"KEY", b"100"], &[b"RENAME", b"KEY", &long_name]];
+        for (words, keys) in growing.into_iter().zip([60_000, 3000]) {
+            let mut bench = Bench::new();
+            let names: Vec<String> = (0..keys).map(|n| format!("key:{n}")).collect();
+            for name in &names {
+                bench.run(&[b"SET", name.as_bytes(), b"v"]);
+            }
+            bench.admit_no_more_than((1 << 20) + 20_000);
+            bench.check(&[("SET asks v", "+OK")]);
+            for name in &names {
+                let target = format!("{}{name}", "n".repeat(200));
+                let words: Vec<&[u8]> = words
+                    .iter()
+                    .map(|&word| match word {
+                        b"KEY" => name.as_bytes(),
+                        word if word == long_name => target.as_bytes(),
+                        word => word,
+                    })
+                    .collect();
+                assert!(!bench.run(&words).starts_with(b"-"));
+            }
+            let reply = bench.run(&[b"SET", b"large", &vec![b'x'; 1_000_000]]);
+            assert!(reply.starts_with(b"-OOM"), "after {}", words[0].escape_ascii());
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Operations that are too long for one record of the log. They go ahead in pieces, as long arguments do, and their
+//! entry names the stage in their place.
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::{
+    ENTRY_HEADER_BYTES, EntryHeader, EntryRef, OpRef, encode_entry_header, encode_op, operations,
+};
+use cairn_protocol::resp::Argv;
+use cairn_store::{Db, StoreError};
+
+use crate::base::version::LONG_OPERATIONS;
+use crate::entry::engine::Engine;
+
+/// Operations that were staged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Staged {
+    /// The stage's number.
+    pub id: u64,
+    /// Bytes of all of them.
+    pub len_bytes: u64,
+}
+
+/// Appends what an entry holds in the place of staged operations. It is the last of its entry.
+pub fn encode_long(out: &mut Vec<u8>, staged: Staged) {
+    let words = [&b"_long"[..], &staged.id.to_le_bytes(), &staged.len_bytes.to_le_bytes()];
+    encode_op(out, CommandId::InternalLong, Db::STAGE.0, Argv::from(&words));
+}
+
+/// The operations that `op` stands for; None where it is one itself.
+pub fn staged_by(op: &OpRef<'_>) -> Option<Staged> {
+    if op.command != CommandId::InternalLong {
+        return None;
+    }
+    let number = |at| op.argv().get(at)?.try_into().ok().map(u64::from_le_bytes);
+    Some(Staged { id: number(1)?, len_bytes: number(2)? })
+}
+
+/// The operations that lie staged for an entry.
+pub fn staged_for(entry: &EntryRef<'_>) -> Option<Staged> {
+    let may_name = entry.header().engine_version >= LONG_OPERATIONS;
+    may_name.then(|| entry.ops().last()?.ok()).flatten().and_then(|op| staged_by(&op))
+}
+
+impl Engine {
+    /// Whether all of them are there. They are not where the stage found no room, or was dropped meanwhile.
+    ///
+    /// # Errors
+    /// The store is damaged.
+    pub fn has_staged(&self, staged: Staged) -> Result<bool, StoreError> {
+        let record = self.store().get(Db::STAGE, &self.hash(&staged.id.to_le_bytes()))?;
+        Ok(record.is_some_and(|record| record.value().len() == staged.len_bytes))
+    }
+
+    /// The operations; None where they are not all there.
+    ///
+    /// # Errors
+    /// As [`has_staged`](Self::has_staged).
+    pub fn staged_operations(&self, staged: Staged) -> Result<Option<Vec<u8>>, StoreError> {
+        let record = self.store().get(Db::STAGE, &self.hash(&staged.id.to_le_bytes()))?;
+        let whole = record.filter(|record| record.value().len() == staged.len_bytes);
+        whole.map(|record| record.value().to_vec()).transpose()
+    }
+
+    /// An entry with the operations in their place that it only names; None where it names none, or they are not
+    /// all there. It does nothing then.
+    ///
+    /// # Errors
+    /// As [`has_staged`](Self::has_staged).
+    pub fn unfold(&self, payload: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        // Whatever is wrong with an entry, applying it says so.
+        let Ok(entry) = EntryRef::decode(payload) else { return Ok(None) };
+        let header = *entry.header();
+        let Some(staged) = staged_for(&entry) else { return Ok(None) };
+        let Some(ops) = self.staged_operations(staged)? else { return Ok(None) };
+        let mut name = Vec::new();
+        encode_long(&mut name, staged);
+        let before = &payload[ENTRY_HEADER_BYTES..payload.len() - name.len()];
+        let count = header.count - 1 + operations(&ops).count() as u32;
+        let mut whole = Vec::with_capacity(ENTRY_HEADER_BYTES + before.len() + ops.len());
+        encode_entry_header(&mut whole, &EntryHeader { count, ..header });
+        whole.extend_from_slice(before);
+        whole.extend_from_slice(&ops);
+        Ok(Some(whole))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::internal::encode_stage;
+    use crate::commands::test::Bench;
+
+    #[test]
+    fn an_entry_gets_what_it_names_if_all_of_that_is_there() {
+        let mut bench = Bench::new();
+        let set = |key: &[u8]| {
+            let mut op = Vec::new();
+            encode_op(&mut op, CommandId::Set, 0, Argv::from(&[&b"SET"[..], key, b"1"]));
+            op
+        };
+        let (first, ops) = (set(b"a"), [set(b"b"), set(b"c")].concat());
+        let staged = Staged { id: 7, len_bytes: ops.len() as u64 };
+        let entry = |count, engine_version, parts: &[&[u8]]| {
+            let (mut entry, now_ms) = (Vec::new(), 5);
+            let header =
+                EntryHeader { engine_version, count, now_ms, seed: 9, ..EntryHeader::default() };
+            encode_entry_header(&mut entry, &header);
+            entry.extend_from_slice(&parts.concat());
+            entry
+        };
+        let mut name = Vec::new();
+        encode_long(&mut name, staged);
+        let folded = entry(2, LONG_OPERATIONS, &[&first, &name]);
+        assert_eq!(bench.engine.unfold(&folded).unwrap(), None, "nothing is staged");
+        let (start, rest) = ops.split_at(10);
+        bench.internal(|out| encode_stage(out, 7, 0, start));
+        assert_eq!(bench.engine.unfold(&folded).unwrap(), None, "a part is");
+        bench.internal(|out| encode_stage(out, 7, 10, rest));
+        let whole = entry(3, LONG_OPERATIONS, &[&first, &ops]);
+        assert_eq!(bench.engine.unfold(&folded).unwrap(), Some(whole));
+        // A value that looks like the name of a stage is a value.
+        let mut value = Vec::new();
+        let words = [&b"SET"[..], b"k", &name];
+        encode_op(&mut value, CommandId::Set, 0, Argv::from(&words));
+        let plain = entry(1, LONG_OPERATIONS, &[&value]);
+        assert_eq!(bench.engine.unfold(&plain).unwrap(), None);
+    }
+}

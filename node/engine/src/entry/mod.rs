@@ -1,0 +1,13 @@
+//! The [`Engine`](engine::Engine): how entries of the log take effect, and how reads are answered.
+
+pub(crate) mod admission;
+pub(crate) mod applying;
+pub(crate) mod databases;
+pub(crate) mod engine;
+pub(crate) mod long;
+pub(crate) mod observers;
+pub(crate) mod read;
+pub(crate) mod transaction;
+pub(crate) mod units;
+pub(crate) mod unread;
+pub(crate) mod void;

@@ -1,0 +1,232 @@
+//! The door for commands that only read.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::Spec;
+use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_store::{Db, Key, StoreError, View};
+
+use crate::base::effects::Effects;
+use crate::base::expiry::exists_at;
+use crate::base::failure::{Failure, Fatal, PANICKED, unless_panic};
+use crate::base::seed::At;
+use crate::commands::{Handler, handler};
+use crate::entry::engine::Engine;
+use crate::keyspace::units::Units;
+use crate::keyspace::{Hold, Lent, ReadContext, Touch, rules};
+use crate::observe::events::{EventClasses, Named};
+use crate::observe::recency::Recency;
+
+impl Engine {
+    /// Executes a reading command, whose arity has been checked, and writes its reply into `w`.
+    ///
+    /// Readers may run side by side. Damage that a read meets is a reply: it names the place and
+    /// what to do, and the other keys stay readable.
+    ///
+    /// # Errors
+    /// [`Fatal`] when the medium fails altogether.
+    #[inline]
+    pub fn read(
+        &self,
+        spec: &Spec,
+        db: Db,
+        argv: Argv<'_>,
+        at: &At,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, Fatal> {
+        self.read_hashed(spec, db, argv, None, at, w)
+    }
+
+    /// As [`read`](Self::read), with the hash of one of its keys known from
+    /// [`prefetch`](Self::prefetch): `key` borrows the very bytes that `argv` borrows.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    #[inline]
+    pub fn read_hashed(
+        &self,
+        spec: &Spec,
+        db: Db,
+        argv: Argv<'_>,
+        key: Option<Key<'_>>,
+        at: &At,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, Fatal> {
+        self.read_with((Hold::Call, Touch::Use), spec, db, argv, key, at, w)
+    }
+
+    /// As [`read_hashed`](Self::read_hashed), for callers that hold up others: a read that would
+    /// take long writes nothing and says so in [`Effects::deferred`]. `touch` says whether it counts as
+    /// a use of its keys.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    #[inline]
+    #[allow(clippy::too_many_arguments)]
+    pub fn read_or_defer(
+        &self,
+        spec: &Spec,
+        db: Db,
+        argv: Argv<'_>,
+        key: Option<Key<'_>>,
+        touch: Touch,
+        at: &At,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, Fatal> {
+        self.read_with((Hold::Lock, touch), spec, db, argv, key, at, w)
+    }
+
+    #[inline]
+    #[allow(clippy::too_many_arguments)]
+    fn read_with(
+        &self,
+        (hold, touch): (Hold, Touch),
+        spec: &Spec,
+        db: Db,
+        argv: Argv<'_>,
+        key: Option<Key<'_>>,
+        at: &At,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, Fatal> {
+        if self.lacks(spec, db, argv) {
+            w.error(&WireError::Elsewhere);
+            return Ok(Effects { elsewhere: 1, ..Effects::default() });
+        }
+        if let Some(refusal) = self.refuses(spec, db, argv) {
+            w.error(&refusal);
+            return Ok(Effects::default());
+        }
+        let cx = ReadContext {
+            view: self.store.view().at(at.now_ms.max(self.store.clock_ms())),
+            recency: &self.recency,
+            units: &self.units,
+            db,
+            now_ms: at.now_ms.max(self.store.clock_ms()),
+            seed: at.seed,
+            hashed: key,
+            hold,
+            touch,
+            running: Some(&self.running),
+            lent: None,
+            effects: Effects::default(),
+        };
+        let (effects, _) = execute(cx, spec, argv, w)?;
+        if effects.misses > 0 && self.watches.is_attended() {
+            self.tell_missed(spec, db, argv, at.now_ms);
+        }
+        Ok(effects)
+    }
+
+    /// Tells who wants to know which of a command's keys are not there.
+    #[cold]
+    fn tell_missed(&self, spec: &Spec, db: Db, argv: Argv<'_>, now_ms: u64) {
+        let events = &self.watches.events;
+        if !events.wanted().contains(EventClasses::MISSED) {
+            return;
+        }
+        for position in keys_of(spec.id.spec(), argv) {
+            let key = self.store.key(&argv[position]);
+            let found = self.store.get(db, &key).ok().flatten();
+            let exists = |record| exists_at(&self.store.view(), &record, now_ms).unwrap_or(true);
+            if !found.is_some_and(exists) {
+                events.note(&Named::MISSED, db, &key);
+            }
+        }
+        events.ring();
+    }
+}
+
+/// As [`Engine::read`], on any root: with a pinned one a long read (KEYS) holds no lock.
+///
+/// The caller makes sure that `at` is not before the shard's clock.
+///
+/// # Errors
+/// As [`Engine::read`].
+pub fn read_view(
+    view: View<'_>,
+    (recency, units): (&Recency, &Units),
+    (spec, db, argv): (&Spec, Db, Argv<'_>),
+    touch: Touch,
+    at: &At,
+    w: &mut Writer<'_>,
+) -> Result<Effects, Fatal> {
+    let cx =
+        ReadContext { units, ..ReadContext::of_view(view, recency, db, at, Hold::Call, touch) };
+    execute(cx, spec, argv, w).map(|(effects, _)| effects)
+}
+
+/// As [`read_view`], for a caller that holds the root until the reply is sent: where the answer is
+/// a long string its bytes are lent. Then `w` has the reply's first line, and the caller sends
+/// those bytes and the end of the line.
+///
+/// # Errors
+/// As [`Engine::read`].
+pub fn read_lent(
+    view: View<'_>,
+    (recency, units): (&Recency, &Units),
+    (spec, db, argv): (&Spec, Db, Argv<'_>),
+    touch: Touch,
+    at: &At,
+    w: &mut Writer<'_>,
+) -> Result<(Effects, Option<Lent>), Fatal> {
+    let cx = ReadContext { units, ..ReadContext::of_view(view, recency, db, at, Hold::Pin, touch) };
+    execute(cx, spec, argv, w)
+}
+
+#[inline]
+fn execute(
+    mut cx: ReadContext<'_>,
+    spec: &Spec,
+    argv: Argv<'_>,
+    w: &mut Writer<'_>,
+) -> Result<(Effects, Option<Lent>), Fatal> {
+    let Handler::Read(read) = handler(spec.id) else {
+        w.error_text("ERR this command is not a read");
+        return Ok((Effects::default(), None));
+    };
+    let start = w.position();
+    let answered = unless_panic(|| {
+        if cx.view.may_have_block(cx.db) {
+            enter(&mut cx, spec)?;
+        }
+        let answered = read(&mut cx, argv, w);
+        #[cfg(debug_assertions)]
+        crate::base::trap::pass(argv, false);
+        answered
+    });
+    if let Err(failure) = answered.unwrap_or_else(|panic| Err(panic.into())) {
+        cx.lent = None;
+        w.truncate_to(start);
+        if matches!(failure, Failure::Deferred) {
+            // The one who reads it in the end counts what it found.
+            return Ok((Effects { deferred: true, ..Effects::default() }, None));
+        }
+        let error = read_error(failure).map_err(|source| Fatal { command: spec.name, source })?;
+        cx.effects.elsewhere = u32::from(error.is_elsewhere());
+        w.error(&error);
+    }
+    Ok((cx.effects, cx.lent))
+}
+
+/// Begins a read in a database that may have a root block.
+#[inline(never)]
+fn enter(cx: &mut ReadContext<'_>, spec: &Spec) -> Result<(), Failure> {
+    cx.view = cx.view.knowing(cx.db);
+    rules::before_read(cx, spec)?.map_or(Ok(()), |refusal| Err(refusal.into()))
+}
+
+/// What of a reader's failures is a reply.
+#[cold]
+fn read_error(failure: Failure) -> Result<WireError, StoreError> {
+    match failure {
+        Failure::Reply(error) => Ok(error),
+        Failure::Deferred => Ok(WireError::Static("ERR a read that nobody could finish")),
+        Failure::Store(error @ StoreError::Corrupt(_)) => Ok(WireError::Corrupt(error.to_string())),
+        Failure::Store(error @ (StoreError::Full | StoreError::TooLong { .. })) => {
+            Ok(WireError::Custom(format!("ERR {error}")))
+        }
+        // A read has changed nothing.
+        Failure::Store(StoreError::Panicked(_)) => Ok(WireError::Static(PANICKED)),
+        Failure::Store(error) => Err(error),
+    }
+}

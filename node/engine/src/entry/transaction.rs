@@ -1,0 +1,196 @@
+//! Several operations as one: what EXEC proposes.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::{OpRef, Ops, encode_op, operations};
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_store::{Db, StoreError};
+
+use crate::base::effects::Effects;
+use crate::base::failure::Fatal;
+use crate::base::seed::{At, Draws};
+use crate::entry::engine::Engine;
+use crate::keyspace::fetch::{Prefetch, WINDOW, first_key};
+
+const ADMITTED: &[u8] = b"admitted";
+
+/// Appends the operation that executes the operations in `body`, which lie back to back, with
+/// nothing between them.
+pub fn encode_exec(out: &mut Vec<u8>, body: &[u8]) {
+    encode_op(out, CommandId::InternalExec, 0, Argv::from(&[&b"_exec"[..], body]));
+}
+
+/// The same for operations that their leader has admitted on trial: no limit refuses them any more. Only the
+/// fourth engine knows this form.
+pub(crate) fn encode_admitted(out: &mut Vec<u8>, body: &[u8]) {
+    encode_op(out, CommandId::InternalExec, 0, Argv::from(&[&b"_exec"[..], body, ADMITTED]));
+}
+
+/// Whether a transaction has that form.
+pub(crate) fn is_admitted(op: &OpRef<'_>) -> bool {
+    op.argv().get(2) == Some(ADMITTED)
+}
+
+/// The operations of a transaction in order, each with what it may know beside the data.
+#[derive(Clone, Debug)]
+pub struct Transaction<'a> {
+    ops: Ops<'a>,
+    at: At,
+    left: usize,
+    draws: Draws,
+}
+
+impl<'a> Transaction<'a> {
+    /// The transaction that `op` is.
+    ///
+    /// # Errors
+    /// [`Fatal`] when this build cannot read all of it: executing a part would let replicas
+    /// diverge.
+    pub fn new(op: &OpRef<'a>, at: &At) -> Result<Transaction<'a>, Fatal> {
+        let refuse = |text: String| Fatal {
+            command: op.command.spec().name,
+            source: StoreError::Stopped(text),
+        };
+        let ops = operations(op.argv().get(1).unwrap_or_default());
+        let mut left = 0;
+        for part in ops.clone() {
+            if part.map_err(|error| refuse(error.to_string()))?.command == CommandId::InternalExec {
+                return Err(refuse("a transaction inside a transaction".to_owned()));
+            }
+            left += 1;
+        }
+        Ok(Transaction { ops, at: *at, left, draws: Draws::new(at.seed) })
+    }
+}
+
+impl<'a> Iterator for Transaction<'a> {
+    type Item = (OpRef<'a>, At);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        // All were read before.
+        let op = self.ops.next()?.ok()?;
+        self.left -= 1;
+        Some((op, At { seed: self.draws.bits(), ..self.at }))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.left, Some(self.left))
+    }
+}
+
+impl ExactSizeIterator for Transaction<'_> {}
+
+/// How a caller wants the replies of a transaction's operations.
+pub struct Parts<'p> {
+    /// They stand in an array, as the reply of EXEC.
+    pub is_array: bool,
+    /// Is shown each of them, and where it ends in the writer.
+    pub answered: &'p mut dyn FnMut(&[u8], usize),
+}
+
+impl Engine {
+    /// Executes a transaction. An operation that answers an error does not keep the others from
+    /// being executed.
+    pub(crate) fn exec(
+        &mut self,
+        op: &OpRef<'_>,
+        at: &At,
+        w: &mut Writer<'_>,
+        mut wanted: Option<Parts<'_>>,
+    ) -> Result<Effects, Fatal> {
+        let mut parts = Transaction::new(op, at)?;
+        if !self.begin_exec(op) {
+            w.error(&WireError::Elsewhere);
+            return Ok(Effects { elsewhere: 1, ..Effects::default() });
+        }
+        if wanted.as_ref().is_none_or(|wanted| wanted.is_array) {
+            w.array(parts.len());
+        }
+        let mut effects = Effects::default();
+        while parts.len() > 0 {
+            let (mut window, mut keys) = ([None; WINDOW], Prefetch::default());
+            for (slot, (part, at)) in window.iter_mut().zip(&mut parts) {
+                let key = first_key(part.command.spec(), part.argv()).map(|key| self.hash(key));
+                keys.extend(key.map(|key| (Db(part.db), key)));
+                *slot = Some((part, at, key));
+            }
+            keys.fetch(self.store().view(), self.recency());
+            for (part, at, key) in window.iter().map_while(Option::as_ref) {
+                let start = w.position();
+                effects += self.apply_hashed(part, *key, at, w)?;
+                if let Some(wanted) = &mut wanted {
+                    (wanted.answered)(w.since(start), w.position());
+                }
+            }
+        }
+        self.end_exec();
+        Ok(effects)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::test::Bench;
+
+    fn body(commands: &[(CommandId, u64, &str)]) -> Vec<u8> {
+        let mut body = Vec::new();
+        for (command, db, words) in commands {
+            let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
+            encode_op(&mut body, *command, *db, Argv::from(&words[..]));
+        }
+        body
+    }
+
+    #[test]
+    fn commands_run_in_order_and_errors_are_replies() {
+        let mut bench = Bench::new();
+        let body = body(&[
+            (CommandId::Set, 0, "SET a 1"),
+            (CommandId::Incr, 0, "INCR a"),
+            (CommandId::Set, 3, "SET a other"),
+            (CommandId::IncrBy, 0, "INCRBY a x"),
+            (CommandId::Get, 0, "GET a"),
+            (CommandId::Get, 3, "GET a"),
+        ]);
+        let reply = bench.internal(|out| encode_exec(out, &body));
+        let wanted = "*6|+OK|:2|+OK|-ERR value is not an integer or out of range|$1|2|$5|other|";
+        assert_eq!(String::from_utf8(reply).unwrap(), wanted.replace('|', "\r\n"));
+        assert_eq!((bench.effects.changed, bench.effects.hits), (3, 2));
+        assert_eq!(bench.internal(|out| encode_exec(out, &[])), b"*0\r\n");
+    }
+
+    #[test]
+    fn what_cannot_be_read_as_a_whole_is_not_executed() {
+        let mut bench = Bench::new();
+        let at = At { now_ms: bench.now_ms(), seed: 0 };
+        let good = body(&[(CommandId::Set, 0, "SET a 1")]);
+        let mut nested = good.clone();
+        encode_exec(&mut nested, &good);
+        let mut cut = good.clone();
+        cut.extend_from_slice(&good[..9]);
+        for bad in [nested, cut] {
+            let mut op = Vec::new();
+            encode_exec(&mut op, &bad);
+            let op = OpRef::decode(&op).unwrap();
+            let mut w = Writer::suppressed();
+            assert!(bench.engine.apply(&op, &at, &mut w).is_err());
+            bench.check(&[("EXISTS a", ":0")]);
+        }
+    }
+
+    #[test]
+    fn each_operation_draws_from_a_seed_of_its_own() {
+        let body = body(&[(CommandId::Get, 0, "GET a"), (CommandId::Get, 0, "GET a")]);
+        let mut op = Vec::new();
+        encode_exec(&mut op, &body);
+        let op = OpRef::decode(&op).unwrap();
+        let seeds = |seed| -> Vec<u64> {
+            let at = At { now_ms: 5, seed };
+            Transaction::new(&op, &at).unwrap().map(|(_, at)| at.seed).collect()
+        };
+        assert_eq!(seeds(1), seeds(1));
+        assert_ne!(seeds(1)[0], seeds(1)[1]);
+        assert_ne!(seeds(1)[1], seeds(2)[0], "the operations of the next entry draw otherwise");
+    }
+}

@@ -1,0 +1,452 @@
+//! Holds each operation against the units that the shard has, and changes these.
+
+use std::sync::Arc;
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::spec::{Group, Merge, Shards};
+use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::op::{OpRef, operations};
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::slot_map::{Run, ShardMap, Unit};
+use cairn_store::{Db, StoreError};
+
+use crate::base::effects::Effects;
+use crate::entry::engine::Engine;
+use crate::keyspace::RECORD;
+use crate::keyspace::admission::Verdict;
+use crate::keyspace::shard_map::read_shard_map;
+use crate::keyspace::system::{SHARD_MAP, UNITS};
+use crate::keyspace::units::{
+    Holding, Units, UnitsChange, databases_in, has_whole, reaches_beyond,
+};
+
+impl Engine {
+    /// The refusal of a command that reaches beyond the keys which the shard has.
+    #[inline]
+    pub(crate) fn refuses(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> Option<WireError> {
+        match self.units.has_all() || self.puts.is_some() || db == Db::STAGE {
+            true => None,
+            false => reaches_beyond(spec, db.0, argv),
+        }
+    }
+
+    /// How units stand here.
+    pub fn units(&self) -> &Arc<Units> {
+        &self.units
+    }
+
+    /// Has the shard have nothing until it is given something: any but a cluster's first.
+    pub fn begin_with_nothing(&mut self) {
+        self.begins_with = Holding::Nothing;
+        self.follow_units();
+    }
+
+    /// Reads anew what the store says of them.
+    pub(crate) fn follow_units(&mut self) {
+        self.units = Arc::new(Units::read(&self.store.view(), self.begins_with));
+    }
+
+    /// Whether a command names a key that another shard has.
+    #[inline]
+    pub fn lacks(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
+        !self.units.has_all() && self.puts.is_none() && self.lacks_some(spec, db, argv)
+    }
+
+    #[cold]
+    fn lacks_some(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
+        // What the hidden database holds is this shard's own, and nodes' own operations are for the shard that
+        // they are proposed to.
+        if db == Db::STAGE || spec.is_upkeep() {
+            return false;
+        }
+        let is_here = |at: usize| self.has(db, &argv[at]);
+        let is_leaving = || self.units.runs().any(|(_, held)| matches!(held, Holding::Given(_)));
+        match spec.id {
+            CommandId::DbSize
+            | CommandId::FlushAll
+            | CommandId::FlushDb
+            | CommandId::Keys
+            | CommandId::RandomKey
+            | CommandId::Scan
+                if self.units.stand_still() =>
+            {
+                true
+            }
+            // The listing knows from its cursor whether it is here.
+            CommandId::DbList => false,
+            _ if spec.parent == Some(CommandId::Db) || spec.id == CommandId::SwapDb => {
+                !self.has(db, b"")
+            }
+            // A search needs all keys of its database. Where they are spread, a node asks each shard for its part.
+            _ if spec.shards == Shards::All(Merge::Documents) => !has_whole(&self.units, db),
+            _ if spec.docs.group == Group::Search => {
+                self.units.stand_still() || db != Db(0) && !self.has_definitions(spec, db)
+            }
+            // What is on its way was read before, and would come back.
+            CommandId::FlushAll | CommandId::FlushDb if is_leaving() => true,
+            // A database from 1 on is here whole, or not at all.
+            CommandId::DbSize
+            | CommandId::FlushDb
+            | CommandId::Keys
+            | CommandId::RandomKey
+            | CommandId::Scan
+                if db != Db(0) =>
+            {
+                !self.has(db, b"")
+            }
+            _ => !keys_of(spec.id.spec(), argv).all(is_here),
+        }
+    }
+
+    /// Whether a command about the definitions of a database from 1 on is for this shard.
+    fn has_definitions(&self, spec: &Spec, db: Db) -> bool {
+        // Builds before the fourth engine send these ahead of the keys, outside the transactions that fill the unit.
+        let is_sent_ahead =
+            !db.is_in_table() && matches!(spec.id, CommandId::FtCreate | CommandId::FtAliasAdd);
+        match self.units.of(Unit::of_family(db.0)) {
+            Holding::Awaited(_) => is_sent_ahead || !self.store.has_fourth_engine(),
+            holding => holding == Holding::Own,
+        }
+    }
+
+    /// Whether a command of a client's transaction is for another shard.
+    fn lacks_part(&self, part: &OpRef<'_>) -> bool {
+        let (spec, db) = (part.command.spec(), Db(part.db));
+        let defines = spec.docs.group == Group::Search && self.store.has_fourth_engine();
+        self.lacks(spec, db, part.argv()) || defines && db != Db(0) && !self.has(db, b"")
+    }
+
+    /// Whether this shard has the keys that belong with `key`.
+    pub fn has(&self, db: Db, key: &[u8]) -> bool {
+        self.units.has_all() || self.units.of(Unit::of(db.0, key)) == Holding::Own
+    }
+
+    /// Begins a transaction; false when it is not to be executed here, for another shard has some of its
+    /// keys. Its operations count as passed over then.
+    pub fn begin_exec(&mut self, op: &OpRef<'_>) -> bool {
+        let body = || operations(op.argv().get(1).unwrap_or_default()).flatten();
+        let first = body().next().filter(|first| first.command == CommandId::InternalUnits);
+        let is_here = match first.map(|first| UnitsChange::read(first.argv())) {
+            None if self.units.has_all() => true,
+            None => !body().any(|part| self.lacks_part(&part)),
+            Some(Some((UnitsChange::Put(attempt), run))) => {
+                self.puts = Some(run);
+                run.units().all(|unit| self.units.of(unit) == Holding::Awaited(attempt))
+            }
+            // Any other change stands by itself.
+            Some(_) => false,
+        };
+        if !is_here {
+            self.puts = None;
+            self.number = self.number.wrapping_add(u32::try_from(body().count()).unwrap_or(0));
+        } else if self.puts.is_some() && !self.is_deaf {
+            // To clients nothing happens to keys that move.
+            std::mem::swap(&mut self.watches, &mut self.no_watches);
+        }
+        if is_here {
+            self.admit_transaction(op);
+        }
+        is_here
+    }
+
+    /// Ends it.
+    pub fn end_exec(&mut self) {
+        self.room.verdict = Verdict::Open;
+        if self.puts.take().is_some() && !self.is_deaf {
+            std::mem::swap(&mut self.watches, &mut self.no_watches);
+        }
+    }
+
+    /// _UNITS deadlines change run
+    pub(crate) fn change_units(
+        &mut self,
+        argv: Argv<'_>,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, StoreError> {
+        let Some((change, run)) = UnitsChange::read(argv) else {
+            w.error(&WireError::Syntax);
+            return Ok(Effects::default());
+        };
+        if matches!(change, UnitsChange::Hold | UnitsChange::Release) {
+            let was_held = self.units.stand_still();
+            self.keep_units(self.units.held(change == UnitsChange::Hold))?;
+            w.int((change == UnitsChange::Hold || was_held).into());
+            return Ok(Effects::default());
+        }
+        let all = |holding| run.units().all(|unit| self.units.of(unit) == holding);
+        let (holding, reply) = match change {
+            UnitsChange::Put(_) => {
+                w.ok();
+                return Ok(Effects::default());
+            }
+            UnitsChange::Await(_) | UnitsChange::Take(_) if all(Holding::Own) => {
+                w.int(1);
+                return Ok(Effects::default());
+            }
+            UnitsChange::Await(_) if !self.store.snapshots()?.is_empty() => {
+                w.error_text(
+                    "ERR keys cannot move while there are snapshots, which hold them where they are",
+                );
+                return Ok(Effects::default());
+            }
+            UnitsChange::Await(attempt)
+                if run.units().all(|unit| {
+                    matches!(self.units.of(unit), Holding::Nothing | Holding::Awaited(_))
+                }) =>
+            {
+                self.drop_units(run)?;
+                (Holding::Awaited(attempt), 0)
+            }
+            UnitsChange::Take(attempt) if all(Holding::Awaited(attempt)) => (Holding::Own, 1),
+            UnitsChange::Give(shard) if all(Holding::Own) => {
+                (Holding::Given(shard), i64::from(run.count()))
+            }
+            UnitsChange::Clear
+                if run.units().all(|unit| matches!(self.units.of(unit), Holding::Given(_))) =>
+            {
+                self.drop_units(run)?;
+                (Holding::Nothing, 0)
+            }
+            _ => {
+                w.error_text("ERR these keys stand otherwise by now");
+                return Ok(Effects::default());
+            }
+        };
+        self.keep_units(self.units.with(run, holding))?;
+        if let UnitsChange::Give(_) = change {
+            // What is watched may change elsewhere from here on.
+            self.watches.touch_run(run);
+        }
+        w.int(reply);
+        Ok(Effects::default())
+    }
+
+    fn keep_units(&mut self, units: Units) -> Result<(), StoreError> {
+        let key = self.store.key(UNITS);
+        let mut store = self.door();
+        store.put_record(&key, RECORD, &units.encode())?;
+        store.note_spread();
+        self.units = Arc::new(units);
+        self.room.forget();
+        Ok(())
+    }
+
+    fn drop_units(&mut self, run: Run) -> Result<(), StoreError> {
+        // Relatives go before the first of their family.
+        for db in databases_in(&self.store.view(), run)?.into_iter().rev() {
+            self.door().forget_db(db)?;
+        }
+        for unit in run.units() {
+            let db = Db(unit.db());
+            if db != Db(0) {
+                self.door().drop_db(db)?;
+                continue;
+            }
+            for slot in unit.slots() {
+                self.door().drop_slot(db, slot)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// _SHARDMAP text
+    ///
+    /// A map follows the one whose revision is one less, and no other: so nobody writes over what he did not know
+    /// of. The reply is 1, or 0 when it was not taken.
+    pub(crate) fn change_shard_map(
+        &mut self,
+        argv: Argv<'_>,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, StoreError> {
+        let text = &argv[1];
+        let known = read_shard_map(&self.store.view()).map_or(0, |map| map.revision);
+        let map = std::str::from_utf8(text).ok().and_then(|text| ShardMap::decode(text).ok());
+        // A snapshot that was taken just before keeps the keys of the first shard where they are.
+        let keeps = known == 0 && !self.store.snapshots()?.is_empty();
+        let follows = !keeps && map.is_some_and(|map| map.revision == known + 1);
+        if follows {
+            let key = self.store.key(SHARD_MAP);
+            let mut store = self.door();
+            store.put_record(&key, RECORD, text)?;
+            store.note_spread();
+        }
+        w.int(follows.into());
+        Ok(Effects::default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::ids::ShardId;
+    use cairn_protocol::op::encode_op;
+
+    use super::*;
+    use crate::commands::test::Bench;
+    use crate::encode_exec;
+    use crate::keyspace::units::{encode_put, encode_units};
+
+    const ELSEWHERE: &str = "-ELSEWHERE another shard has this key";
+
+    fn run_of(key: &str) -> Run {
+        let unit = Unit::of(0, key.as_bytes());
+        Run { first: unit, last: unit }
+    }
+
+    fn change(bench: &mut Bench, change: UnitsChange, run: Run) -> String {
+        let reply = bench.internal(|out| encode_units(out, change, run, 0));
+        String::from_utf8(reply).unwrap().trim_end().to_owned()
+    }
+
+    fn put(bench: &mut Bench, attempt: u64, run: Run, words: &[&[u8]]) -> String {
+        let mut body = Vec::new();
+        encode_put(&mut body, attempt, run);
+        encode_op(&mut body, CommandId::Set, 0, Argv::from(words));
+        let reply = bench.internal(|out| encode_exec(out, &body));
+        String::from_utf8(reply).unwrap().trim_end().replace("\r\n", "|")
+    }
+
+    #[test]
+    fn runs_are_cut_and_joined() {
+        let run = |first, last| Run::new(first, last).unwrap();
+        let units = Units::default();
+        assert!(units.has_all() && units.of(Unit::LAST) == Holding::Own);
+        let given =
+            units.with(run(10, 20), Holding::Nothing).with(run(15, 30), Holding::Awaited(7));
+        let standing = [9, 10, 14, 15, 30, 31].map(|n| given.of(Unit::new(n).unwrap()));
+        use Holding::{Awaited, Nothing, Own};
+        assert_eq!(standing, [Own, Nothing, Nothing, Awaited(7), Awaited(7), Own]);
+        assert_eq!(given.runs().count(), 4);
+        assert!(given.with(run(10, 30), Own).has_all());
+        assert!(given.with(Run::ALL, Own).has_all());
+    }
+
+    #[test]
+    fn a_unit_that_goes_is_executed_nowhere_until_it_is_taken() {
+        let (mut here, mut there) = (Bench::new(), Bench::new());
+        there.engine.begin_with_nothing();
+        let run = run_of("a");
+        here.check(&[("MSET a 1 {a}b 2 other 3", "+OK")]);
+        there.check(&[("SET a x", ELSEWHERE), ("GET a", ELSEWHERE), ("DBSIZE", ":0")]);
+        assert_eq!(there.effects.elsewhere, 0);
+        assert_eq!(change(&mut there, UnitsChange::Await(7), run), ":0");
+        assert_eq!(put(&mut there, 7, run, &[b"SET", b"a", b"1"]), "*2|+OK|+OK");
+        assert_eq!(put(&mut there, 6, run, &[b"SET", b"a", b"late"]), ELSEWHERE);
+        there.check(&[
+            ("GET a", ELSEWHERE),
+            ("DBSIZE", ":0"),
+            ("KEYS *", "*0"),
+            ("RANDOMKEY", "$-1"),
+        ]);
+        assert_eq!(change(&mut here, UnitsChange::Give(ShardId(3)), run), ":1");
+        here.check(&[
+            ("SET a 2", ELSEWHERE),
+            ("GET {a}b", ELSEWHERE),
+            ("MGET other a", ELSEWHERE),
+            ("GET other", "$1|3"),
+            ("DBSIZE", ":1"),
+        ]);
+        assert_eq!(change(&mut there, UnitsChange::Take(7), run), ":1");
+        assert_eq!(change(&mut there, UnitsChange::Take(7), run), ":1", "a second word is no harm");
+        there.check(&[("GET a", "$1|1"), ("SET a 5", "+OK"), ("DBSIZE", ":1")]);
+        // Whoever goes on with an earlier attempt finds that it has arrived.
+        assert_eq!(change(&mut there, UnitsChange::Await(8), run), ":1");
+        there.check(&[("GET a", "$1|5")]);
+        assert_eq!(change(&mut here, UnitsChange::Clear, run), ":0");
+        assert_eq!(here.engine.store().len(Db(0)), 1);
+        here.check(&[("DBSIZE", ":1"), ("GET a", ELSEWHERE)]);
+    }
+
+    #[test]
+    fn what_is_held_waits_and_a_snapshot_brings_that_back() {
+        let mut bench = Bench::new();
+        bench.check(&[("MSET a 1 b 2", "+OK")]);
+        assert_eq!(change(&mut bench, UnitsChange::Hold, Run::ALL), ":1");
+        for command in ["GET a", "SET a 2", "DBSIZE", "KEYS *", "SCAN 0", "FLUSHALL"] {
+            bench.check(&[(command, ELSEWHERE)]);
+        }
+        bench.check(&[("CAIRN.SNAPSHOT CREATE moment", "+OK")]);
+        assert_eq!(change(&mut bench, UnitsChange::Release, Run::ALL), ":1");
+        assert_eq!(change(&mut bench, UnitsChange::Release, Run::ALL), ":0", "nobody was held");
+        bench.check(&[("SET a 2", "+OK"), ("DBSIZE", ":2")]);
+        bench.check(&[("CAIRN.SNAPSHOT ROLLBACK moment", "+OK"), ("GET a", ELSEWHERE)]);
+        assert_eq!(change(&mut bench, UnitsChange::Release, Run::ALL), ":1");
+        bench.check(&[("GET a", "$1|1")]);
+    }
+
+    #[test]
+    fn what_reaches_beyond_a_shard_is_refused_in_scripts_too() {
+        let mut bench = Bench::new();
+        bench.check(&[("SET a 1", "+OK"), ("MOVE a 1", ":1"), ("SET a 1", "+OK")]);
+        assert_eq!(change(&mut bench, UnitsChange::Give(ShardId(3)), run_of("b")), ":1");
+        for refused in [
+            &[&b"MOVE"[..], b"a", b"5"][..],
+            &[b"COPY", b"a", b"c", b"DB", b"5"],
+            &[b"SWAPDB", b"0", b"1"],
+            &[b"SORT", b"a", b"BY", b"w_*"],
+            &[b"SORT", b"a", b"GET", b"{w_*}"],
+        ] {
+            assert!(bench.run(refused).starts_with(b"-ERR"), "{refused:?}");
+        }
+        bench.check(&[
+            ("RPUSH l 3 1 2", ":3"),
+            ("MSET {l}1 3 {l}2 2 {l}3 1", "+OK"),
+            ("SORT l BY {l}*", "*3|$1|3|$1|2|$1|1"),
+            ("SORT l BY nosort GET #", "*3|$1|3|$1|1|$1|2"),
+            ("GET a", "$1|1"),
+        ]);
+    }
+
+    #[test]
+    fn a_transaction_is_executed_whole_or_not_at_all() {
+        let mut bench = Bench::new();
+        assert_eq!(change(&mut bench, UnitsChange::Give(ShardId(1)), run_of("a")), ":1");
+        let mut body = Vec::new();
+        for key in [&b"other"[..], b"a"] {
+            let argv = [&b"SET"[..], key, b"1"];
+            encode_op(&mut body, CommandId::Set, 0, Argv::from(&argv));
+        }
+        let reply = bench.internal(|out| encode_exec(out, &body));
+        assert_eq!(String::from_utf8(reply).unwrap().trim_end(), ELSEWHERE);
+        assert_eq!(bench.effects.elsewhere, 1);
+        bench.check(&[("DBSIZE", ":0")]);
+    }
+
+    #[test]
+    fn what_concerns_all_keys_minds_those_that_go() {
+        let mut bench = Bench::new();
+        bench.check(&[("MSET a 1 other 2", "+OK")]);
+        let watch = Arc::default();
+        bench.engine.watch(&watch, Db(0), b"a", 0).unwrap();
+        assert!(!watch.is_broken(0));
+        change(&mut bench, UnitsChange::Give(ShardId(1)), run_of("a"));
+        assert!(watch.is_broken(0), "it may change elsewhere");
+        // What is on its way would come back.
+        bench.check(&[("FLUSHALL", ELSEWHERE), ("DBSIZE", ":1")]);
+        let slot = Unit::of(0, b"a").get();
+        let at = (u64::from(slot) << 48).to_string();
+        bench.check(&[(&format!("SCAN {at}"), ELSEWHERE)]);
+        let reply = bench.run(&[b"SCAN", b"0", b"COUNT", b"100"]);
+        let reply = String::from_utf8(reply).unwrap();
+        assert!(reply.contains(&at), "the next shard goes on there: {reply}");
+        change(&mut bench, UnitsChange::Clear, run_of("a"));
+        bench.check(&[("FLUSHALL", "+OK"), ("DBSIZE", ":0")]);
+        // Another database is here whole or not at all.
+        let whole = Unit::of(3, b"");
+        change(&mut bench, UnitsChange::Give(ShardId(1)), Run { first: whole, last: whole });
+        bench.db = Db(3);
+        bench.check(&[("DBSIZE", ELSEWHERE), ("KEYS *", ELSEWHERE), ("FLUSHDB", ELSEWHERE)]);
+    }
+
+    #[test]
+    fn what_is_kept_is_known_again() {
+        let mut bench = Bench::new();
+        change(&mut bench, UnitsChange::Give(ShardId(4)), Run::new(5, 9).unwrap());
+        let units = Arc::clone(bench.engine.units());
+        bench.engine.follow_units();
+        assert_eq!(*bench.engine.units(), units);
+        assert_eq!(units.of(Unit::new(5).unwrap()), Holding::Given(ShardId(4)));
+        let wrong = change(&mut bench, UnitsChange::Take(1), Run::new(5, 9).unwrap());
+        assert!(wrong.starts_with("-ERR"), "{wrong}");
+    }
+}

@@ -1,0 +1,195 @@
+//! What is new for those who wait for entries of streams.
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::{OpRef, encode_op};
+use cairn_protocol::resp::Argv;
+use cairn_store::{Db, Type};
+
+use crate::base::failure::foresee;
+use crate::commands::streams::{Request, Start};
+use crate::entry::engine::Engine;
+use crate::values::stream::Stream;
+use crate::values::stream::group::Group;
+use crate::values::stream::id::StreamId;
+
+impl Engine {
+    /// Whether XREAD or XREADGROUP has something to answer now: entries, or an error where there is no
+    /// group to read for any more.
+    pub fn finds_entries(&self, op: &OpRef<'_>, now_ms: u64) -> bool {
+        !foresee(op, || !self.has_entries(op, now_ms))
+    }
+
+    fn has_entries(&self, op: &OpRef<'_>, now_ms: u64) -> bool {
+        let is_grouped = op.command == CommandId::XReadGroup;
+        let Ok(request) = Request::parse(op.argv(), is_grouped) else { return true };
+        let mut streams = request.streams();
+        streams.any(|(key, id)| {
+            let stream = self.stream_at(op, key, now_ms);
+            let group = request.group_and_consumer().map(|(group, _)| {
+                let groups = stream.as_ref().and_then(Stream::groups);
+                groups.and_then(|groups| groups.group(group).ok().flatten())
+            });
+            let behind = match (Start::parse(id, is_grouped), group) {
+                // What is wrong the command answers.
+                (Err(_), _) | (_, Some(None)) => return true,
+                (Ok(Start::Last), _) => return false,
+                (Ok(Start::New), Some(Some(group))) => {
+                    let idle_ms = request.claim_ms;
+                    let due =
+                        idle_ms.and_then(|idle_ms| claim_due(stream.as_ref()?, &group, idle_ms));
+                    if due.is_some_and(|due| due <= now_ms) {
+                        return true;
+                    }
+                    group.last
+                }
+                (Ok(Start::Behind(_)), Some(_)) => return true,
+                (Ok(Start::Behind(id)), None) => id,
+                // Any entry will do.
+                (Ok(Start::Newest), _) => StreamId::MIN,
+                (Ok(Start::New), None) => return true,
+            };
+            let Some(stream) = stream else { return false };
+            let last = stream.len().checked_sub(1).map(|last| stream.id_at(last));
+            last.is_some_and(|last| last.ok().flatten() > Some(behind))
+        })
+    }
+
+    /// When XREADGROUP finds something next that others have been delivered; `None` if that is never, or if it does
+    /// not claim such entries.
+    pub fn next_claim_ms(&self, op: &OpRef<'_>, now_ms: u64) -> Option<u64> {
+        foresee(op, || self.first_claim_ms(op, now_ms))
+    }
+
+    fn first_claim_ms(&self, op: &OpRef<'_>, now_ms: u64) -> Option<u64> {
+        let request = Request::parse(op.argv(), true).ok()?;
+        let (idle_ms, (name, _)) = (request.claim_ms?, request.group_and_consumer()?);
+        let due = |(key, id): (&[u8], &[u8])| {
+            let stream = self.stream_at(op, key, now_ms)?;
+            let group = stream.groups()?.group(name).ok()??;
+            let is_new = matches!(Start::parse(id, true), Ok(Start::New));
+            claim_due(&stream, &group, idle_ms).filter(|_| is_new)
+        };
+        request.streams().filter_map(due).min()
+    }
+
+    /// XREAD with the last ids that there are now in the place of each `$`, encoded; None if it has none.
+    pub fn with_last_ids(&self, op: &OpRef<'_>, now_ms: u64) -> Option<Vec<u8>> {
+        foresee(op, || self.encode_last_ids(op, now_ms))
+    }
+
+    fn encode_last_ids(&self, op: &OpRef<'_>, now_ms: u64) -> Option<Vec<u8>> {
+        if op.command != CommandId::XRead {
+            return None;
+        }
+        let (argv, request) = (op.argv(), Request::parse(op.argv(), false).ok()?);
+        let ids = request.streams().map(|(key, id)| {
+            let totals = || self.stream_at(op, key, now_ms)?.totals().ok();
+            let StreamId { ms, seq } = totals().unwrap_or_default().last;
+            (id == b"$").then(|| format!("{ms}-{seq}").into_bytes())
+        });
+        let ids: Vec<Option<Vec<u8>>> = ids.collect();
+        if ids.iter().all(Option::is_none) {
+            return None;
+        }
+        let mut words: Vec<&[u8]> = argv.iter().collect();
+        let first = words.len() - ids.len();
+        for (word, id) in words[first..].iter_mut().zip(&ids) {
+            *word = id.as_deref().unwrap_or(word);
+        }
+        let mut out = Vec::new();
+        encode_op(&mut out, op.command, op.db, Argv::from(&words[..]));
+        Some(out)
+    }
+
+    fn stream_at(&self, op: &OpRef<'_>, key: &[u8], now_ms: u64) -> Option<Stream<'_>> {
+        let db = Db(op.db);
+        self.holds(db, key, now_ms).filter(|ty| *ty == Type::Stream)?;
+        Stream::of(&self.store.view(), &self.record(db, key)?).ok()
+    }
+}
+
+/// When the first of the entries that are pending for a group, and are there still, has been so for `idle_ms`.
+fn claim_due(stream: &Stream<'_>, group: &Group, idle_ms: u64) -> Option<u64> {
+    let (groups, mut first_ms) = (stream.groups()?, None);
+    let walked = groups.each_pending(group.number, StreamId::MIN, &mut |(id, pending)| {
+        let is_earlier = first_ms.is_none_or(|first_ms| pending.delivered_ms < first_ms);
+        if is_earlier && stream.seek(id)?.is_there {
+            first_ms = Some(pending.delivered_ms);
+        }
+        Ok(true)
+    });
+    // Damage is told by the command itself.
+    walked.ok().and(first_ms).map(|first_ms| first_ms.saturating_add(idle_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::command::resolve;
+
+    use super::*;
+    use crate::commands::test::Bench;
+
+    fn encoded(command: &str) -> Vec<u8> {
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let (argv, mut op) = (Argv::from(&words[..]), Vec::new());
+        encode_op(&mut op, resolve(argv).unwrap().id, 0, argv);
+        op
+    }
+
+    #[test]
+    fn who_claims_is_called_when_something_has_been_pending_for_long() {
+        let mut bench = Bench::new();
+        bench.check(&[
+            ("XADD s 1 f v", "$3|1-0"),
+            ("XADD s 2 f v", "$3|2-0"),
+            ("XGROUP CREATE s g 0", "+OK"),
+            ("XREADGROUP GROUP g c COUNT 1 STREAMS s >", "*1|*2|$1|s|*1|*2|$3|1-0|*2|$1|f|$1|v"),
+        ]);
+        let now_ms = bench.now_ms();
+        bench.advance_ms(10);
+        bench
+            .check(&[("XREADGROUP GROUP g c STREAMS s >", "*1|*2|$1|s|*1|*2|$3|2-0|*2|$1|f|$1|v")]);
+        let due = |bench: &Bench, command: &str| {
+            let op = encoded(command);
+            let op = OpRef::decode(&op).unwrap();
+            let due = bench.engine.next_claim_ms(&op, 0);
+            let finds = |at| bench.engine.finds_entries(&op, at);
+            assert!(due.is_none_or(|due| finds(due) && !finds(due - 1)), "{command}");
+            due
+        };
+        assert_eq!(due(&bench, "XREADGROUP GROUP g d BLOCK 0 STREAMS s >"), None);
+        assert_eq!(due(&bench, "XREADGROUP GROUP g d CLAIM 500 BLOCK 0 STREAMS s 0"), None);
+        let claims = "XREADGROUP GROUP g d CLAIM 500 BLOCK 0 STREAMS s >";
+        assert_eq!(due(&bench, claims), Some(now_ms + 500));
+        bench.check(&[("XDEL s 1", ":1")]);
+        assert_eq!(due(&bench, claims), Some(now_ms + 510));
+        bench.check(&[("XNACK s g SILENT IDS 1 2", ":1")]);
+        assert_eq!(due(&bench, claims), Some(500));
+    }
+
+    #[test]
+    fn who_waits_for_entries_is_called_when_there_are_some() {
+        let mut bench = Bench::new();
+        bench.check(&[("XADD s 1 f v", "$3|1-0"), ("XADD s 2 f v", "$3|2-0")]);
+        bench.check(&[("XGROUP CREATE s g $", "+OK"), ("XGROUP CREATE s h 0", "+OK")]);
+        for (command, wanted) in [
+            ("XREAD BLOCK 0 STREAMS s $", false),
+            ("XREAD BLOCK 0 STREAMS none s 0 1", true),
+            ("XREAD BLOCK 0 STREAMS none s 0 2", false),
+            ("XREAD BLOCK 0 STREAMS none s + $", false),
+            ("XREAD BLOCK 0 STREAMS none s $ +", true),
+            ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", false),
+            ("XREADGROUP GROUP h c BLOCK 0 STREAMS s >", true),
+            ("XREADGROUP GROUP none c BLOCK 0 STREAMS s >", true),
+            ("XREADGROUP GROUP g c BLOCK 0 STREAMS none >", true),
+        ] {
+            let op = encoded(command);
+            let op = OpRef::decode(&op).unwrap();
+            assert_eq!(bench.engine.finds_entries(&op, 0), wanted, "{command}");
+        }
+        let op = encoded("XREAD BLOCK 0 STREAMS s none s $ $ 1");
+        let op = bench.engine.with_last_ids(&OpRef::decode(&op).unwrap(), 0).unwrap();
+        assert_eq!(op, encoded("XREAD BLOCK 0 STREAMS s none s 2-0 0-0 1"));
+        assert_eq!(bench.engine.with_last_ids(&OpRef::decode(&op).unwrap(), 0), None);
+    }
+}

@@ -1,0 +1,142 @@
+//! Operations that are agreed on and are not executed, since no replica could. A later entry of the log says so,
+//! and every replica skips them, in replays too.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::LogIndex;
+use cairn_protocol::op::{EntryHeader, EntryRef, OpRef, encode_entry_header, encode_op};
+use cairn_protocol::resp::Argv;
+
+use crate::base::version::FOURTH_ENGINE;
+use crate::entry::engine::Engine;
+
+/// The place of an operation in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    /// Its entry.
+    pub entry: LogIndex,
+    /// The operations before it there, staged ones included. A transaction counts as one.
+    pub op: u32,
+}
+
+impl Position {
+    /// Twelve bytes, little-endian.
+    #[must_use]
+    pub fn encode(self) -> Vec<u8> {
+        [&self.entry.0.to_le_bytes()[..], &self.op.to_le_bytes()].concat()
+    }
+
+    /// Reads them back.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Position> {
+        let (entry, op) = bytes.split_first_chunk()?;
+        let op = u32::from_le_bytes(op.try_into().ok()?);
+        Some(Position { entry: LogIndex(u64::from_le_bytes(*entry)), op })
+    }
+}
+
+impl std::fmt::Display for Position {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "operation {} of log entry {}", self.op, self.entry)
+    }
+}
+
+/// Why an operation is void.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VoidCause {
+    /// It panics.
+    Panic = 1,
+    /// It needs more room than a pool may ever take.
+    NoRoom = 2,
+    /// An operator has given it up.
+    Operator = 3,
+}
+
+impl VoidCause {
+    /// The reply of the operation's client.
+    #[must_use]
+    pub fn reply(self) -> WireError {
+        WireError::Static(match self {
+            VoidCause::Panic => crate::base::failure::PANICKED,
+            VoidCause::NoRoom => {
+                "OOM the command needs more room than the pool has, and nothing of it was done: write less at \
+                 a time, or raise maxmemory"
+            }
+            VoidCause::Operator => {
+                "ERR an operator has given the command up, and nothing of it was done"
+            }
+        })
+    }
+}
+
+/// An operation that no replica executes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Void {
+    /// Which one.
+    pub at: Position,
+    /// Why.
+    pub cause: VoidCause,
+    /// The later transactions of its entry are void too: they may be scripts that saw its writes on trial.
+    pub takes_transactions: bool,
+}
+
+impl Void {
+    /// The entry that says so, and nothing else. It leaves the shard's clock where it is.
+    #[must_use]
+    pub fn entry(&self, seed: u64) -> Vec<u8> {
+        let mut entry = Vec::new();
+        let header =
+            EntryHeader { engine_version: FOURTH_ENGINE, count: 1, seed, ..EntryHeader::default() };
+        encode_entry_header(&mut entry, &header);
+        let how = [self.cause as u8, self.takes_transactions.into()];
+        let words = [&b"_void"[..], &self.at.encode(), &how];
+        encode_op(&mut entry, CommandId::InternalVoid, 0, Argv::from(&words));
+        entry
+    }
+
+    /// The void that an entry declares; None for any other entry.
+    #[must_use]
+    pub fn of_entry(payload: &[u8]) -> Option<Void> {
+        Void::of(&EntryRef::decode(payload).ok()?.ops().next()?.ok()?)
+    }
+
+    #[inline]
+    pub(crate) fn of(op: &OpRef<'_>) -> Option<Void> {
+        if op.command != CommandId::InternalVoid {
+            return None;
+        }
+        let &[cause, takes_transactions] = op.argv().get(2)? else { return None };
+        let cause = match cause {
+            1 => VoidCause::Panic,
+            2 => VoidCause::NoRoom,
+            _ => VoidCause::Operator,
+        };
+        let at = Position::decode(op.argv().get(1)?)?;
+        Some(Void { at, cause, takes_transactions: takes_transactions != 0 })
+    }
+
+    /// Whether the transaction or script at `at` may have seen writes that are not done.
+    pub(crate) fn spoils(&self, at: Position) -> bool {
+        self.takes_transactions && self.at.entry == at.entry && self.at.op < at.op
+    }
+}
+
+impl Engine {
+    /// Has an operation skipped that is still to come; `logged_at` is the entry that declares it void. No epoch
+    /// may end between the two, for a pool does not show what was skipped.
+    pub fn learn_void(&mut self, void: Void, logged_at: LogIndex) {
+        self.voids.push((void, logged_at));
+    }
+
+    /// Whether that operation is known to be void.
+    #[must_use]
+    pub fn is_void(&self, at: Position) -> bool {
+        self.voids.iter().any(|(void, _)| void.at == at)
+    }
+
+    /// Whether an operation is known to be void whose declaration has yet to be applied.
+    #[must_use]
+    pub fn awaits_void(&self) -> bool {
+        self.voids.iter().any(|(_, logged_at)| *logged_at > self.store.applied().1)
+    }
+}

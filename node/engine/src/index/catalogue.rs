@@ -1,0 +1,218 @@
+//! Where the indexes of a database are kept: in the hidden one beside it, so that they follow whatever happens to the
+//! keys.
+//!
+//! | record | holds |
+//! |---|---|
+//! | `d` and a name | the definition of the index |
+//! | `e` and a name | its [elements](super::postings) |
+//! | `a` and an alias | the name that it stands for |
+
+use std::collections::BTreeMap;
+
+use cairn_store::{Db, Encoding, Meta, Record, Store, Tree, Type, View};
+
+use super::definition::{Definition, words};
+use super::elements::{Index, State};
+use crate::base::failure::{Failure, Outcome};
+
+const DEFINITION: u8 = b'd';
+const ELEMENTS: u8 = b'e';
+const ALIAS: u8 = b'a';
+
+/// The code of the error for an index that is not there.
+pub(crate) const UNKNOWN: &str = "SEARCH_INDEX_NOT_FOUND";
+
+/// The end of the error for an index of whose keys only a part was deleted.
+pub(crate) const UNFINISHED: &str = "send the same command again until it answers OK";
+
+const TEXT: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
+const LISTS: Meta = Meta { ty: Type::Stream, encoding: Encoding::Stream, deadline_ms: None };
+
+#[cfg(test)]
+thread_local! {
+    /// How many definitions were read from the pool and parsed.
+    pub(crate) static PARSED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+fn record_name(kind: u8, name: &[u8]) -> Vec<u8> {
+    [&[kind], name].concat()
+}
+
+/// The name of the record with the elements of an index.
+pub(crate) fn elements_name(index: &[u8]) -> Vec<u8> {
+    record_name(ELEMENTS, index)
+}
+
+/// The record with the elements of an index.
+pub(crate) fn elements<'a>(
+    view: &View<'a>,
+    db: Db,
+    index: &[u8],
+) -> cairn_store::Result<Option<Record<'a>>> {
+    view.get(db.derived(), &view.key(&elements_name(index)))
+}
+
+fn text(view: &View<'_>, db: Db, kind: u8, name: &[u8]) -> Outcome<Option<Vec<u8>>> {
+    let name = record_name(kind, name);
+    let record = view.get(db.derived(), &view.key(&name))?;
+    Ok(record.map(|record| record.value().to_vec()).transpose()?)
+}
+
+/// The error for a client that names an index that does not exist. Client libraries look for these words.
+fn unknown(name: &[u8]) -> Failure {
+    Failure::text(format!("{UNKNOWN} Unknown index name, no such index: '{}'", name.escape_ascii()))
+}
+
+/// The name of the index that is meant: its own, or an alias.
+///
+/// # Errors
+/// There is none.
+pub(crate) fn resolve(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Vec<u8>> {
+    if has_index(view, db, name)? {
+        return Ok(name.to_vec());
+    }
+    text(view, db, ALIAS, name)?.ok_or_else(|| unknown(name))
+}
+
+/// Whether an index has this name, aliases aside.
+pub(crate) fn has_index(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<bool> {
+    Ok(text(view, db, DEFINITION, name)?.is_some())
+}
+
+/// The index that an alias stands for.
+pub(crate) fn of_alias(view: &View<'_>, db: Db, alias: &[u8]) -> Outcome<Option<Vec<u8>>> {
+    text(view, db, ALIAS, alias)
+}
+
+/// The definition of an index as it is kept.
+pub(crate) fn definition(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Vec<u8>> {
+    text(view, db, DEFINITION, name)?.ok_or_else(|| unknown(name))
+}
+
+/// An index by its name or an alias, with its elements.
+///
+/// # Errors
+/// There is none, or it cannot be read.
+pub(crate) fn find<'a>(view: &View<'a>, db: Db, name: &[u8]) -> Outcome<(Index, Tree<'a>)> {
+    let name = resolve(view, db, name)?;
+    let kept = definition(view, db, &name)?;
+    #[cfg(test)]
+    PARSED.set(PARSED.get() + 1);
+    let definition = Definition::decode(&kept)?;
+    let tree = tree(view, db, &name)?;
+    Ok((Index { db, name, definition, kept }, tree))
+}
+
+/// The elements of an index.
+pub(crate) fn tree<'a>(view: &View<'a>, db: Db, index: &[u8]) -> Outcome<Tree<'a>> {
+    let tree = elements(view, db, index)?.and_then(|record| view.tree(&record));
+    tree.ok_or_else(|| unknown(index))
+}
+
+/// The names of a database's indexes, or of its aliases, in order.
+fn names(view: &View<'_>, db: Db, kind: u8) -> cairn_store::Result<Vec<Vec<u8>>> {
+    let mut names = Vec::new();
+    if view.is_empty(db.derived()) {
+        return Ok(names);
+    }
+    let mut cursor = 0;
+    loop {
+        cursor = view.scan(db.derived(), cursor, &mut |record: &Record<'_>| {
+            if let Some(name) = record.key()?.strip_prefix(&[kind]) {
+                names.push(name.to_vec());
+            }
+            Ok(true)
+        })?;
+        if cursor == 0 {
+            break;
+        }
+    }
+    names.sort_unstable();
+    names.dedup();
+    Ok(names)
+}
+
+/// The names of all indexes of a database, in order.
+pub(crate) fn indexes(view: &View<'_>, db: Db) -> cairn_store::Result<Vec<Vec<u8>>> {
+    names(view, db, DEFINITION)
+}
+
+/// All aliases of a database, each with the index that it stands for.
+pub(crate) fn all_aliases(view: &View<'_>, db: Db) -> Outcome<BTreeMap<Vec<u8>, Vec<u8>>> {
+    let mut all = BTreeMap::new();
+    for alias in names(view, db, ALIAS)? {
+        all.extend(of_alias(view, db, &alias)?.map(|index| (alias, index)));
+    }
+    Ok(all)
+}
+
+/// The aliases of an index, in order.
+pub(crate) fn aliases(view: &View<'_>, db: Db, index: &[u8]) -> Outcome<Vec<Vec<u8>>> {
+    let own = all_aliases(view, db)?.into_iter().filter(|(_, name)| name == index);
+    Ok(own.map(|(alias, _)| alias).collect())
+}
+
+/// The state of an index, whose definition is not read for that.
+pub(crate) fn state(view: &View<'_>, db: Db, index: &[u8]) -> cairn_store::Result<Option<State>> {
+    let tree = elements(view, db, index)?.and_then(|record| view.tree(&record));
+    tree.map(|tree| State::of(&tree)).transpose()
+}
+
+/// The words of the FT.CREATE that makes an index with a definition that was kept.
+pub(crate) fn creation<'a>(name: &'a [u8], kept: &'a [u8]) -> Vec<&'a [u8]> {
+    [&b"FT.CREATE"[..], name].into_iter().chain(words(kept).unwrap_or_default()).collect()
+}
+
+/// Keeps an index that has no elements yet.
+pub(crate) fn create(
+    store: &mut Store,
+    db: Db,
+    name: &[u8],
+    definition: &[u8],
+    state: State,
+) -> cairn_store::Result<()> {
+    put_definition(store, db, name, definition)?;
+    let elements = elements_name(name);
+    let key = store.key(&elements);
+    store.build(db.derived(), &key, LISTS, |edit| edit.set_words(state.words()))
+}
+
+/// Gives an index another definition.
+pub(crate) fn put_definition(
+    store: &mut Store,
+    db: Db,
+    name: &[u8],
+    definition: &[u8],
+) -> cairn_store::Result<()> {
+    let record = record_name(DEFINITION, name);
+    store.put(db.derived(), &store.key(&record), TEXT, definition)
+}
+
+/// Removes an index with its aliases. Its elements are freed piece by piece, as those of any large value are.
+pub(crate) fn remove(
+    store: &mut Store,
+    db: Db,
+    name: &[u8],
+    aliases: &[Vec<u8>],
+) -> cairn_store::Result<()> {
+    let own = [DEFINITION, ELEMENTS].map(|kind| record_name(kind, name));
+    let aliases = aliases.iter().map(|alias| record_name(ALIAS, alias));
+    for record in own.into_iter().chain(aliases) {
+        store.remove(db.derived(), &store.key(&record))?;
+    }
+    Ok(())
+}
+
+/// Has an alias stand for an index, or for none.
+pub(crate) fn put_alias(
+    store: &mut Store,
+    db: Db,
+    alias: &[u8],
+    index: Option<&[u8]>,
+) -> cairn_store::Result<()> {
+    let record = record_name(ALIAS, alias);
+    match index {
+        Some(index) => store.put(db.derived(), &store.key(&record), TEXT, index),
+        None => store.remove(db.derived(), &store.key(&record)).map(|_| ()),
+    }
+}

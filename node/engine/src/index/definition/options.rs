@@ -1,0 +1,224 @@
+//! Reads what FT.CREATE and FT.ALTER say.
+
+use cairn_protocol::command::args::Args;
+use cairn_protocol::resp::Argv;
+
+use super::vector::vector;
+use super::{Definition, FIELDS_MAX, Field, Kind, SEAM, Source};
+use crate::base::failure::{Failure, Outcome};
+use crate::index::document::Locator;
+use crate::query::arguments::{counted, unknown};
+use crate::query::text::language::Language;
+use crate::query::text::stop_words::StopWords;
+use crate::query::text::tags::TagRules;
+use crate::query::text::terms::Analysis;
+
+/// The byte that separates the tags of a hash's field unless SEPARATOR says otherwise.
+const SEPARATOR: u8 = b',';
+
+/// An option that is not there, with the reason.
+const REFUSED: [(&str, &str); 6] = [
+    ("FILTER", "an index takes all keys of its prefixes; choose them by PREFIX"),
+    ("LANGUAGE_FIELD", "all documents of an index have the language that LANGUAGE names"),
+    ("SCORE_FIELD", "all documents of an index have the score that SCORE names"),
+    ("PAYLOAD_FIELD", "payloads are not kept; use RETURN to get fields of a document"),
+    ("TEMPORARY", "an index stays until FT.DROPINDEX"),
+    ("INDEXALL", "all documents are known anyway: leave it out"),
+];
+
+/// Options that save memory in other servers by leaving something out, which nobody misses here.
+const WITHOUT_EFFECT: [&str; 5] = ["MAXTEXTFIELDS", "NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS"];
+
+pub(super) fn definition(arguments: Argv<'_>) -> Outcome<Definition> {
+    let mut args = Args::new(arguments, 0);
+    let mut definition = Definition {
+        source: Source::Hash,
+        prefixes: vec![Vec::new()],
+        analysis: Analysis::default(),
+        score: 1.0,
+        skips_existing: false,
+        fields: Vec::new(),
+        has_seam: false,
+    };
+    while !args.keyword("SCHEMA") {
+        let Some(word) = args.peek() else {
+            return Err(Failure::reply("ERR FT.CREATE needs SCHEMA and fields behind it"));
+        };
+        if args.keyword("ON") {
+            definition.source = match args.take()? {
+                word if word.eq_ignore_ascii_case(b"HASH") => Source::Hash,
+                word if word.eq_ignore_ascii_case(b"JSON") => Source::Json,
+                _ => return Err(Failure::reply("ERR an index is ON HASH or ON JSON")),
+            };
+        } else if args.keyword("PREFIX") {
+            definition.prefixes =
+                counted(&mut args, "PREFIX")?.into_iter().map(<[u8]>::to_vec).collect();
+            if definition.prefixes.is_empty() {
+                return Err(Failure::reply(
+                    "ERR PREFIX needs at least one prefix; leave it out for all keys",
+                ));
+            }
+        } else if args.keyword("LANGUAGE") {
+            let name = args.take()?;
+            definition.analysis.language = Language::named(name).ok_or_else(|| {
+                Failure::text(format!("ERR no stems for language '{}'", name.escape_ascii()))
+            })?;
+        } else if args.keyword("SCORE") {
+            definition.score = args.float()?;
+            if !(0.0..=1.0).contains(&definition.score) {
+                return Err(Failure::reply("ERR SCORE is a number from 0 to 1"));
+            }
+        } else if args.keyword("STOPWORDS") {
+            let words = counted(&mut args, "STOPWORDS")?;
+            definition.analysis.stop_words = StopWords::only(words);
+        } else if args.keyword("SKIPINITIALSCAN") {
+            definition.skips_existing = true;
+        } else if !WITHOUT_EFFECT.iter().any(|option| args.keyword(option)) {
+            return Err(unknown("FT.CREATE", word, &REFUSED));
+        }
+    }
+    let from = args.position();
+    if args.is_empty() {
+        return Err(Failure::reply("ERR SCHEMA needs at least one field"));
+    }
+    fields_from(&mut definition, arguments, from)?;
+    Ok(definition)
+}
+
+pub(super) fn fields(definition: &mut Definition, arguments: Argv<'_>) -> Outcome {
+    fields_from(definition, arguments, 0)
+}
+
+fn fields_from(definition: &mut Definition, arguments: Argv<'_>, from: usize) -> Outcome {
+    let mut args = Args::new(arguments, from);
+    while !args.is_empty() {
+        let at = args.position();
+        if at > from && [arguments.get(at), arguments.get(at + 1)] == SEAM.map(Some) {
+            definition.has_seam = true;
+            args = Args::new(arguments, at + SEAM.len());
+        }
+        let field = field(&mut args, definition.source)?;
+        if definition.field(&field.name).is_some() {
+            let name = field.name.escape_ascii();
+            return Err(Failure::text(format!("ERR Duplicate field in schema - {name}")));
+        }
+        definition.fields.push(field);
+    }
+    match definition.fields.len() {
+        0..=FIELDS_MAX => Ok(()),
+        _ => Err(Failure::reply("ERR an index has at most 255 fields")),
+    }
+}
+
+fn field(args: &mut Args<'_>, source: Source) -> Outcome<Field> {
+    let path = args.take()?.to_vec();
+    let name = args.keyword_with_value("AS").map_or_else(|| path.clone(), <[u8]>::to_vec);
+    let separator = (source == Source::Hash).then_some(SEPARATOR);
+    let mut described = Vec::new();
+    let kind = if args.keyword("TEXT") {
+        Kind::Text { weight: 1.0, stemmed: true }
+    } else if args.keyword("TAG") {
+        Kind::Tag(TagRules { separator, case_sensitive: false })
+    } else if args.keyword("NUMERIC") {
+        Kind::Numeric
+    } else if args.keyword("GEO") {
+        Kind::Geo
+    } else if args.keyword("VECTOR") {
+        let space;
+        (space, described) = vector(args, &name)?;
+        Kind::Vector(space)
+    } else {
+        let field = name.escape_ascii();
+        return Err(Failure::text(match args.peek() {
+            None => format!("ERR field '{field}' needs a type: TEXT, TAG, NUMERIC, GEO or VECTOR"),
+            Some(word) => format!(
+                "ERR Invalid field type for field `{field}`: '{}' is none of TEXT, TAG, NUMERIC, GEO and VECTOR",
+                word.escape_ascii()
+            ),
+        }));
+    };
+    let mut field = Field {
+        place: Locator::parse(source, &path)?,
+        path,
+        name,
+        kind,
+        sortable: false,
+        unnormalised: false,
+        unindexed: false,
+        missing: false,
+        empty: false,
+        with_suffixes: false,
+        described,
+    };
+    while let Some(word) = args.peek() {
+        if !option(&mut field, args)? {
+            // The next field begins, unless this was meant to be an option.
+            if is_option(word) {
+                return Err(Failure::text(format!(
+                    "ERR field '{}' is {}, which has no option {}",
+                    field.name.escape_ascii(),
+                    field.kind.name(),
+                    word.escape_ascii()
+                )));
+            }
+            break;
+        }
+    }
+    Ok(field)
+}
+
+/// Options that only some types have. They stand in upper case where a field's name would be expected.
+fn is_option(word: &[u8]) -> bool {
+    let all: [&[u8]; 5] = [b"WEIGHT", b"NOSTEM", b"PHONETIC", b"SEPARATOR", b"CASESENSITIVE"];
+    all.contains(&word)
+}
+
+/// Takes one option of a field, if one stands there that it may have.
+fn option(field: &mut Field, args: &mut Args<'_>) -> Outcome<bool> {
+    let has_words = matches!(field.kind, Kind::Text { .. } | Kind::Tag(_));
+    match &mut field.kind {
+        Kind::Text { weight, .. } if args.keyword("WEIGHT") => {
+            *weight = args.float()?;
+            return match *weight >= 0.0 {
+                true => Ok(true),
+                false => Err(Failure::reply("ERR WEIGHT is a number from 0 on")),
+            };
+        }
+        Kind::Text { stemmed, .. } if args.keyword("NOSTEM") => {
+            *stemmed = false;
+            return Ok(true);
+        }
+        Kind::Text { .. } if args.keyword("PHONETIC") => {
+            return Err(Failure::reply(
+                "ERR PHONETIC is not supported: words are found by spelling; use %word% for similar ones",
+            ));
+        }
+        Kind::Tag(rules) if args.keyword("SEPARATOR") => {
+            let &[separator] = args.take()? else {
+                return Err(Failure::reply("ERR SEPARATOR is one character"));
+            };
+            rules.separator = Some(separator);
+            return Ok(true);
+        }
+        Kind::Tag(rules) if args.keyword("CASESENSITIVE") => {
+            rules.case_sensitive = true;
+            return Ok(true);
+        }
+        _ => {}
+    }
+    if args.keyword("SORTABLE") {
+        field.sortable = true;
+        field.unnormalised |= args.keyword("UNF");
+    } else if args.keyword("NOINDEX") {
+        field.unindexed = true;
+    } else if args.keyword("INDEXMISSING") {
+        field.missing = true;
+    } else if has_words && args.keyword("INDEXEMPTY") {
+        field.empty = true;
+    } else if has_words && args.keyword("WITHSUFFIXTRIE") {
+        field.with_suffixes = true;
+    } else {
+        return Ok(false);
+    }
+    Ok(true)
+}

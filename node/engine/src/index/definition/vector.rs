@@ -1,0 +1,91 @@
+//! Reads what FT.CREATE says of a vector field.
+
+use cairn_protocol::command::args::Args;
+use cairn_protocol::number::{parse_f64, parse_u64};
+
+use crate::base::failure::{Failure, Outcome};
+use crate::index::vector::{DIMENSIONS_MAX, Element, Metric, Space};
+use crate::query::arguments::counted;
+
+/// An attribute that tunes an approximate index: its name, its name in FT.INFO, and its default if FT.INFO has one.
+/// Searches are exact here, so these are only kept for clients that read a schema back.
+type Tuning = (&'static str, &'static str, Option<&'static str>);
+
+const ALGORITHMS: [(&str, &[Tuning]); 3] = [
+    ("FLAT", &[("INITIAL_CAP", "initial_cap", None), ("BLOCK_SIZE", "block_size", None)]),
+    (
+        "HNSW",
+        &[
+            ("M", "M", Some("16")),
+            ("EF_CONSTRUCTION", "ef_construction", Some("200")),
+            ("EF_RUNTIME", "ef_runtime", None),
+            ("EPSILON", "epsilon", None),
+            ("INITIAL_CAP", "initial_cap", None),
+            ("BLOCK_SIZE", "block_size", None),
+        ],
+    ),
+    (
+        "SVS-VAMANA",
+        &[
+            ("GRAPH_MAX_DEGREE", "graph_max_degree", Some("32")),
+            ("CONSTRUCTION_WINDOW_SIZE", "construction_window_size", Some("200")),
+            ("SEARCH_WINDOW_SIZE", "search_window_size", None),
+            ("EPSILON", "epsilon", None),
+            ("COMPRESSION", "compression", None),
+            ("TRAINING_THRESHOLD", "training_threshold", None),
+            ("REDUCE", "reduce", None),
+        ],
+    ),
+];
+
+/// The attributes of a field as FT.INFO lists them.
+pub(crate) type Described = Vec<(&'static str, Vec<u8>)>;
+
+/// `algorithm count attribute value ...`
+pub(super) fn vector(args: &mut Args<'_>, field: &[u8]) -> Outcome<(Space, Described)> {
+    let wrong =
+        |why: String| Failure::text(format!("ERR vector field '{}': {why}", field.escape_ascii()));
+    let Some((algorithm, tunings)) = ALGORITHMS.into_iter().find(|(name, _)| args.keyword(name))
+    else {
+        return Err(wrong("FLAT, HNSW or SVS-VAMANA stands behind VECTOR".to_owned()));
+    };
+    let words = counted(args, algorithm)?;
+    let (pairs, []) = words.as_chunks::<2>() else {
+        return Err(wrong("each attribute needs a value".to_owned()));
+    };
+    let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+    let given =
+        |name: &str| pairs.iter().rfind(|[word, _]| is(word, name)).map(|[_, value]| *value);
+    let mut known = vec!["TYPE", "DIM", "DISTANCE_METRIC"];
+    known.extend(tunings.iter().map(|(name, ..)| name));
+    if let Some([word, _]) = pairs.iter().find(|[word, _]| !known.iter().any(|name| is(word, name)))
+    {
+        let (word, known) = (word.escape_ascii(), known.join(", "));
+        return Err(wrong(format!("{algorithm} has no attribute '{word}', only {known}")));
+    }
+    let names = |name: &str, value: &str| given(name).is_some_and(|given| is(given, value));
+    let element = Element::ALL.into_iter().find(|element| names("TYPE", element.name()));
+    let element = element.ok_or_else(|| {
+        wrong(format!("TYPE is one of {}", Element::ALL.map(Element::name).join(", ")))
+    })?;
+    let metric = Metric::ALL.into_iter().find(|metric| names("DISTANCE_METRIC", metric.name()));
+    let metric = metric.ok_or_else(|| wrong("DISTANCE_METRIC is L2, IP or COSINE".to_owned()))?;
+    let dimensions = given("DIM").and_then(parse_u64).and_then(|dim| usize::try_from(dim).ok());
+    let dimensions = dimensions
+        .filter(|dimensions| (1..=DIMENSIONS_MAX).contains(dimensions))
+        .ok_or_else(|| wrong(format!("DIM is a number from 1 to {DIMENSIONS_MAX}")))?;
+    let mut described: Described = vec![
+        ("algorithm", algorithm.into()),
+        ("data_type", element.name().into()),
+        ("dim", dimensions.to_string().into()),
+        ("distance_metric", metric.name().into()),
+    ];
+    for &(name, shown, default) in tunings {
+        let Some(value) = given(name).or(default.map(str::as_bytes)) else { continue };
+        if name != "COMPRESSION" && !parse_f64(value).is_some_and(|number| number >= 0.0) {
+            return Err(wrong(format!("{name} is a number from 0 on")));
+        }
+        described.push((shown, value.to_vec()));
+    }
+    Ok((Space { dimensions, element, metric }, described))
+}

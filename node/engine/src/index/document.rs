@@ -1,0 +1,393 @@
+//! The parts of a key that an index looks at: the values of its fields, as they stand there.
+//!
+//! Hashes and JSON documents differ here and nowhere else.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use cairn_protocol::number::push_f64;
+use cairn_store::{Record, Type, View};
+
+use super::definition::{Definition, Field, Kind, Source};
+use super::vector::Space;
+use crate::base::failure::{Failure, Outcome};
+use crate::query::budget::Budget;
+use crate::query::expression::{VALUE_BYTES, Value as Shown};
+use crate::query::pipeline::Row;
+use crate::values::json::{self, Document, Node, Path};
+use crate::values::members::Members;
+
+/// The name under which a reply has a whole document.
+const WHOLE: &[u8] = b"$";
+/// Bytes by which the matches of a field may exceed their document: a path can lead to one value a million times.
+const REPEATED_BYTES_MAX: u64 = 1024;
+/// Values of so many bytes are kept once, however many fields have them...
+const SHARED_BYTES: usize = 1024;
+/// ... and the other fields have this in place of their number, and then where the values begin.
+const SHARED: [u8; 4] = [0xff; 4];
+
+/// Where values stand in a key.
+#[derive(Clone, Debug)]
+pub(crate) enum Locator {
+    /// In this field of a hash.
+    Member(Vec<u8>),
+    /// At this path of a document.
+    Path(Path),
+}
+
+impl Locator {
+    pub(crate) fn parse(source: Source, text: &[u8]) -> Outcome<Locator> {
+        match source {
+            Source::Hash => Ok(Locator::Member(text.to_vec())),
+            Source::Json => Path::parse(text).map(Locator::Path),
+        }
+    }
+
+    /// The place that RETURN or LOAD means: that of a field of the index, or any other. A document has none but paths
+    /// that begin with `$`.
+    pub(crate) fn named(definition: &Definition, name: &[u8]) -> Outcome<Option<Locator>> {
+        match definition.field(name) {
+            Some((_, field)) => Ok(Some(field.place.clone())),
+            None if definition.source == Source::Json && !name.starts_with(WHOLE) => Ok(None),
+            None => Locator::parse(definition.source, name).map(Some),
+        }
+    }
+}
+
+/// A value of a field. A hash has one text a field, a document any number of values.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Value<'a> {
+    Text(&'a [u8]),
+    Number(f64),
+    Bool(bool),
+    /// An object, or an array within an array: no field can be that.
+    Other,
+}
+
+/// The values of a key's fields, in bytes of their own: each field with their number, each value with its kind and
+/// length. Empty where the key has no place in the index.
+pub(crate) type Values = Vec<u8>;
+
+/// Reads the values of all fields of a key.
+///
+/// # Errors
+/// The errors of the store.
+pub(crate) fn values(
+    definition: &Definition,
+    view: &View<'_>,
+    record: Option<&Record<'_>>,
+) -> cairn_store::Result<Values> {
+    let mut out = Values::new();
+    if let Some(record) = record.filter(|record| is_of(definition.source, record)) {
+        let mut long: Vec<Range<usize>> = Vec::new();
+        for field in &definition.fields {
+            let start = out.len();
+            push_field(&mut out, view, record, field)?;
+            if let Some(same) = long.iter().find(|it| out[it.start..it.end] == out[start..]) {
+                out.truncate(start);
+                out.extend(SHARED.into_iter().chain(same.start.to_le_bytes()));
+            } else if out.len() - start >= SHARED_BYTES {
+                long.push(start..out.len());
+            }
+        }
+    }
+    Ok(out)
+}
+
+/// The values of one field of a key.
+pub(crate) fn values_of(
+    view: &View<'_>,
+    record: &Record<'_>,
+    field: &Field,
+) -> cairn_store::Result<Values> {
+    let mut out = Values::new();
+    push_field(&mut out, view, record, field)?;
+    Ok(out)
+}
+
+/// Whether a key has the type that the index is on.
+pub(crate) fn is_of(source: Source, record: &Record<'_>) -> bool {
+    match source {
+        Source::Hash => record.ty() == Type::Hash,
+        Source::Json => record.ty() == Type::Json,
+    }
+}
+
+fn push_field(
+    out: &mut Values,
+    view: &View<'_>,
+    record: &Record<'_>,
+    field: &Field,
+) -> cairn_store::Result<()> {
+    push_counted(out, |out| match &field.place {
+        Locator::Member(name) => {
+            let text = member(view, record, name)?;
+            text.iter().for_each(|text| push(out, Value::Text(text)));
+            Ok(text.is_some().into())
+        }
+        Locator::Path(path) => match Document::open(view, record)? {
+            Some(document) => push_matches(out, &document, path, field.kind),
+            None => Ok(0),
+        },
+    })
+}
+
+/// Writes the number of a field's values before them. A path that takes too much work stands for a value that no field
+/// can hold, so the document is left out.
+fn push_counted(
+    out: &mut Values,
+    push_all: impl FnOnce(&mut Values) -> Outcome<u32>,
+) -> cairn_store::Result<()> {
+    let at = out.len();
+    out.extend_from_slice(&[0; 4]);
+    let count = match push_all(out) {
+        Ok(count) => count,
+        Err(Failure::Store(error)) => return Err(error),
+        Err(_) => {
+            out.truncate(at + 4);
+            push(out, Value::Other);
+            1
+        }
+    };
+    out[at..at + 4].copy_from_slice(&count.to_le_bytes());
+    Ok(())
+}
+
+fn member(view: &View<'_>, record: &Record<'_>, name: &[u8]) -> Outcome<Option<Vec<u8>>> {
+    let hash = Members::of(view, record, Type::Hash)?;
+    Ok(hash.get(name)?.map(|value| value.to_vec()).transpose()?)
+}
+
+/// Writes the values at a path, and counts them. An array stands for its elements unless it is a vector, and null for
+/// nothing.
+fn push_matches(
+    out: &mut Values,
+    document: &Document<'_>,
+    path: &Path,
+    kind: Kind,
+) -> Outcome<u32> {
+    let (matches, mut count) = (path.find(document.root()?)?, 0);
+    if json::bytes_of(&matches) > document.len_bytes() as u64 + REPEATED_BYTES_MAX {
+        return Err(Failure::reply("ERR the path leads to the same values too often"));
+    }
+    for node in matches {
+        match (kind, node.kind()) {
+            (_, json::Kind::Null) => {}
+            (Kind::Vector(space), _) => {
+                push(out, blob(space, &node)?.as_deref().map_or(Value::Other, Value::Text));
+                count += 1;
+            }
+            (_, json::Kind::Array) => {
+                for element in node.children() {
+                    count += u32::from(push_scalar(out, &element?)?);
+                }
+            }
+            _ => count += u32::from(push_scalar(out, &node)?),
+        }
+    }
+    Ok(count)
+}
+
+/// Writes a value of a document; false if it is null.
+fn push_scalar(out: &mut Values, node: &Node<'_>) -> Outcome<bool> {
+    match (node.string()?, node.as_f64(), node.as_bool()) {
+        (Some(text), ..) => push(out, Value::Text(&text)),
+        (_, Some(number), _) => push(out, Value::Number(number)),
+        (.., Some(value)) => push(out, Value::Bool(value)),
+        _ if node.kind() == json::Kind::Null => return Ok(false),
+        _ => push(out, Value::Other),
+    }
+    Ok(true)
+}
+
+/// An array of numbers as a hash would have it, if it is a vector of this space.
+fn blob(space: Space, node: &Node<'_>) -> Outcome<Option<Vec<u8>>> {
+    let (mut numbers, mut blob) = (Vec::new(), Vec::new());
+    if node.len() != space.dimensions || !node.floats(&mut numbers)? {
+        return Ok(None);
+    }
+    blob.reserve(space.blob_bytes());
+    Ok(numbers.into_iter().all(|number| space.element.push(number, &mut blob)).then_some(blob))
+}
+
+/// The way in which a reply has the values of documents.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Style {
+    /// A path yields the JSON array of all its matches, as from dialect 3 on.
+    pub(crate) lists_matches: bool,
+    /// Numbers stay numbers, to be computed with.
+    pub(crate) keeps_numbers: bool,
+}
+
+/// The value at a place of a key, as a reply has it.
+pub(crate) fn shown(
+    view: &View<'_>,
+    record: &Record<'_>,
+    place: &Locator,
+    style: Style,
+    budget: &mut Budget,
+) -> Outcome<Option<Shown>> {
+    let path = match place {
+        Locator::Member(name) => {
+            let hash = Members::of(view, record, Type::Hash)?;
+            let Some(value) = hash.get(name)? else { return Ok(None) };
+            budget.may_hold(value.len())?;
+            return Ok(Some(Shown::Text(value.to_vec()?)));
+        }
+        Locator::Path(path) => path,
+    };
+    let Some(document) = Document::open(view, record)? else { return Ok(None) };
+    let (matches, mut text) = (budget.find(path, document.root()?)?, Vec::new());
+    let Some(first) = matches.first() else { return Ok(None) };
+    budget.may_hold(json::bytes_of([first]))?;
+    match (first.string()?, first.as_f64(), first.as_bool()) {
+        _ if style.lists_matches && !(style.keeps_numbers && is_one_scalar(&matches)) => {
+            budget.may_hold(json::bytes_of(&matches))?;
+            for node in &matches {
+                text.push(if text.is_empty() { b'[' } else { b',' });
+                node.print(&mut text)?;
+                // A text may be several times as long as the binary form.
+                budget.may_hold(text.len() as u64)?;
+            }
+            text.push(b']');
+        }
+        (Some(string), ..) => text = string.into_owned(),
+        (_, Some(number), _) if style.keeps_numbers => return Ok(Some(Shown::Number(number))),
+        (_, Some(number), _) if first.kind() == json::Kind::Float => push_f64(&mut text, number),
+        (.., Some(value)) => return Ok(Some(Shown::Number(u8::from(value).into()))),
+        _ if first.kind() == json::Kind::Null => return Ok(None),
+        _ => first.print(&mut text)?,
+    }
+    Ok(Some(Shown::Text(text)))
+}
+
+fn is_one_scalar(matches: &[Node<'_>]) -> bool {
+    matches!(matches, [node] if !matches!(node.kind(), json::Kind::Array | json::Kind::Object))
+}
+
+/// Adds all that a key holds to a row: the fields of a hash, or a whole document. The budget holds them.
+pub(crate) fn show_all(
+    view: &View<'_>,
+    record: &Record<'_>,
+    style: Style,
+    row: &mut Row,
+    budget: &mut Budget,
+) -> Outcome {
+    if let Some(document) = Document::open(view, record)? {
+        budget.may_hold(document.len_bytes() as u64)?;
+        let text = document.text()?;
+        budget.hold(VALUE_BYTES + text.len() as u64)?;
+        let text = if style.lists_matches { [b"[", &text[..], b"]"].concat() } else { text };
+        row.push((WHOLE.to_vec(), Shown::Text(text)));
+        return Ok(());
+    }
+    let named: BTreeSet<&[u8]> = row.iter().map(|(name, _)| &name[..]).collect();
+    let (mut others, mut outcome) = (Row::new(), Ok(()));
+    Members::of(view, record, Type::Hash)?.for_each(&mut |name, value| {
+        if !named.contains(name) {
+            outcome = budget.hold(VALUE_BYTES + name.len() as u64 + value.len());
+            if outcome.is_ok() {
+                others.push((name.to_vec(), Shown::Text(value.to_vec()?)));
+            }
+        }
+        Ok(outcome.is_ok())
+    })?;
+    row.append(&mut others);
+    outcome
+}
+
+fn push(out: &mut Values, value: Value<'_>) {
+    let number;
+    let (kind, bytes): (u8, &[u8]) = match value {
+        Value::Text(text) => (0, text),
+        Value::Number(value) => {
+            number = value.to_bits().to_le_bytes();
+            (1, &number)
+        }
+        Value::Bool(value) => (2 + u8::from(value), &[]),
+        Value::Other => (4, &[]),
+    };
+    out.push(kind);
+    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
+    out.extend_from_slice(bytes);
+}
+
+/// Goes through the fields that [`values`] has written.
+#[derive(Clone)]
+pub(crate) struct Fields<'a> {
+    all: &'a [u8],
+    rest: &'a [u8],
+}
+
+impl<'a> Fields<'a> {
+    pub(crate) fn new(values: &'a [u8]) -> Fields<'a> {
+        Fields { all: values, rest: values }
+    }
+}
+
+impl<'a> Iterator for Fields<'a> {
+    /// The bytes of a field, by which two can be compared.
+    type Item = &'a [u8];
+
+    fn next(&mut self) -> Option<&'a [u8]> {
+        let (count, mut rest) = self.rest.split_first_chunk::<4>()?;
+        if *count == SHARED {
+            let start;
+            (start, self.rest) = rest.split_first_chunk()?;
+            return Fields::new(self.all.get(usize::from_le_bytes(*start)..)?).next();
+        }
+        for _ in 0..u32::from_le_bytes(*count) {
+            (_, rest) = take(rest)?;
+        }
+        self.rest.split_off(..self.rest.len() - rest.len())
+    }
+}
+
+/// The values of a field that [`Fields`] has shown.
+pub(crate) fn each(field: &[u8]) -> impl Iterator<Item = Value<'_>> {
+    let mut rest = field.get(4..).unwrap_or_default();
+    std::iter::from_fn(move || {
+        let (value, behind) = take(rest)?;
+        rest = behind;
+        Some(value)
+    })
+}
+
+fn take(bytes: &[u8]) -> Option<(Value<'_>, &[u8])> {
+    let (&kind, rest) = bytes.split_first()?;
+    let (len, rest) = rest.split_first_chunk::<4>()?;
+    let (bytes, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+    let value = match kind {
+        0 => Value::Text(bytes),
+        1 => Value::Number(f64::from_bits(u64::from_le_bytes(bytes.try_into().ok()?))),
+        2 | 3 => Value::Bool(kind == 3),
+        _ => Value::Other,
+    };
+    Some((value, rest))
+}
+
+/// Says of a field that it cannot be what its definition says, for FT.INFO.
+pub(crate) fn mismatch(field: &Field, value: Value<'_>) -> String {
+    if let Kind::Vector(space) = field.kind {
+        let (name, dimensions, element) =
+            (field.name.escape_ascii(), space.dimensions, space.element.name());
+        let found = match value {
+            Value::Text(blob) => format!("{} bytes instead of {}", blob.len(), space.blob_bytes()),
+            _ => "no array of so many such numbers".to_owned(),
+        };
+        return format!("field '{name}' is a VECTOR of {dimensions} {element}, and has {found}");
+    }
+    let found = match value {
+        Value::Text(text) => {
+            format!("'{}'", text[..text.len().min(64)].escape_ascii())
+        }
+        Value::Number(number) => number.to_string(),
+        Value::Bool(value) => value.to_string(),
+        Value::Other => "an object or a nested array".to_owned(),
+    };
+    format!(
+        "field '{}' is {} and cannot hold {found}",
+        field.name.escape_ascii(),
+        field.kind.name()
+    )
+}

@@ -1,0 +1,266 @@
+//! An index as it follows the keys that it covers: a document keeps its number while its key lives, and a change touches
+//! only the postings of fields that differ.
+
+use cairn_protocol::resp::Argv;
+use cairn_store::{Db, Edit, Record, STREAM_WORDS, Store, Tree, View};
+
+use super::catalogue;
+use super::change::Change;
+use super::definition::{Definition, Field, Kind};
+use super::document::{Fields, Locator, values};
+use super::postings::{DOCUMENT, ERROR, KEY, KEY_MAX, Number, Postings, with_number};
+use crate::index::derived::Derived;
+
+/// The state of an index as a whole, beside its elements.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct State {
+    /// The number that was given last.
+    pub(crate) last: u64,
+    pub(crate) documents: u64,
+    /// Words of all documents.
+    pub(crate) words: u64,
+    /// How often a document was left out.
+    pub(crate) failures: u64,
+    /// Where the search for keys that were there before goes on.
+    pub(crate) cursor: u64,
+    /// How many of those were looked at, and one more; 0 once all were.
+    pub(crate) looked_at: u64,
+    /// Tells this index from an earlier one of its name.
+    pub(crate) identity: u64,
+}
+
+impl State {
+    pub(crate) fn of(tree: &Tree<'_>) -> cairn_store::Result<State> {
+        let [last, documents, words, failures, cursor, looked_at, identity] = tree.words()?;
+        Ok(State { last, documents, words, failures, cursor, looked_at, identity })
+    }
+
+    /// Whether keys that were there before the index, or before some of its fields, are still being taken in.
+    pub(crate) fn is_filling(self) -> bool {
+        self.looked_at != 0
+    }
+
+    pub(crate) fn words(self) -> [u64; STREAM_WORDS] {
+        let State { last, documents, words, failures, cursor, looked_at, identity } = self;
+        [last, documents, words, failures, cursor, looked_at, identity]
+    }
+}
+
+/// The facts that an index keeps about a document.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Known {
+    pub(crate) number: Number,
+    /// How many of the definition's fields are indexed of it: FT.ALTER adds some.
+    pub(crate) fields: usize,
+    pub(crate) words: u32,
+}
+
+impl Known {
+    fn value(self) -> [u8; 5] {
+        let [a, b, c, d] = self.words.to_le_bytes();
+        [self.fields as u8, a, b, c, d]
+    }
+
+    fn name(self, key: &[u8]) -> Vec<u8> {
+        let mut name = with_number(vec![DOCUMENT], self.number);
+        name.extend_from_slice(key);
+        name
+    }
+
+    /// Reads what is known of a document from its element.
+    pub(crate) fn read(name: &[u8], value: &[u8]) -> Option<Known> {
+        let number = Number::from_be_bytes(*name.get(1..)?.first_chunk()?);
+        let (&fields, words) = value.split_first()?;
+        let words = u32::from_le_bytes(words.try_into().ok()?);
+        Some(Known { number, fields: usize::from(fields), words })
+    }
+}
+
+fn key_name(key: &[u8]) -> Vec<u8> {
+    [&[KEY], key].concat()
+}
+
+/// The number of a key, if it is a document of the index.
+pub(crate) fn number_of(tree: &Tree<'_>, key: &[u8]) -> cairn_store::Result<Option<Number>> {
+    if key.len() > KEY_MAX {
+        return Ok(None);
+    }
+    let value = tree.named(&key_name(key))?;
+    Ok(value.and_then(|value| value.try_into().ok()).map(Number::from_be_bytes))
+}
+
+/// The facts about the document of this number, with its key.
+pub(crate) fn document<'a>(
+    tree: &Tree<'a>,
+    number: Number,
+) -> cairn_store::Result<Option<(&'a [u8], Known)>> {
+    let (name, mut found) = (with_number(vec![DOCUMENT], number), None);
+    tree.named_from(&name, false, &mut |there, value| {
+        if let Some(key) = there.strip_prefix(&name[..]) {
+            found = Known::read(there, value).map(|known| (key, known));
+        }
+        Ok(false)
+    })?;
+    Ok(found)
+}
+
+/// An index of a database.
+pub(crate) struct Index {
+    pub(crate) db: Db,
+    pub(crate) name: Vec<u8>,
+    pub(crate) definition: Definition,
+    /// The definition as it is kept.
+    pub(crate) kept: Vec<u8>,
+}
+
+impl Derived for Index {
+    fn of(&self, view: &View<'_>, record: Option<&Record<'_>>) -> cairn_store::Result<Vec<u8>> {
+        values(&self.definition, view, record)
+    }
+
+    fn change(
+        &self,
+        store: &mut Store,
+        (_, key): (Db, &[u8]),
+        values: [&[u8]; 2],
+        most_bytes: u64,
+    ) -> cairn_store::Result<u64> {
+        // An index that the operation itself has dropped follows nothing more.
+        Ok(self.edit(store, |edit| self.follow(edit, key, values, most_bytes))?.unwrap_or(0))
+    }
+
+    fn lacks(&self, view: &View<'_>, key: &[u8]) -> bool {
+        let tree = catalogue::tree(view, self.db, &self.name);
+        tree.is_ok_and(|tree| matches!(number_of(&tree, key), Ok(None)))
+    }
+
+    fn words_bytes(&self, bytes: u64, fields: Option<Argv<'_>>) -> u64 {
+        let has_words = |field: &&Field| {
+            !field.unindexed && matches!(field.kind, Kind::Text { .. } | Kind::Tag(_))
+        };
+        let of_field = |field: &Field| match (&field.place, fields) {
+            (Locator::Member(name), Some(argv)) => {
+                let named = (2..argv.len()).filter(|at| argv[*at] == name[..]);
+                named.map(|at| 1 + argv.get(at + 1).map_or(0, <[u8]>::len) as u64).sum()
+            }
+            (Locator::Path(_), Some(_)) => 0,
+            (_, None) => bytes,
+        };
+        self.definition.fields.iter().filter(has_words).map(of_field).fold(0, u64::saturating_add)
+    }
+}
+
+impl Index {
+    /// Changes the elements of the index; `None` if it has none, since it was dropped.
+    pub(crate) fn edit<T>(
+        &self,
+        store: &mut Store,
+        change: impl FnOnce(&mut Edit<'_>) -> cairn_store::Result<T>,
+    ) -> cairn_store::Result<Option<T>> {
+        let record = catalogue::elements_name(&self.name);
+        let key = store.key(&record);
+        store.edit(self.db.derived(), &key, change)
+    }
+
+    /// Has the values that a key has now take the place of those that it had. Returns the bytes of the new elements. If
+    /// those exceed `most_bytes`, they are not counted to their end, and the document is left out.
+    pub(crate) fn follow(
+        &self,
+        edit: &mut Edit<'_>,
+        key: &[u8],
+        [before, now]: [&[u8]; 2],
+        most_bytes: u64,
+    ) -> cairn_store::Result<u64> {
+        let tree = edit.tree()?;
+        let mut state = State::of(&tree)?;
+        let known = match number_of(&tree, key)? {
+            Some(number) => document(&tree, number)?.map(|(_, known)| known),
+            None => None,
+        };
+        let is_gone = now.is_empty();
+        if known.is_none() && is_gone {
+            return Ok(0);
+        }
+        let number = match known {
+            Some(known) => known.number,
+            None => free_number(&tree, state.last)?,
+        };
+        let mut change = Change::default();
+        let mut refusal = (!is_gone && key.len() > KEY_MAX)
+            .then(|| format!("its name has {} bytes, and {KEY_MAX} is the most", key.len()));
+        let old = Fields::new(before).take(known.map_or(0, |known| known.fields));
+        let postings = |at, values| Postings::of(&self.definition, number, at, values);
+        let each_old = old.clone().map(Some).chain(std::iter::repeat(None));
+        for (at, (has, had)) in Fields::new(now).zip(each_old).enumerate() {
+            if refusal.is_some() || had == Some(has) {
+                continue;
+            }
+            match postings(at, has) {
+                Ok(new) => {
+                    let old = had.and_then(|had| postings(at, had).ok());
+                    change.replace(at, old.unwrap_or_default(), new);
+                }
+                Err(reason) => refusal = Some(reason),
+            }
+            if change.new_bytes > most_bytes {
+                refusal = Some(format!(
+                    "it takes more than {most_bytes} bytes of the index: raise the memory limit, and make the index anew"
+                ));
+            }
+        }
+        let new_bytes = change.new_bytes;
+        if is_gone || refusal.is_some() {
+            change = Change::default();
+            for (at, had) in old.enumerate() {
+                change.replace(at, postings(at, had).unwrap_or_default(), Postings::default());
+            }
+        }
+        change.make(edit, number)?;
+        let words = known.map_or(0, |known| known.words);
+        state.words = state.words.saturating_add_signed(change.words);
+        let fields = self.definition.fields.len();
+        let changed =
+            Known { number, fields, words: words.saturating_add_signed(change.words as i32) };
+        match (known, is_gone || refusal.is_some()) {
+            (Some(known), true) => {
+                edit.remove_named(&known.name(key))?;
+                edit.remove_named(&key_name(key))?;
+                state.documents = state.documents.saturating_sub(1);
+            }
+            (None, true) => {}
+            (Some(known), false) if known == changed => {}
+            (Some(_), false) => drop(edit.put_named(&changed.name(key), &changed.value())?),
+            (None, false) => {
+                edit.put_named(&changed.name(key), &changed.value())?;
+                edit.put_named(&key_name(key), &number.to_be_bytes())?;
+                state.documents += 1;
+                state.last = number.into();
+            }
+        }
+        if let Some(reason) = refusal {
+            state.failures += 1;
+            note_refusal(edit, key, &reason)?;
+        }
+        edit.set_words(state.words())?;
+        Ok(new_bytes)
+    }
+}
+
+/// Keeps why a document was left out.
+fn note_refusal(edit: &mut Edit<'_>, key: &[u8], reason: &str) -> cairn_store::Result<()> {
+    for (at, text) in [(0, reason.as_bytes()), (1, key)] {
+        edit.put_named(&[ERROR, at], &text[..text.len().min(900)])?;
+    }
+    Ok(())
+}
+
+/// A number that no document has: the next one, and once all were given the next that is free again.
+fn free_number(tree: &Tree<'_>, last: u64) -> cairn_store::Result<Number> {
+    let mut number = last as Number;
+    loop {
+        number = number.wrapping_add(1);
+        if document(tree, number)?.is_none() {
+            return Ok(number);
+        }
+    }
+}

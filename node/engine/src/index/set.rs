@@ -1,0 +1,123 @@
+//! The indexes of one database, parsed and sorted by their prefixes: a write finds those that cover its key without
+//! looking at the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cairn_store::{Db, View};
+
+use super::catalogue;
+use super::definition::Field;
+use super::elements::{Index, State};
+
+/// About the bytes that an index takes here beside its fields, and those of a prefix.
+const INDEX_BYTES: usize = 1024;
+const PREFIX_BYTES: usize = 512;
+
+type ByName = BTreeMap<Arc<[u8]>, Arc<Index>>;
+
+/// The indexes of a database. One that cannot be read is left out: the commands that name it report that.
+#[derive(Default)]
+pub(crate) struct IndexSet {
+    by_name: ByName,
+    /// By the length of a prefix, and then by the prefix.
+    by_prefix: BTreeMap<usize, BTreeMap<Vec<u8>, ByName>>,
+    /// The indexes that wait for keys.
+    filling: BTreeSet<Arc<[u8]>>,
+    /// The index that each alias stands for.
+    aliases: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// About the memory that the indexes take here.
+    heap_bytes: usize,
+}
+
+impl IndexSet {
+    /// Reads and parses all definitions of a database.
+    pub(crate) fn read(view: &View<'_>, db: Db) -> IndexSet {
+        let view = &view.knowing(db);
+        let aliases = catalogue::all_aliases(view, db).unwrap_or_default();
+        let mut set = IndexSet { aliases, ..IndexSet::default() };
+        for name in catalogue::indexes(view, db).unwrap_or_default() {
+            set.add(view, db, &name);
+        }
+        set
+    }
+
+    /// Reads again what one name stands for: an index, an alias, or nothing.
+    pub(crate) fn refresh(&mut self, view: &View<'_>, db: Db, name: &[u8]) {
+        self.remove(name);
+        match catalogue::of_alias(view, db, name) {
+            Ok(Some(index)) => drop(self.aliases.insert(name.to_vec(), index)),
+            _ => self.add(view, db, name),
+        }
+    }
+
+    fn add(&mut self, view: &View<'_>, db: Db, name: &[u8]) {
+        let Ok((index, tree)) = catalogue::find(view, db, name) else { return };
+        let (name, index) = (Arc::<[u8]>::from(name), Arc::new(index));
+        if State::of(&tree).is_ok_and(State::is_filling) {
+            self.filling.insert(Arc::clone(&name));
+        }
+        for prefix in &index.definition.prefixes {
+            let alike = self.by_prefix.entry(prefix.len()).or_default();
+            alike.entry(prefix.clone()).or_default().insert(Arc::clone(&name), Arc::clone(&index));
+        }
+        self.heap_bytes += heap_bytes(&index);
+        self.by_name.insert(name, index);
+    }
+
+    fn remove(&mut self, name: &[u8]) {
+        self.aliases.remove(name);
+        self.filling.remove(name);
+        let Some(index) = self.by_name.remove(name) else { return };
+        self.heap_bytes -= heap_bytes(&index);
+        for prefix in &index.definition.prefixes {
+            let Some(alike) = self.by_prefix.get_mut(&prefix.len()) else { continue };
+            let Some(indexes) = alike.get_mut(prefix) else { continue };
+            indexes.remove(name);
+            if indexes.is_empty() {
+                alike.remove(prefix);
+            }
+            if alike.is_empty() {
+                self.by_prefix.remove(&prefix.len());
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_name.is_empty()
+    }
+
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.heap_bytes
+    }
+
+    /// The indexes whose prefixes a key has, each once, in the order of their names.
+    pub(crate) fn covering(&self, key: &[u8]) -> Vec<&Arc<Index>> {
+        let lengths = self.by_prefix.range(..=key.len());
+        let matches = lengths.filter_map(|(len, alike)| alike.get(&key[..*len]));
+        let mut found: Vec<_> = matches.flat_map(BTreeMap::values).collect();
+        found.sort_by(|a, b| a.name.cmp(&b.name));
+        found.dedup_by(|a, b| Arc::ptr_eq(a, b));
+        found
+    }
+
+    /// The indexes that wait for keys, in the order of their names.
+    pub(crate) fn filling(&self) -> impl Iterator<Item = &Arc<Index>> {
+        self.filling.iter().filter_map(|name| self.by_name.get(name))
+    }
+
+    /// The aliases of an index, in order.
+    pub(crate) fn aliases_of(&self, index: &[u8]) -> Vec<Vec<u8>> {
+        let own = self.aliases.iter().filter(|(_, name)| *name == index);
+        own.map(|(alias, _)| alias.clone()).collect()
+    }
+}
+
+fn heap_bytes(index: &Index) -> usize {
+    let definition = &index.definition;
+    INDEX_BYTES
+        + 3 * index.kept.len()
+        + definition.prefixes.len() * PREFIX_BYTES
+        + definition.fields.len() * size_of::<Field>()
+}

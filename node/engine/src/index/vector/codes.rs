@@ -1,0 +1,237 @@
+//! Codes of vectors: the elements in the first list of an index's record, in the order of field and document.
+//!
+//! ```text
+//! field u8, document u32 (first byte first), and for each vector of the field:
+//!     step f32, error f32, length f32, one i8 for each dimension
+//! ```
+//!
+//! A vector is `step` times its bytes, plus a rest that is at most `error` long. For cosines it is brought to length 1
+//! before. Only the four basic operations and square roots go into a code, so all replicas make the same one.
+
+use cairn_store::vectors::dot;
+use cairn_store::{Edit, Sought, Tree, Value};
+
+use super::{Metric, Space, sum};
+use crate::index::postings::Number;
+
+/// Bytes of an element before its codes.
+const HEAD_BYTES: usize = 5;
+/// Bytes of a code before its dimensions.
+const MEASURES_BYTES: usize = 12;
+/// The share of a distance that covers all rounding to f32, many times.
+const ROUNDING: f64 = 1e-6;
+
+/// The beginning of a document's element.
+pub(crate) fn head(field: usize, number: Number) -> [u8; HEAD_BYTES] {
+    let [a, b, c, d] = number.to_be_bytes();
+    [field as u8, a, b, c, d]
+}
+
+/// An element's field, its document, and its codes.
+#[inline]
+pub(crate) fn split(element: &[u8]) -> Option<(usize, Number, &[u8])> {
+    let (&[field, a, b, c, d], codes) = element.split_first_chunk()?;
+    Some((field.into(), Number::from_be_bytes([a, b, c, d]), codes))
+}
+
+/// Where the element stands that begins so, or would stand.
+pub(crate) fn seek(tree: &Tree<'_>, head: &[u8]) -> cairn_store::Result<Sought> {
+    tree.seek(|element| Ok(element[..HEAD_BYTES.min(element.len())].cmp(head)))
+}
+
+/// Finds the elements of one field for documents in ascending order.
+///
+/// Numbers mostly have few gaps, so the last element tells where the next one stands. A binary search would read
+/// twenty chunks for each, and after a start each of those is a page fault.
+pub(crate) struct Finder<'a> {
+    tree: Tree<'a>,
+    field: usize,
+    /// A document, and the place of the first element that does not stand before its own.
+    last: (Number, u64),
+}
+
+impl<'a> Finder<'a> {
+    /// Places that are tried before a binary search takes over.
+    const GUESSES: usize = 4;
+
+    pub(crate) fn new(tree: Tree<'a>, field: usize) -> cairn_store::Result<Finder<'a>> {
+        Ok(Finder { tree, field, last: (0, seek(&tree, &head(field, 0))?.place) })
+    }
+
+    /// The element of a document, which is not older than the one before.
+    pub(crate) fn element(&mut self, number: Number) -> cairn_store::Result<Option<Value<'a>>> {
+        let (last, mut place) = (self.last, self.last.1 + u64::from(number - self.last.0));
+        for _ in 0..Self::GUESSES {
+            let Some(element) = self.tree.element(place)? else { break };
+            let Some((field, there, _)) = split(element.head()?) else { break };
+            if field != self.field {
+                break;
+            }
+            if there == number {
+                self.last = (number, place);
+                return Ok(Some(element));
+            }
+            let share = u64::from(number - last.0) * (place - last.1);
+            let guess = last.1 + share / u64::from(there.saturating_sub(last.0)).max(1);
+            place = if there > number {
+                guess.min(place.saturating_sub(1))
+            } else {
+                guess.max(place + 1)
+            };
+            place = place.max(last.1);
+        }
+        let sought = seek(&self.tree, &head(self.field, number))?;
+        self.last = (number, sought.place);
+        if sought.is_there { self.tree.element(sought.place) } else { Ok(None) }
+    }
+}
+
+/// Gives a field of a document these codes, or takes away those that it has.
+pub(crate) fn put(
+    edit: &mut Edit<'_>,
+    head: &[u8],
+    codes: Option<&[u8]>,
+) -> cairn_store::Result<()> {
+    let Sought { place, is_there } = seek(&edit.tree()?, head)?;
+    match (codes.map(|codes| [head, codes].concat()), is_there) {
+        (Some(element), true) => edit.list_set(place, &element).map(drop),
+        (Some(element), false) => edit.list_insert(place, &element),
+        (None, true) => edit.list_remove(place, 1),
+        (None, false) => Ok(()),
+    }
+}
+
+/// A vector as whole numbers, and how far they are from it.
+struct Rounded {
+    step: f32,
+    error: f32,
+    length: f32,
+    steps: Vec<i16>,
+}
+
+impl Rounded {
+    /// Rounds to at most `most` steps on each side of zero.
+    fn of(space: Space, mut numbers: Vec<f64>, most: f64) -> Rounded {
+        let length_of = |numbers: &[f64]| sum(numbers, numbers, |a, b| a * b).sqrt();
+        if space.metric == Metric::Cosine {
+            let length = length_of(&numbers);
+            numbers.iter_mut().for_each(|number| *number /= length);
+        }
+        let length = length_of(&numbers) as f32;
+        if !length.is_normal() {
+            // Such a code says nothing, so its vector is always read.
+            let steps = vec![0; numbers.len()];
+            return Rounded { step: 0.0, error: f32::INFINITY, length: 0.0, steps };
+        }
+        let largest = numbers.iter().fold(0.0, |largest: f64, number| largest.max(number.abs()));
+        let step = ((largest / most) as f32).max(f32::MIN_POSITIVE);
+        let mut steps = Vec::with_capacity(numbers.len());
+        for number in &mut numbers {
+            let exact = (*number / f64::from(step)).clamp(-most, most);
+            let whole = (exact + 0.5f64.copysign(exact)) as i16;
+            *number -= f64::from(whole) * f64::from(step);
+            steps.push(whole);
+        }
+        Rounded { step, error: (length_of(&numbers) as f32).next_up(), length, steps }
+    }
+}
+
+/// Appends the code of a vector.
+pub(crate) fn push(space: Space, numbers: Vec<f64>, out: &mut Vec<u8>) {
+    let Rounded { step, error, length, steps } = Rounded::of(space, numbers, i8::MAX.into());
+    out.extend([step, error, length].into_iter().flat_map(f32::to_le_bytes));
+    out.extend(steps.into_iter().map(|steps| steps as u8));
+}
+
+/// The vector of a query, ready to be held against codes.
+pub(crate) struct Probe {
+    pub(crate) space: Space,
+    pub(crate) numbers: Vec<f64>,
+    rounded: Rounded,
+}
+
+impl Probe {
+    pub(crate) fn new(space: Space, numbers: Vec<f64>) -> Probe {
+        Probe { space, rounded: Rounded::of(space, numbers.clone(), i16::MAX.into()), numbers }
+    }
+
+    /// No vector of an element is nearer than this.
+    #[inline]
+    pub(crate) fn least_distance(&self, mut codes: &[u8]) -> f64 {
+        let mut least = f64::INFINITY;
+        while let Some((measures, rest)) = codes.split_first_chunk::<MEASURES_BYTES>()
+            && let Some((steps, behind)) = rest.split_at_checked(self.space.dimensions)
+        {
+            let measure = |at: usize| f32::from_le_bytes(measures.as_chunks().0[at]).into();
+            least = least.min(self.bound([measure(0), measure(1), measure(2)], steps));
+            codes = behind;
+        }
+        least
+    }
+
+    /// By Cauchy and Schwarz a rest changes a dot product by at most its length times that of the other vector.
+    #[inline]
+    fn bound(&self, [step, error, length]: [f64; 3], steps: &[u8]) -> f64 {
+        let own = &self.rounded;
+        let (own_length, own_error) = (f64::from(own.length), f64::from(own.error));
+        let rounded = dot(steps, &own.steps) as f64 * step * f64::from(own.step);
+        let most = rounded + own_length * error + (length + error) * own_error;
+        let squares = own_length * own_length + length * length;
+        let bound = match self.space.metric {
+            Metric::L2 => squares - 2.0 * most - 4.0 * ROUNDING * squares,
+            _ => 1.0 - most - ROUNDING * (1.0 + own_length * length),
+        };
+        // Infinity times zero is no number, and below the least f32 a distance is rounded to zero.
+        if bound.is_nan() { f64::NEG_INFINITY } else { bound - f64::from(f32::MIN_POSITIVE) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::seed::Draws;
+    use crate::index::vector::Element;
+
+    fn bound_and_distance(space: Space, one: &[f64], other: &[f64]) -> (f64, f64) {
+        let mut code = Vec::new();
+        push(space, one.to_vec(), &mut code);
+        (Probe::new(space, other.to_vec()).least_distance(&code), space.distance(one, other))
+    }
+
+    fn any(draws: &mut Draws, dimensions: usize, offset: f64, size: f64) -> Vec<f64> {
+        let number = |_| (offset + draws.below(2001) as f64 / 1000.0 - 1.0) * size;
+        (0..dimensions).map(number).collect()
+    }
+
+    #[test]
+    fn no_vector_is_nearer_than_its_code_says() {
+        for seed in 0..20_000 {
+            let draws = &mut Draws::new(seed);
+            let mut pick = |all: &[f64]| all[draws.below(all.len() as u64) as usize];
+            let sizes =
+                [1.0, 1.0, 1.0, 0.0, 1e-3, 1e-20, 1e-42, 1e-200, 1e6, 1e25, 1e200, f64::NAN];
+            let (size, other_size, offset) = (pick(&sizes), pick(&sizes), pick(&[0.0, 1.0, 1e4]));
+            let dimensions = pick(&[1.0, 2.0, 3.0, 17.0, 100.0]) as usize;
+            let element = [Element::Float32, Element::Float64][seed as usize % 2];
+            let space = Space { dimensions, element, metric: Metric::ALL[seed as usize % 3] };
+            let one = any(draws, dimensions, offset, size);
+            let others = [any(draws, dimensions, offset, other_size), one.clone()];
+            for other in others {
+                let (bound, distance) = bound_and_distance(space, &one, &other);
+                let holds = bound.total_cmp(&distance).is_le() || distance == f64::NEG_INFINITY;
+                assert!(holds, "seed {seed}: {bound} > {distance}");
+            }
+        }
+    }
+
+    #[test]
+    fn codes_of_embeddings_are_off_by_less_than_two_hundredths() {
+        let space = Space { dimensions: 384, element: Element::Float32, metric: Metric::Cosine };
+        let draws = &mut Draws::new(1);
+        for _ in 0..100 {
+            let (one, other) = (any(draws, 384, 0.0, 1.0), any(draws, 384, 0.0, 1.0));
+            let (bound, distance) = bound_and_distance(space, &one, &other);
+            assert!(distance - bound < 0.02, "{bound} for {distance}");
+        }
+    }
+}

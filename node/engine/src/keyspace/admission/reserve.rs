@@ -1,0 +1,136 @@
+//! How a single command asks for room before its first change.
+//!
+//! Before the switch to the fourth engine this is the only rule: each change is refused that would pass a limit, be it
+//! in the middle of a transaction.
+
+use std::collections::BTreeSet;
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::keys::keys_and_flags;
+use cairn_protocol::command::spec::{KeyFlags, Space};
+use cairn_store::{Db, Store};
+
+use super::{Gauge, MARGIN_BYTES_MIN, Room, Verdict};
+use crate::base::failure::Outcome;
+use crate::keyspace::WriteContext;
+
+impl WriteContext<'_> {
+    /// Makes sure that `bytes` more of content are admitted, or answers that memory is full.
+    #[inline]
+    pub(crate) fn reserve(&mut self, bytes: u64) -> Outcome {
+        self.reserve_in(self.db, bytes)
+    }
+
+    /// The same for another database.
+    #[inline]
+    pub(crate) fn reserve_in(&mut self, db: Db, bytes: u64) -> Outcome {
+        if self.store.view().may_have_block(db) {
+            self.admit_to_family(db, bytes)?;
+        }
+        match self.room.ahead_bytes.checked_sub(bytes) {
+            Some(left_bytes) => {
+                self.room.ahead_bytes = left_bytes;
+                Ok(())
+            }
+            None => self.ask_shard(db, bytes),
+        }
+    }
+
+    fn ask_shard(&mut self, db: Db, bytes: u64) -> Outcome {
+        self.room.forget();
+        if self.store.has_fourth_engine() {
+            return self.admit_to_shard(db, bytes);
+        }
+        if self.store.room_for(bytes.saturating_add(Room::AHEAD_BYTES)) {
+            self.room.ahead_bytes = Room::AHEAD_BYTES;
+            return Ok(());
+        }
+        self.admit_to_shard(db, bytes)
+    }
+
+    /// Makes sure that all values of a command are admitted, before the first of them reserves its own room. Its
+    /// arguments come to `bytes`, without those that were staged.
+    pub(crate) fn admit_values(&self, bytes: u64) -> Outcome {
+        if self.store.has_fourth_engine() {
+            self.admit_to_family(self.db, bytes.saturating_add(self.staged_bytes()?))?;
+        }
+        self.admit_to_shard(self.db, bytes)
+    }
+
+    /// Makes sure that a value is admitted which lies staged, and so is among the shard's content already.
+    pub(crate) fn admit_staged(&self, bytes: u64) -> Outcome {
+        self.admit_to_family(self.db, bytes)?;
+        if self.store.has_fourth_engine() { self.admit_to_shard(self.db, 0) } else { Ok(()) }
+    }
+
+    /// Makes sure that a value of `bytes` is worth gathering on the heap. One that is larger than all that the shard
+    /// may hold never is.
+    pub(crate) fn admit_gathered(&self, bytes: u64) -> Outcome {
+        match Gauge::of_shard(&self.store) {
+            Some(shard) if bytes > shard.ceiling_bytes() => Err(WireError::OutOfMemory.into()),
+            _ => self.admit_to_shard(self.db, bytes),
+        }
+    }
+
+    /// Makes sure that the family of a database admits `bytes` more. Where it can give up keys it does so afterwards.
+    #[inline(never)]
+    pub(crate) fn admit_to_family(&self, db: Db, bytes: u64) -> Outcome {
+        if self.is_arriving || self.runs_to_its_end() {
+            return Ok(());
+        }
+        match Gauge::of_family(&self.store, db)? {
+            Some(family) => self.admit_under(&family, db, bytes),
+            None => Ok(()),
+        }
+    }
+
+    fn admit_to_shard(&self, db: Db, bytes: u64) -> Outcome {
+        if self.room.evicts_behind && bytes <= MARGIN_BYTES_MIN || self.runs_to_its_end() {
+            return Ok(());
+        }
+        self.room.gauge(&self.store).map_or(Ok(()), |shard| self.admit_under(&shard, db, bytes))
+    }
+
+    fn admit_under(&self, gauge: &Gauge, db: Db, bytes: u64) -> Outcome {
+        let fits = gauge.takes(bytes, 0)
+            || self.store.has_fourth_engine() && gauge.takes(bytes, self.freed_bytes(gauge, db)?);
+        if fits { Ok(()) } else { Err(gauge.refusal().into()) }
+    }
+
+    /// Whether nothing may be refused any more: the command has changed something, is part of an admitted
+    /// transaction, or takes out of one key what it puts into another.
+    fn runs_to_its_end(&self) -> bool {
+        self.store.has_fourth_engine()
+            && (matches!(self.room.verdict, Verdict::Admitted)
+                || self.effects.changed > 0
+                || self.command.spec().space == Space::Moved)
+    }
+
+    /// The content that goes for sure when the command writes to `db`: the values that it replaces, and the staged
+    /// arguments that it copies.
+    #[cold]
+    fn freed_bytes(&self, gauge: &Gauge, db: Db) -> Outcome<u64> {
+        let Some(op) = self.op.filter(|_| db == self.db) else { return Ok(0) };
+        let (spec, argv) = (op.command.spec(), op.argv());
+        let adopts = spec.space.adopts_values();
+        let replaced: BTreeSet<&[u8]> = keys_and_flags(spec, argv)
+            .filter(|(_, flags)| adopts || flags.contains(KeyFlags::OW))
+            .filter_map(|(at, _)| argv.get(at))
+            .collect();
+        let mut bytes = if adopts || gauge.family.is_some() { 0 } else { self.staged_bytes()? };
+        for name in replaced {
+            let record = self.store.get(db, &self.key(name))?;
+            bytes += record.map_or(0, |record| Store::counted_bytes(&record));
+        }
+        Ok(bytes)
+    }
+
+    fn staged_bytes(&self) -> Outcome<u64> {
+        let Some(op) = self.op.filter(|op| op.has_staged()) else { return Ok(0) };
+        let mut bytes = 0;
+        for (_, id) in op.argv().iter().enumerate().filter(|(at, _)| op.staged(*at).is_some()) {
+            bytes += self.store.get(Db::STAGE, &self.key(id))?.map_or(0, |record| record.bytes());
+        }
+        Ok(bytes)
+    }
+}

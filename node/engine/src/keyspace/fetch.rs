@@ -1,0 +1,91 @@
+//! Fetching what commands will touch, so that the cache misses of several overlap instead of following one another.
+
+use cairn_protocol::command::Spec;
+use cairn_protocol::command::spec::Begin;
+use cairn_protocol::resp::Argv;
+use cairn_store::{Db, Key, View};
+
+use crate::observe::recency::{Recency, in_db};
+
+/// So many commands, or keys of one, are looked at together.
+pub const WINDOW: usize = 16;
+
+/// Keys to be fetched together; those beyond [`WINDOW`] are left out.
+#[derive(Debug, Default)]
+pub struct Prefetch<'k> {
+    keys: Option<[(Db, Key<'k>); WINDOW]>,
+    len: usize,
+}
+
+impl<'k> Extend<(Db, Key<'k>)> for Prefetch<'k> {
+    fn extend<I: IntoIterator<Item = (Db, Key<'k>)>>(&mut self, keys: I) {
+        for key in keys.into_iter().take(WINDOW - self.len) {
+            self.keys.get_or_insert([key; WINDOW])[self.len] = key;
+            self.len += 1;
+        }
+    }
+}
+
+impl<'k> Prefetch<'k> {
+    /// Starts fetching what commands on these keys will touch. One key alone would only be touched twice.
+    #[inline]
+    pub fn fetch(&self, view: View<'_>, recency: &Recency) {
+        if self.len > 1 {
+            fetch(self.keys(), view, recency);
+        }
+    }
+
+    /// The keys.
+    #[inline]
+    pub(crate) fn keys(&self) -> &[(Db, Key<'k>)] {
+        self.keys.as_ref().map_or(&[], |keys| &keys[..self.len])
+    }
+}
+
+/// Starts fetching what commands on these keys will touch.
+pub(crate) fn fetch(keys: &[(Db, Key<'_>)], view: View<'_>, recency: &Recency) {
+    keys.iter().for_each(|(db, key)| recency.prefetch(in_db(*db, key.hash)));
+    view.prefetch(keys);
+}
+
+/// A member that a command is about, and the key of its collection.
+pub type Member<'a> = (Db, Key<'a>, &'a [u8]);
+
+/// The member that a command is about, if any, where its first key is known.
+#[inline]
+pub fn member_of<'a>(
+    spec: &'static Spec,
+    argv: Argv<'a>,
+    (db, key): (Db, Key<'a>),
+) -> Option<Member<'a>> {
+    let position = usize::from(spec.member);
+    if position == 0 { None } else { Some((db, key, argv.get(position)?)) }
+}
+
+/// Starts fetching members that several commands in a row are about, of one collection: those of one command
+/// would only be looked for twice.
+pub fn fetch_members<'a>(view: View<'_>, members: impl Iterator<Item = Member<'a>>) {
+    let mut members = members.peekable();
+    while let Some((db, key, name)) = members.next() {
+        let (mut names, mut count) = ([name; WINDOW], 1);
+        let is_of_it = |next: &Member<'_>| (next.0, next.1.hash) == (db, key.hash);
+        while count < WINDOW
+            && let Some((_, _, name)) = members.next_if(is_of_it)
+        {
+            names[count] = name;
+            count += 1;
+        }
+        if count > 1 {
+            view.prefetch_members(db, &key, &names[..count]);
+        }
+    }
+}
+
+/// The first key of a command, where the table knows its position.
+#[inline]
+pub fn first_key<'a>(spec: &Spec, argv: Argv<'a>) -> Option<&'a [u8]> {
+    match spec.keys.first()?.begin {
+        Begin::Index(position) => argv.get(position.into()),
+        Begin::Keyword { .. } | Begin::SortStore | Begin::GeoStore { .. } | Begin::Unknown => None,
+    }
+}

@@ -1,0 +1,319 @@
+//! How [`Derived`] data follow a write.
+//!
+//! Derived data look at a key twice: before the first change that an operation makes to it, when the old value is still
+//! there, and once the operation is done. Keys that stay as they are cost nothing. Without derived data a change costs
+//! one look at a length.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+use cairn_protocol::command::spec::Categories;
+use cairn_protocol::command::{CommandId, Flags};
+use cairn_protocol::slot::SlotId;
+use cairn_store::{Change, Db, Key, StoreError};
+
+use super::WriteContext;
+use super::door::Door;
+use crate::base::version::FOURTH_ENGINE;
+use crate::index::derived::Derived;
+use crate::keyspace::admission::Gauge;
+use crate::keyspace::backlog::{TAKEN_BYTES, document_bytes_max};
+
+/// The keys that the operation has changed, each with what follows from it and what that was before.
+pub(super) type Followed = BTreeMap<(Db, Vec<u8>), Vec<(Arc<dyn Derived>, Vec<u8>)>>;
+
+impl WriteContext<'_> {
+    /// To be called before a key is changed.
+    #[inline]
+    pub(super) fn follow(&mut self, db: Db, key: &Key<'_>) -> cairn_store::Result<()> {
+        match self.store.derived.indexes.has_none(db) && self.store.derived.fixed.is_empty() {
+            true => Ok(()),
+            false => self.look_before(db, key),
+        }
+    }
+
+    #[cold]
+    fn look_before(&mut self, db: Db, key: &Key<'_>) -> cairn_store::Result<()> {
+        let view = self.store.inner.view();
+        // Before the fourth engine, snapshots were followed only while another database from 16 on had an index.
+        if self.version < FOURTH_ENGINE && db.is_in_table() && view.totals().derived_bytes == 0 {
+            return Ok(());
+        }
+        let all = self.store.derived.of(&view, db, key.bytes);
+        if all.is_empty() {
+            return Ok(());
+        }
+        if let Entry::Vacant(entry) = self.store.followed.entry((db, key.bytes.to_vec())) {
+            let record = view.get(db, key)?;
+            let look = |one: Arc<dyn Derived>| one.of(&view, record.as_ref()).map(|was| (one, was));
+            entry.insert(all.into_iter().map(look).collect::<cairn_store::Result<_>>()?);
+        }
+        Ok(())
+    }
+
+    /// To be called once an operation is done, whatever came of it: what follows from the keys that it has changed
+    /// changes too.
+    #[inline]
+    pub(crate) fn settle(&mut self) -> cairn_store::Result<()> {
+        match self.store.followed.is_empty() {
+            true => Ok(()),
+            false => self.look_behind(),
+        }
+    }
+
+    #[cold]
+    fn look_behind(&mut self) -> cairn_store::Result<()> {
+        // Derived data grow without asking for room.
+        self.room.forget();
+        let mut added_bytes = 0;
+        for ((db, name), all) in std::mem::take(&mut self.store.followed) {
+            let (most_bytes, limit) = self.bound_of_derived(db)?;
+            for (derived, before) in all {
+                let view = self.store.inner.view();
+                let now = derived.of(&view, view.get(db, &view.key(&name))?.as_ref())?;
+                if now != before {
+                    let left_bytes = most_bytes.saturating_sub(added_bytes).max(TAKEN_BYTES);
+                    let bytes = derived.change(
+                        self.store.inner,
+                        (db, &name),
+                        [&before, &now],
+                        left_bytes,
+                    )?;
+                    added_bytes += bytes;
+                    if let Some(limit) = limit.filter(|_| bytes > 0 && added_bytes > most_bytes) {
+                        return Err(StoreError::Refused(limit.refusal().text().to_string()));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The most that the operation may add to a database's derived data, and the limit that refuses it beyond that.
+    /// Without such a limit the key is left out.
+    fn bound_of_derived(&self, db: Db) -> cairn_store::Result<(u64, Option<Gauge>)> {
+        let (spec, may_leave_out) = (self.command.spec(), self.store.has_fourth_engine());
+        let only_deletes = self.command == CommandId::InternalExpireFields
+            || spec.categories.contains(Categories::HASH) && !spec.flags.contains(Flags::DENYOOM);
+        if may_leave_out && only_deletes {
+            // A field that goes may bring in a key that was left out so far.
+            return Ok((document_bytes_max(&self.store, db)?, None));
+        }
+        let is_on_trial = self.store.is_on_trial();
+        let limit = Gauge::lowest(&self.store, Some(db).filter(|_| !self.is_arriving))?;
+        let bound = limit.filter(|_| may_leave_out || is_on_trial);
+        Ok((bound.map_or(u64::MAX, |it| it.ceiling_bytes()), limit.filter(|_| is_on_trial)))
+    }
+}
+
+impl Door<'_> {
+    /// Has what follows from the keys of a slot go, before they do.
+    pub(super) fn unfollow_slot(&mut self, db: Db, slot: SlotId) -> cairn_store::Result<()> {
+        let (mut all, view) = (Vec::new(), self.inner.view());
+        if !self.derived.follow_classic(&view) {
+            return Ok(());
+        }
+        view.changes_in_slot(None, db, slot, &mut |change| {
+            if let Change::Put(record) = change {
+                let name = record.key()?;
+                for derived in self.derived.of(&view, db, &name) {
+                    let values = [derived.of(&view, Some(record))?, derived.of(&view, None)?];
+                    all.push((name.to_vec(), derived, values));
+                }
+            }
+            Ok(())
+        })?;
+        for (name, derived, [before, nothing]) in all {
+            if before != nothing {
+                derived.change(self.inner, (db, &name), [&before, &nothing], u64::MAX)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// To be called when a database is emptied, or gets what another has.
+    pub(super) fn forget_indexes(&mut self, db: Db) {
+        self.derived.indexes.forget(self.inner, db);
+    }
+
+    /// The same for all databases.
+    pub(super) fn forget_all_indexes(&mut self) {
+        self.derived.indexes.forget_all(self.inner);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::resp::Argv;
+    use cairn_store::{Record, Store, View};
+    use std::collections::BTreeMap;
+
+    use cairn_protocol::command::resolve;
+    use cairn_protocol::op::encode_op;
+    use cairn_protocol::resp::Writer;
+    use cairn_store::{Encoding, Meta, Type};
+
+    use super::*;
+    use crate::base::seed::{At, Draws};
+    use crate::base::version::ENGINE_VERSION;
+    use crate::commands::test::Bench;
+    use crate::entry::transaction::encode_exec;
+    use crate::rehearsal::Rehearsal;
+    use crate::values::members::Members;
+
+    const RECORD: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
+
+    /// How many keys of each database have which size.
+    struct Sizes;
+
+    const SIZES: &[u8] = b"sizes";
+
+    fn size(view: &View<'_>, record: &Record<'_>) -> u64 {
+        match record.ty() {
+            Type::String => record.value().len(),
+            ty => Members::of(view, record, ty).map_or(0, |members| members.len()),
+        }
+    }
+
+    fn kept(view: &View<'_>, db: Db) -> BTreeMap<u64, i64> {
+        let record = view.get(db.derived(), &view.key(SIZES)).expect("sound");
+        let bytes = record.map_or(Vec::new(), |record| record.value().to_vec().expect("sound"));
+        let number = |word: &[u8]| u64::from_le_bytes(word.try_into().expect("eight bytes"));
+        let pairs = bytes.chunks(16).map(|pair| (number(&pair[..8]), number(&pair[8..]) as i64));
+        pairs.collect()
+    }
+
+    fn put(store: &mut Store, db: Db, sizes: &BTreeMap<u64, i64>) -> cairn_store::Result<()> {
+        let words = sizes.iter().flat_map(|(size, count)| [*size, *count as u64]);
+        let bytes: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
+        store.put(db.derived(), &store.key(SIZES), RECORD, &bytes)
+    }
+
+    impl Derived for Sizes {
+        fn of(&self, view: &View<'_>, record: Option<&Record<'_>>) -> cairn_store::Result<Vec<u8>> {
+            Ok(record.map_or(Vec::new(), |record| size(view, record).to_le_bytes().to_vec()))
+        }
+
+        fn change(
+            &self,
+            store: &mut Store,
+            (db, _): (Db, &[u8]),
+            [before, now]: [&[u8]; 2],
+            _: u64,
+        ) -> cairn_store::Result<u64> {
+            let mut sizes = kept(&store.view(), db);
+            for (value, by) in [(before, -1), (now, 1)] {
+                if let Ok(size) = value.try_into().map(u64::from_le_bytes) {
+                    *sizes.entry(size).or_default() += by;
+                }
+            }
+            sizes.retain(|_, count| *count != 0);
+            put(store, db, &sizes).map(|()| 0)
+        }
+
+        fn words_bytes(&self, _: u64, _: Option<Argv<'_>>) -> u64 {
+            0
+        }
+    }
+
+    /// The stored data must agree with a scan of all keys.
+    fn check(bench: &Bench, what: &str) {
+        let view = bench.engine.store().view();
+        for db in Db::classic() {
+            let mut sizes = BTreeMap::new();
+            view.scan(db, 0, &mut |record| {
+                *sizes.entry(size(&view, record)).or_default() += 1;
+                Ok(true)
+            })
+            .expect("sound");
+            assert_eq!(kept(&view, db), sizes, "database {} after {what}", db.0);
+        }
+    }
+
+    fn any(draws: &mut Draws) -> Vec<String> {
+        let mut key =
+            || format!("{}{}", ["k", "k", "k", "other"][draws.below(4) as usize], draws.below(4));
+        let (one, other) = (key(), key());
+        let (number, value) = (draws.below(30), "v".repeat(draws.below(2000) as usize));
+        let command = match draws.below(24) {
+            0..=2 => format!("SET {one} {value}x"),
+            3 => format!("SET {one} x PX {number}"),
+            4 => format!("APPEND {one} {value}"),
+            5 => format!("SETRANGE {one} {number} {value}"),
+            6 => format!("BITOP OR {one} {one} {other}"),
+            7 => format!("RENAME {one} {other}"),
+            8 => format!("COPY {one} {other} REPLACE"),
+            9 => format!("COPY {one} {other} DB 1 REPLACE"),
+            10 => format!("MOVE {one} 1"),
+            11 => format!("DEL {one} {other}"),
+            12 => format!("PEXPIRE {one} {number}"),
+            13 => "SWAPDB 0 1".to_owned(),
+            14 if number < 5 => "FLUSHDB".to_owned(),
+            14 => format!("MSET {one} 1 {other} 22 {one} 333"),
+            15..=17 => format!("SADD {one} {number} {value}m"),
+            18 => format!("SREM {one} {number}"),
+            19 => format!("SPOP {one} {number}"),
+            20 => format!("SMOVE {one} {other} {number}"),
+            21 => format!("SUNIONSTORE {one} {one} {other}"),
+            22 => format!("INCR {one}"),
+            _ => format!("GETEX {one} PX {number}"),
+        };
+        command.split(' ').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn what_follows_from_keys_follows_whatever_changes_them() {
+        for seed in 0..20 {
+            println!("seed {seed}");
+            let (mut draws, mut bench) = (Draws::new(seed), Bench::new());
+            bench.engine.derived.fixed.push(Arc::new(Sizes));
+            for step in 0..600 {
+                bench.advance_ms(draws.below(4));
+                let words = any(&mut draws);
+                let argv: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+                let at = At { now_ms: bench.now_ms(), seed };
+                match draws.below(20) {
+                    0 => {
+                        // A script's commands, whose branch is given up.
+                        bench.engine.begin_trial(false);
+                        let mut rehearsal = Rehearsal::new(at, ENGINE_VERSION);
+                        let (argv, mut w) = (Argv::from(&argv[..]), Writer::suppressed());
+                        let spec = resolve(argv).expect("a command");
+                        let done = rehearsal.execute(&mut bench.engine, spec, Db(0), argv, &mut w);
+                        done.expect("sound");
+                        check(&bench, "a rehearsed command");
+                        bench.engine.end_trial().expect("sound");
+                    }
+                    1 => {
+                        let mut body = Vec::new();
+                        for words in [words.clone(), any(&mut draws)] {
+                            let argv: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+                            let argv = Argv::from(&argv[..]);
+                            encode_op(&mut body, resolve(argv).expect("a command").id, 0, argv);
+                        }
+                        bench.internal(|out| encode_exec(out, &body));
+                    }
+                    2 if step % 3 == 0 => {
+                        bench.run(&[b"CAIRN.SNAPSHOT", b"CREATE", b"s"]);
+                    }
+                    2 => drop(bench.run(&[b"CAIRN.SNAPSHOT", b"ROLLBACK", b"s", b"DROPLATER"])),
+                    3 => drop(bench.internal(|out| crate::encode_reclaim(out, 3))),
+                    _ => drop(bench.run(&argv)),
+                }
+                check(&bench, &format!("step {step}: {}", words.join(" ")));
+            }
+        }
+    }
+
+    #[test]
+    fn keys_that_leave_with_their_slot_leave_nothing_behind() {
+        let mut bench = Bench::new();
+        bench.engine.derived.fixed.push(Arc::new(Sizes));
+        bench.check(&[("SET k1 value", "+OK"), ("SET k2 value", "+OK"), ("SET other v", "+OK")]);
+        let slot = bench.engine.store().key(b"k1").slot;
+        bench.engine.door().drop_slot(Db(0), slot).expect("sound");
+        check(&bench, "its slot had left");
+        bench.check(&[("DBSIZE", ":2")]);
+    }
+}

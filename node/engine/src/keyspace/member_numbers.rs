@@ -1,0 +1,165 @@
+//! The numbers that families have given to snapshots and branches. No number is given twice.
+//!
+//! A family counts in its first root block, and that block goes with the family. A count for each family that ever was
+//! would grow without end. So each unit has one row, which moves with it and outlives FLUSHALL and rollbacks. The row
+//! has the counts of the two families that have come farthest, and a floor above the numbers of all others. A family
+//! that begins anew begins at the floor. Neither of the two raises it, so no single family uses up its neighbours'
+//! numbers. This is the Space-Saving summary of Metwally, Agrawal and El Abbadi.
+
+use cairn_protocol::slot_map::{Run, Unit};
+use cairn_store::{Db, StoreError, View};
+
+use crate::keyspace::system::NUMBERS;
+
+/// Units whose rows share a system record: a record stays short, and a walk through all records does too.
+const UNITS_A_RECORD: u16 = 64;
+/// A row has the unit (u16), `is_rolled_back` (u16), the floor (u32), and twice a family and its count (u32 each).
+const ROW_BYTES: usize = 24;
+
+/// A family, and the number that it gives next. 0 is no count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Count {
+    family: u32,
+    next: u32,
+}
+
+/// The memory of one unit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Row {
+    unit: u16,
+    /// A rollback of all data may have set the counts in root blocks back.
+    is_rolled_back: bool,
+    floor: u32,
+    /// The lower one first.
+    farthest: [Count; 2],
+}
+
+impl Row {
+    fn decode(bytes: &[u8; ROW_BYTES]) -> Row {
+        let words = bytes.as_chunks().0;
+        let word = |at: usize| u32::from_le_bytes(words[at]);
+        Row {
+            unit: word(0) as u16,
+            is_rolled_back: word(0) >> 16 != 0,
+            floor: word(1),
+            farthest: [2, 4].map(|at| Count { family: word(at), next: word(at + 1) }),
+        }
+    }
+
+    fn encode(&self) -> impl Iterator<Item = u8> + use<> {
+        let ([low, high], head) =
+            (self.farthest, u32::from(self.unit) | u32::from(self.is_rolled_back) << 16);
+        let words = [head, self.floor, low.family, low.next, high.family, high.next];
+        words.into_iter().flat_map(u32::to_le_bytes)
+    }
+
+    fn place_of(&self, family: u32) -> Option<usize> {
+        self.farthest.iter().position(|count| count.family == family && count.next > 0)
+    }
+
+    /// The number to give next, where the family's root block says `own`.
+    fn next(&self, family: u32, own: u32) -> u32 {
+        match self.place_of(family) {
+            Some(at) => own.max(self.farthest[at].next),
+            None if own == 0 || self.is_rolled_back => own.max(self.floor),
+            None => own,
+        }
+    }
+
+    /// Takes in a count that is higher than the row knew.
+    fn raise(&mut self, count: Count) {
+        let at = self.place_of(count.family).unwrap_or_else(|| {
+            self.floor = self.floor.max(count.next.min(self.farthest[0].next));
+            0
+        });
+        if count.next > self.farthest[at].next {
+            self.farthest[at] = count;
+        }
+        self.farthest.sort_by_key(|count| count.next);
+    }
+}
+
+/// Rows of one record, by unit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MemberNumbers(Vec<Row>);
+
+impl MemberNumbers {
+    /// The record that has the row of a database's family.
+    pub(crate) fn of(view: &View<'_>, db: Db) -> Result<MemberNumbers, StoreError> {
+        MemberNumbers::at(view, &name_of(Unit::of_family(db.0).get()))
+    }
+
+    /// The record of that name; without rows if there is none.
+    pub(crate) fn at(view: &View<'_>, name: &[u8]) -> Result<MemberNumbers, StoreError> {
+        let bytes = view.get(Db::STAGE, &view.key(name))?.map(|record| record.value().to_vec());
+        Ok(MemberNumbers::decode(&bytes.transpose()?.unwrap_or_default()))
+    }
+
+    /// The rows of these units, record by record.
+    pub(crate) fn within(view: &View<'_>, run: Run) -> Result<Vec<MemberNumbers>, StoreError> {
+        let units = run.first.get()..=run.last.get();
+        let of_record = |record: u16| {
+            let mut rows = MemberNumbers::at(view, &name_of(record * UNITS_A_RECORD))?;
+            rows.0.retain(|row| units.contains(&row.unit));
+            Ok(rows)
+        };
+        (units.start() / UNITS_A_RECORD..=units.end() / UNITS_A_RECORD).map(of_record).collect()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> MemberNumbers {
+        MemberNumbers(bytes.as_chunks().0.iter().map(Row::decode).collect())
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        self.0.iter().flat_map(Row::encode).collect()
+    }
+
+    /// The name of its record; None without rows.
+    pub(crate) fn name(&self) -> Option<Vec<u8>> {
+        self.0.first().map(|row| name_of(row.unit))
+    }
+
+    /// The number that a database's family gives next. `own` is the count in its root block, or 0.
+    pub(crate) fn next(&self, db: Db, own: u64) -> u64 {
+        self.row_of(db).next(db.family().0 as u32, own as u32).into()
+    }
+
+    /// Takes note that a database's family has given the numbers below `next`; false if that was known.
+    pub(crate) fn note(&mut self, db: Db, next: u64) -> bool {
+        let is_news = next > self.next(db, 0);
+        if is_news {
+            let mut row = self.row_of(db);
+            row.raise(Count { family: db.family().0 as u32, next: next as u32 });
+            self.put(row);
+        }
+        is_news
+    }
+
+    /// Takes over rows that come from another shard, together with their units.
+    pub(crate) fn take_over(&mut self, rows: &MemberNumbers) {
+        rows.0.iter().for_each(|row| self.put(*row));
+    }
+
+    /// The same record after a rollback of all data.
+    pub(crate) fn rolled_back(mut self) -> MemberNumbers {
+        self.0.iter_mut().for_each(|row| row.is_rolled_back = true);
+        self
+    }
+
+    fn row_of(&self, db: Db) -> Row {
+        let unit = Unit::of_family(db.0).get();
+        let found = self.0.binary_search_by_key(&unit, |row| row.unit);
+        found.map_or(Row { unit, ..Row::default() }, |at| self.0[at])
+    }
+
+    fn put(&mut self, row: Row) {
+        match self.0.binary_search_by_key(&row.unit, |row| row.unit) {
+            Ok(at) => self.0[at] = row,
+            Err(at) => self.0.insert(at, row),
+        }
+    }
+}
+
+fn name_of(unit: u16) -> Vec<u8> {
+    [NUMBERS, &(unit / UNITS_A_RECORD).to_le_bytes()].concat()
+}

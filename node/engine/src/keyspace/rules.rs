@@ -1,0 +1,112 @@
+//! The rules of a database with a root block, whatever the command: whether it may be used, its deadline, its limit,
+//! and what its leader has to do for it.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::spec::{Shards, Space};
+use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_store::{Db, Role, Store, StoreError, View};
+
+use crate::index::cache::IndexCache;
+use crate::keyspace::admission::limit_of;
+use crate::keyspace::backlog;
+
+/// A use in the log stands for the reads in this part of the database's time to live. A later read waits until its own
+/// use is there. Reads are noted in the background from half that time on, so those of a busy database never wait.
+pub(crate) const TTL_PARTS: u64 = 10;
+/// An index that lacks room for its next keys is looked at again after so long.
+const PUT_OFF_MS: u64 = 1000;
+/// Reads of a database without a deadline are noted once in this time.
+const NOTED_EVERY_MS: u64 = 60_000;
+
+/// The refusal of a snapshot or a branch that is not there. No write makes one anew, or a client that holds an old
+/// number would go on as if the keys had been deleted.
+pub(crate) fn check_exists(view: &View<'_>, db: Db) -> Result<Option<WireError>, StoreError> {
+    let is_gone = db.member() >= Db::CLASSIC && view.role(db)?.is_none();
+    Ok(is_gone.then(|| {
+        WireError::Custom(format!(
+            "NOSUCHDB the snapshot or branch {} does not exist any more",
+            db.0
+        ))
+    }))
+}
+
+/// The refusal of a write to that database.
+pub(crate) fn check_writable(view: &View<'_>, db: Db) -> Result<Option<WireError>, StoreError> {
+    if db.member() >= Db::CLASSIC && view.role(db)? == Some(Role::Snapshot) {
+        // READONLY would make clients look for another master.
+        return Ok(Some(WireError::Static(
+            "ERR this database is a snapshot, which cannot be changed: write to a branch of it (CAIRN.DB BRANCH)",
+        )));
+    }
+    check_exists(view, db)
+}
+
+/// Whether a command is about the database that its client has selected.
+pub(crate) fn is_about_selected(spec: &Spec) -> bool {
+    let is_for_all = spec.space == Space::All || spec.shards == Shards::Together;
+    !spec.is_upkeep() && !is_for_all && !matches!(spec.id, CommandId::DbList | CommandId::SwapDb)
+}
+
+/// Whether a command may use its database and write nothing, so that the log does not learn of the use by itself.
+pub fn may_use_by_reading(spec: &Spec) -> bool {
+    match spec.answered_by {
+        AnsweredBy::Write => false,
+        AnsweredBy::Server => !spec.keys.is_empty() || spec.id == CommandId::Exec,
+        AnsweredBy::Script | AnsweredBy::Attempt => true,
+        AnsweredBy::Read => is_about_selected(spec) && spec.parent != Some(CommandId::Db),
+    }
+}
+
+/// When a database goes that was last used at `used_ms`. Reads in the first tenth of its time are not in the log.
+pub(crate) fn deadline_ms(used_ms: u64, ttl_ms: u64) -> Option<u64> {
+    (ttl_ms > 0).then(|| used_ms.saturating_add(ttl_ms).saturating_add(ttl_ms / TTL_PARTS))
+}
+
+/// Before a read: its refusal, or None. Notes the use of the database for the leader.
+pub(crate) fn before_read(
+    cx: &crate::keyspace::ReadContext<'_>,
+    spec: &Spec,
+) -> Result<Option<WireError>, StoreError> {
+    if !is_about_selected(spec) {
+        return Ok(None);
+    }
+    if cx.touch == crate::Touch::Use && spec.parent != Some(CommandId::Db) {
+        for db in with_family(cx.db) {
+            let Some((used_ms, ttl_ms)) = cx.view.used_and_ttl_ms(db)? else { continue };
+            let every_ms = if ttl_ms > 0 { ttl_ms / TTL_PARTS / 2 } else { NOTED_EVERY_MS };
+            if cx.now_ms > used_ms.saturating_add(every_ms) {
+                cx.recency.note_database(db, ttl_ms > 0);
+            }
+        }
+    }
+    check_exists(&cx.view, cx.db)
+}
+
+/// A database, and the first of its family if that is another.
+pub(crate) fn with_family(db: Db) -> impl Iterator<Item = Db> {
+    std::iter::once(db).chain((db.member() > 0).then(|| db.family()))
+}
+
+/// Has a database be due when its leader next has something to do for it.
+pub(crate) fn renew(store: &mut Store, indexes: &IndexCache, db: Db) -> Result<(), StoreError> {
+    let view = store.view().knowing(db);
+    let Some((used_ms, ttl_ms)) = view.used_and_ttl_ms(db)? else { return Ok(()) };
+    // A limit outlives the deadline. Where nothing else is left, the next write starts the time again.
+    let has_only_rules =
+        view.family_bytes(db)? == 0 && view.relatives(db)?.0 == 0 && limit_of(&view, db)?.is_some();
+    let mut times = vec![deadline_ms(used_ms, ttl_ms).filter(|_| !has_only_rules)];
+    let is_snapshot = view.role(db)? == Some(Role::Snapshot);
+    if db.is_in_table() && !is_snapshot {
+        // Damage is told by whoever reclaims: the database stays due for that.
+        let of_fields = view.deadline_of_fields(db, 0).map(|first| first.map(|it| it.ms()));
+        times.extend([view.first_deadline_ms(db), of_fields].map(|ms| ms.unwrap_or(Some(0))));
+    }
+    if db.is_in_table() && (!is_snapshot || store.has_fourth_engine()) {
+        times.push(backlog::waits(indexes, &view, db).then(|| {
+            // An index without room must not keep other databases from their turn.
+            let is_put_off = store.has_fourth_engine() && !backlog::has_room(store, db);
+            if is_put_off { store.clock_ms() + PUT_OFF_MS } else { 0 }
+        }));
+    }
+    store.set_due(db, times.into_iter().flatten().min())
+}

@@ -1,0 +1,51 @@
+//! The map of the shards, as the first shard of a cluster keeps it for all nodes: a string in the hidden
+//! database.
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::Argv;
+use cairn_protocol::slot_map::ShardMap;
+use cairn_store::{Db, View};
+
+use crate::keyspace::system::SHARD_MAP;
+
+/// The map; None while one shard has all keys, or when it is of a build that says more than this one reads.
+pub fn read_shard_map(view: &View<'_>) -> Option<ShardMap> {
+    // Damage is told by whoever scrubs.
+    let record = view.get(Db::STAGE, &view.key(SHARD_MAP)).ok()??;
+    let text = String::from_utf8(record.value().to_vec().ok()?).ok()?;
+    ShardMap::decode(&text).ok()
+}
+
+/// Appends the operation that puts `map` in the place of the one before it.
+pub fn encode_shard_map(out: &mut Vec<u8>, map: &ShardMap) {
+    let text = map.encode();
+    encode_op(
+        out,
+        CommandId::InternalShardMap,
+        0,
+        Argv::from(&[&b"_shardmap"[..], text.as_bytes()]),
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::test::Bench;
+
+    #[test]
+    fn a_map_is_taken_only_after_the_one_before_it() {
+        let mut bench = Bench::new();
+        let mut map = ShardMap::unspread(3);
+        let mut push = |revision| {
+            map.revision = revision;
+            let reply = bench.internal(|out| encode_shard_map(out, &map));
+            let kept = read_shard_map(&bench.engine.store().view());
+            (reply == b":1\r\n", kept.map(|map| map.revision))
+        };
+        assert_eq!(push(2), (false, None));
+        assert_eq!(push(1), (true, Some(1)));
+        assert_eq!(push(1), (false, Some(1)), "somebody else was faster");
+        assert_eq!(push(2), (true, Some(2)));
+    }
+}

@@ -1,0 +1,138 @@
+//! The cluster's own records. They lie in a database that no client sees, and each is known by how its name begins.
+//!
+//! | record | who owns it | after a rollback | in every shard | swept |
+//! |---|---|---|---|---|
+//! | long arguments, and operations, on their way | `routing::staging`, `shard::replica::long_entry` | gone | no | when nobody names them |
+//! | artifacts that are being sealed | `server::connection::artifacts` | gone | no | as long arguments are |
+//! | what BITOP makes piece by piece | `keyspace::strings` | gone | no | it never outlives its command |
+//! | users | `server::acl` | as they were before it | the first | no |
+//! | scripts and functions | `rehearsal::scripts` | those of the snapshot | yes | no |
+//! | the numbers that snapshots and branches have had | `member_numbers` | as they were before it | each its own | no |
+//! | the map of the shards | `shard_map` | there is none | the first | no |
+//! | which keys the shard has | `units` | there is none | each its own | no |
+//!
+//! Snapshots and several shards do not go together, so the last two never meet a rollback.
+
+use std::sync::Arc;
+
+use cairn_protocol::slot::slot_of;
+use cairn_store::{CURSOR_HASH_BITS, Db, Record, View};
+
+/// How names begin that say who may do what.
+pub const USERS: &[u8] = b"{acl}";
+/// The same of scripts and functions.
+pub const SCRIPTS: &[u8] = b"{script}";
+/// The same of the numbers that snapshots and branches have had.
+pub(crate) const NUMBERS: &[u8] = b"{numbers}";
+/// Under which name the map of the shards lies.
+pub(crate) const SHARD_MAP: &[u8] = b"{cluster}shards";
+/// Under which name lies which keys the shard has.
+pub(crate) const UNITS: &[u8] = b"{units}";
+/// Under which name a value grows that becomes a key's.
+pub(crate) const GROWING: &[u8] = b"result of BITOP";
+
+/// A kind of record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SystemRecord {
+    /// A long argument or an operation that was sent ahead, by its number.
+    Staged(u64),
+    /// The users and their permissions.
+    Users,
+    /// A script or a function.
+    Script,
+    /// Numbers that snapshots and branches have had.
+    Numbers,
+    /// Anything else.
+    Other,
+}
+
+impl SystemRecord {
+    /// The kind of a record of that name.
+    #[must_use]
+    pub fn named(name: &[u8]) -> SystemRecord {
+        match name {
+            _ if name.starts_with(USERS) => SystemRecord::Users,
+            _ if name.starts_with(SCRIPTS) => SystemRecord::Script,
+            _ if name.starts_with(NUMBERS) => SystemRecord::Numbers,
+            SHARD_MAP | UNITS | GROWING => SystemRecord::Other,
+            _ => match name.try_into() {
+                Ok(number) => SystemRecord::Staged(u64::from_le_bytes(number)),
+                Err(_) => SystemRecord::Other,
+            },
+        }
+    }
+
+    /// Whether a rollback leaves it as it is now, and brings back none of the snapshot's.
+    pub(crate) fn outlives_rollback(self) -> bool {
+        matches!(self, SystemRecord::Users | SystemRecord::Numbers)
+    }
+
+    /// Whether a rollback deletes it: nobody will name it any more.
+    pub(crate) fn ends_with_rollback(self) -> bool {
+        matches!(self, SystemRecord::Staged(_))
+    }
+
+    /// Whether all shards have it, so that a new one is told of it.
+    #[must_use]
+    pub fn is_shared(self) -> bool {
+        self == SystemRecord::Script
+    }
+}
+
+/// With more users than this, a walk through the other records passes over their slot.
+const USERS_WALKED_MAX: u64 = 10_000;
+
+/// How many users there are, and a few more.
+pub fn count_users(view: &View<'_>) -> u64 {
+    view.slot_len(Db::STAGE, slot_of(USERS)).unwrap_or(0)
+}
+
+/// Shows `visit` the system records until it returns false. It may not be shown users, nor the one staged argument in
+/// 16,384 that lies in their slot.
+///
+/// # Errors
+/// As [`View::scan`].
+pub fn scan_but_users<'a>(
+    view: &View<'a>,
+    visit: &mut dyn FnMut(&Record<'a>) -> cairn_store::Result<bool>,
+) -> cairn_store::Result<()> {
+    let (skips, mut goes_on) = (count_users(view) > USERS_WALKED_MAX, true);
+    let mut from = |cursor| {
+        view.scan(Db::STAGE, cursor, &mut |record| {
+            if skips && record.key()?.starts_with(USERS) || !goes_on {
+                return Ok(false);
+            }
+            goes_on = visit(record)?;
+            Ok(goes_on)
+        })
+    };
+    if from(0)? != 0 && skips {
+        from((u64::from(slot_of(USERS).get()) + 1) << CURSOR_HASH_BITS)?;
+    }
+    Ok(())
+}
+
+/// A string of the hidden database. Damage is told by whoever scrubs.
+pub(crate) fn read(view: View<'_>, name: &[u8]) -> Option<Arc<[u8]>> {
+    let record = view.get(Db::STAGE, &view.key(name)).ok()??;
+    record.value().to_vec().ok().map(Arc::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_record_is_taken_for_an_argument_because_its_name_has_eight_bytes() {
+        let kinds = [
+            (&b"{acl}abc"[..], SystemRecord::Users),
+            (b"{script}", SystemRecord::Script),
+            (b"{units}", SystemRecord::Other),
+            (&7u64.to_le_bytes(), SystemRecord::Staged(7)),
+            (b"something", SystemRecord::Other),
+        ];
+        for (name, kind) in kinds {
+            assert_eq!(SystemRecord::named(name), kind, "{}", name.escape_ascii());
+        }
+    }
+}

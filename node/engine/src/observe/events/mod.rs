@@ -1,0 +1,579 @@
+//! What happens to keys, for who wants to be told: keyspace notifications, and clients that keep what they
+//! have read.
+//!
+//! Every replica applies the same operations, so each knows the same by itself. While nobody wants to be
+//! told, writers see that where they look whether anybody watches keys ([`watch`](crate::observe::watch)), and
+//! nothing of this runs. Nothing here decides what an operation does.
+
+mod names;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::LogIndex;
+use cairn_protocol::op::OpRef;
+use cairn_store::{Db, Key, Store};
+use parking_lot::Mutex;
+
+pub(crate) use names::Named;
+
+/// Bytes of names that may wait to be told; beyond that none are kept until all are taken.
+const HELD_BYTES_MAX: usize = 64 << 20;
+/// What an event costs beside its name.
+const EVENT_BYTES: usize = 72;
+
+/// Kinds of events, a bit each: who listens says which it wants.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EventClasses(u32);
+
+impl EventClasses {
+    /// None.
+    pub const NONE: EventClasses = EventClasses(0);
+    /// Of keys of any type: deleted, renamed, given a deadline.
+    pub const GENERIC: EventClasses = EventClasses(1);
+    /// Of strings.
+    pub const STRING: EventClasses = EventClasses(1 << 1);
+    /// Of lists.
+    pub const LIST: EventClasses = EventClasses(1 << 2);
+    /// Of sets.
+    pub const SET: EventClasses = EventClasses(1 << 3);
+    /// Of hashes.
+    pub const HASH: EventClasses = EventClasses(1 << 4);
+    /// Of sorted sets.
+    pub const ZSET: EventClasses = EventClasses(1 << 5);
+    /// A key's time has passed.
+    pub const EXPIRED: EventClasses = EventClasses(1 << 6);
+    /// A key made room.
+    pub const EVICTED: EventClasses = EventClasses(1 << 7);
+    /// Of streams.
+    pub const STREAM: EventClasses = EventClasses(1 << 8);
+    /// A key was made.
+    pub const NEW: EventClasses = EventClasses(1 << 9);
+    /// Of types that modules bring to Redis: JSON documents.
+    pub const MODULE: EventClasses = EventClasses(1 << 11);
+    /// Somebody looked for a key that is not there.
+    pub const MISSED: EventClasses = EventClasses(1 << 10);
+    /// Changes that Redis tells nobody of: no client can ask for them.
+    pub(crate) const UNNAMED: EventClasses = EventClasses(1 << 30);
+    /// Not an event of a key: that it may hold something else than before.
+    pub const CHANGES: EventClasses = EventClasses(1 << 31);
+    /// Not an event of a key either: what scripts publish. It is told whether anybody listens or not.
+    pub const PUBLISHED: EventClasses = EventClasses(1 << 29);
+
+    /// Those of these bits, which another node has sent.
+    #[must_use]
+    pub const fn from_bits(bits: u32) -> EventClasses {
+        EventClasses(bits)
+    }
+
+    /// As bits, for another node.
+    #[must_use]
+    pub const fn bits(self) -> u32 {
+        self.0
+    }
+
+    /// Both together.
+    #[must_use]
+    pub const fn or(self, other: EventClasses) -> EventClasses {
+        EventClasses(self.0 | other.0)
+    }
+
+    /// Whether all of `other` are among them.
+    #[must_use]
+    pub const fn contains(self, other: EventClasses) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    /// These without `other`.
+    #[must_use]
+    pub const fn without(self, other: EventClasses) -> EventClasses {
+        EventClasses(self.0 & !other.0)
+    }
+}
+
+/// Something that happened, and the place in the log where it did.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Noted {
+    /// The entry that did it. All replicas note the same of it, in the same order.
+    pub index: LogIndex,
+    /// Its kind.
+    pub class: EventClasses,
+    /// The event itself.
+    pub what: Happening,
+}
+
+impl Noted {
+    /// About how many bytes it takes.
+    #[must_use]
+    pub fn len_bytes(&self) -> usize {
+        EVENT_BYTES
+            + match &self.what {
+                Happening::Event { key, .. } | Happening::Changed { key, .. } => key.len(),
+                Happening::Published { channel, payload, .. } => channel.len() + payload.len(),
+                Happening::AllChanged => 0,
+            }
+    }
+}
+
+/// Something that happened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Happening {
+    /// An event of a key.
+    Event {
+        /// What, by Redis's name for it.
+        name: Cow<'static, str>,
+        /// In which database.
+        db: Db,
+        /// To which key.
+        key: Box<[u8]>,
+    },
+    /// A key may hold something else than before, in whichever database.
+    Changed {
+        /// Which.
+        key: Box<[u8]>,
+        /// Who has changed it, a number of the caller's ([`Events::set_origin`]); 0: nobody here.
+        origin: u64,
+    },
+    /// Any key may.
+    AllChanged,
+    /// A script has published a message.
+    Published {
+        /// To a shard channel.
+        is_sharded: bool,
+        /// The channel.
+        channel: Box<[u8]>,
+        /// The message.
+        payload: Box<[u8]>,
+    },
+}
+
+/// What has happened and was not told yet.
+#[derive(Default)]
+pub struct Events {
+    /// Bits of [`EventClasses`].
+    wanted: AtomicU32,
+    /// The log entry whose operations are being executed.
+    index: AtomicU64,
+    pending: Mutex<Pending>,
+    /// How many were ever put there.
+    count: AtomicU64,
+    /// One more than that count at the beginning of the operation that is being executed; 0 between two.
+    open_from: AtomicU64,
+    /// Whether there is any.
+    has_some: AtomicBool,
+    /// How often all were taken, ...
+    taken: AtomicU64,
+    /// ... and how often they will have been once all is taken that was whole so far.
+    due: AtomicU64,
+    /// Called when there is.
+    bell: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+#[derive(Default)]
+struct Pending {
+    happenings: Vec<Noted>,
+    bytes: usize,
+    /// Some were not kept, up to those of this entry.
+    lost: u64,
+    lost_upto: LogIndex,
+    /// How often all were taken.
+    taken: u64,
+    origin: u64,
+    /// Keys of the databases that the operation changes, when somebody last looked: one more means that one was made.
+    keys: BTreeMap<Db, u64>,
+}
+
+/// A place in the order of events.
+#[derive(Clone, Copy)]
+pub(crate) struct EventMark {
+    taken: u64,
+    at: usize,
+}
+
+/// What has happened since it was last asked for.
+#[derive(Debug, Default)]
+pub struct Happened {
+    /// In order.
+    pub happenings: Vec<Noted>,
+    /// How many behind them were dropped, because they were not asked for in time.
+    pub lost: u64,
+    /// The entry that did the last of these.
+    pub lost_upto: LogIndex,
+    /// How often it was asked for by now: [`Events::told_by`] names it by this number.
+    pub round: u64,
+}
+
+impl std::fmt::Debug for Events {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Events").field("wanted", &self.wanted()).finish_non_exhaustive()
+    }
+}
+
+impl Events {
+    /// What is to be told.
+    pub fn wanted(&self) -> EventClasses {
+        EventClasses(self.wanted.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_wanted(&self, classes: EventClasses) -> EventClasses {
+        EventClasses(self.wanted.swap(classes.0, Ordering::Relaxed))
+    }
+
+    /// Has `bell` called whenever there is something to tell; the first one counts. It must not take long.
+    pub fn ring_by(&self, bell: Box<dyn Fn() + Send + Sync>) {
+        let _ = self.bell.set(bell);
+    }
+
+    /// Says who changes the keys that are changed from now on, until that is said anew.
+    pub fn set_origin(&self, origin: u64) {
+        self.pending.lock().origin = origin;
+    }
+
+    /// Takes what has happened, but for the events of an operation that may still fail.
+    pub fn take(&self) -> Happened {
+        let mut pending = self.pending.lock();
+        let whole = pending.happenings.len().saturating_sub(self.open_count());
+        let open = pending.happenings.split_off(whole);
+        pending.bytes = open.iter().map(Noted::len_bytes).sum();
+        pending.taken += 1;
+        // First, for `ring`: whoever finds nothing there finds who has taken it.
+        self.taken.store(pending.taken, Ordering::Release);
+        self.has_some.store(!open.is_empty(), Ordering::Release);
+        Happened {
+            happenings: std::mem::replace(&mut pending.happenings, open),
+            lost: std::mem::take(&mut pending.lost),
+            lost_upto: pending.lost_upto,
+            round: pending.taken,
+        }
+    }
+
+    /// The [`Happened::round`] by whose end all is told that was acknowledged until now.
+    pub fn told_by(&self) -> u64 {
+        self.due.load(Ordering::Acquire)
+    }
+
+    /// An entry is whole, or a read: rings if there is something to tell.
+    pub(crate) fn ring(&self) {
+        let has_some = self.has_some.load(Ordering::Acquire);
+        if !has_some && self.wanted() == EventClasses::NONE {
+            return;
+        }
+        // Some of it may have been taken already, and be on its way to clients.
+        let due = self.taken.load(Ordering::Acquire) + u64::from(has_some);
+        self.due.fetch_max(due, Ordering::AcqRel);
+        // Behind that, so that there will be such a round even if all was taken meanwhile.
+        if has_some && let Some(bell) = self.bell.get() {
+            bell();
+        }
+    }
+
+    /// An operation begins. Its events are held back until it is [done](Self::close) or [has failed](Self::take_back).
+    #[inline]
+    pub(crate) fn open(&self) {
+        self.open_from.store(self.count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    }
+
+    /// Lets the operation's events be taken.
+    #[inline]
+    pub(crate) fn close(&self) {
+        self.open_from.store(0, Ordering::Relaxed);
+    }
+
+    /// Forgets the operation's events.
+    pub(crate) fn take_back(&self) {
+        let mut pending = self.pending.lock();
+        let whole = pending.happenings.len().saturating_sub(self.open_count());
+        pending.happenings.truncate(whole);
+        self.close();
+    }
+
+    /// How many events the operation has had so far. The caller holds the lock.
+    fn open_count(&self) -> usize {
+        match self.open_from.load(Ordering::Relaxed) {
+            0 => 0,
+            from => (self.count.load(Ordering::Relaxed) + 1).saturating_sub(from) as usize,
+        }
+    }
+
+    fn push(&self, pending: &mut Pending, class: EventClasses, what: Happening) {
+        let index = LogIndex(self.index.load(Ordering::Relaxed));
+        let happening = Noted { index, class, what };
+        let bytes = happening.len_bytes();
+        if pending.lost > 0 || pending.bytes + bytes > HELD_BYTES_MAX {
+            pending.lost += 1;
+            pending.lost_upto = index;
+        } else {
+            pending.bytes += bytes;
+            pending.happenings.push(happening);
+            self.count.fetch_add(1, Ordering::Relaxed);
+        }
+        self.has_some.store(true, Ordering::Release);
+    }
+
+    fn tell(&self, pending: &mut Pending, named: &Named, db: Db, key: &[u8]) {
+        if self.wanted().contains(named.class) {
+            let event = Happening::Event { name: named.name.into(), db, key: key.into() };
+            self.push(pending, named.class, event);
+        }
+    }
+
+    /// A message was published by an operation of the log.
+    pub(crate) fn note_published(&self, op: &OpRef<'_>) {
+        let part = |at: usize| op.argv().get(at).unwrap_or_default().into();
+        let is_sharded = op.command == CommandId::SPublish;
+        let published = Happening::Published { is_sharded, channel: part(1), payload: part(2) };
+        self.push(&mut self.pending.lock(), EventClasses::PUBLISHED, published);
+    }
+
+    /// Tells of one event alone.
+    pub(crate) fn note(&self, named: &Named, db: Db, key: &Key<'_>) {
+        self.tell(&mut self.pending.lock(), named, db, key.bytes);
+    }
+
+    /// A key was given another name, or another database.
+    pub(crate) fn note_moved(&self, store: &Store, from: (Db, &Key<'_>), to: (Db, &Key<'_>)) {
+        let mut pending = self.pending.lock();
+        let pending = &mut *pending;
+        for db in [from.0, to.0] {
+            pending.keys.insert(db, store.len(db));
+        }
+        let (leaves, comes) = match from.0 == to.0 {
+            true => (&Named::RENAME_FROM, &Named::RENAME_TO),
+            false => (&Named::MOVE_FROM, &Named::MOVE_TO),
+        };
+        self.tell(pending, &Named::NEW, to.0, to.1.bytes);
+        self.tell(pending, leaves, from.0, from.1.bytes);
+        self.tell(pending, comes, to.0, to.1.bytes);
+        self.note_changed(pending, from.1.bytes);
+        self.note_changed(pending, to.1.bytes);
+    }
+
+    /// Where the next event will stand.
+    pub(crate) fn mark(&self) -> EventMark {
+        let pending = self.pending.lock();
+        EventMark { taken: pending.taken, at: pending.happenings.len() }
+    }
+
+    /// Puts what was told since `second` before what was told between `first` and that, for commands that
+    /// do things in another order than Redis. What somebody has taken meanwhile stays as it was.
+    pub(crate) fn put_last_first(&self, first: EventMark, second: EventMark) {
+        let mut pending = self.pending.lock();
+        if first.taken == pending.taken
+            && let Some(both) = pending.happenings.get_mut(first.at..)
+        {
+            both.rotate_left((second.at - first.at).min(both.len()));
+        }
+    }
+
+    /// Any key may have changed.
+    pub(crate) fn note_all(&self) {
+        let mut pending = self.pending.lock();
+        let index = LogIndex(self.index.load(Ordering::Relaxed));
+        let is_told = pending
+            .happenings
+            .last()
+            .is_some_and(|last| last.what == Happening::AllChanged && last.index == index);
+        if !is_told && self.wanted().contains(EventClasses::CHANGES) {
+            self.push(&mut pending, EventClasses::CHANGES, Happening::AllChanged);
+        }
+    }
+
+    /// An operation is about to be executed. Takes note of its place in the log, and of how many keys there
+    /// are, so that it shows when one is made.
+    pub(crate) fn begin_operation(&self, store: &Store, db: Db) {
+        self.index.store(store.applied().1.0 + 1, Ordering::Relaxed);
+        self.pending.lock().keys.clear();
+        self.count_keys(store, db);
+    }
+
+    /// Takes note of how many keys a database has that the operation is about to change.
+    pub(crate) fn count_keys(&self, store: &Store, db: Db) {
+        if self.wanted().contains(EventClasses::NEW) {
+            self.pending.lock().keys.insert(db, store.len(db));
+        }
+    }
+
+    /// A key of `db` was changed, made or removed.
+    pub(crate) fn note_change(
+        &self,
+        store: &Store,
+        (command, named): (CommandId, Option<Named>),
+        db: Db,
+        key: &Key<'_>,
+        is_removed: bool,
+    ) {
+        if db == Db::STAGE {
+            return;
+        }
+        let (wanted, named) = (self.wanted(), named.unwrap_or_else(|| Named::of(command)));
+        let mut pending = self.pending.lock();
+        let pending = &mut *pending;
+        if wanted.contains(EventClasses::NEW) {
+            let keys = store.len(db);
+            if pending.keys.insert(db, keys).is_some_and(|before| keys > before) {
+                self.tell(pending, &Named::NEW, db, key.bytes);
+            }
+        }
+        // What was taken the last of is gone by now, or there would be no more of it.
+        let is_gone =
+            is_removed || named.shrinks && store.get(db, key).is_ok_and(|record| record.is_none());
+        if !is_removed || named.shrinks || named == Named::EVICTED {
+            self.tell(pending, &named, db, key.bytes);
+        }
+        if is_gone && named != Named::EVICTED {
+            self.tell(pending, &Named::DEL, db, key.bytes);
+        }
+        self.note_changed(pending, key.bytes);
+    }
+
+    /// A key's time had passed, and it was removed.
+    pub(crate) fn note_expired(&self, store: &Store, db: Db, key: &[u8]) {
+        if db == Db::STAGE {
+            return;
+        }
+        let mut pending = self.pending.lock();
+        pending.keys.insert(db, store.len(db));
+        self.tell(&mut pending, &Named::EXPIRED, db, key);
+        self.note_changed(&mut pending, key);
+    }
+
+    fn note_changed(&self, pending: &mut Pending, key: &[u8]) {
+        if self.wanted().contains(EventClasses::CHANGES) {
+            let origin = pending.origin;
+            let changed = Happening::Changed { key: key.into(), origin };
+            self.push(pending, EventClasses::CHANGES, changed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::test::Bench;
+    use crate::{encode_evict, encode_expire};
+
+    const ALL: EventClasses = EventClasses(0x7fff_ffff);
+
+    /// The events of a command as `name key`.
+    fn events(bench: &mut Bench, command: &str) -> String {
+        bench.run(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        told(bench)
+    }
+
+    fn told(bench: &Bench) -> String {
+        let happened = bench.engine.watches().events.take();
+        let text = |happening: &Noted| match &happening.what {
+            Happening::Event { name, db, key } => {
+                let key = String::from_utf8_lossy(key);
+                if *db == Db(0) {
+                    format!("{name} {key}")
+                } else {
+                    format!("{name} {key}@{}", db.0)
+                }
+            }
+            Happening::Changed { key, origin } => {
+                format!("changed {} by {origin}", String::from_utf8_lossy(key))
+            }
+            Happening::AllChanged => "all changed".to_owned(),
+            Happening::Published { channel, .. } => {
+                format!("published to {}", String::from_utf8_lossy(channel))
+            }
+        };
+        happened.happenings.iter().map(text).collect::<Vec<_>>().join(", ")
+    }
+
+    #[test]
+    fn commands_call_their_changes_as_in_redis() {
+        let mut bench = Bench::new();
+        assert_eq!(events(&mut bench, "SET a 1"), "", "nobody wants to know");
+        bench.engine.watches().listen(ALL.without(EventClasses::MISSED));
+        for (command, wanted) in [
+            ("SET a 2", "set a"),
+            ("SET b 1 EX 10", "new b, set b, expire b"),
+            ("SET b 1 NX", ""),
+            ("MSET a 1 c 2", "set a, new c, set c"),
+            ("INCR a", "incrby a"),
+            ("SETBIT bits 1 1", "new bits, setbit bits"),
+            ("SETBIT bits 1 1", ""),
+            ("BITFIELD bits SET u8 0 1 GET u8 0", "setbit bits"),
+            ("BITOP NOT bits bits", "set bits"),
+            ("BITOP NOT bits none", "del bits"),
+            ("PFADD hll x", "new hll, pfadd hll"),
+            ("PFADD hll x", ""),
+            ("PFMERGE hll", "pfadd hll"),
+            ("EXPIRE a 10", "expire a"),
+            ("GETEX a PERSIST", "persist a"),
+            ("EXPIRE a -1", "del a"),
+            ("DEL a b c", "del b, del c"),
+            ("RPUSH l x", "new l, rpush l"),
+            ("LMOVE l m LEFT RIGHT", "new m, rpush m, lpop l, del l"),
+            ("LMOVE m m LEFT RIGHT", "rpush m, lpop m"),
+            ("LTRIM m 0 -1", "ltrim m"),
+            ("LTRIM m 1 0", "ltrim m, del m"),
+            ("SADD s x y", "new s, sadd s"),
+            ("SADD s x", ""),
+            ("SMOVE s t x", "srem s, new t, sadd t"),
+            ("SINTERSTORE t s t", "del t"),
+            ("SPOP s", "spop s, del s"),
+            ("HSET h f 1", "new h, hset h"),
+            ("HDEL h g", ""),
+            ("HDEL h f", "hdel h, del h"),
+            ("ZADD z 1 x", "new z, zadd z"),
+            ("ZADD z INCR 1 x", "zincr z"),
+            ("RENAME z y", "new y, rename_from z, rename_to y"),
+            ("MOVE y 3", "new y@3, move_from y, move_to y@3"),
+            ("GET a", ""),
+        ] {
+            assert_eq!(events(&mut bench, command), wanted, "{command}");
+        }
+    }
+
+    #[test]
+    fn what_expires_and_what_makes_room_is_told_of() {
+        let mut bench = Bench::new();
+        bench.engine.watches().listen(ALL);
+        assert_eq!(events(&mut bench, "SET a 1 PX 5"), "new a, set a, expire a");
+        assert_eq!(events(&mut bench, "MGET a b"), "keymiss b");
+        events(&mut bench, "MSET b 1 c 1");
+        events(&mut bench, "PEXPIRE b 5");
+        bench.advance_ms(5);
+        assert_eq!(events(&mut bench, "APPEND a 1"), "expired a, new a, append a");
+        bench.internal(|out| encode_expire(out, Db(0), [&b"b"[..], b"c"]));
+        assert_eq!(told(&bench), "expired b");
+        bench.internal(|out| encode_evict(out, Db(0), false, [&b"c"[..]]));
+        assert_eq!(told(&bench), "evicted c");
+    }
+
+    #[test]
+    fn changes_are_told_with_who_made_them() {
+        let mut bench = Bench::new();
+        let watches = std::sync::Arc::clone(bench.engine.watches());
+        watches.listen(EventClasses::CHANGES);
+        assert_eq!(watches.len(), 0, "nobody watches");
+        watches.events.set_origin(7);
+        assert_eq!(events(&mut bench, "SET a 1"), "changed a by 7");
+        watches.events.set_origin(0);
+        assert_eq!(events(&mut bench, "RENAME a b"), "changed a by 0, changed b by 0");
+        assert_eq!(events(&mut bench, "FLUSHDB"), "all changed");
+        watches.listen(EventClasses::NONE);
+        assert_eq!(events(&mut bench, "SET a 1"), "");
+    }
+
+    #[test]
+    fn who_is_not_asked_keeps_no_more_than_so_much() {
+        let mut bench = Bench::new();
+        bench.engine.watches().listen(EventClasses::STRING);
+        let name = "k".repeat(10_000);
+        for _ in 0..HELD_BYTES_MAX / 10_000 + 10 {
+            bench.run(&[b"SET", name.as_bytes(), b"v"]);
+        }
+        let happened = bench.engine.watches().events.take();
+        assert!(happened.lost >= 10 && happened.happenings.len() > 6000, "{}", happened.lost);
+        bench.run(&[b"SET", name.as_bytes(), b"v"]);
+        let happened = bench.engine.watches().events.take();
+        assert_eq!((happened.lost, happened.happenings.len()), (0, 1));
+    }
+}

@@ -1,0 +1,54 @@
+//! The script that takes long, for those who ask about it and cannot wait for its end.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::resp::Argv;
+use parking_lot::{Mutex, MutexGuard};
+
+/// The script that is being executed aside, if any.
+#[derive(Debug, Default)]
+pub struct Running {
+    script: Mutex<Option<About>>,
+    is_killed: AtomicBool,
+}
+
+#[derive(Debug)]
+pub(crate) struct About {
+    /// Its function, or nothing.
+    pub(crate) name: Vec<u8>,
+    pub(crate) command: Vec<Vec<u8>>,
+    pub(crate) since_ms: u64,
+}
+
+impl Running {
+    /// A script begins, which its client has executed by this command.
+    pub fn begin(&self, spec: &Spec, argv: Argv<'_>, now_ms: u64) {
+        let is_function = matches!(spec.id, CommandId::FCall | CommandId::FCallRo);
+        let name = argv.get(1).filter(|_| is_function).unwrap_or_default().to_vec();
+        let command = argv.iter().map(<[u8]>::to_vec).collect();
+        *self.script.lock() = Some(About { name, command, since_ms: now_ms });
+        self.is_killed.store(false, Ordering::Release);
+    }
+
+    pub(crate) fn script(&self) -> MutexGuard<'_, Option<About>> {
+        self.script.lock()
+    }
+
+    /// It has ended.
+    pub fn end(&self) {
+        *self.script.lock() = None;
+    }
+
+    /// Whether somebody wants it to end.
+    pub fn is_killed(&self) -> bool {
+        self.is_killed.load(Ordering::Acquire)
+    }
+
+    /// Has it end, if there is one.
+    pub fn kill(&self) -> bool {
+        let script = self.script.lock();
+        self.is_killed.fetch_or(script.is_some(), Ordering::AcqRel);
+        script.is_some()
+    }
+}

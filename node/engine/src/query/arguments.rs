@@ -1,0 +1,68 @@
+//! Forms of arguments that many FT.* commands share.
+
+use cairn_protocol::command::Args;
+
+use crate::base::failure::{Failure, Outcome};
+
+/// A number, and so many arguments.
+pub(crate) fn counted<'a>(args: &mut Args<'a>, option: &str) -> Outcome<Vec<&'a [u8]>> {
+    let count = args.uint().map_err(|_| {
+        Failure::text(format!("ERR {option} needs the number of its arguments behind it"))
+    })?;
+    if count > args.left() as u64 {
+        return Err(Failure::text(format!(
+            "ERR {option} names {count} arguments, and fewer follow"
+        )));
+    }
+    (0..count).map(|_| Ok(args.take()?)).collect()
+}
+
+/// A property that a reply takes from its documents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Load {
+    /// The name of a field, or a path into a document.
+    pub(crate) path: Vec<u8>,
+    /// Its name in the reply.
+    pub(crate) name: Vec<u8>,
+}
+
+impl Load {
+    /// A property under its own name.
+    pub(crate) fn of(name: &[u8]) -> Load {
+        Load { path: name.to_vec(), name: name.to_vec() }
+    }
+}
+
+/// `count path [AS name] ...`
+pub(crate) fn loads(args: &mut Args<'_>, option: &str) -> Outcome<Vec<Load>> {
+    let (mut words, mut loads) = (counted(args, option)?.into_iter().peekable(), Vec::new());
+    while let Some(path) = words.next() {
+        let name = match words.next_if(|word| word.eq_ignore_ascii_case(b"AS")) {
+            Some(_) => words.next(),
+            None => Some(path),
+        };
+        let name =
+            name.ok_or_else(|| Failure::text(format!("ERR {option} needs a name behind AS")))?;
+        loads.push(Load { path: path.to_vec(), name: name.to_vec() });
+    }
+    Ok(loads)
+}
+
+/// The name of a property, which may have an `@` before it.
+pub(crate) fn property_name(word: &[u8]) -> Vec<u8> {
+    word.strip_prefix(b"@").unwrap_or(word).to_vec()
+}
+
+/// A count as an index into memory.
+pub(crate) fn size(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}
+
+/// The error for an option that a command lacks. `refused` has the reasons for those that other servers know.
+pub(crate) fn unknown(command: &str, word: &[u8], refused: &[(&str, &str)]) -> Failure {
+    let found = refused.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+    Failure::text(match found {
+        Some((name, reason)) => format!("ERR {name} is not supported: {reason}"),
+        None => format!("ERR {command} does not know the option '{}'", word.escape_ascii()),
+    })
+}

@@ -1,0 +1,163 @@
+//! Evaluates expressions. Properties and literals are borrowed, and each function is charged before it is called.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+
+use super::functions::Function;
+use super::tree::{Expression, Operator};
+use super::value::Value;
+use crate::base::failure::Outcome;
+use crate::query::budget::Budget;
+
+/// The row for which an expression is evaluated.
+pub(crate) trait Row {
+    /// The value of a property; `Null` if the row has none of this name.
+    fn value(&self, name: &[u8], budget: &mut Budget) -> Outcome<Cow<'_, Value>>;
+}
+
+impl Expression {
+    /// The value of the expression for a row. The budget holds the bytes of a value that was made.
+    pub(crate) fn evaluate<'a>(
+        &'a self,
+        row: &'a dyn Row,
+        budget: &mut Budget,
+    ) -> Outcome<Cow<'a, Value>> {
+        budget.step(1)?;
+        let before = budget.held_bytes();
+        let made = match self {
+            Self::Literal(value) => return Ok(Cow::Borrowed(value)),
+            Self::Property(name) => return row.value(name, budget),
+            Self::Case(parts) => {
+                let [condition, then, otherwise] = parts.as_ref();
+                let chosen = if condition.holds(row, budget)? { then } else { otherwise };
+                return chosen.evaluate(row, budget);
+            }
+            Self::Not(operand) => Value::truth(!operand.holds(row, budget)?),
+            Self::Minus(operand) => {
+                let number = operand.read(row, budget)?.number();
+                number.map_or(Value::Null, |number| Value::Number(-number))
+            }
+            Self::Chain(first, rest) => chain(first, rest, row, budget)?,
+            Self::Call(function, arguments) => call(function, arguments, row, budget)?,
+        };
+        budget.release_to(before + made.bytes());
+        Ok(Cow::Owned(made))
+    }
+
+    /// Whether the expression holds for a row, as a condition.
+    pub(crate) fn holds(&self, row: &dyn Row, budget: &mut Budget) -> Outcome<bool> {
+        let before = budget.held_bytes();
+        let holds = self.evaluate(row, budget)?.holds();
+        budget.release_to(before);
+        Ok(holds)
+    }
+
+    /// The value for an operator or a function, which may read all of it.
+    fn read<'a>(&'a self, row: &'a dyn Row, budget: &mut Budget) -> Outcome<Cow<'a, Value>> {
+        let value = self.evaluate(row, budget)?;
+        budget.read(value.bytes())?;
+        Ok(value)
+    }
+}
+
+fn chain(
+    first: &Expression,
+    rest: &[(Operator, Expression)],
+    row: &dyn Row,
+    budget: &mut Budget,
+) -> Outcome<Value> {
+    let before = budget.held_bytes();
+    let mut left = first.read(row, budget)?;
+    for (operator, right) in rest {
+        budget.step(1)?;
+        left = Cow::Owned(match operator {
+            Operator::Or => Value::truth(left.holds() || right.holds(row, budget)?),
+            Operator::And => Value::truth(left.holds() && right.holds(row, budget)?),
+            _ => {
+                let right = right.read(row, budget)?;
+                binary(*operator, &left, &right)
+            }
+        });
+        budget.release_to(before);
+    }
+    Ok(left.into_owned())
+}
+
+fn call(
+    function: &Function,
+    arguments: &[Expression],
+    row: &dyn Row,
+    budget: &mut Budget,
+) -> Outcome<Value> {
+    let values = arguments.iter().map(|argument| argument.read(row, budget));
+    let values = values.collect::<Outcome<Vec<_>>>()?;
+    let values: Vec<&Value> = values.iter().map(Cow::as_ref).collect();
+    let cost = (function.cost)(&values);
+    budget.hold(cost.bytes)?;
+    budget.step(cost.steps)?;
+    Ok((function.call)(&values))
+}
+
+fn binary(operator: Operator, left: &Value, right: &Value) -> Value {
+    let compare = |holds: fn(Ordering) -> bool| match compare(left, right) {
+        Comparison::Order(order) => Value::truth(order.is_some_and(holds)),
+        Comparison::Foreign => Value::Null,
+    };
+    match operator {
+        Operator::Equal => equal(left, right).map_or(Value::Null, Value::truth),
+        Operator::Unequal => equal(left, right).map_or(Value::Null, |equal| Value::truth(!equal)),
+        Operator::Less => compare(Ordering::is_lt),
+        Operator::LessOrEqual => compare(Ordering::is_le),
+        Operator::Greater => compare(Ordering::is_gt),
+        Operator::GreaterOrEqual => compare(Ordering::is_ge),
+        _ => match (left.number(), right.number()) {
+            (Some(left), Some(right)) => Value::Number(arithmetic(operator, left, right)),
+            _ => Value::Null,
+        },
+    }
+}
+
+fn arithmetic(operator: Operator, left: f64, right: f64) -> f64 {
+    match operator {
+        Operator::Add => left + right,
+        Operator::Subtract => left - right,
+        Operator::Multiply => left * right,
+        // Nothing can be divided by 0 here, not even into infinity.
+        Operator::Divide | Operator::Modulo if right == 0.0 => f64::NAN,
+        Operator::Divide => left / right,
+        Operator::Modulo => left % right,
+        Operator::Power => libm::pow(left, right),
+        _ => f64::NAN,
+    }
+}
+
+/// How two values stand to each other.
+enum Comparison {
+    /// In this order; `None` where one is no number (NaN).
+    Order(Option<Ordering>),
+    /// They cannot be compared.
+    Foreign,
+}
+
+/// Two texts compare by their bytes, all else as numbers.
+fn compare(left: &Value, right: &Value) -> Comparison {
+    if let (Value::Text(left), Value::Text(right)) = (left, right) {
+        return Comparison::Order(Some(left.cmp(right)));
+    }
+    match (left.number(), right.number()) {
+        (Some(left), Some(right)) => Comparison::Order(left.partial_cmp(&right)),
+        _ => Comparison::Foreign,
+    }
+}
+
+/// Whether two values are equal; `None` if one of them is nothing.
+fn equal(left: &Value, right: &Value) -> Option<bool> {
+    if matches!((left, right), (Value::Null, _) | (_, Value::Null)) {
+        return None;
+    }
+    Some(match compare(left, right) {
+        Comparison::Order(order) => order == Some(Ordering::Equal),
+        // A number is never equal to a text that is none.
+        Comparison::Foreign => left == right,
+    })
+}

@@ -1,0 +1,8 @@
+//! Search without an index: words, the syntax of queries, expressions and pipelines.
+
+pub(crate) mod arguments;
+pub(crate) mod budget;
+pub(crate) mod expression;
+pub(crate) mod pipeline;
+pub(crate) mod syntax;
+pub(crate) mod text;

@@ -1,0 +1,304 @@
+//! GROUPBY and its reducers.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::line::{Line, owned};
+use super::sort::{compare, key};
+use super::{Row, property_bytes};
+use crate::base::failure::Outcome;
+use crate::base::seed::Draws;
+use crate::query::budget::Budget;
+use crate::query::expression::{VALUE_BYTES, Value};
+
+/// A function that reduces a group's rows, and the name of its result.
+#[derive(Debug)]
+pub(crate) struct Reducer {
+    pub(super) kind: Kind,
+    pub(super) name: Vec<u8>,
+}
+
+/// A reducer; what it looks at is a property.
+#[derive(Debug)]
+pub(super) enum Kind {
+    Count,
+    CountDistinct(Vec<u8>),
+    Sum(Vec<u8>),
+    Min(Vec<u8>),
+    Max(Vec<u8>),
+    Average(Vec<u8>),
+    Deviation(Vec<u8>),
+    /// The value that so large a part of them does not exceed.
+    Quantile(Vec<u8>, f64),
+    /// All different values.
+    List(Vec<u8>),
+    /// That of the first row, by another property if one is named.
+    First(Vec<u8>, Option<(Vec<u8>, bool)>),
+    /// So many of them at random.
+    Sample(Vec<u8>, usize),
+}
+
+/// Makes one row of all that agree in the properties of `by`, in the order in which the groups are met. A list counts
+/// as each of its elements.
+pub(super) fn group(
+    lines: &[Line],
+    numeric: &BTreeSet<Vec<u8>>,
+    (by, reducers): (&[Vec<u8>], &[Reducer]),
+    seed: u64,
+    budget: &mut Budget,
+) -> Outcome<Vec<Line>> {
+    let (before, mut groups, mut choices) = (budget.held_bytes(), Groups::default(), Vec::new());
+    for line in lines {
+        choices.clear();
+        for name in by {
+            choices.push(match line.get(name, budget)? {
+                Value::List(values) => &values[..],
+                value => std::slice::from_ref(value),
+            });
+        }
+        groups.add(line, by, &choices, budget)?;
+    }
+    let Groups { all, numbers, key_bytes, .. } = groups;
+    drop(numbers);
+    budget.release_to(before + key_bytes);
+    let mut draws = Draws::new(seed);
+    let reduced = all.into_iter().map(|(mut row, lines)| {
+        for Reducer { kind, name } in reducers {
+            budget.charge(lines.len() as u64)?;
+            budget.hold(property_bytes(name, &Value::Null))?;
+            let before = budget.held_bytes();
+            let value = kind.reduce(&mut Members { lines: &lines, numeric, budget }, &mut draws)?;
+            budget.release_to(before + value.bytes());
+            row.push((name.clone(), value));
+        }
+        Line::new(row, budget)
+    });
+    reduced.collect()
+}
+
+/// The groups that were met so far.
+#[derive(Default)]
+struct Groups<'l> {
+    /// The properties of each, and its rows.
+    all: Vec<(Row, Vec<&'l Line>)>,
+    /// The place of each, by the identities of its properties.
+    numbers: BTreeMap<Vec<u8>, usize>,
+    /// The identities that are being looked for.
+    sought: Vec<u8>,
+    /// The memory that the properties of all take.
+    key_bytes: u64,
+}
+
+impl<'l> Groups<'l> {
+    /// Adds a row to one group for each way to choose a value for every property.
+    fn add(
+        &mut self,
+        line: &'l Line,
+        by: &[Vec<u8>],
+        choices: &[&[Value]],
+        budget: &mut Budget,
+    ) -> Outcome {
+        let ways = choices.iter().fold(1u64, |ways, each| ways.saturating_mul(each.len() as u64));
+        budget.hold(ways.saturating_mul(size_of::<&Line>() as u64))?;
+        budget.charge(ways.saturating_mul(by.len() as u64))?;
+        let mut chosen = Vec::new();
+        for way in 0..ways {
+            chosen.clear();
+            // The last property changes fastest.
+            choices.iter().rev().fold(way as usize, |rest, each| {
+                chosen.push(&each[rest % each.len()]);
+                rest / each.len()
+            });
+            chosen.reverse();
+            let number = self.number_of(by, &chosen, budget)?;
+            self.all[number].1.push(line);
+        }
+        Ok(())
+    }
+
+    /// The place of the group with these values, which is made if it is new.
+    fn number_of(
+        &mut self,
+        by: &[Vec<u8>],
+        values: &[&Value],
+        budget: &mut Budget,
+    ) -> Outcome<usize> {
+        let bytes = values.iter().map(|value| value.printed_bytes()).sum();
+        // A new group has these bytes here, among the numbers, and in its row.
+        budget.may_hold(3 * bytes)?;
+        budget.read(bytes)?;
+        self.sought.clear();
+        for value in values {
+            let identity = identity(value);
+            let len = identity.as_ref().map_or(u32::MAX, |identity| identity.len() as u32);
+            self.sought.extend_from_slice(&len.to_le_bytes());
+            self.sought.extend_from_slice(&identity.unwrap_or_default());
+        }
+        if let Some(number) = self.numbers.get(&self.sought) {
+            return Ok(*number);
+        }
+        let properties = by.iter().zip(values);
+        let bytes = properties.clone().map(|(name, value)| property_bytes(name, value));
+        let bytes = VALUE_BYTES + bytes.sum::<u64>();
+        budget.hold(bytes + self.sought.len() as u64)?;
+        self.key_bytes += bytes;
+        self.numbers.insert(self.sought.clone(), self.all.len());
+        let row = properties.map(|(name, value)| (name.clone(), (*value).clone())).collect();
+        self.all.push((row, Vec::new()));
+        Ok(self.all.len() - 1)
+    }
+}
+
+/// Bytes that are equal for equal values. Printed numbers would not do: they have only twelve digits.
+fn identity(value: &Value) -> Option<Cow<'_, [u8]>> {
+    Some(match value {
+        Value::Null => return None,
+        Value::Number(number) => (number + 0.0).to_string().into_bytes().into(),
+        Value::Text(text) => text.into(),
+        Value::List(_) => value.print().into(),
+    })
+}
+
+/// The rows of one group, as a reducer reads them.
+struct Members<'l, 'b> {
+    lines: &'l [&'l Line],
+    numeric: &'l BTreeSet<Vec<u8>>,
+    budget: &'b mut Budget,
+}
+
+impl<'l> Members<'l, '_> {
+    /// The values that the rows have of a property.
+    fn values(&mut self, name: &[u8]) -> Outcome<Vec<Cow<'l, Value>>> {
+        self.budget.hold((self.lines.len() * size_of::<Value>()) as u64)?;
+        let mut values = Vec::with_capacity(self.lines.len());
+        for &line in self.lines {
+            let value = line.value(name, self.numeric, self.budget)?;
+            values.extend((*value != Value::Null).then_some(value));
+        }
+        Ok(values)
+    }
+
+    fn numbers(&mut self, name: &[u8]) -> Outcome<Vec<f64>> {
+        let mut numbers = Vec::new();
+        for value in self.values(name)? {
+            self.budget.read(value.bytes())?;
+            numbers.extend(value.number());
+        }
+        Ok(numbers)
+    }
+
+    /// Each different value once.
+    fn different(&mut self, name: &[u8]) -> Outcome<Vec<Cow<'l, Value>>> {
+        let mut values = self.values(name)?;
+        let (mut seen, mut is_new) = (BTreeSet::new(), Vec::with_capacity(values.len()));
+        for value in &values {
+            self.budget.read(value.bytes())?;
+            let copied = if let Value::Text(_) = **value { 0 } else { value.printed_bytes() };
+            self.budget.may_hold(copied)?;
+            let is_first = seen.insert(identity(value));
+            self.budget.hold(if is_first { size_of::<Value>() as u64 + copied } else { 0 })?;
+            is_new.push(is_first);
+        }
+        drop(seen);
+        let mut is_new = is_new.into_iter();
+        values.retain(|_| is_new.next() == Some(true));
+        Ok(values)
+    }
+
+    /// The first row in the order of a property.
+    fn first(&mut self, by: &[u8], descends: bool) -> Outcome<Option<&'l Line>> {
+        let mut first: Option<(Cow<'l, Value>, &'l Line)> = None;
+        for &line in self.lines {
+            let key = key(line, by, self.numeric, self.budget)?;
+            if first.as_ref().is_none_or(|(least, _)| compare(&key, least, descends).is_lt()) {
+                first = Some((key, line));
+            }
+        }
+        Ok(first.map(|(_, line)| line))
+    }
+
+    fn list(&mut self, values: Vec<Cow<'_, Value>>) -> Outcome<Value> {
+        self.budget.hold(values.iter().map(|value| VALUE_BYTES + value.bytes()).sum())?;
+        let mut list: Vec<Value> = values.into_iter().map(Cow::into_owned).collect();
+        list.shrink_to_fit();
+        Ok(Value::List(list))
+    }
+}
+
+impl Kind {
+    /// The properties that it looks at.
+    pub(super) fn looked_at(&self) -> Vec<Vec<u8>> {
+        match self {
+            Kind::Count => Vec::new(),
+            Kind::First(name, Some((by, _))) => vec![name.clone(), by.clone()],
+            Kind::CountDistinct(name)
+            | Kind::Sum(name)
+            | Kind::Min(name)
+            | Kind::Max(name)
+            | Kind::Average(name)
+            | Kind::Deviation(name)
+            | Kind::Quantile(name, _)
+            | Kind::List(name)
+            | Kind::First(name, None)
+            | Kind::Sample(name, _) => vec![name.clone()],
+        }
+    }
+
+    fn reduce(&self, members: &mut Members<'_, '_>, draws: &mut Draws) -> Outcome<Value> {
+        Ok(match self {
+            Kind::Count => Value::Number(members.lines.len() as f64),
+            Kind::CountDistinct(name) => Value::Number(members.different(name)?.len() as f64),
+            Kind::Sum(name) => Value::Number(members.numbers(name)?.iter().sum()),
+            Kind::Min(name) => {
+                Value::Number(members.numbers(name)?.into_iter().fold(f64::INFINITY, f64::min))
+            }
+            Kind::Max(name) => {
+                Value::Number(members.numbers(name)?.into_iter().fold(f64::NEG_INFINITY, f64::max))
+            }
+            Kind::Average(name) => {
+                let numbers = members.numbers(name)?;
+                let sum: f64 = numbers.iter().sum();
+                Value::Number(if numbers.is_empty() { 0.0 } else { sum / numbers.len() as f64 })
+            }
+            Kind::Deviation(name) => Value::Number(deviation(&members.numbers(name)?)),
+            Kind::Quantile(name, part) => {
+                let mut numbers = members.numbers(name)?;
+                let at = (part * numbers.len() as f64).ceil().max(1.0) as usize - 1;
+                numbers.len().checked_sub(1).map_or(Value::Null, |last| {
+                    Value::Number(*numbers.select_nth_unstable_by(at.min(last), f64::total_cmp).1)
+                })
+            }
+            Kind::List(name) => {
+                let values = members.different(name)?;
+                members.list(values)?
+            }
+            Kind::First(name, None) => match members.values(name)?.into_iter().next() {
+                Some(value) => owned(value, members.budget)?,
+                None => Value::Null,
+            },
+            Kind::First(name, Some((by, descends))) => match members.first(by, *descends)? {
+                Some(line) => {
+                    owned(line.value(name, members.numeric, members.budget)?, members.budget)?
+                }
+                None => Value::Null,
+            },
+            Kind::Sample(name, count) => {
+                let mut values = members.values(name)?;
+                let chosen = (0..(*count).min(values.len()))
+                    .map(|_| values.swap_remove(draws.below(values.len() as u64) as usize));
+                members.list(chosen.collect())?
+            }
+        })
+    }
+}
+
+/// The standard deviation of a sample.
+fn deviation(numbers: &[f64]) -> f64 {
+    if numbers.len() < 2 {
+        return 0.0;
+    }
+    let count = numbers.len() as f64;
+    let mean = numbers.iter().sum::<f64>() / count;
+    let squares: f64 = numbers.iter().map(|number| (number - mean) * (number - mean)).sum();
+    (squares / (count - 1.0)).sqrt()
+}

@@ -1,0 +1,95 @@
+//! A row while it goes through the steps, which find its properties by their names.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Row, property_bytes};
+use crate::base::failure::Outcome;
+use crate::query::budget::Budget;
+use crate::query::expression::{Row as Properties, VALUE_BYTES, Value};
+
+/// So many properties are found by going through them. Those behind them are found by an index.
+const SEARCHED: usize = 128;
+
+/// A row, and an index of its later properties.
+#[derive(Debug, Default)]
+pub(super) struct Line {
+    row: Row,
+    places: BTreeMap<Vec<u8>, usize>,
+}
+
+impl Line {
+    pub(super) fn new(row: Row, budget: &mut Budget) -> Outcome<Line> {
+        let mut places = BTreeMap::new();
+        for (at, (name, _)) in row.iter().enumerate().skip(SEARCHED) {
+            budget.hold(VALUE_BYTES + name.len() as u64)?;
+            places.entry(name.clone()).or_insert(at);
+        }
+        Ok(Line { row, places })
+    }
+
+    pub(super) fn into_row(self) -> Row {
+        self.row
+    }
+
+    fn place(&self, name: &[u8], budget: &mut Budget) -> Outcome<Option<usize>> {
+        budget.read((name.len() + self.row.len().min(SEARCHED)) as u64)?;
+        let early = self.row.iter().take(SEARCHED).position(|(other, _)| other == name);
+        Ok(early.or_else(|| self.places.get(name).copied()))
+    }
+
+    /// The value of a property as it is kept; `Null` if the row has none of this name.
+    pub(super) fn get(&self, name: &[u8], budget: &mut Budget) -> Outcome<&Value> {
+        Ok(self.place(name, budget)?.map_or(&Value::Null, |at| &self.row[at].1))
+    }
+
+    /// Gives the row a property, in the place of one of the same name. The budget holds the value's bytes already.
+    pub(super) fn set(&mut self, name: &[u8], value: Value, budget: &mut Budget) -> Outcome {
+        if let Some(at) = self.place(name, budget)? {
+            budget.release(std::mem::replace(&mut self.row[at].1, value).bytes());
+            return Ok(());
+        }
+        budget.hold(property_bytes(name, &Value::Null))?;
+        if self.row.len() >= SEARCHED {
+            budget.hold(VALUE_BYTES + name.len() as u64)?;
+            self.places.insert(name.to_vec(), self.row.len());
+        }
+        self.row.push((name.to_vec(), value));
+        Ok(())
+    }
+
+    /// The value of a property as what it stands for: the texts of those in `numeric` are numbers.
+    pub(super) fn value(
+        &self,
+        name: &[u8],
+        numeric: &BTreeSet<Vec<u8>>,
+        budget: &mut Budget,
+    ) -> Outcome<Cow<'_, Value>> {
+        let value = self.get(name, budget)?;
+        if !(matches!(value, Value::Text(_)) && numeric.contains(name)) {
+            return Ok(Cow::Borrowed(value));
+        }
+        budget.read(value.bytes())?;
+        Ok(Cow::Owned(value.number().map_or(Value::Null, Value::Number)))
+    }
+}
+
+/// A row as expressions see it.
+pub(super) struct Seen<'a> {
+    pub(super) line: &'a Line,
+    pub(super) numeric: &'a BTreeSet<Vec<u8>>,
+}
+
+impl Properties for Seen<'_> {
+    fn value(&self, name: &[u8], budget: &mut Budget) -> Outcome<Cow<'_, Value>> {
+        self.line.value(name, self.numeric, budget)
+    }
+}
+
+/// A value of its own. A copy is charged before it is made.
+pub(super) fn owned(value: Cow<'_, Value>, budget: &mut Budget) -> Outcome<Value> {
+    if let Cow::Borrowed(value) = value {
+        budget.hold(value.bytes())?;
+    }
+    Ok(value.into_owned())
+}

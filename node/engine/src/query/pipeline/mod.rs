@@ -1,0 +1,184 @@
+//! The steps of FT.AGGREGATE: rows go in, and are computed, filtered, grouped, sorted and cut in the order in which the
+//! command has it. It does not matter where the rows come from, so those of several shards go through one pipeline.
+
+mod group;
+mod line;
+mod parse;
+mod sort;
+
+use std::collections::BTreeSet;
+
+pub(crate) use parse::take_step;
+pub(crate) use sort::compare;
+
+use self::line::{Line, Seen, owned};
+use super::budget::Budget;
+use super::expression::{Expression, VALUE_BYTES, Value};
+use crate::base::failure::{Failure, Outcome};
+
+/// The property that has a document's key.
+pub(crate) const KEY: &[u8] = b"__key";
+/// The property that has its score.
+pub(crate) const SCORE: &[u8] = b"__score";
+/// Rows that SORTBY leaves where the command does not say how many, as in RediSearch.
+const SORTED_ROWS: usize = 10;
+
+/// Properties of a document, or of a group, in the order in which they came.
+pub(crate) type Row = Vec<(Vec<u8>, Value)>;
+
+/// Rows, and which of their properties stand for numbers though they are kept as text.
+#[derive(Debug, Default)]
+pub(crate) struct Rows {
+    pub(crate) numeric: BTreeSet<Vec<u8>>,
+    pub(crate) rows: Vec<Row>,
+}
+
+/// A step.
+#[derive(Debug)]
+pub(crate) enum Step {
+    /// APPLY: one more property.
+    Apply(Expression, Vec<u8>),
+    /// FILTER: rows for which this holds stay.
+    Filter(Expression),
+    /// GROUPBY with its reducers.
+    Group(Vec<Vec<u8>>, Vec<group::Reducer>),
+    /// SORTBY, by each property in turn; `true` begins with the greatest. MAX says how many rows stay; 0 stands for all.
+    Sort(Vec<(Vec<u8>, bool)>, Option<usize>),
+    /// LIMIT: so many rows, behind so many others.
+    Limit(usize, usize),
+}
+
+/// Gives a row a number as a property, in the place of one of the same name.
+pub(crate) fn set(row: &mut Row, name: &[u8], number: f64, budget: &mut Budget) -> Outcome {
+    let value = Value::Number(number);
+    budget.read((name.len() + row.len()) as u64)?;
+    match row.iter_mut().find(|(other, _)| other == name) {
+        Some((_, old)) => *old = value,
+        None => {
+            budget.hold(property_bytes(name, &value))?;
+            row.push((name.to_vec(), value));
+        }
+    }
+    Ok(())
+}
+
+/// The memory that a property takes.
+pub(crate) fn property_bytes(name: &[u8], value: &Value) -> u64 {
+    VALUE_BYTES + name.len() as u64 + value.bytes()
+}
+
+/// The memory that a row takes.
+pub(crate) fn row_bytes(row: &[(Vec<u8>, Value)]) -> u64 {
+    VALUE_BYTES + row.iter().map(|(name, value)| property_bytes(name, value)).sum::<u64>()
+}
+
+impl Step {
+    /// The properties that it looks at.
+    fn looked_at(&self) -> Vec<Vec<u8>> {
+        let mut names: Vec<Vec<u8>> = Vec::new();
+        match self {
+            Step::Apply(expression, _) | Step::Filter(expression) => {
+                expression.properties(&mut |name| names.push(name.to_vec()));
+            }
+            Step::Group(by, reducers) => {
+                names.extend(by.iter().cloned());
+                reducers.iter().for_each(|reducer| names.extend(reducer.kind.looked_at()));
+            }
+            Step::Sort(by, _) => names.extend(by.iter().map(|(name, _)| name.clone())),
+            Step::Limit(..) => {}
+        }
+        names
+    }
+}
+
+/// The properties that steps need of the documents: those that no step before has made.
+///
+/// # Errors
+/// A step looks at a property that a group before it has hidden.
+pub(crate) fn needed(steps: &[Step]) -> Outcome<Vec<Vec<u8>>> {
+    let (mut needed, mut made, mut is_grouped) = (Vec::new(), BTreeSet::new(), false);
+    for step in steps {
+        for name in step.looked_at().into_iter().filter(|name| !made.contains(name)) {
+            if is_grouped {
+                return Err(unknown_property(
+                    &name,
+                    "GROUPBY leaves only its own properties and reducers",
+                ));
+            }
+            needed.push(name);
+        }
+        match step {
+            Step::Apply(_, name) => drop(made.insert(name.clone())),
+            Step::Group(by, reducers) => {
+                made = by
+                    .iter()
+                    .chain(reducers.iter().map(|reducer| &reducer.name))
+                    .cloned()
+                    .collect();
+                is_grouped = true;
+            }
+            Step::Filter(_) | Step::Sort(..) | Step::Limit(..) => {}
+        }
+    }
+    Ok(needed)
+}
+
+/// The error for a property that no row can have. Without it a misspelt name would silently filter out all rows.
+pub(crate) fn unknown_property(name: &[u8], remedy: &str) -> Failure {
+    Failure::text(format!(
+        "ERR Property `{}` not loaded nor in schema: {remedy}",
+        name.escape_ascii()
+    ))
+}
+
+impl Rows {
+    /// Takes the rows through all steps; returns how many there were before the last steps cut them. Samples are drawn
+    /// from `seed`.
+    pub(crate) fn run(&mut self, steps: &[Step], seed: u64, budget: &mut Budget) -> Outcome<usize> {
+        let Rows { numeric, rows } = self;
+        let lines = std::mem::take(rows).into_iter().map(|row| Line::new(row, budget));
+        let mut lines = lines.collect::<Outcome<Vec<Line>>>()?;
+        let mut total = lines.len();
+        let last_cut = steps.iter().rposition(|step| matches!(step, Step::Limit(..)));
+        for (at, step) in steps.iter().enumerate() {
+            budget.charge(lines.len().max(1) as u64)?;
+            match step {
+                Step::Apply(expression, name) => {
+                    for line in &mut lines {
+                        let seen = Seen { line, numeric };
+                        let value = owned(expression.evaluate(&seen, budget)?, budget)?;
+                        line.set(name, value, budget)?;
+                    }
+                    numeric.remove(name);
+                }
+                Step::Filter(condition) => {
+                    for line in std::mem::take(&mut lines) {
+                        if condition.holds(&Seen { line: &line, numeric }, budget)? {
+                            lines.push(line);
+                        }
+                    }
+                    total = lines.len();
+                }
+                Step::Group(by, reducers) => {
+                    lines = group::group(&lines, numeric, (by, reducers), seed, budget)?;
+                    *numeric = by.iter().filter_map(|name| numeric.take(name)).collect();
+                    total = lines.len();
+                }
+                Step::Sort(by, most) => {
+                    sort::sort(&mut lines, numeric, by, budget)?;
+                    match most {
+                        None if last_cut.is_none_or(|cut| cut < at) => lines.truncate(SORTED_ROWS),
+                        None | Some(0) => {}
+                        Some(most) => lines.truncate(*most),
+                    }
+                }
+                Step::Limit(offset, count) => {
+                    lines.drain(..(*offset).min(lines.len()));
+                    lines.truncate(*count);
+                }
+            }
+        }
+        *rows = lines.into_iter().map(Line::into_row).collect();
+        Ok(total)
+    }
+}

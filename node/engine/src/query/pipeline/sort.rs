@@ -1,0 +1,69 @@
+//! SORTBY of FT.AGGREGATE.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
+use super::line::Line;
+use crate::base::failure::Outcome;
+use crate::query::budget::Budget;
+use crate::query::expression::Value;
+
+/// How two values stand to each other: numbers come before texts, and what is nothing comes last.
+pub(crate) fn compare(one: &Value, other: &Value, is_descending: bool) -> Ordering {
+    let order = match (one, other) {
+        (Value::Null, Value::Null) => return Ordering::Equal,
+        (Value::Null, _) => return Ordering::Greater,
+        (_, Value::Null) => return Ordering::Less,
+        (Value::Number(one), Value::Number(other)) => one.total_cmp(other),
+        (Value::Number(_), _) => Ordering::Less,
+        (_, Value::Number(_)) => Ordering::Greater,
+        (Value::Text(one), Value::Text(other)) => one.cmp(other),
+        (one, other) => one.print().cmp(&other.print()),
+    };
+    if is_descending { order.reverse() } else { order }
+}
+
+/// The value by which a row is sorted. A list is printed here, and not for each comparison.
+pub(super) fn key<'l>(
+    line: &'l Line,
+    name: &[u8],
+    numeric: &BTreeSet<Vec<u8>>,
+    budget: &mut Budget,
+) -> Outcome<Cow<'l, Value>> {
+    let value = line.value(name, numeric, budget)?;
+    budget.read(value.bytes())?;
+    if !matches!(*value, Value::List(_)) {
+        return Ok(value);
+    }
+    budget.hold(value.printed_bytes())?;
+    Ok(Cow::Owned(Value::Text(value.print())))
+}
+
+/// Sorts rows by one property after the other.
+pub(super) fn sort(
+    lines: &mut Vec<Line>,
+    numeric: &BTreeSet<Vec<u8>>,
+    by: &[(Vec<u8>, bool)],
+    budget: &mut Budget,
+) -> Outcome {
+    let (before, count) = (budget.held_bytes(), lines.len().saturating_mul(by.len()));
+    budget.hold((count as u64).saturating_mul(size_of::<Value>() as u64))?;
+    budget.step(count as u64 * u64::from(lines.len().max(1).ilog2()))?;
+    let mut keys = Vec::with_capacity(count);
+    for line in lines.iter() {
+        for (name, _) in by {
+            keys.push(key(line, name, numeric, budget)?);
+        }
+    }
+    let mut places: Vec<usize> = (0..lines.len()).collect();
+    places.sort_by(|one, other| {
+        let pairs = keys[one * by.len()..].iter().zip(&keys[other * by.len()..]).zip(by);
+        let mut orders = pairs.map(|((one, other), (_, descends))| compare(one, other, *descends));
+        orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+    });
+    drop(keys);
+    budget.release_to(before);
+    *lines = places.into_iter().map(|at| std::mem::take(&mut lines[at])).collect();
+    Ok(())
+}

@@ -1,0 +1,217 @@
+//! The parser: what all parts of the grammar share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::ast::{Kind, Node, Query};
+use super::error::QueryError;
+use super::reader::Reader;
+use super::schema::Schema;
+use crate::query::text::terms::Analysis;
+
+/// The longest query in bytes. Vectors and long lists of values come as parameters.
+const MAX_LEN: usize = 1 << 20;
+
+/// How deep brackets and signs may be nested.
+const MAX_DEPTH: usize = 100;
+
+/// The most parts of a query.
+const MAX_PARTS: usize = 50_000;
+
+/// The most bytes that a query takes from its parameters. A short query could otherwise repeat a
+/// long parameter many times.
+const MAX_TAKEN: usize = 64 << 20;
+
+/// The most notes for the writer of a query.
+const MAX_NOTES: usize = 10;
+
+/// The version of the query language that a command asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Dialect {
+    /// The default.
+    One = 1,
+    /// The dialect that client libraries use.
+    Two,
+    /// As two; replies have JSON arrays whole.
+    Three,
+    /// As two.
+    Four,
+}
+
+impl Dialect {
+    /// The dialect of this number, 1 to 4.
+    pub(crate) fn numbered(number: u64) -> Option<Self> {
+        [Self::One, Self::Two, Self::Three, Self::Four]
+            .get(number.checked_sub(1)? as usize)
+            .copied()
+    }
+}
+
+/// The options with which a query is parsed.
+#[derive(Clone, Copy)]
+pub(crate) struct Request<'a> {
+    /// DIALECT.
+    pub(crate) dialect: Dialect,
+    /// The fields of the index.
+    pub(crate) schema: &'a dyn Schema,
+    /// The language and the stop words of the index, unless the command names others (LANGUAGE,
+    /// NOSTOPWORDS).
+    pub(crate) analysis: &'a Analysis,
+    /// PARAMS.
+    pub(crate) params: &'a BTreeMap<Vec<u8>, Vec<u8>>,
+    /// VERBATIM: whether words are taken as they stand, without their stems.
+    pub(crate) verbatim: bool,
+    /// INFIELDS: the text fields that the whole query is limited to.
+    pub(crate) in_fields: Option<&'a [Vec<u8>]>,
+}
+
+/// Reads a query.
+pub(crate) fn parse(text: &[u8], request: Request<'_>) -> Result<Query, QueryError> {
+    if text.len() > MAX_LEN {
+        return Err(QueryError::meaning(format!(
+            "The query has {} bytes, more than {MAX_LEN}: give long values as parameters (PARAMS)",
+            text.len()
+        )));
+    }
+    let mut parser = Parser {
+        reader: Reader { text, at: 0 },
+        request,
+        fields: request.in_fields.map(|names| known(names, request.schema)),
+        field_at: 0,
+        in_field: false,
+        depth: 0,
+        parts: 0,
+        taken: 0,
+        notes: Vec::new(),
+    };
+    let (root, knn) = parser.query()?;
+    Ok(Query { root, knn, notes: parser.notes })
+}
+
+/// The names that are fields of the index, each once. Every word of a query goes through such a list.
+pub(super) fn known(names: &[Vec<u8>], schema: &dyn Schema) -> Arc<[Vec<u8>]> {
+    let mut seen = BTreeSet::new();
+    names
+        .iter()
+        .filter(|name| schema.field(name).is_some() && seen.insert(*name))
+        .cloned()
+        .collect()
+}
+
+/// A query that is being read.
+pub(super) struct Parser<'a> {
+    pub(super) reader: Reader<'a>,
+    pub(super) request: Request<'a>,
+    /// The text fields that words at this place are looked for in; `None` stands for all.
+    pub(super) fields: Option<Arc<[Vec<u8>]>>,
+    /// The offset of the `@` that was read last.
+    pub(super) field_at: usize,
+    /// Whether this place is inside the brackets of `@field:(...)`.
+    pub(super) in_field: bool,
+    pub(super) depth: usize,
+    pub(super) parts: usize,
+    pub(super) taken: usize,
+    pub(super) notes: Vec<String>,
+}
+
+/// The content of one pair of brackets, or of the whole query.
+#[derive(Default)]
+pub(super) struct Group {
+    /// How many operands there are. One that is a stop word counts.
+    pub(super) operands: usize,
+    /// Where a `*` stands that means all documents.
+    pub(super) star: Option<usize>,
+}
+
+impl Parser<'_> {
+    /// Parses the text between brackets, up to the closing one, or the whole query. `None` if there are only stop
+    /// words.
+    pub(super) fn group(&mut self) -> Result<(Option<Node>, Group), QueryError> {
+        let mut group = Group::default();
+        let node = match self.request.dialect {
+            Dialect::One => self.sequence_1(&mut group)?,
+            _ => self.union_2(&mut group)?,
+        };
+        match group.star {
+            Some(at) if group.operands > 1 => {
+                let why = "`*` alone means all documents and cannot be combined; leave it out";
+                Err(QueryError::syntax(self.reader.text, at, why))
+            }
+            _ => Ok((node, group)),
+        }
+    }
+
+    /// Reads something nested with `read`, unless it is nested too deep.
+    pub(super) fn nested<T>(
+        &mut self,
+        read: impl FnOnce(&mut Self) -> Result<T, QueryError>,
+    ) -> Result<T, QueryError> {
+        if self.depth == MAX_DEPTH {
+            let why = format!("brackets and signs may be nested {MAX_DEPTH} deep, not deeper");
+            return Err(self.reader.error(&why));
+        }
+        self.depth += 1;
+        let found = read(self);
+        self.depth -= 1;
+        found
+    }
+
+    /// Counts a part of the query.
+    pub(super) fn count_part(&mut self) -> Result<(), QueryError> {
+        self.parts += 1;
+        if self.parts > MAX_PARTS {
+            let why = format!("a query has at most {MAX_PARTS} parts");
+            return Err(self.reader.error(&why));
+        }
+        Ok(())
+    }
+
+    /// A part in the fields of this place.
+    pub(super) fn node(&self, kind: Kind) -> Node {
+        Node { fields: self.fields.clone(), ..Node::new(kind) }
+    }
+
+    /// The value of a parameter whose name begins here, behind `$`.
+    pub(super) fn param(&mut self) -> Result<Vec<u8>, QueryError> {
+        let name = self.reader.take_name();
+        if name.is_empty() {
+            return Err(self.reader.error("expected the name of a parameter behind `$`"));
+        }
+        let Some(value) = self.request.params.get(name) else {
+            let name = super::error::quote(name);
+            return Err(QueryError::meaning(format!(
+                "No such parameter `{name}`: give it with PARAMS, or write \\$ for the character"
+            )));
+        };
+        self.take_param(value)
+    }
+
+    /// The value of a parameter, unless the query takes too much from its parameters.
+    pub(super) fn take_param(&mut self, value: &[u8]) -> Result<Vec<u8>, QueryError> {
+        self.taken += value.len();
+        if self.taken > MAX_TAKEN {
+            return Err(self.reader.error("the query repeats its parameters too often"));
+        }
+        Ok(value.to_vec())
+    }
+
+    /// Notes something for the writer of the query who wonders why it finds nothing.
+    pub(super) fn explain(&mut self, note: impl FnOnce() -> String) {
+        if self.notes.len() < MAX_NOTES {
+            let note = note();
+            if !self.notes.contains(&note) {
+                self.notes.push(note);
+            }
+        }
+    }
+}
+
+/// The parts as one: all of them must match. `None` if all vanished as stop words.
+pub(super) fn all_of(mut parts: Vec<Node>, node: impl FnOnce(Kind) -> Node) -> Option<Node> {
+    if parts.len() > 1 { Some(node(Kind::And(parts))) } else { parts.pop() }
+}
+
+/// The parts as one: any of them must match. `None` if all vanished as stop words.
+pub(super) fn any_of(mut parts: Vec<Node>, node: impl FnOnce(Kind) -> Node) -> Option<Node> {
+    if parts.len() > 1 { Some(node(Kind::Or(parts))) } else { parts.pop() }
+}

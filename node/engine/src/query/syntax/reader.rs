@@ -1,0 +1,88 @@
+//! The text of a query and the place that was reached in it.
+
+use super::error::QueryError;
+use crate::query::text::words::is_separator;
+
+/// A place in the text of a query.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reader<'a> {
+    pub(super) text: &'a [u8],
+    pub(super) at: usize,
+}
+
+impl<'a> Reader<'a> {
+    /// The text that was not read yet.
+    pub(super) fn rest(&self) -> &'a [u8] {
+        &self.text[self.at..]
+    }
+
+    /// The next byte.
+    pub(super) fn peek(&self) -> Option<u8> {
+        self.text.get(self.at).copied()
+    }
+
+    /// The byte before this place.
+    pub(super) fn previous(&self) -> Option<u8> {
+        self.at.checked_sub(1).map(|at| self.text[at])
+    }
+
+    /// Reads `token` if it stands here.
+    pub(super) fn eat(&mut self, token: &str) -> bool {
+        let found = self.rest().starts_with(token.as_bytes());
+        if found {
+            self.at += token.len();
+        }
+        found
+    }
+
+    /// Reads `token`, or says that `wanted` was expected here.
+    pub(super) fn expect(&mut self, token: &str, wanted: &str) -> Result<(), QueryError> {
+        if self.eat(token) { Ok(()) } else { Err(self.error(wanted)) }
+    }
+
+    /// Leaves out blanks.
+    pub(super) fn skip_blanks(&mut self) {
+        self.at += self.rest().iter().take_while(|&&byte| is_blank(byte)).count();
+    }
+
+    /// Reads up to the next byte that ends a value: a blank, or one of `ends`.
+    pub(super) fn take_until(&mut self, ends: &[u8]) -> &'a [u8] {
+        let rest = self.rest();
+        let ends = |byte: &u8| is_blank(*byte) || ends.contains(byte);
+        let len = rest.iter().position(ends).unwrap_or(rest.len());
+        self.at += len;
+        &rest[..len]
+    }
+
+    /// Reads a name of letters, digits and underscores.
+    pub(super) fn take_name(&mut self) -> &'a [u8] {
+        let rest = self.rest();
+        let len = rest.iter().take_while(|&&byte| byte != b'\\' && !is_separator(byte)).count();
+        self.at += len;
+        &rest[..len]
+    }
+
+    /// Where the quotation that begins here ends: the place of the second quote. Quotes behind a
+    /// backslash do not count.
+    pub(super) fn closing_quote(&self) -> Option<usize> {
+        let quote = self.peek()?;
+        let mut at = self.at + 1;
+        loop {
+            match *self.text.get(at)? {
+                b'\\' => at += 2,
+                byte if byte == quote => return Some(at),
+                _ => at += 1,
+            }
+        }
+    }
+
+    /// The query cannot go on like this here.
+    pub(super) fn error(&self, why: &str) -> QueryError {
+        QueryError::syntax(self.text, self.at, why)
+    }
+}
+
+/// Whether this byte is a blank or a control character.
+pub(super) fn is_blank(byte: u8) -> bool {
+    byte == b' ' || byte.is_ascii_control()
+}

@@ -1,0 +1,195 @@
+//! Patterns with `?` for one character and `*` for any number of them.
+//!
+//! A text is read once. For each length of the pattern's beginnings one bit says whether that beginning fits what was
+//! read, and a character moves 64 of these bits at a time (the shift-and method of Baeza-Yates and Gonnet).
+
+use std::collections::BTreeMap;
+
+use super::characters::{Character, characters};
+
+/// One place of a pattern.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Symbol {
+    Is(Character),
+    One,
+    Any,
+}
+
+/// A pattern that whole words and tags are held against. A backslash makes `?`, `*` and itself
+/// ordinary characters.
+#[derive(Clone, Debug)]
+pub(crate) struct Pattern {
+    places: Vec<Symbol>,
+    /// The characters that a match has at least: one for each place but the stars.
+    len: usize,
+    /// Made for the first text that is long enough, so the texts bound its size.
+    masks: Option<Masks>,
+}
+
+/// Sets of states. In state `n` the first `n` places that are no stars have their characters.
+#[derive(Clone, Debug)]
+struct Masks {
+    /// The states that each character of the pattern leads into.
+    named: BTreeMap<Character, Vec<u64>>,
+    /// The states that any other character leads into.
+    others: Vec<u64>,
+    /// The states behind which a star stands. No character ends them.
+    starred: Vec<u64>,
+    /// The states that the text has reached.
+    reached: Vec<u64>,
+}
+
+impl Masks {
+    fn of(places: &[Symbol], len: usize) -> Masks {
+        let none = vec![0u64; len / 64 + 1];
+        let (mut named, mut others, mut starred) = (BTreeMap::new(), none.clone(), none.clone());
+        let mut state = 0;
+        for place in places {
+            state += usize::from(*place != Symbol::Any);
+            let mask = match place {
+                Symbol::Is(character) => named.entry(*character).or_insert_with(|| none.clone()),
+                Symbol::One => &mut others,
+                Symbol::Any => &mut starred,
+            };
+            mask[state / 64] |= 1 << (state % 64);
+        }
+        for mask in named.values_mut() {
+            mask.iter_mut().zip(&others).for_each(|(word, other)| *word |= other);
+        }
+        Masks { named, others, starred, reached: none }
+    }
+
+    /// Reads one character; false if no state is left.
+    fn read(&mut self, character: Character) -> bool {
+        let entered = self.named.get(&character).unwrap_or(&self.others);
+        let (mut carry, mut left) = (0, 0);
+        for ((word, entered), starred) in self.reached.iter_mut().zip(entered).zip(&self.starred) {
+            (*word, carry) = ((((*word << 1) | carry) & entered) | (*word & starred), *word >> 63);
+            left |= *word;
+        }
+        left != 0
+    }
+}
+
+impl Pattern {
+    /// Reads a pattern.
+    pub(crate) fn new(pattern: &[u8]) -> Self {
+        let mut places = Vec::new();
+        let mut characters = characters(pattern).peekable();
+        while let Some(character) = characters.next() {
+            places.push(match character {
+                Character::Letter('?') => Symbol::One,
+                // A second star says nothing new, and would only cost time.
+                Character::Letter('*') if places.last() == Some(&Symbol::Any) => continue,
+                Character::Letter('*') => Symbol::Any,
+                Character::Letter('\\') => {
+                    let special =
+                        |next: &Character| matches!(next, Character::Letter('?' | '*' | '\\'));
+                    Symbol::Is(characters.next_if(special).unwrap_or(character))
+                }
+                _ => Symbol::Is(character),
+            });
+        }
+        let len = places.iter().filter(|place| **place != Symbol::Any).count();
+        Self { places, len, masks: None }
+    }
+
+    /// The prefix of every match. An ordered index has to go through only the terms that begin with it.
+    pub(crate) fn beginning(&self) -> Vec<u8> {
+        let mut beginning = Vec::new();
+        for place in &self.places {
+            match place {
+                Symbol::Is(Character::Letter(letter)) => {
+                    beginning.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+                }
+                Symbol::Is(Character::Byte(byte)) => beginning.push(*byte),
+                Symbol::One | Symbol::Any => break,
+            }
+        }
+        beginning
+    }
+
+    /// The most words of 64 bits that one character of a text moves.
+    pub(crate) fn width(&self, text: &[u8]) -> u64 {
+        if text.len() < self.len { 0 } else { self.len as u64 / 64 + 1 }
+    }
+
+    /// Whether the whole of `text` fits.
+    pub(crate) fn matches(&mut self, text: &[u8]) -> bool {
+        if text.len() < self.len {
+            return false;
+        }
+        let masks = self.masks.get_or_insert_with(|| Masks::of(&self.places, self.len));
+        masks.reached.fill(0);
+        masks.reached[0] = 1;
+        characters(text).all(|character| masks.read(character))
+            && (masks.reached[self.len / 64] >> (self.len % 64)) & 1 == 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_fit_whole_texts() {
+        let rows = [
+            ("", "", true),
+            ("", "a", false),
+            ("*", "", true),
+            ("?", "", false),
+            ("hel*", "hello", true),
+            ("*llo", "hello", true),
+            ("h?l*o", "hello", true),
+            ("h?l", "hello", false),
+            ("*a*b*", "xxaxxbxx", true),
+            ("*ab", "aabab", true),
+            ("a**c", "abc", true),
+            ("?", "é", true),
+            ("??", "é", false),
+            (r"a\*", "a*", true),
+            (r"a\*", "ab", false),
+            (r"a\\b", r"a\b", true),
+            (r"a\b", r"a\b", true),
+        ];
+        for (pattern, text, wanted) in rows {
+            assert_eq!(
+                Pattern::new(pattern.as_bytes()).matches(text.as_bytes()),
+                wanted,
+                "{pattern}"
+            );
+        }
+    }
+
+    #[test]
+    fn many_stars_cost_little() {
+        let mut pattern = Pattern::new("*a".repeat(100).as_bytes());
+        assert!(!pattern.matches("b".repeat(10_000).as_bytes()));
+        assert!(pattern.matches("ab".repeat(10_000).replace("ab", "ba").as_bytes()));
+    }
+
+    #[test]
+    fn long_patterns_fit_as_short_ones_do() {
+        for len in [62, 63, 64, 65, 127, 128, 2000] {
+            let (run, text) =
+                ("a".repeat(len), format!("{}b{}", "a".repeat(2 * len), "c".repeat(70)));
+            for (pattern, wanted) in [
+                (format!("*{run}b*"), true),
+                (format!("*{run}c*"), false),
+                (format!("*{run}b"), false),
+                (format!("{run}*?{}", "c".repeat(70)), true),
+                (format!("*{}b*c", "a?".repeat(len)), true),
+                (format!("*a{}b*", "a?".repeat(len)), false),
+            ] {
+                let found = Pattern::new(pattern.as_bytes()).matches(text.as_bytes());
+                assert_eq!(found, wanted, "{pattern}");
+            }
+        }
+    }
+
+    #[test]
+    fn matches_begin_with_what_stands_before_the_first_wildcard() {
+        assert_eq!(Pattern::new(r"é\*a?b".as_bytes()).beginning(), "é*a".as_bytes());
+        assert_eq!(Pattern::new(b"*a").beginning(), b"");
+    }
+}

@@ -1,0 +1,301 @@
+//! How much work an operation is, at a look: whoever applies operations keeps those that take long
+//! apart from what must not wait.
+
+pub(crate) mod paths;
+mod streams;
+
+use std::borrow::Cow;
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::spec::{Effort, Space};
+use cairn_protocol::command::{Categories, CommandId, Spec};
+use cairn_protocol::number::parse_u64;
+use cairn_protocol::op::{OpRef, operations};
+use cairn_protocol::resp::Argv;
+use cairn_store::{Db, Record, Store, Type};
+
+use self::streams::is_newer_trim;
+use crate::base::failure::{Failure, foresee};
+use crate::base::seed::At;
+use crate::commands::geo;
+use crate::commands::keys::Survey;
+use crate::commands::zsets::RankRange;
+use crate::entry::engine::Engine;
+use crate::index::catalogue;
+use crate::index::elements::State;
+use crate::keyspace::admission::Gauge;
+use crate::keyspace::{Hold, ReadContext, Touch};
+use crate::rdb::payload;
+use crate::values::string;
+use crate::values::zset::{LexRange, ScoreRange, ZSet};
+
+/// Bytes that one of a packed string may stand for.
+const UNPACKED_TIMES: u64 = 88;
+/// Bytes that one of a document counts as where there are indexes: each of them files its words anew.
+const INDEXED_TIMES: u64 = 16;
+/// Bytes of a collection that an element, or a short operation, counts as.
+const EACH_BYTES: u64 = 100;
+/// The pieces of a long string that a bit field may lie in. Four arguments name one.
+const FIELD_BYTES: u64 = 36 << 10;
+/// A bit below this one lies in its key's blob.
+const NEAR_BITS: u64 = 8 * (15 << 10);
+
+/// Whether an operation may take more than its encoded bytes tell.
+pub fn is_wide(op: &OpRef<'_>) -> bool {
+    let (spec, argv) = (op.command.spec(), op.argv());
+    op.has_staged()
+        || match spec.effort {
+            Effort::Operations => {
+                operations(argv.get(1).unwrap_or_default()).flatten().any(|part| is_wide(&part))
+            }
+            _ => is_wide_with(spec, argv),
+        }
+}
+
+/// The same of a command with such arguments, none of them staged.
+pub fn is_wide_with(spec: &Spec, argv: Argv<'_>) -> bool {
+    use Effort::*;
+    let is_wide = match spec.effort {
+        Short if is_newer_trim(spec, argv) => true,
+        Short | Lent | Long | Operations => false,
+        Count => argv.len() > 2,
+        LastCount => argv.get(argv.len() - 1).and_then(parse_u64).is_some_and(|count| count > 1),
+        // More arguments name several fields.
+        Bits => argv.len() != 4 || parse_u64(&argv[2]).is_none_or(|bit| bit >= NEAR_BITS),
+        Paths => !paths::name_whole_documents(spec.id, argv),
+        Keys | Ranks | Scores | Names | Area | Deliveries | Payload | Offset | Expired
+        | Documents => true,
+    };
+    // One that rolls back writes all that it keeps.
+    is_wide && spec.is_write() || spec.id == CommandId::SnapshotRollback
+}
+
+/// Whether an operation gives its first key another name or another database.
+pub(crate) fn renames(op: &OpRef<'_>) -> bool {
+    matches!(op.command, CommandId::Rename | CommandId::RenameNx | CommandId::Move)
+}
+
+impl Engine {
+    /// Bytes of data that an operation walks, copies or removes: roughly, and rather too many. It
+    /// looks at its keys, not at what they hold.
+    pub fn effort(&self, op: &OpRef<'_>) -> u64 {
+        foresee(op, || self.effort_by_row(op))
+    }
+
+    fn effort_by_row(&self, op: &OpRef<'_>) -> u64 {
+        let spec = op.command.spec();
+        let own = EACH_BYTES + op.argv().total_bytes() as u64 + self.staged_bytes(op);
+        let is_indexed = !spec.keys.is_empty() && spec.is_write() && self.has_derived();
+        let indexed = match is_indexed {
+            true if renames(op) => self.bytes_of_keys(op),
+            true if spec.categories.contains(Categories::HASH) || spec.space == Space::Document => {
+                own
+            }
+            _ => 0,
+        };
+        own.saturating_add(self.effort_beyond(op))
+            .saturating_add(indexed.saturating_mul(INDEXED_TIMES))
+    }
+
+    /// The part of it that the lengths of its arguments do not tell.
+    pub(crate) fn effort_beyond(&self, op: &OpRef<'_>) -> u64 {
+        let (spec, argv) = (op.command.spec(), op.argv());
+        let number = |at: usize| argv.get(at).and_then(parse_u64);
+        let elements = |count: u64| count.saturating_mul(EACH_BYTES);
+        match spec.effort {
+            Effort::Operations => {
+                let parts = operations(argv.get(1).unwrap_or_default()).flatten();
+                parts.map(|part| self.effort(&part)).fold(0, u64::saturating_add)
+            }
+            _ if !is_wide_with(spec, argv) => 0,
+            Effort::Short if is_newer_trim(spec, argv) => {
+                elements(self.entries_met(op, 1).unwrap_or(0))
+            }
+            Effort::Short | Effort::Lent | Effort::Long => 0,
+            Effort::Keys => self.bytes_of_keys(op),
+            Effort::Paths if paths::are_single(op) => self.bytes_of_keys(op),
+            // Each match may get all values.
+            Effort::Paths => self.bytes_of_keys(op).saturating_mul(argv.total_bytes() as u64 / 8),
+            Effort::Count => self.bytes_of_keys(op).min(elements(number(2).unwrap_or(0))),
+            Effort::LastCount => {
+                self.bytes_of_keys(op).min(elements(number(argv.len() - 1).unwrap_or(1)))
+            }
+            Effort::Ranks | Effort::Scores | Effort::Names => {
+                self.bytes_of_keys(op).min(elements(self.span(op).unwrap_or(0)))
+            }
+            Effort::Area => {
+                // What makes no sense the command itself answers.
+                let (at, view) = (At { now_ms: self.store.clock_ms(), seed: 0 }, self.store.view());
+                let mut reader = ReadContext::of_view(
+                    view,
+                    &self.recency,
+                    Db(op.db),
+                    &at,
+                    Hold::Call,
+                    Touch::Peek,
+                );
+                let members = geo::members_in_reach(&mut reader, op.command, op.argv());
+                self.bytes_of_keys(op).min(elements(members.unwrap_or(0)))
+            }
+            Effort::Deliveries => {
+                let keys = keys_of(spec, argv);
+                keys.map(|at| elements(self.entries_met(op, at).unwrap_or(0)))
+                    .fold(0, u64::saturating_add)
+            }
+            Effort::Documents => elements(10 * self.documents_met(op).unwrap_or(0)),
+            Effort::Payload => match self.restored_bytes(op) {
+                // It cannot be restored, and may be long before that shows.
+                0 => (argv.total_bytes() as u64 + self.staged_bytes(op)) * UNPACKED_TIMES,
+                bytes => bytes,
+            },
+            Effort::Offset => {
+                number(2).unwrap_or(0).min(1 << 30).saturating_sub(self.bytes_of_keys(op))
+            }
+            Effort::Bits => (argv.len() as u64 / 4 * FIELD_BYTES).min(self.bytes_of_keys(op)),
+            Effort::Expired => {
+                let count = argv.get(1).and_then(|count| count.try_into().ok());
+                elements(count.map_or(0, u64::from_le_bytes))
+            }
+        }
+    }
+
+    pub(crate) fn bytes_of_keys(&self, op: &OpRef<'_>) -> u64 {
+        let (db, argv) = (Db(op.db), op.argv());
+        let bytes = |at: usize| self.content_bytes(db, &argv[at]);
+        keys_of(op.command.spec(), argv).map(bytes).fold(0, u64::saturating_add)
+    }
+
+    /// The content bytes of a key and what it holds; 0 where there is none, or none that can be read.
+    pub fn content_bytes(&self, db: Db, name: &[u8]) -> u64 {
+        self.record(db, name).map_or(0, |record| Store::counted_bytes(&record))
+    }
+
+    /// Damage is told by the command itself.
+    pub(crate) fn record(&self, db: Db, name: &[u8]) -> Option<Record<'_>> {
+        self.store.get(db, &self.store.key(name)).ok().flatten()
+    }
+
+    /// Whether any database has derived data.
+    pub fn has_derived(&self) -> bool {
+        let view = || self.store.view();
+        let follows = || view().totals().derived_bytes > 0 || self.derived.follow_classic(&view());
+        self.store.may_have_derived() && follows()
+    }
+
+    /// Documents that an operation on indexes takes in or deletes.
+    fn documents_met(&self, op: &OpRef<'_>) -> Option<u64> {
+        let (view, db, argv) = (self.store.view(), Db(op.db), op.argv());
+        if op.command.spec().space != Space::Index || argv.len() <= 2 {
+            return Some(argv.len() as u64);
+        }
+        let name = catalogue::resolve(&view, db, &argv[1]).ok()?;
+        Some(State::of(&catalogue::tree(&view, db, &name).ok()?).ok()?.documents)
+    }
+
+    /// The content that RESTORE makes of its payload; 0 if it will refuse that.
+    pub(crate) fn restored_bytes(&self, op: &OpRef<'_>) -> u64 {
+        let (Some(name), Some(given)) = (op.argv().get(1), op.argv().get(3)) else { return 0 };
+        let staged = op.has_staged() && op.staged(3).is_some();
+        let payload = match staged.then(|| self.record(Db::STAGE, given)) {
+            None => Some(Cow::Borrowed(given)),
+            Some(record) => record.and_then(|record| string::bytes(&record).ok()),
+        };
+        let payload = payload.unwrap_or_default();
+        let content = payload.split_last_chunk::<{ payload::FOOTER_BYTES }>();
+        match content.map(|(content, _)| Survey::of(content, self.limits(), &self.store)) {
+            Some(Ok(survey)) => survey.content_bytes(name.len()),
+            // It unpacks to more than the limit, so its transaction cannot be done whole.
+            Some(Err(Failure::Reply(WireError::OutOfMemory))) => {
+                Gauge::of_shard(&self.store).map_or(0, |it| it.ceiling_bytes()).saturating_add(1)
+            }
+            _ => 0,
+        }
+    }
+
+    /// How many members a removal of a range finds; what it cannot do it answers itself.
+    fn span(&self, op: &OpRef<'_>) -> Option<u64> {
+        let argv = op.argv();
+        let (key, min, max) = (argv.get(1)?, argv.get(2)?, argv.get(3)?);
+        let record: Record<'_> = self.record(Db(op.db), key)?;
+        if record.ty() != Type::ZSet {
+            return None;
+        }
+        let set = ZSet::of(&self.store.view(), &record).ok()?;
+        let span = match op.command.spec().effort {
+            Effort::Ranks => RankRange::parse(min, max).ok()?.span(set.len()),
+            Effort::Scores => set.span_by_score(&ScoreRange::parse(min, max).ok()?).ok()?,
+            Effort::Names => set.span_by_name(&LexRange::parse(min, max).ok()?, false).ok()?,
+            _ => return None,
+        };
+        Some(span.end.saturating_sub(span.start))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::command::resolve;
+    use cairn_protocol::op::encode_op;
+
+    use crate::commands::test::Bench;
+
+    use super::*;
+
+    fn effort(bench: &Bench, command: &str) -> u64 {
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let argv = Argv::from(&words[..]);
+        let mut bytes = Vec::new();
+        encode_op(&mut bytes, resolve(argv).expect("a command").id, 0, argv);
+        bench.engine.effort(&OpRef::decode(&bytes).expect("as encoded"))
+    }
+
+    fn run(bench: &mut Bench, command: &str) {
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        assert!(!bench.run(&words).starts_with(b"-"), "{command}");
+    }
+
+    #[test]
+    fn what_takes_long_is_told_from_what_does_not() {
+        let mut bench = Bench::new();
+        for start in (0..20_000).step_by(1000) {
+            let scores = (start..start + 1000).map(|n| format!(" {n} member-{n}"));
+            run(&mut bench, &format!("ZADD z{}", scores.collect::<String>()));
+            let elements = (start..start + 1000).map(|n| format!(" element-{n}"));
+            run(&mut bench, &format!("RPUSH l{}", elements.collect::<String>()));
+        }
+        run(&mut bench, "SETRANGE s 500000 x");
+        let long = [
+            "ZUNIONSTORE d 1 z",
+            "ZUNIONSTORE d 3 z none z",
+            "ZREMRANGEBYSCORE z -inf +inf",
+            "ZREMRANGEBYRANK z 0 -1",
+            "ZPOPMIN z 20000",
+            "LREM l 0 none",
+            "LMPOP 1 l LEFT COUNT 20000",
+            "SORT l ALPHA STORE d",
+            "COPY z d",
+            "SETRANGE s 1000000 x",
+            "BITOP NOT d s",
+        ];
+        for command in long {
+            assert!(effort(&bench, command) > 200_000, "{command}: {}", effort(&bench, command));
+        }
+        let short = [
+            "ZADD z 1 member-1",
+            "ZREMRANGEBYSCORE z 5 9",
+            "ZREMRANGEBYSCORE z five 9",
+            "ZREMRANGEBYRANK z -2 -1",
+            "ZREMRANGEBYRANK l 0 -1",
+            "ZPOPMIN z 10",
+            "LPOP l 3",
+            "LMPOP 1 l LEFT",
+            "ZUNIONSTORE d 1 none",
+            "DEL z",
+            "SETBIT t 4000000000 1",
+            "BITFIELD t GET u8 0 SET u8 #100 1",
+        ];
+        for command in short {
+            assert!(effort(&bench, command) < 2_000, "{command}: {}", effort(&bench, command));
+        }
+    }
+}

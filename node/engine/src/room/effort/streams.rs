@@ -1,0 +1,61 @@
+//! How many entries of a stream a command delivers, or changes the deliveries of.
+
+use cairn_protocol::command::{CommandId, Spec, newer};
+use cairn_protocol::number::parse_u64;
+use cairn_protocol::op::OpRef;
+use cairn_protocol::resp::Argv;
+use cairn_store::Db;
+
+use crate::commands::streams::{Request, trimmed_entries};
+use crate::entry::engine::Engine;
+use crate::values::stream::Stream;
+use crate::values::stream::producers::Producers;
+
+/// A count up to this is taken as it is: to look at the stream costs more.
+const FEW: u64 = 16;
+/// Entries that XAUTOCLAIM claims unless it is told otherwise.
+const CLAIMED: u64 = 100;
+
+/// Whether XADD or XTRIM may ask groups of the entries that it takes out, as it may since engine version 3.
+pub(crate) fn is_newer_trim(spec: &Spec, argv: Argv<'_>) -> bool {
+    match spec.id {
+        CommandId::XAdd => newer::Add::of(argv).asks_groups,
+        CommandId::XTrim => spec.engine_version_of(argv) > 2,
+        _ => false,
+    }
+}
+
+impl Engine {
+    /// Those of the stream that argument `at` names; None where the command will find nothing, or damage.
+    pub(super) fn entries_met(&self, op: &OpRef<'_>, at: usize) -> Option<u64> {
+        let (argv, view) = (op.argv(), self.store.view());
+        let stream = || Stream::of(&view, &self.record(Db(op.db), argv.get(at)?)?).ok();
+        let group = |name: &[u8]| stream()?.groups()?.group(name).ok()?;
+        Some(match op.command {
+            CommandId::XAdd | CommandId::XTrim => {
+                trimmed_entries(&view, &stream()?, argv, op.command == CommandId::XAdd)
+            }
+            CommandId::XReadGroup => {
+                let request = Request::parse(argv, true).ok()?;
+                if request.count <= FEW && request.claim_ms.is_none() {
+                    return Some(request.count);
+                }
+                let (stream, group) = (stream()?, group(request.group_and_consumer()?.0)?);
+                let found = match request.id_of(at) {
+                    b">" => stream.len() - stream.seek(group.last.next()?).ok()?.place,
+                    _ => group.pending,
+                };
+                found.min(request.count) + request.claim_ms.map_or(0, |_| group.pending)
+            }
+            CommandId::XAutoClaim => {
+                let mut count =
+                    argv.iter().skip(6).skip_while(|word| !word.eq_ignore_ascii_case(b"COUNT"));
+                let count = count.nth(1).map_or(Some(CLAIMED), parse_u64)?;
+                group(argv.get(2)?)?.pending.min(count.saturating_mul(10))
+            }
+            CommandId::XCfgSet => Producers::stored(stream()?.groups()?.0).ok()?,
+            CommandId::XGroupDelConsumer | CommandId::XGroupDestroy => group(argv.get(3)?)?.pending,
+            _ => argv.len() as u64,
+        })
+    }
+}

@@ -1,0 +1,370 @@
+//! The room that operations take of the pool and of the memory limits, told roughly by their lengths and their
+//! [effort](crate::room::effort).
+//!
+//! An estimate can only admit a write. A write whose estimate does not fit is executed on trial, and goes by what that
+//! takes. An estimate that is too low costs some of the pool's [spare room](Spare), or makes the pool longer for a while.
+
+use cairn_protocol::command::keys::{keys_and_flags, keys_of};
+use cairn_protocol::command::spec::{Categories, Group, KeyFlags, Space};
+use cairn_protocol::command::{AnsweredBy, CommandId, Flags, databases};
+use cairn_protocol::number::parse_u64;
+use cairn_protocol::op::{OpRef, Ops, operations};
+use cairn_store::databases::WAY_BYTES;
+use cairn_store::{Db, Demand, Spare, Store};
+
+use crate::base::failure::foresee;
+use crate::commands::bits;
+use crate::entry::engine::Engine;
+use crate::room::effort::{paths, renames};
+use crate::values::string;
+
+/// The copies on the way to a key or a member, among those of many. The mean is below half of this.
+const WAY_TO_KEY_BYTES: u64 = 2 << 10;
+/// All ways to keys together: the tables of slots, and each key's share of the tries and of an expiry tree.
+const TABLES_BYTES: u64 = 512 << 10;
+const TRIE_SHARE_BYTES: u64 = 32;
+const LISTED_SHARE_BYTES: u64 = 80;
+/// The copies at one place of a value.
+const PLACE_BYTES: u64 = 16 << 10;
+/// The overhead of a key, a member or an element.
+const BESIDE_BYTES: u64 = 96;
+/// A packed collection that comes into trees, or a sketch that becomes dense.
+const UNPACKED_BYTES: u64 = 12 << 10;
+/// A value that is made of others, or of JSON's text, may count as so many times their bytes.
+const MADE_TIMES: u64 = 4;
+/// The copies for scattered elements, and the postings of words, come to so many times their bytes.
+const SCATTERED_TIMES: u64 = 16;
+/// The chunks that an index copies for words: one for every four bytes.
+const WORDS_COPIED_TIMES: u64 = 512;
+/// Copies up to so many bytes are not worth a trial.
+const SLIGHT_BYTES: u64 = 256 << 10;
+
+/// That of some operations. The sums saturate.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Estimate {
+    /// The blocks that their arguments are written to.
+    own: Demand,
+    /// Content that they ask for, ...
+    pub asked_bytes: u64,
+    /// ... and what may come on top.
+    doubted_bytes: u64,
+    keys: u64,
+    /// Copies inside of values, and of indexes.
+    copied_bytes: u64,
+    index_copied_bytes: u64,
+    /// The bytes that a key may hold by now, unseen in the data.
+    unseen_bytes: u64,
+}
+
+fn add(sum: &mut u64, more: u64) {
+    *sum = sum.saturating_add(more);
+}
+
+impl Estimate {
+    /// For operations behind others that are not applied yet, and add so much.
+    pub fn behind(unseen_bytes: u64) -> Estimate {
+        Estimate { unseen_bytes, ..Estimate::default() }
+    }
+
+    /// For deleting so many keys.
+    pub fn of_deletes(keys: u64) -> Estimate {
+        Estimate { keys, ..Estimate::default() }
+    }
+
+    /// The content that they may add.
+    pub fn added_bytes(&self) -> u64 {
+        self.asked_bytes.saturating_add(self.doubted_bytes)
+    }
+
+    /// Whether they may change an index.
+    pub(crate) fn is_indexed(&self) -> bool {
+        self.index_copied_bytes > 0
+    }
+
+    /// The room that they may take of the pool. No block is copied twice.
+    pub fn demand(&self, store: &Store) -> Demand {
+        // The first keys copy the tables of slots and the upper nodes for all.
+        let ways_bytes = self.keys * WAY_TO_KEY_BYTES / 2;
+        let mut copies = [
+            ways_bytes + ways_bytes.min(4 * TABLES_BYTES),
+            self.copied_bytes,
+            self.index_copied_bytes,
+        ];
+        if copies.iter().any(|bytes| *bytes > SLIGHT_BYTES) {
+            let (view, totals) = (store.view(), store.view().totals());
+            let ways = |db| {
+                let listed = if view.may_list(db) { view.expires(db) } else { 0 };
+                view.len(db) * TRIE_SHARE_BYTES + listed * LISTED_SHARE_BYTES
+            };
+            let ways = Db::classic().map(ways).sum::<u64>() + totals.keys * LISTED_SHARE_BYTES;
+            let all = [ways, store.usage().live_bytes, 2 * index_bytes(store)];
+            copies = std::array::from_fn(|at| copies[at].min(all[at] + TABLES_BYTES));
+        }
+        let bytes = copies.into_iter().fold(self.added_bytes(), u64::saturating_add);
+        let rest = Demand::of_nodes(bytes.saturating_sub(self.own.bytes).min(u64::MAX >> 8));
+        store.demand_with_kept(if bytes == 0 { self.own } else { self.own.and(rest) })
+    }
+
+    /// The part of that which is worth waiting and evicting for: their own bytes, and a few copies.
+    pub fn least_demand(&self, store: &Store) -> Demand {
+        let mut demand = self.demand(store);
+        demand.bytes = demand.bytes.min(self.own.bytes.saturating_add(SLIGHT_BYTES));
+        demand
+    }
+
+    /// Adds operations.
+    pub fn add_all(&mut self, engine: &Engine, ops: Ops<'_>) {
+        ops.flatten().for_each(|op| self.add(engine, &op));
+    }
+
+    /// Adds a command or a transaction.
+    pub fn add(&mut self, engine: &Engine, op: &OpRef<'_>) {
+        if op.command != CommandId::InternalExec {
+            return foresee(op, || self.add_command(engine, op));
+        }
+        for part in operations(op.argv().get(1).unwrap_or_default()).flatten() {
+            // No limit stops a transaction that copies its own copies.
+            let before = self.asked_bytes;
+            foresee(&part, || self.add_command(engine, &part));
+            self.unseen_bytes = self.unseen_bytes.max(self.asked_bytes - before);
+        }
+    }
+
+    fn add_command(&mut self, engine: &Engine, op: &OpRef<'_>) {
+        use Space::*;
+        let (spec, argv) = (op.command.spec(), op.argv());
+        let args = argv.len() as u64;
+        match spec.space {
+            Nothing | Root | Snapshot | Operations => return,
+            Values | Number => {
+                let keys = if args > 3 { keys_of(spec, argv).count().max(1) as u64 } else { 1 };
+                self.keys += keys;
+                self.write(engine, op, keys);
+            }
+            // Many victims are neighbours, and share their ways.
+            Evicted => self.keys += 4 + args / 4,
+            Deleted | Indexed => self.keys += args.saturating_sub(1),
+            DeletedIf | Tables => self.keys += 4,
+            All | Database => self.own = self.own.and(Store::demand_of_drop()),
+            Family => {
+                let (relatives, _) = engine.store.view().relatives(Db(op.db)).unwrap_or_default();
+                add(&mut self.copied_bytes, WAY_BYTES + relatives * WAY_TO_KEY_BYTES);
+            }
+            Units | Index => add(&mut self.copied_bytes, PLACE_BYTES + engine.effort(op)),
+            Stage | Definition | Part | Stretched | OtherDatabase | Elements | Moved
+            | FieldDeadlines | Less | Groups | Document | Copy | Made | Restored => {
+                self.edit(engine, op);
+            }
+        }
+        if engine.store.view().may_have_block(Db(op.db)) {
+            add(&mut self.copied_bytes, WAY_BYTES);
+        }
+        if engine.store.may_have_derived() {
+            self.index(engine, op);
+        }
+    }
+
+    /// Adds the arguments of a command, which come to so many keys or elements.
+    fn write(&mut self, engine: &Engine, op: &OpRef<'_>, count: u64) {
+        let is_adopted = op.command.spec().space.adopts_values();
+        let staged_bytes = engine.staged_bytes(op);
+        let bytes = op.argv().total_bytes() as u64 + if is_adopted { 0 } else { staged_bytes };
+        let each = bytes / count;
+        self.own = self.own.and(Demand::of_lengths(bytes, each..=each + BESIDE_BYTES / 3));
+        self.ask(bytes + bytes / 8 + count * BESIDE_BYTES);
+        add(&mut self.unseen_bytes, staged_bytes);
+    }
+
+    fn ask(&mut self, bytes: u64) {
+        add(&mut self.asked_bytes, bytes);
+        add(&mut self.unseen_bytes, bytes);
+    }
+
+    /// Adds a command that changes a value, or makes one of more than its arguments.
+    fn edit(&mut self, engine: &Engine, op: &OpRef<'_>) {
+        use Space::*;
+        let (spec, argv, unseen_bytes) = (op.command.spec(), op.argv(), self.unseen_bytes);
+        let (args, own_bytes) = (argv.len() as u64, self.own.bytes);
+        let is_in_order = matches!(spec.docs.group, Group::List | Group::Stream);
+        self.keys += 1;
+        self.write(engine, op, if is_in_order { 1 + args / 8 } else { args.max(2) - 1 });
+        let own_bytes = self.own.bytes - own_bytes;
+        let held = || engine.bytes_of_keys(op).saturating_add(unseen_bytes);
+        let scattered = || engine.effort_beyond(op).saturating_mul(SCATTERED_TIMES);
+        let (doubted_bytes, copied_bytes) = match spec.space {
+            Elements if is_in_order => (0, scattered()),
+            Elements | FieldDeadlines => (0, args * WAY_TO_KEY_BYTES),
+            Less if spec.docs.group == Group::List => {
+                let count =
+                    argv.get(2).and_then(|it| parse_u64(it.strip_prefix(b"-").unwrap_or(it)));
+                (
+                    0,
+                    count
+                        .filter(|it| *it > 0)
+                        .unwrap_or(u64::MAX)
+                        .saturating_mul(PLACE_BYTES)
+                        .min(held()),
+                )
+            }
+            Less => (0, scattered().saturating_add(args * WAY_TO_KEY_BYTES)),
+            Groups => (engine.effort_beyond(op), scattered()),
+            Part if spec.categories.contains(Categories::HYPERLOGLOG) => (UNPACKED_BYTES, 0),
+            Part if spec.docs.group == Group::Stream => (0, scattered()),
+            Stretched => {
+                let len = match op.command {
+                    CommandId::SetRange => argv.get(2).and_then(parse_u64).unwrap_or(0),
+                    _ => bits::reach(op),
+                };
+                if string::check_len(len, 0).is_ok() {
+                    self.ask(Store::cost(0, len).saturating_sub(engine.bytes_of_keys(op)));
+                }
+                (0, args / 2 * PLACE_BYTES)
+            }
+            Document if paths::name_whole_documents(op.command, argv) => {
+                (MADE_TIMES * own_bytes, 0)
+            }
+            Document if paths::are_single(op) => {
+                let places = if args > 4 || op.command == CommandId::JsonMerge {
+                    8 + own_bytes / 4
+                } else {
+                    8
+                };
+                // JSON.MSET writes a document whole that it names twice.
+                let most =
+                    if op.command == CommandId::JsonMSet { u64::MAX } else { places * PLACE_BYTES };
+                (MADE_TIMES * own_bytes + UNPACKED_BYTES, held().min(most))
+            }
+            // Each byte of a document may be a match.
+            Document => (held().saturating_mul(own_bytes), held()),
+            Restored => {
+                self.ask(engine.restored_bytes(op));
+                (0, 0)
+            }
+            // The values of any keys may be stored for each element.
+            Made if fetches(op) => (u64::MAX, 0),
+            Copy | OtherDatabase | Made => {
+                let (is_copy, mut bytes) = (spec.space != Made, unseen_bytes);
+                for (at, flags) in keys_and_flags(spec, argv) {
+                    if if is_copy { at == 1 } else { flags.contains(KeyFlags::RO) } {
+                        add(&mut bytes, engine.content_bytes(Db(op.db), &argv[at]));
+                    }
+                }
+                if !is_copy && keys_of(spec, argv).nth(1).is_none() {
+                    return;
+                }
+                add(&mut self.asked_bytes, bytes);
+                let more =
+                    bytes.saturating_mul(MADE_TIMES - 1).saturating_add(args * UNPACKED_BYTES);
+                (if is_copy || op.command == CommandId::BitOp { bytes / 4 } else { more }, 0)
+            }
+            _ => (0, 0),
+        };
+        add(&mut self.doubted_bytes, doubted_bytes);
+        add(&mut self.copied_bytes, copied_bytes.saturating_add(PLACE_BYTES));
+    }
+
+    /// Adds what the indexes of a command's keys take.
+    fn index(&mut self, engine: &Engine, op: &OpRef<'_>) {
+        use Space::*;
+        let (spec, argv, view) = (op.command.spec(), op.argv(), engine.store.view());
+        let unnamed = match spec.space {
+            Deleted if spec.keys.is_empty() => 1,
+            Evicted => 2,
+            Indexed => 3,
+            Index => {
+                return add(&mut self.index_copied_bytes, engine.effort(op) * WORDS_COPIED_TIMES);
+            }
+            _ => argv.len(),
+        };
+        let others = databases::named(spec.id, argv).map(|(_, db)| db);
+        let is_hash = spec.categories.contains(Categories::HASH);
+        let fields = (is_hash && !op.has_staged()).then_some(argv);
+        let keys = keys_of(spec, argv).count().max(1) as u64;
+        for db in others.chain([op.db]).map(Db) {
+            for name in keys_of(spec, argv).chain(unnamed..argv.len()).filter_map(|at| argv.get(at))
+            {
+                let all = engine.derived.of(&view, db, name);
+                if all.is_empty() {
+                    continue;
+                }
+                let old_bytes = engine.content_bytes(db, name);
+                let new_bytes = match spec.space {
+                    Indexed => old_bytes,
+                    Restored => engine.restored_bytes(op),
+                    _ if renames(op) || spec.space == Copy => {
+                        engine.content_bytes(Db(op.db), &argv[1]).saturating_add(self.unseen_bytes)
+                    }
+                    _ if is_hash || spec.space == Document => {
+                        (argv.total_bytes() as u64 + engine.staged_bytes(op)) / keys
+                    }
+                    _ => 0,
+                };
+                for derived in all {
+                    let words = match old_bytes > PLACE_BYTES
+                        && new_bytes > 0
+                        && derived.lacks(&view, name)
+                    {
+                        true => derived.words_bytes(new_bytes.saturating_add(old_bytes), None),
+                        false => derived.words_bytes(new_bytes, fields),
+                    };
+                    add(&mut self.doubted_bytes, new_bytes);
+                    add(&mut self.doubted_bytes, words.saturating_mul(SCATTERED_TIMES));
+                    let is_kept = fields.is_some() && words == 0;
+                    let gone = if is_kept {
+                        0
+                    } else {
+                        derived.words_bytes(old_bytes, None).min(old_bytes)
+                    };
+                    let copied = words.saturating_add(gone).saturating_mul(WORDS_COPIED_TIMES);
+                    add(&mut self.index_copied_bytes, copied.saturating_add(2 * PLACE_BYTES));
+                }
+            }
+        }
+    }
+}
+
+/// Whether an operation is a SORT that stores what other keys hold.
+fn fetches(op: &OpRef<'_>) -> bool {
+    let has = |option: &[u8]| op.argv().iter().any(|word| word.eq_ignore_ascii_case(option));
+    op.command == CommandId::Sort && has(b"GET") && has(b"STORE")
+}
+
+fn index_bytes(store: &Store) -> u64 {
+    let view = store.view();
+    Db::classic().map(|db| view.content_bytes(db.derived())).sum::<u64>()
+        + view.totals().derived_bytes
+}
+
+impl Engine {
+    /// The content of all indexes.
+    pub fn index_bytes(&self) -> u64 {
+        index_bytes(&self.store)
+    }
+
+    /// That of operations on the data as they are.
+    pub fn estimate(&self, ops: Ops<'_>) -> Estimate {
+        let mut estimate = Estimate::default();
+        estimate.add_all(self, ops);
+        estimate
+    }
+}
+
+/// More than the estimate of any operations of `bytes` encoded bytes, unless one [is wide](crate::is_wide) or indexed.
+pub fn demand_at_most(bytes: u64, ops: u64) -> Demand {
+    Demand::of_any_size(bytes * (WAY_TO_KEY_BYTES / 4) + ops * 4 * PLACE_BYTES)
+}
+
+/// The room that must be left when an operation has been applied. One that frees may have all there is.
+pub fn spare_behind(command: CommandId) -> Spare {
+    use Space::*;
+    let spec = command.spec();
+    match spec.space {
+        All | Database | Units | Snapshot | Root => Spare::None,
+        Deleted | DeletedIf | Evicted | Index => Spare::Snapshots,
+        Stage => Spare::Deletes,
+        _ if spec.answered_by == AnsweredBy::Read => Spare::None,
+        _ if spec.flags.contains(Flags::DENYOOM) => Spare::Deletes,
+        Family => Spare::Snapshots,
+        _ => Spare::AChange,
+    }
+}

@@ -1,0 +1,193 @@
+//! Whether a leader may propose transactions and indexed writes without a trial. A replica runs them to their end, so
+//! the leader has to know that they stay within the margin of their limits.
+
+use cairn_protocol::command::spec::Space;
+use cairn_protocol::command::{AnsweredBy, CommandId};
+use cairn_protocol::op::{OpRef, Ops, operations};
+use cairn_store::Db;
+
+use crate::entry::engine::Engine;
+use crate::keyspace::admission::{Adds, Gauge};
+use crate::room::estimate::Estimate;
+
+/// The verdict on operations before they are executed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Forecast {
+    /// They stay within the margins.
+    Fits,
+    /// Only a trial can tell.
+    Unknown,
+    /// The operations ask for too much.
+    Overshoots,
+}
+
+/// A leader's knowledge beside the data.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Outlook {
+    /// The estimate of their one operation, where it was made ahead.
+    pub known: Option<Estimate>,
+    /// The bytes that others may add before them, ...
+    pub coming_bytes: u64,
+    /// ... and what the shard gives up before them.
+    pub going_bytes: u64,
+    /// Keys are evicted behind them.
+    pub evicts_behind: bool,
+}
+
+impl Engine {
+    /// Whether some operations have to be [forecast](Self::forecast) even outside of transactions.
+    #[inline]
+    pub fn forecasts_commands(&self) -> bool {
+        self.store.has_fourth_engine() && self.has_derived()
+    }
+
+    /// Whether `ops` may be proposed as they are.
+    pub fn forecast(&self, ops: Ops<'_>, outlook: &Outlook) -> Forecast {
+        let shard = Gauge::of_shard(&self.store).map(|it| it.evicting(outlook.evicts_behind));
+        let (mut coming_bytes, mut forecast) = (outlook.coming_bytes, Forecast::Fits);
+        let mut unseen_bytes = coming_bytes;
+        for op in ops.flatten() {
+            let estimate = outlook.known.unwrap_or_else(|| {
+                let mut estimate = Estimate::behind(unseen_bytes);
+                estimate.add(self, &op);
+                estimate
+            });
+            let is_indexed = estimate.is_indexed() && !op.command.spec().is_upkeep();
+            if is_indexed || op.command == CommandId::InternalExec {
+                let of_op =
+                    self.judge(&op, &estimate, shard, &Outlook { coming_bytes, ..*outlook });
+                forecast = forecast.max(of_op);
+            }
+            coming_bytes = coming_bytes.saturating_add(estimate.added_bytes());
+            unseen_bytes = unseen_bytes.saturating_add(estimate.asked_bytes);
+        }
+        forecast
+    }
+
+    /// Holds a command or a transaction against each limit that it writes under.
+    fn judge(
+        &self,
+        op: &OpRef<'_>,
+        estimate: &Estimate,
+        shard: Option<Gauge>,
+        outlook: &Outlook,
+    ) -> Forecast {
+        let under = |gauge: Gauge, staged_bytes: u64, going_bytes| {
+            // A write that begins below a limit may add a margin, wherever it begins.
+            let fits = |bytes: u64| {
+                let bytes = bytes.saturating_add(staged_bytes);
+                bytes <= gauge.margin_bytes
+                    || gauge.takes(bytes.saturating_add(outlook.coming_bytes), going_bytes)
+            };
+            match (fits(estimate.asked_bytes), fits(estimate.added_bytes())) {
+                (false, _) => Forecast::Overshoots,
+                (true, false) => Forecast::Unknown,
+                (true, true) => Forecast::Fits,
+            }
+        };
+        let mut forecast = shard.map_or(Forecast::Fits, |it| under(it, 0, outlook.going_bytes));
+        let (mut last_db, mut defines, mut staged_bytes) = (None, false, 0);
+        // Keys that come from another shard were admitted by their family there.
+        for part in writes_of(op).take_while(|part| !begins_put(op, part)) {
+            let (spec, db) = (part.command.spec(), Db(part.db));
+            if std::mem::replace(&mut defines, spec.space == Space::Definition) && !defines {
+                // The estimate has not seen the new index.
+                forecast = forecast.max(Forecast::Unknown);
+            }
+            // A family does not count a long argument yet.
+            staged_bytes += self.staged_bytes(&part);
+            let db = Adds::of(spec, db, part.argv()).to_family.unwrap_or(db);
+            // Damage is told by the command itself.
+            if (last_db.replace(db) != Some(db) || part.has_staged())
+                && let Ok(Some(family)) = Gauge::of_family(&self.store, db)
+            {
+                forecast = forecast.max(under(family, staged_bytes, 0));
+            }
+        }
+        forecast
+    }
+}
+
+/// Whether a trial tells what operations do. Some change what the engine keeps beside the pool, which it could not take
+/// back. It leaves out those that [fork](forks), so no write may follow one that changes what clients see.
+pub fn can_be_tried(ops: Ops<'_>) -> bool {
+    use CommandId::{DbSnapshot, SnapshotCreate, SnapshotDrop};
+    let mut is_astray = false;
+    ops.flatten().all(|op| {
+        writes_of(&op).all(|part| {
+            let is_seen = !matches!(part.command, SnapshotCreate | SnapshotDrop | DbSnapshot);
+            !std::mem::replace(&mut is_astray, forks(part.command) && is_seen)
+                && (!part.command.spec().is_internal() || begins_put(&op, &part))
+        })
+    })
+}
+
+/// Whether `part` says that its transaction brings keys from another shard.
+fn begins_put(op: &OpRef<'_>, part: &OpRef<'_>) -> bool {
+    op.command == CommandId::InternalExec && part.command == CommandId::InternalUnits
+}
+
+/// Whether a command makes, drops or goes back to a snapshot or a branch. A trial cannot, so it refuses the command.
+#[inline]
+pub fn forks(command: CommandId) -> bool {
+    use CommandId::*;
+    matches!(
+        command,
+        SnapshotCreate
+            | SnapshotDrop
+            | SnapshotRollback
+            | DbSnapshot
+            | DbRollback
+            | DbBranch
+            | DbAdopt
+    )
+}
+
+/// The writes of a transaction, or the operation itself.
+fn writes_of<'a>(op: &OpRef<'a>) -> impl Iterator<Item = OpRef<'a>> + use<'a> {
+    let is_transaction = op.command == CommandId::InternalExec;
+    let body = op.argv().get(1).filter(|_| is_transaction).unwrap_or_default();
+    let all = operations(body).flatten().chain((!is_transaction).then_some(*op));
+    all.filter(|op| op.command.spec().answered_by != AnsweredBy::Read)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::op::encode_op;
+    use cairn_protocol::resp::Argv;
+
+    use super::*;
+    use crate::commands::test::Bench;
+    use crate::entry::transaction::encode_exec;
+
+    fn encoded(words: &[&[u8]]) -> Vec<u8> {
+        let argv = Argv::from(words);
+        let mut op = Vec::new();
+        encode_op(&mut op, cairn_protocol::command::resolve(argv).unwrap().id, 0, argv);
+        op
+    }
+
+    #[test]
+    fn only_what_may_pass_the_margin_needs_a_trial() {
+        let mut bench = Bench::full_at(4 << 20);
+        bench.check(&[("SETRANGE filler 4000000 x", ":4000001"), ("RPUSH l 1", ":1")]);
+        for (commands, wanted) in [
+            // More than is left below the limit, and less than the margin.
+            ("SETRANGE a 100000 x|SETRANGE b 100000 x", Forecast::Fits),
+            ("SETRANGE a 300000 x|SETRANGE b 300000 x", Forecast::Overshoots),
+            ("SETRANGE a 200000 x|COPY a b|COPY b c", Forecast::Overshoots),
+            ("ZADD z 1 a|ZUNIONSTORE u 1 z|RENAME u v", Forecast::Fits),
+            ("SET w_1 v|SORT l GET w_* STORE d", Forecast::Unknown),
+            ("JSON.SET j $ [1,2]|JSON.SET j $[0] 3", Forecast::Fits),
+            ("JSON.SET j $ [1,2]|JSON.SET j $[*] 3", Forecast::Fits),
+            ("JSON.SET filler $[*] 3", Forecast::Unknown),
+        ] {
+            let each =
+                |command: &str| encoded(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+            let mut exec = Vec::new();
+            encode_exec(&mut exec, &commands.split('|').flat_map(each).collect::<Vec<_>>());
+            let forecast = bench.engine.forecast(operations(&exec), &Outlook::default());
+            assert_eq!(forecast, wanted, "{commands}");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The definitions of a database's indexes on their way to another shard. They go before the keys, which are indexed
+//! as they arrive.
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::Argv;
+use cairn_store::{Db, View};
+
+use super::Bodies;
+use crate::index::catalogue;
+
+/// The indexes and aliases of a database.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Definitions {
+    /// Name, definition as it is kept, and identity: an index that was dropped and made again is another.
+    indexes: Vec<(Vec<u8>, Vec<u8>, u64)>,
+    /// Each alias with its index.
+    aliases: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Definitions {
+    /// Those of a database. Damage is told by the commands that meet it.
+    pub fn of(view: &View<'_>, db: Db) -> Definitions {
+        let read = |name: Vec<u8>| {
+            let kept = catalogue::definition(view, db, &name).ok()?;
+            let state = catalogue::state(view, db, &name).ok()??;
+            Some((name, kept, state.identity))
+        };
+        let names = catalogue::indexes(view, db).unwrap_or_default();
+        Definitions {
+            indexes: names.into_iter().filter_map(read).collect(),
+            aliases: catalogue::all_aliases(view, db).unwrap_or_default().into_iter().collect(),
+        }
+    }
+
+    /// Sends the operations that give them to the database `to` of another shard, in the place of the indexes that it
+    /// has: `leftovers`.
+    ///
+    /// # Errors
+    /// What `bodies` returns.
+    pub fn encode(
+        &self,
+        to: Db,
+        leftovers: &[Vec<u8>],
+        bodies: &mut dyn Bodies,
+    ) -> Result<(), String> {
+        let mut push = |command, words: &[&[u8]]| {
+            bodies.push(&mut |out| {
+                encode_op(out, command, to.0, Argv::from(words));
+                Ok(())
+            })
+        };
+        for name in leftovers {
+            push(CommandId::FtDropIndex, &[b"FT.DROPINDEX", name])?;
+        }
+        for (name, kept, _) in &self.indexes {
+            push(CommandId::FtCreate, &catalogue::creation(name, kept))?;
+        }
+        for (alias, name) in &self.aliases {
+            push(CommandId::FtAliasAdd, &[b"FT.ALIASADD", alias, name])?;
+        }
+        Ok(())
+    }
+
+    /// The same for a database that lies whole in one shard, which loses all that it had there.
+    pub(super) fn encode_anew(&self, to: Db, bodies: &mut dyn Bodies) -> Result<(), String> {
+        bodies.push(&mut |out| {
+            encode_op(out, CommandId::FlushDb, to.0, Argv::from(&[&b"FLUSHDB"[..]]));
+            Ok(())
+        })?;
+        self.encode(to, &[], bodies)
+    }
+}

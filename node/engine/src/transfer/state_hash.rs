@@ -1,0 +1,135 @@
+//! One number for everything a shard holds, to compare replicas by.
+
+use cairn_store::hash::{mix, siphash13};
+use cairn_store::{Db, Record, StoreError, Tree, Type, Value, View};
+
+use crate::commands::databases::internal::DatabaseChange;
+use crate::values::json::Document;
+use crate::values::limits::{FIRST_LATE_LIMIT, LIMITS};
+
+/// Nobody chooses what is hashed to deceive; the key only has to be the same everywhere.
+const KEY: [u64; 2] = [0x6361_6972_6e2d_7374, 0x6174_652d_6861_7368];
+
+/// Hashes all that a client could ever be told: limits, databases, names, types, encodings, deadlines and
+/// values, in the order in which they are kept. Replicas that applied the same operations agree on
+/// it, whatever happened to their pools before and in between. Reads everything.
+///
+/// # Errors
+/// [`StoreError::Corrupt`] when something on the way is not what it should be.
+pub fn state_hash(view: View<'_>) -> Result<u64, StoreError> {
+    let mut state = State(0);
+    for number in 0..LIMITS.len() {
+        let value = view.setting(number);
+        // Builds without the late ones come to the same as long as nobody sets them.
+        if value.is_some() || number < FIRST_LATE_LIMIT {
+            state.word(value.unwrap_or(u64::MAX));
+        }
+    }
+    // Builds without a table of databases number these in the same way.
+    for (number, db) in (0..).zip(Db::fixed()) {
+        state.database(&view, db, number)?;
+    }
+    view.databases(0, &mut |db, view| {
+        let mut facts = Vec::new();
+        DatabaseChange::Put(view.facts(db)?.unwrap_or_default()).encode(&mut facts, db);
+        state.bytes(&facts);
+        if db.is_in_table() {
+            state.database(view, db, db.0)?;
+            state.database(view, db.derived(), db.derived().0)?;
+        }
+        Ok(true)
+    })?;
+    Ok(state.0)
+}
+
+/// The same of one value, whatever its key and deadline.
+///
+/// # Errors
+/// As [`state_hash`].
+pub fn value_hash(view: &View<'_>, record: &Record<'_>) -> Result<u64, StoreError> {
+    let mut state = State(0);
+    state.word(record.ty() as u64);
+    state.contents(view, record)?;
+    Ok(state.0)
+}
+
+struct State(u64);
+
+impl State {
+    fn word(&mut self, word: u64) {
+        self.0 = mix(self.0 ^ word);
+    }
+
+    fn bytes(&mut self, bytes: &[u8]) {
+        self.word(siphash13(&KEY, bytes));
+    }
+
+    fn database(&mut self, view: &View<'_>, db: Db, number: u64) -> Result<(), StoreError> {
+        let scanned = view.scan(db, 0, &mut |record| {
+            self.word(number);
+            self.record(view, record)?;
+            Ok(true)
+        });
+        scanned.map(drop)
+    }
+
+    fn record<'a>(&mut self, view: &View<'a>, record: &Record<'a>) -> Result<(), StoreError> {
+        self.bytes(&record.key()?);
+        self.word(record.ty() as u64);
+        self.word(record.encoding() as u64);
+        self.word(record.deadline_ms().unwrap_or(u64::MAX));
+        self.contents(view, record)
+    }
+
+    fn contents<'a>(&mut self, view: &View<'a>, record: &Record<'a>) -> Result<(), StoreError> {
+        if let Some(document) = Document::open(view, record)? {
+            // The same document may be packed and cut in several ways.
+            self.bytes(&document.text()?);
+            return Ok(());
+        }
+        match view.tree(record) {
+            Some(tree) if record.ty() == Type::List => self.list(&tree),
+            Some(tree) if record.ty() == Type::Stream => self.stream(&tree),
+            Some(tree) => self.members(&tree),
+            None => self.value(&record.value()),
+        }
+    }
+
+    fn value(&mut self, value: &Value<'_>) -> Result<(), StoreError> {
+        match value.as_inline() {
+            Some(bytes) => self.bytes(bytes),
+            None => self.bytes(&value.to_vec()?),
+        }
+        Ok(())
+    }
+
+    fn list(&mut self, tree: &Tree<'_>) -> Result<(), StoreError> {
+        self.word(tree.len());
+        tree.elements(0, false, &mut |element| {
+            self.value(&element)?;
+            Ok(true)
+        })
+    }
+
+    fn stream(&mut self, tree: &Tree<'_>) -> Result<(), StoreError> {
+        tree.words()?.into_iter().for_each(|word| self.word(word));
+        self.list(tree)?;
+        tree.named_from(b"", false, &mut |name, value| {
+            self.bytes(name);
+            self.bytes(value);
+            Ok(true)
+        })
+    }
+
+    fn members(&mut self, tree: &Tree<'_>) -> Result<(), StoreError> {
+        self.word(tree.len());
+        tree.for_each(&mut |member| {
+            self.bytes(&member.key()?);
+            if let Some(deadline_ms) = member.deadline_ms() {
+                self.word(deadline_ms);
+            }
+            self.value(&member.value())?;
+            Ok(true)
+        })
+    }
+}

@@ -1,0 +1,202 @@
+//! Whether two keys hold the same, however each of them is stored.
+//!
+//! A value may be packed or lie in trees, and a packed one keeps its members as they came. None of that counts here.
+//! Nor does the order of a hash's fields, of a set's members or of an object's members.
+
+use std::collections::BTreeMap;
+
+use cairn_store::{Record, Result, Type, Value, View};
+
+use super::json::{Document, Kind, Node};
+use super::list::List;
+use super::members::Members;
+use super::stream::group::{Consumer, Group, Groups, Pending};
+use super::stream::id::StreamId;
+use super::stream::{Stream, Totals};
+use super::zset::ZSet;
+use crate::base::failure::Outcome;
+
+/// Elements of a list or a stream, and bytes of a long string, that are compared at once.
+const PAGE_ELEMENTS: u64 = 1024;
+const PAGE_BYTES: u64 = 64 << 10;
+
+/// Whether two keys of a view have the same type and value. Their names and deadlines do not count.
+pub(crate) fn same_value<'a>(view: &View<'a>, a: &Record<'a>, b: &Record<'a>) -> Outcome<bool> {
+    let ty = a.ty();
+    if ty != b.ty() {
+        return Ok(false);
+    }
+    if a.value().as_inline().is_some_and(|bytes| Some(bytes) == b.value().as_inline()) {
+        return Ok(true);
+    }
+    match ty {
+        Type::String | Type::Artifact => Ok(same_bytes(a.value(), b.value())?),
+        Type::Hash | Type::Set => {
+            same_members(&Members::of(view, a, ty)?, &Members::of(view, b, ty)?)
+        }
+        Type::ZSet => same_scores(&ZSet::of(view, a)?, &ZSet::of(view, b)?),
+        Type::List => {
+            let (a, b) = (List::of(view, a)?, List::of(view, b)?);
+            let pages = |from| Ok([page_of_list(&a, from)?, page_of_list(&b, from)?]);
+            Ok(a.len() == b.len() && same_pages(a.len(), pages)?)
+        }
+        Type::Stream => Ok(same_streams(&Stream::of(view, a)?, &Stream::of(view, b)?)?),
+        Type::Json => match (Document::open(view, a)?, Document::open(view, b)?) {
+            (Some(a), Some(b)) => Ok(same_nodes(&a.root()?, &b.root()?)?),
+            _ => Ok(false),
+        },
+    }
+}
+
+fn same_bytes(a: Value<'_>, b: Value<'_>) -> Result<bool> {
+    if let (Some(a), Some(b)) = (a.as_inline(), b.as_inline()) {
+        return Ok(a == b);
+    }
+    let (mut is_same, mut pages) = (a.len() == b.len(), [Vec::new(), Vec::new()]);
+    let mut from = 0;
+    while is_same && from < a.len() {
+        for (value, page) in [a, b].into_iter().zip(&mut pages) {
+            page.clear();
+            value.read(from..from + PAGE_BYTES, |piece| page.extend_from_slice(piece))?;
+        }
+        (is_same, from) = (pages[0] == pages[1], from + PAGE_BYTES);
+    }
+    Ok(is_same)
+}
+
+fn same_members(a: &Members<'_>, b: &Members<'_>) -> Outcome<bool> {
+    if a.len() != b.len() {
+        return Ok(false);
+    }
+    let has = |name: &[u8], value: Value<'_>| -> Outcome<bool> {
+        let Some(other) = b.get(name)? else { return Ok(false) };
+        Ok(same_bytes(value, other)? && a.deadline_of(name)? == b.deadline_of(name)?)
+    };
+    let mut has_all = Ok(true);
+    a.for_each(&mut |name, value| {
+        has_all = has(name, value);
+        Ok(matches!(has_all, Ok(true)))
+    })?;
+    has_all
+}
+
+fn same_scores(a: &ZSet<'_>, b: &ZSet<'_>) -> Outcome<bool> {
+    let mut is_same = a.len() == b.len();
+    if is_same {
+        a.for_each(&mut |name, score| {
+            is_same = b.score(name)? == Some(score);
+            Ok(is_same)
+        })?;
+    }
+    Ok(is_same)
+}
+
+/// Compares two sequences of `len` elements. `pages` gives the next elements of both, from a place on.
+fn same_pages<'a>(len: u64, pages: impl Fn(u64) -> Result<[Vec<Value<'a>>; 2]>) -> Result<bool> {
+    for from in (0..len).step_by(PAGE_ELEMENTS as usize) {
+        let [a, b] = pages(from)?;
+        for (a, b) in a.into_iter().zip(b) {
+            if !same_bytes(a, b)? {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+fn page_of_list<'a>(list: &List<'a>, from: u64) -> Result<Vec<Value<'a>>> {
+    let mut page = Vec::new();
+    match list {
+        List::Packed(packed) => {
+            for element in packed.iter().skip(from as usize).take(PAGE_ELEMENTS as usize) {
+                page.push(Value::Inline(element?));
+            }
+        }
+        List::Tree(tree) => tree.elements(from, false, &mut |element| {
+            page.push(element);
+            Ok((page.len() as u64) < PAGE_ELEMENTS)
+        })?,
+    }
+    Ok(page)
+}
+
+fn page_of_stream<'a>(stream: &Stream<'a>, from: u64) -> Result<Vec<Value<'a>>> {
+    let mut page = Vec::new();
+    stream.walk(from, PAGE_ELEMENTS, false, &mut |entry| {
+        page.push(entry);
+        Ok(true)
+    })?;
+    Ok(page)
+}
+
+/// Groups and consumers have numbers by the order in which they were made. Clients know only their names.
+fn same_streams<'a>(a: &Stream<'a>, b: &Stream<'a>) -> Result<bool> {
+    let totals = |stream: &Stream<'_>| stream.totals().map(|all| Totals { next_group: 0, ..all });
+    let pages = |from| Ok([page_of_stream(a, from)?, page_of_stream(b, from)?]);
+    if a.len() != b.len() || totals(a)? != totals(b)? || !same_pages(a.len(), pages)? {
+        return Ok(false);
+    }
+    // Both have as many groups, and a packed stream has none.
+    let (Some(a), Some(b)) = (a.groups(), b.groups()) else { return Ok(true) };
+    let mut is_same = true;
+    a.each_group(&mut |(name, own)| {
+        is_same = match b.group(name)? {
+            Some(other) => same_groups((a, own), (b, other))?,
+            None => false,
+        };
+        Ok(is_same)
+    })?;
+    Ok(is_same)
+}
+
+fn same_groups((a, own): (Groups<'_>, Group), (b, other): (Groups<'_>, Group)) -> Result<bool> {
+    let mut is_same =
+        other == Group { number: other.number, next_consumer: other.next_consumer, ..own };
+    if is_same {
+        a.each_consumer(own.number, &mut |(name, consumer)| {
+            let theirs = b.consumer(other.number, name)?;
+            is_same = theirs.is_some_and(|it| it == Consumer { number: it.number, ..consumer });
+            Ok(is_same)
+        })?;
+    }
+    if is_same {
+        a.each_pending(own.number, StreamId::MIN, &mut |(id, pending)| {
+            is_same = match b.pending(other.number, id)? {
+                Some(it) if it == (Pending { consumer: it.consumer, ..pending }) => {
+                    a.name_of(own.number, pending.consumer)?
+                        == b.name_of(other.number, it.consumer)?
+                }
+                _ => false,
+            };
+            Ok(is_same)
+        })?;
+    }
+    Ok(is_same)
+}
+
+/// Unlike [`Node::equals`] it tells 1 from 1.0, as JSON.TYPE does.
+fn same_nodes(a: &Node<'_>, b: &Node<'_>) -> Result<bool> {
+    if a.kind() != b.kind() || a.len() != b.len() {
+        return Ok(false);
+    }
+    match a.kind() {
+        Kind::Array => {
+            for (a, b) in a.children().zip(b.children()) {
+                if !same_nodes(&a?, &b?)? {
+                    return Ok(false);
+                }
+            }
+        }
+        Kind::Object => {
+            let others = b.entries().collect::<Result<BTreeMap<_, _>>>()?;
+            for member in a.entries() {
+                let (name, own) = member?;
+                if !others.get(&*name).map_or(Ok(false), |other| same_nodes(&own, other))? {
+                    return Ok(false);
+                }
+            }
+        }
+        _ => return a.equals(b),
+    }
+    Ok(true)
+}

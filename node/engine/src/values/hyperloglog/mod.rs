@@ -1,0 +1,319 @@
+//! HyperLogLogs in Redis's own representation, so that a string of the one is a sketch to the other.
+//!
+//! | bytes | |
+//! |---|---|
+//! | 0..4 | `HYLL` |
+//! | 4 | encoding: 0 dense, 1 sparse |
+//! | 5..8 | unused |
+//! | 8..16 | the last count, little-endian; its highest bit says that registers have changed since |
+//! | 16.. | 16384 registers: of 6 bits each (dense), or as [runs](sparse) |
+//!
+//! Source: the comment that opens Redis's hyperloglog.c, and Heule, Nunkesser, Hall, "HyperLogLog in
+//! Practice", 2013.
+
+mod check;
+mod estimate;
+mod sparse;
+
+use std::borrow::Cow;
+
+use cairn_store::{Record, Value};
+
+pub(crate) use self::check::check;
+use self::estimate::Histogram;
+pub(crate) use self::sparse::Run;
+use super::string;
+use crate::base::failure::{Failure, Outcome};
+
+/// Bits of a hash that choose the register.
+const INDEX_BITS: u32 = 14;
+pub(crate) const REGISTERS: usize = 1 << INDEX_BITS;
+/// The rest of a hash: a register holds the place of the first one among them.
+const RANK_BITS: u32 = 64 - INDEX_BITS;
+const HEADER_BYTES: usize = 16;
+const ENCODING_AT: usize = 4;
+const COUNT_AT: usize = 8;
+/// The highest byte of the last count.
+const STALE_AT: usize = 15;
+const STALE: u8 = 0x80;
+const DENSE: u8 = 0;
+const SPARSE: u8 = 1;
+/// Of a dense sketch, the longest that there is.
+pub(crate) const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS / 4 * 3;
+/// A sparse one that would be longer becomes dense: `hll-sparse-max-bytes`. Replicas must agree on it.
+const SPARSE_BYTES_MAX: usize = 3000;
+
+/// All registers, a byte each.
+pub(crate) type Registers = [u8; REGISTERS];
+
+/// A sound sketch: whoever made the string, its runs come to all registers.
+#[derive(Debug, Clone)]
+pub(crate) struct Sketch<'a>(Cow<'a, [u8]>);
+
+/// A change of one register, told without a copy of the sketch.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Patch {
+    /// The register holds enough.
+    Nothing,
+    /// These bytes go to this offset of the string.
+    At(u64, [u8; 3]),
+}
+
+impl Sketch<'static> {
+    /// A sketch of nothing.
+    pub(crate) fn new() -> Sketch<'static> {
+        let mut bytes = vec![0; HEADER_BYTES];
+        bytes[..4].copy_from_slice(b"HYLL");
+        bytes[ENCODING_AT] = SPARSE;
+        Run { value: 0, len: REGISTERS }.push_to(&mut bytes);
+        Sketch(bytes.into())
+    }
+}
+
+impl<'a> Sketch<'a> {
+    /// The sketch that a key holds.
+    pub(crate) fn of(record: &Record<'a>) -> Outcome<Sketch<'a>> {
+        string::require(record)?;
+        // Of a longer string no more is read than shows what it is not.
+        let len = record.value().len();
+        let header = match record.value() {
+            Value::Inline(bytes) => Cow::Borrowed(bytes),
+            value => {
+                let mut header = Vec::new();
+                value.read(0..HEADER_BYTES as u64, |piece| header.extend_from_slice(piece))?;
+                Cow::Owned(header)
+            }
+        };
+        let is_one = match *header {
+            [b'H', b'Y', b'L', b'L', DENSE, ..] => len == DENSE_BYTES as u64,
+            [b'H', b'Y', b'L', b'L', SPARSE, ..] => header.len() >= HEADER_BYTES,
+            _ => false,
+        };
+        if !is_one {
+            return Err(Failure::reply("WRONGTYPE Key is not a valid HyperLogLog string value."));
+        }
+        // No run is shorter than a byte, nor is a register without one.
+        if len <= (HEADER_BYTES + REGISTERS) as u64 {
+            let sketch = Sketch(string::bytes(record)?);
+            if sketch.is_dense() || sparse::is_sound(&sketch.0[HEADER_BYTES..]) {
+                return Ok(sketch);
+            }
+        }
+        Err(Failure::reply("INVALIDOBJ Corrupted HLL object detected"))
+    }
+
+    /// The string that is kept.
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        self.0.into_owned()
+    }
+
+    /// Whether each register has its place.
+    pub(crate) fn is_dense(&self) -> bool {
+        self.0[ENCODING_AT] == DENSE
+    }
+
+    /// Shows runs of equal registers in order, which a dense sketch has one of for each register.
+    pub(crate) fn for_each(&self, mut show: impl FnMut(Run)) {
+        let mut rest = &self.0[HEADER_BYTES..];
+        if !self.is_dense() {
+            while let Some((run, len)) = Run::first_of(rest) {
+                show(run);
+                rest = &rest[len..];
+            }
+            return;
+        }
+        for &[a, b, c] in rest.as_chunks().0 {
+            let four = u32::from_le_bytes([a, b, c, 0]);
+            for shift in [0, 6, 12, 18] {
+                show(Run { value: (four >> shift) as u8 & 0x3f, len: 1 });
+            }
+        }
+    }
+
+    /// How many different elements were added, about.
+    pub(crate) fn count(&self) -> u64 {
+        if self.0[STALE_AT] & STALE == 0 {
+            let count = self.0[COUNT_AT..HEADER_BYTES].iter().rev();
+            return count.fold(0, |count, byte| count << 8 | u64::from(*byte));
+        }
+        let mut histogram = Histogram::default();
+        self.for_each(|run| histogram.add(run.value, run.len));
+        histogram.estimate()
+    }
+
+    /// Adds an element; says whether that changed a register.
+    pub(crate) fn add(&mut self, element: &[u8]) -> bool {
+        let (index, rank) = place(element);
+        self.raise(index, rank)
+    }
+
+    /// The change that an element brings to a dense sketch whose count is stale already. None for other sketches.
+    pub(crate) fn patch_for(&self, element: &[u8]) -> Option<Patch> {
+        if !self.is_dense() || self.0[STALE_AT] & STALE == 0 {
+            return None;
+        }
+        let (index, rank) = place(element);
+        if dense(&self.0, index) >= rank {
+            return Some(Patch::Nothing);
+        }
+        let (at, shift) = group(index);
+        Some(Patch::At(at as u64, with_register(*self.0[at..].first_chunk()?, shift, rank)))
+    }
+
+    /// Has a register hold `value` at least; says whether it held less.
+    pub(crate) fn raise(&mut self, index: usize, value: u8) -> bool {
+        if !self.is_dense() {
+            match sparse::raise(&self.0, index, value) {
+                sparse::Raised::Not => return false,
+                sparse::Raised::To(edit) => {
+                    edit.apply(self.0.to_mut());
+                    self.forget_count();
+                    return true;
+                }
+                sparse::Raised::OnlyDense => self.make_dense(),
+            }
+        }
+        if dense(&self.0, index) >= value {
+            return false;
+        }
+        set_dense(self.0.to_mut(), index, value);
+        self.forget_count();
+        true
+    }
+
+    /// The last count is no longer that of the registers.
+    pub(crate) fn forget_count(&mut self) {
+        self.0.to_mut()[STALE_AT] |= STALE;
+    }
+
+    /// Gives each register its place.
+    pub(crate) fn make_dense(&mut self) {
+        if self.is_dense() {
+            return;
+        }
+        let mut bytes = vec![0; DENSE_BYTES];
+        bytes[..HEADER_BYTES].copy_from_slice(&self.0[..HEADER_BYTES]);
+        bytes[ENCODING_AT] = DENSE;
+        let mut index = 0;
+        self.for_each(|run| {
+            if run.value > 0 {
+                (index..index + run.len).for_each(|at| set_dense(&mut bytes, at, run.value));
+            }
+            index += run.len;
+        });
+        self.0 = bytes.into();
+    }
+
+    /// Has each of `registers` hold at least what it does here.
+    pub(crate) fn merge_into(&self, registers: &mut Registers) {
+        let mut index = 0;
+        self.for_each(|run| {
+            let covered = &mut registers[index..index + run.len];
+            covered.iter_mut().for_each(|register| *register = run.value.max(*register));
+            index += run.len;
+        });
+    }
+}
+
+/// How many different elements several sketches have seen that were merged, about.
+pub(crate) fn count_of(registers: &Registers) -> u64 {
+    let mut histogram = Histogram::default();
+    registers.iter().for_each(|value| histogram.add(*value, 1));
+    histogram.estimate()
+}
+
+/// Four registers lie in three bytes, the first in the lowest bits.
+fn group(index: usize) -> (usize, usize) {
+    (HEADER_BYTES + index / 4 * 3, index % 4 * 6)
+}
+
+/// A register of a dense sketch; 0 beyond the last.
+fn dense(bytes: &[u8], index: usize) -> u8 {
+    let (at, shift) = group(index);
+    let Some(&[a, b, c]) = bytes.get(at..).and_then(|rest| rest.first_chunk()) else { return 0 };
+    (u32::from_le_bytes([a, b, c, 0]) >> shift) as u8 & 0x3f
+}
+
+fn set_dense(bytes: &mut [u8], index: usize, value: u8) {
+    let (at, shift) = group(index);
+    if let Some(three) = bytes.get_mut(at..).and_then(|rest| rest.first_chunk_mut()) {
+        *three = with_register(*three, shift, value);
+    }
+}
+
+fn with_register([a, b, c]: [u8; 3], shift: usize, value: u8) -> [u8; 3] {
+    let four = u32::from_le_bytes([a, b, c, 0]) & !(0x3f << shift);
+    let [a, b, c, _] = (four | u32::from(value) << shift).to_le_bytes();
+    [a, b, c]
+}
+
+/// The register of an element, and what that must hold at least.
+fn place(element: &[u8]) -> (usize, u8) {
+    let hash = estimate::hash(element);
+    // The bit beyond the last bounds the rank of a hash that ends with zeros.
+    let rest = hash >> INDEX_BITS | 1 << RANK_BITS;
+    (hash as usize & (REGISTERS - 1), rest.trailing_zeros() as u8 + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn registers(sketch: &Sketch<'_>) -> Vec<u8> {
+        let mut registers = Vec::new();
+        sketch.for_each(|run| registers.extend(vec![run.value; run.len]));
+        registers
+    }
+
+    #[test]
+    fn both_encodings_hold_the_same() {
+        let (mut sketch, mut plain) = (Sketch::new(), vec![0; REGISTERS]);
+        let mut was_sparse = 0;
+        for n in 0..20_000u32 {
+            let (index, rank) = place(&n.to_le_bytes());
+            let is_more = rank > plain[index];
+            plain[index] = plain[index].max(rank);
+            assert_eq!(sketch.add(&n.to_le_bytes()), is_more);
+            if !sketch.is_dense() {
+                assert!(sketch.0.len() <= SPARSE_BYTES_MAX);
+                assert!(sparse::is_sound(&sketch.0[HEADER_BYTES..]));
+                was_sparse = n;
+            }
+            if n % 500 == 0 {
+                assert_eq!(registers(&sketch), plain, "{n}");
+                let mut dense = sketch.clone();
+                dense.make_dense();
+                assert_eq!((registers(&dense), dense.count()), (plain.clone(), sketch.count()));
+            }
+        }
+        assert!((1000..3000).contains(&was_sparse), "{was_sparse}");
+        assert_eq!(sketch.0.len(), DENSE_BYTES);
+    }
+
+    #[test]
+    fn counts_are_about_right() {
+        let mut sketch = Sketch::new();
+        assert_eq!(sketch.count(), 0);
+        for n in 1..=300_000u64 {
+            sketch.add(&n.to_le_bytes());
+            if [1, 10, 100, 1000, 10_000, 100_000, 300_000].contains(&n) {
+                let error = sketch.count().abs_diff(n);
+                assert!(error * 40 <= n, "{n}: {}", sketch.count());
+            }
+        }
+    }
+
+    #[test]
+    fn merged_sketches_have_seen_what_each_has() {
+        let (mut registers, mut all) = ([0; REGISTERS], Sketch::new());
+        for from in [0u64, 500, 5000] {
+            let mut one = Sketch::new();
+            for n in from..from + 10 + from * 2 {
+                one.add(&n.to_le_bytes());
+                all.add(&n.to_le_bytes());
+            }
+            one.merge_into(&mut registers);
+        }
+        assert_eq!(count_of(&registers), all.count());
+    }
+}

@@ -1,0 +1,244 @@
+//! Changes to the values of a document, as ranges of its bytes that are replaced.
+//!
+//! All edits name places of the document as it is. An edit within a value that is replaced or removed has no effect.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::change::{Change, Splice};
+use super::document::Document;
+use super::form::{self, Head, Kind, Number, damaged};
+use super::node::Node;
+use super::packed::{self, Pack};
+use super::parse::Parsed;
+use super::{BYTES_MAX, DEPTH_MAX, too_deep, too_long};
+use crate::base::failure::Outcome;
+
+/// Bytes in the place of a part of a container's body, or of a string's.
+struct Edit<'v> {
+    splice: Splice<'v>,
+    /// Elements or members that the container has more for it.
+    more: isize,
+}
+
+/// Edits that are made together.
+#[derive(Default)]
+pub(crate) struct Edits<'v> {
+    /// By the place of the value whose body they change.
+    by_owner: BTreeMap<usize, Vec<Edit<'v>>>,
+    /// A value in the place of the whole document.
+    root: Option<Cow<'v, [u8]>>,
+    new_bytes: usize,
+}
+
+impl<'v> Edits<'v> {
+    /// Puts a value in the place of a node. Of several for one place the first counts.
+    pub(crate) fn set(&mut self, node: &Node<'_>, value: &'v Parsed) -> Outcome {
+        check_depth(node, value.depth)?;
+        self.replace(node, Cow::Borrowed(&value.bytes))
+    }
+
+    pub(crate) fn set_number(&mut self, node: &Node<'_>, number: Number) -> Outcome {
+        self.replace(node, written(Head::Number(number)))
+    }
+
+    pub(crate) fn set_bool(&mut self, node: &Node<'_>, value: bool) -> Outcome {
+        self.replace(node, written(Head::Boolean(value)))
+    }
+
+    /// Empties an array or an object.
+    pub(crate) fn clear(&mut self, node: &Node<'_>) -> Outcome {
+        let (bytes, count) = (0, 0);
+        match node.kind() {
+            Kind::Object => self.replace(node, written(Head::Object { bytes, count })),
+            _ => self.replace(node, written(Head::Array { bytes, count })),
+        }
+    }
+
+    /// Takes a node out of its container.
+    pub(crate) fn remove(&mut self, node: &Node<'_>) -> Outcome {
+        self.add(node.parent(), node.range_with_name(), Cow::Borrowed(&[]), -1)
+    }
+
+    /// Takes elements out of an array, which has them.
+    pub(crate) fn remove_elements(&mut self, array: &Node<'_>, indices: Range<usize>) -> Outcome {
+        if indices.is_empty() {
+            return Ok(());
+        }
+        let range = offset_of(array, indices.start)?..offset_of(array, indices.end)?;
+        self.add(array.place(), range, Cow::Borrowed(&[]), -(indices.len() as isize))
+    }
+
+    /// Puts `count` values that were [joined](Parsed::joined) before an element of an array, or with its length at the end.
+    pub(crate) fn insert(
+        &mut self,
+        array: &Node<'_>,
+        index: usize,
+        values: &'v Parsed,
+        count: usize,
+    ) -> Outcome {
+        check_depth(array, 1 + values.depth)?;
+        let at = offset_of(array, index)?;
+        self.add(array.place(), at..at, Cow::Borrowed(&values.bytes), count as isize)
+    }
+
+    /// Gives an object a last member, with a name that it does not have. The name is as it is printed.
+    pub(crate) fn add_member(&mut self, object: &Node<'_>, name: &[u8], value: &Parsed) -> Outcome {
+        check_depth(object, 1 + value.depth)?;
+        let mut member = Vec::new();
+        form::write_string(name, &mut member);
+        member.extend_from_slice(&value.bytes);
+        self.push_member(object, member)
+    }
+
+    /// Appends the text of the string `more` to a string.
+    pub(crate) fn append(&mut self, string: &Node<'_>, more: &'v Parsed) -> Outcome {
+        let (end, text) = (string.range().end, Head::split(&mut &more.bytes[..])?.1);
+        self.add(string.place(), end..end, Cow::Borrowed(text), 0)
+    }
+
+    pub(super) fn push_member(&mut self, object: &Node<'_>, member: Vec<u8>) -> Outcome {
+        let end = object.range().end;
+        self.add(object.place(), end..end, Cow::Owned(member), 1)
+    }
+
+    pub(super) fn replace(&mut self, node: &Node<'_>, bytes: Cow<'v, [u8]>) -> Outcome {
+        if node.is_root() {
+            self.root.get_or_insert(bytes);
+            return Ok(());
+        }
+        self.add(node.parent(), node.range(), bytes, 0)
+    }
+
+    fn add(
+        &mut self,
+        owner: usize,
+        range: Range<usize>,
+        bytes: Cow<'v, [u8]>,
+        more: isize,
+    ) -> Outcome {
+        self.new_bytes += bytes.len();
+        if self.new_bytes > BYTES_MAX {
+            return Err(too_long());
+        }
+        self.by_owner
+            .entry(owner)
+            .or_default()
+            .push(Edit { splice: Splice { range, bytes }, more });
+        Ok(())
+    }
+
+    /// The change that writes these edits; None if there are none.
+    pub(crate) fn finish(mut self, document: &Document<'_>) -> Outcome<Option<Change>> {
+        if let Some(bytes) = self.root {
+            return Ok(Some(Change::Whole(bytes.into_owned())));
+        }
+        if self.by_owner.is_empty() {
+            return Ok(None);
+        }
+        let mut splices = Vec::new();
+        let growth = self.rewrite(&document.root()?, &mut splices)?;
+        let len = document.len_bytes().saturating_add_signed(growth);
+        if growth > 0 && len > BYTES_MAX {
+            return Err(too_long());
+        }
+        Ok(Some(Change::of(document, &splices, len)?))
+    }
+
+    /// Appends the splices for all edits within a node, in the order of their places, with the new heads of the
+    /// containers on the way. Returns the bytes that the node grows by.
+    fn rewrite(&mut self, node: &Node<'_>, splices: &mut Vec<Splice<'v>>) -> Outcome<isize> {
+        let mut own = self.by_owner.remove(&node.place()).unwrap_or_default();
+        own.sort_by_key(|edit| (edit.splice.range.start, !edit.splice.range.is_empty()));
+        own.dedup_by(|later, earlier| later.splice.range.start < earlier.splice.range.end);
+        if let Head::Packed { pack, .. } = node.head {
+            let splice = Splice { range: node.range(), bytes: repacked(node, pack, &own)?.into() };
+            let growth = splice.growth();
+            splices.push(splice);
+            return Ok(growth);
+        }
+        let more = own.iter().map(|edit| edit.more).sum();
+        let mut growth: isize = own.iter().map(|edit| edit.splice.growth()).sum();
+        let head_at = splices.len();
+        splices.push(Splice { range: node.place()..node.body.at, bytes: Cow::Borrowed(&[]) });
+        let mut own = own.into_iter().map(|edit| edit.splice).peekable();
+        let (mut children, mut done) = (node.children(), node.body.at);
+        while let Some((&inner, _)) = self.by_owner.range(done..node.range().end).next() {
+            if let Some(splice) = own.next_if(|splice| splice.range.start <= inner) {
+                done = done.max(splice.range.end);
+                splices.push(splice);
+                continue;
+            }
+            let holds = |child: &Node<'_>| child.range().contains(&inner);
+            let child = children.find(|child| child.as_ref().map_or(true, holds));
+            let child = child.ok_or_else(damaged)??;
+            growth += self.rewrite(&child, splices)?;
+            done = child.range().end;
+        }
+        splices.extend(own);
+        let bytes = node.head.body_bytes().saturating_add_signed(growth) as u32;
+        let count = node.len().saturating_add_signed(more) as u32;
+        let head = match node.head {
+            Head::Object { .. } => Head::Object { bytes, count },
+            Head::Array { .. } => Head::Array { bytes, count },
+            _ => Head::String { bytes },
+        };
+        // A head that stays leaves its part alone.
+        splices[head_at] = match head == node.head {
+            true => Splice::nothing(node.place()),
+            false => Splice { range: node.place()..node.body.at, bytes: written(head) },
+        };
+        Ok(growth + splices[head_at].growth())
+    }
+}
+
+/// Refuses so many levels of containers in the place of a node.
+pub(super) fn check_depth(node: &Node<'_>, levels: usize) -> Outcome {
+    if node.depth() + levels > DEPTH_MAX { Err(too_deep()) } else { Ok(()) }
+}
+
+fn written(head: Head) -> Cow<'static, [u8]> {
+    let mut bytes = Vec::new();
+    head.write(&mut bytes);
+    Cow::Owned(bytes)
+}
+
+/// Where an element of an array begins, or the array ends.
+fn offset_of(array: &Node<'_>, index: usize) -> Outcome<usize> {
+    if index >= array.len() {
+        return Ok(array.range().end);
+    }
+    Ok(array.children().nth(index).ok_or_else(damaged)??.place())
+}
+
+/// A packed array with its edits made. It stays packed if its new elements allow that.
+fn repacked(array: &Node<'_>, pack: Pack, edits: &[Edit<'_>]) -> Outcome<Vec<u8>> {
+    let (mut body, mut done) = (Vec::new(), 0);
+    let mut pending = edits.iter().map(|edit| &edit.splice).peekable();
+    for child in array.children() {
+        let child = child?;
+        while let Some(splice) = pending.next_if(|splice| splice.range.start <= child.place()) {
+            body.extend_from_slice(&splice.bytes);
+            done = splice.range.end;
+        }
+        if child.place() >= done {
+            child.head.write(&mut body);
+        }
+    }
+    pending.for_each(|splice| body.extend_from_slice(&splice.bytes));
+    let (mut numbers, mut out) = (Vec::new(), Vec::new());
+    let pack = match packed::read_numbers(&body, &mut numbers) {
+        true if pack.keeps(&numbers) => Some(pack),
+        true => Pack::fitting(&numbers),
+        false => None,
+    };
+    if let Some(pack) = pack {
+        pack.write(&numbers, &mut out);
+        return Ok(out);
+    }
+    let count = array.len().saturating_add_signed(edits.iter().map(|edit| edit.more).sum());
+    Head::Array { bytes: body.len() as u32, count: count as u32 }.write(&mut out);
+    out.extend_from_slice(&body);
+    Ok(out)
+}

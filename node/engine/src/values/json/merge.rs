@@ -1,0 +1,85 @@
+//! Merge patches (RFC 7396), as edits.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_store::Result;
+
+use super::document::Document;
+use super::edit::{Edits, check_depth};
+use super::form::{self, HEAD_BYTES_MAX, Head, Kind};
+use super::node::Node;
+use super::parse::Parsed;
+use super::{BYTES_MAX, too_long};
+use crate::base::failure::Outcome;
+
+/// Adds the edits that merge a patch into each of these nodes. Where one lies within another, the outer one's patch wins.
+pub(crate) fn merge(edits: &mut Edits<'_>, targets: &[Node<'_>], patch: &Parsed) -> Outcome {
+    if targets.len().saturating_mul(patch.bytes.len()) > BYTES_MAX {
+        return Err(too_long());
+    }
+    let (document, mut targets) = (Document::of(&patch.bytes), targets.to_vec());
+    targets.sort_unstable_by_key(Node::place);
+    let mut merged = BTreeSet::new();
+    for target in &targets {
+        check_depth(target, patch.depth)?;
+        merge_node(edits, target, &document.root()?, &mut merged)?;
+    }
+    Ok(())
+}
+
+/// `merged` has the places of the nodes that have their edits. A second patch could add the same member again.
+fn merge_node(
+    edits: &mut Edits<'_>,
+    target: &Node<'_>,
+    patch: &Node<'_>,
+    merged: &mut BTreeSet<usize>,
+) -> Outcome {
+    if !merged.insert(target.place()) {
+        return Ok(());
+    }
+    if target.kind() != Kind::Object || patch.kind() != Kind::Object {
+        let mut bytes = Vec::new();
+        write_without_nulls(patch, &mut bytes)?;
+        return edits.replace(target, bytes.into());
+    }
+    let mut unmet = patch.members().collect::<Result<BTreeMap<_, _>>>()?;
+    let mut members = target.members();
+    while !unmet.is_empty()
+        && let Some(member) = members.next()
+    {
+        let (name, old) = member?;
+        match unmet.remove(&*name) {
+            Some(new) if new.kind() == Kind::Null => edits.remove(&old)?,
+            Some(new) => merge_node(edits, &old, &new, merged)?,
+            None => {}
+        }
+    }
+    let mut added: Vec<_> = unmet.into_iter().filter(|(_, new)| new.kind() != Kind::Null).collect();
+    added.sort_by_key(|(_, new)| new.place());
+    for (name, new) in added {
+        let mut member = Vec::new();
+        form::write_string(&name, &mut member);
+        write_without_nulls(&new, &mut member)?;
+        edits.push_member(target, member)?;
+    }
+    Ok(())
+}
+
+/// Appends what a patch makes of nothing: a null in an object removes a member that is not there.
+fn write_without_nulls(patch: &Node<'_>, out: &mut Vec<u8>) -> Result<()> {
+    if patch.kind() != Kind::Object {
+        return patch.write(out);
+    }
+    let (start, mut count) = (form::begin(HEAD_BYTES_MAX, out), 0);
+    for member in patch.members() {
+        let (name, value) = member?;
+        if value.kind() != Kind::Null {
+            form::write_string(&name, out);
+            write_without_nulls(&value, out)?;
+            count += 1;
+        }
+    }
+    let bytes = (out.len() - start - HEAD_BYTES_MAX) as u32;
+    form::end(start, HEAD_BYTES_MAX, Head::Object { bytes, count }, out);
+    Ok(())
+}

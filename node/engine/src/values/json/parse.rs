@@ -1,0 +1,355 @@
+//! From text (RFC 8259) to the binary form, in one pass.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use cairn_protocol::WireError;
+
+use super::form::{self, HEAD_BYTES_MAX, Head, Number};
+use super::packed::{self, COUNT_MAX, Pack, Precision};
+use super::{BYTES_MAX, DEPTH_MAX, RESTORED_BYTES_MAX, text, too_deep, too_long};
+use crate::base::failure::{Failure, Outcome};
+
+/// Members up to which each name is compared with each other. More are sorted.
+const FEW_MEMBERS: usize = 16;
+
+/// A value in its binary form.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Parsed {
+    pub(crate) bytes: Vec<u8>,
+    /// Arrays and objects within each other.
+    pub(super) depth: usize,
+}
+
+impl Parsed {
+    /// Values one behind the other, as an array has them.
+    pub(crate) fn joined(values: impl Iterator<Item = Outcome<Parsed>>) -> Outcome<Parsed> {
+        let mut all = Parsed { bytes: Vec::new(), depth: 0 };
+        for value in values {
+            let Parsed { bytes, depth } = value?;
+            if all.bytes.len() + bytes.len() > BYTES_MAX {
+                return Err(too_long());
+            }
+            all.bytes.extend_from_slice(&bytes);
+            all.depth = all.depth.max(depth);
+        }
+        Ok(all)
+    }
+}
+
+/// The value that a text spells. With a precision its arrays of numbers are rounded.
+pub(crate) fn parse(text: &[u8], precision: Option<Precision>) -> Outcome<Parsed> {
+    parse_up_to(text, precision, BYTES_MAX)
+}
+
+/// The same of a text that a document was printed as.
+pub(crate) fn parse_restored(text: &[u8]) -> Outcome<Parsed> {
+    parse_up_to(text, None, RESTORED_BYTES_MAX)
+}
+
+fn parse_up_to(text: &[u8], precision: Option<Precision>, bytes_max: usize) -> Outcome<Parsed> {
+    let Ok(text) = str::from_utf8(text) else {
+        return Err(Failure::reply("ERR the JSON text is not valid UTF-8"));
+    };
+    let mut parser = Parser {
+        text,
+        at: 0,
+        out: Vec::with_capacity(text.len().min(bytes_max) + 32),
+        bytes_max,
+        deepest: 0,
+        precision,
+        names: Vec::new(),
+        numbers: Vec::new(),
+    };
+    parser.value(0)?;
+    match parser.next() {
+        Some(_) => Err(parser.wrong("trailing characters")),
+        None => Ok(Parsed { bytes: parser.out, depth: parser.deepest }),
+    }
+}
+
+struct Parser<'t> {
+    text: &'t str,
+    at: usize,
+    out: Vec<u8>,
+    bytes_max: usize,
+    deepest: usize,
+    precision: Option<Precision>,
+    /// Where in `out` the names of the open objects lie, with their heads.
+    names: Vec<Range<u32>>,
+    numbers: Vec<Number>,
+}
+
+impl<'t> Parser<'t> {
+    #[inline]
+    fn rest(&self) -> &'t [u8] {
+        &self.text.as_bytes()[self.at..]
+    }
+
+    #[inline]
+    fn peek(&self) -> Option<u8> {
+        self.text.as_bytes().get(self.at).copied()
+    }
+
+    /// The next byte that is no blank.
+    #[inline]
+    fn next(&mut self) -> Option<u8> {
+        while let Some(b' ' | b'\n' | b'\r' | b'\t') = self.peek() {
+            self.at += 1;
+        }
+        self.peek()
+    }
+
+    #[inline]
+    fn takes(&mut self, byte: u8) -> bool {
+        let is_there = self.next() == Some(byte);
+        self.at += usize::from(is_there);
+        is_there
+    }
+
+    #[cold]
+    fn wrong(&self, what: &str) -> Failure {
+        let before = &self.text.as_bytes()[..self.at];
+        let line = 1 + memchr::memchr_iter(b'\n', before).count();
+        let column = self.at + 1 - memchr::memrchr(b'\n', before).map_or(0, |at| at + 1);
+        let what = if self.peek().is_none() { "the JSON text ends too soon" } else { what };
+        WireError::Custom(format!("ERR {what} at line {line} column {column}")).into()
+    }
+
+    /// Reads a value that has `depth` containers around it.
+    fn value(&mut self, depth: usize) -> Outcome {
+        match self.next() {
+            Some(b'"') => self.string()?,
+            Some(b'-' | b'0'..=b'9') => Head::Number(self.number()?).write(&mut self.out),
+            Some(b'{' | b'[') if depth == DEPTH_MAX => return Err(too_deep()),
+            Some(b'{') => self.object(depth + 1)?,
+            Some(b'[') => self.array(depth + 1)?,
+            Some(b't') => self.word("true", form::TRUE)?,
+            Some(b'f') => self.word("false", form::FALSE)?,
+            Some(b'n') => self.word("null", form::NULL)?,
+            _ => return Err(self.wrong("expected value")),
+        }
+        if self.out.len() > self.bytes_max { Err(too_long()) } else { Ok(()) }
+    }
+
+    fn word(&mut self, word: &str, tag: u8) -> Outcome {
+        if !self.rest().starts_with(word.as_bytes()) {
+            return Err(self.wrong("expected value"));
+        }
+        self.at += word.len();
+        self.out.push(tag);
+        Ok(())
+    }
+
+    #[inline]
+    fn string(&mut self) -> Outcome {
+        self.at += 1;
+        let rest = self.rest();
+        let len = text::plain_len(rest);
+        if rest.get(len) != Some(&b'"') {
+            return self.escaped_string();
+        }
+        form::write_string(&rest[..len], &mut self.out);
+        self.at += len + 1;
+        Ok(())
+    }
+
+    fn escaped_string(&mut self) -> Outcome {
+        const ROOM: usize = 5;
+        let start = form::begin(ROOM, &mut self.out);
+        loop {
+            let plain = &self.rest()[..text::plain_len(self.rest())];
+            self.out.extend_from_slice(plain);
+            self.at += plain.len();
+            match self.peek() {
+                Some(b'"') => break,
+                Some(b'\\') => {
+                    let escape = text::read_escape(&self.rest()[1..]);
+                    let (character, len) = escape.ok_or_else(|| self.wrong("invalid escape"))?;
+                    text::push_char(character, &mut self.out);
+                    self.at += 1 + len;
+                }
+                _ => return Err(self.wrong("control character in a string")),
+            }
+        }
+        self.at += 1;
+        let bytes = (self.out.len() - start - ROOM) as u32;
+        form::end(start, ROOM, Head::String { bytes }, &mut self.out);
+        Ok(())
+    }
+
+    /// Goes past one digit or more.
+    #[inline]
+    fn digits(&mut self) -> Outcome<&'t [u8]> {
+        let rest = self.rest();
+        let len = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        self.at += len;
+        if len == 0 { Err(self.wrong("invalid number")) } else { Ok(&rest[..len]) }
+    }
+
+    fn number(&mut self) -> Outcome<Number> {
+        let (start, is_negative) = (self.at, self.peek() == Some(b'-'));
+        self.at += usize::from(is_negative);
+        let digits = self.digits()?;
+        if digits.len() > 1 && digits[0] == b'0' {
+            self.at = start;
+            return Err(self.wrong("invalid number"));
+        }
+        let whole_end = self.at;
+        if self.peek() == Some(b'.') {
+            self.at += 1;
+            self.digits()?;
+        }
+        if let Some(b'e' | b'E') = self.peek() {
+            self.at += 1;
+            self.at += usize::from(matches!(self.peek(), Some(b'+' | b'-')));
+            self.digits()?;
+        }
+        if self.at == whole_end
+            && let Some(integer) = integer(digits, is_negative)
+        {
+            return Ok(integer);
+        }
+        match self.text[start..self.at].parse::<f64>() {
+            Ok(value) if value.is_finite() => Ok(Number::Float(value)),
+            _ => {
+                self.at = start;
+                Err(self.wrong("number out of range"))
+            }
+        }
+    }
+
+    /// Whether a comma stands behind an element. Else the container must end there.
+    #[inline]
+    fn goes_on(&mut self, closing: u8, expected: &str) -> Outcome<bool> {
+        if self.takes(b',') {
+            return Ok(true);
+        }
+        if self.takes(closing) { Ok(false) } else { Err(self.wrong(expected)) }
+    }
+
+    /// Goes past an opening bracket; returns where the container begins in `out`.
+    fn open(&mut self, depth: usize) -> usize {
+        self.at += 1;
+        self.deepest = self.deepest.max(depth);
+        form::begin(HEAD_BYTES_MAX, &mut self.out)
+    }
+
+    fn array(&mut self, depth: usize) -> Outcome {
+        let start = self.open(depth);
+        let (mut count, mut goes_on) = (0, !self.takes(b']'));
+        while goes_on {
+            self.value(depth)?;
+            count += 1;
+            goes_on = self.goes_on(b']', "expected `,` or `]`")?;
+        }
+        let body = start + HEAD_BYTES_MAX;
+        let may_pack = count > 0 && (count <= COUNT_MAX || self.precision.is_some());
+        if may_pack && packed::read_numbers(&self.out[body..], &mut self.numbers) {
+            let pack = match self.precision {
+                Some(Precision(pack)) => self.round(pack, body)?,
+                None => Pack::fitting(&self.numbers),
+            };
+            if let Some(pack) = pack {
+                self.out.truncate(start);
+                pack.write(&self.numbers, &mut self.out);
+                return Ok(());
+            }
+        }
+        let head = Head::Array { bytes: (self.out.len() - body) as u32, count: count as u32 };
+        form::end(start, HEAD_BYTES_MAX, head, &mut self.out);
+        Ok(())
+    }
+
+    /// The type in which the numbers are packed. If they are too many for that, they are rounded where they stand.
+    fn round(&mut self, pack: Pack, body: usize) -> Outcome<Option<Pack>> {
+        if self.numbers.iter().any(|number| pack.round(number.as_f64()).is_infinite()) {
+            return Err(Failure::reply("ERR value out of range for the FPHA type"));
+        }
+        if self.numbers.len() <= COUNT_MAX {
+            return Ok(Some(pack));
+        }
+        self.out.truncate(body);
+        for number in &self.numbers {
+            Head::Number(pack.rounded(*number)).write(&mut self.out);
+        }
+        Ok(None)
+    }
+
+    fn object(&mut self, depth: usize) -> Outcome {
+        let (start, first) = (self.open(depth), self.names.len());
+        self.names.reserve(FEW_MEMBERS);
+        let mut goes_on = !self.takes(b'}');
+        while goes_on {
+            if self.next() != Some(b'"') {
+                return Err(self.wrong("key must be a string"));
+            }
+            let name = self.out.len() as u32;
+            self.string()?;
+            self.names.push(name..self.out.len() as u32);
+            if !self.takes(b':') {
+                return Err(self.wrong("expected `:`"));
+            }
+            self.value(depth)?;
+            goes_on = self.goes_on(b'}', "expected `,` or `}`")?;
+        }
+        let count = match self.repeats_a_name(first) {
+            true => self.keep_last_values(first),
+            false => self.names.len() - first,
+        };
+        self.names.truncate(first);
+        let bytes = (self.out.len() - start - HEAD_BYTES_MAX) as u32;
+        form::end(
+            start,
+            HEAD_BYTES_MAX,
+            Head::Object { bytes, count: count as u32 },
+            &mut self.out,
+        );
+        Ok(())
+    }
+
+    fn repeats_a_name(&mut self, first: usize) -> bool {
+        let (out, names) = (&self.out, &mut self.names[first..]);
+        let of = |name: &Range<u32>| &out[name.start as usize..name.end as usize];
+        if names.len() <= FEW_MEMBERS {
+            let same = |one: &[u8], other: &[u8]| one.last() == other.last() && one == other;
+            let repeats = |at: usize| names[..at].iter().any(|name| same(of(name), of(&names[at])));
+            return (1..names.len()).any(repeats);
+        }
+        names.sort_unstable_by(|one, other| of(one).cmp(of(other)));
+        names.windows(2).any(|pair| of(&pair[0]) == of(&pair[1]))
+    }
+
+    /// Leaves each name in its first place, with its last value; returns how many members remain.
+    #[cold]
+    fn keep_last_values(&mut self, first: usize) -> usize {
+        let names = &mut self.names[first..];
+        names.sort_unstable_by_key(|name| name.start);
+        let body = names[0].start as usize;
+        let (mut places, mut members) = (BTreeMap::new(), Vec::new());
+        for (at, name) in names.iter().enumerate() {
+            let end = names.get(at + 1).map_or(self.out.len(), |next| next.start as usize);
+            let member = &self.out[name.start as usize..end];
+            let place = *places.entry(&member[..name.len()]).or_insert(members.len());
+            match members.get_mut(place) {
+                Some(earlier) => *earlier = member,
+                None => members.push(member),
+            }
+        }
+        let (count, kept) = (members.len(), members.concat());
+        self.out.truncate(body);
+        self.out.extend_from_slice(&kept);
+        count
+    }
+}
+
+/// None for what only a float can hold, `-0` included.
+#[inline]
+fn integer(digits: &[u8], is_negative: bool) -> Option<Number> {
+    let add = |sum: u64, digit: &u8| sum.checked_mul(10)?.checked_add((digit - b'0').into());
+    let value = digits.iter().try_fold(0, add)?;
+    match is_negative {
+        true => 0i64.checked_sub_unsigned(value).filter(|_| value != 0).map(Number::Signed),
+        false => Some(i64::try_from(value).map_or(Number::Unsigned(value), Number::Signed)),
+    }
+}

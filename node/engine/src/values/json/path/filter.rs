@@ -1,0 +1,163 @@
+//! The conditions in `[?(..)]`.
+
+use std::cmp::Ordering;
+
+use regex_lite::{Regex, RegexBuilder};
+
+use super::super::document::Document;
+use super::super::form::Kind;
+use super::super::node::Node;
+use super::Step;
+use super::find::{Work, matches};
+use crate::base::failure::Outcome;
+
+/// Bytes of a compiled pattern. The time of a match grows with them.
+const PATTERN_BYTES_MAX: usize = 64 << 10;
+/// The cost of compiling a pattern, counted in values that are looked at.
+const COMPILING_LOOKS: usize = 500;
+
+#[derive(Clone, Debug)]
+pub(super) enum Filter {
+    Any(Vec<Filter>),
+    All(Vec<Filter>),
+    Not(Box<Filter>),
+    Exists(Term),
+    Compare(Term, Comparison, Term),
+    /// The pattern stands in the path. None if it is no pattern: it then matches nothing.
+    Matches(Term, Option<Pattern>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Term {
+    /// A value in its binary form.
+    Value(Vec<u8>),
+    /// Steps from `@`.
+    Current(Vec<Step>),
+    /// Steps from `$`.
+    Root(Vec<Step>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Comparison {
+    Equal,
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+    Matches,
+}
+
+/// A regular expression. Its library has no tables of Unicode, so all builds find the same matches.
+#[derive(Clone, Debug)]
+pub(super) struct Pattern {
+    regex: Regex,
+    /// States that a byte of text may pass through, roughly.
+    states: usize,
+}
+
+impl Pattern {
+    pub(super) fn new(text: &[u8]) -> Option<Pattern> {
+        let builder =
+            RegexBuilder::new(str::from_utf8(text).ok()?).size_limit(PATTERN_BYTES_MAX).build();
+        // A counted repetition makes many states of a few characters.
+        let states = if text.contains(&b'{') { text.len().max(256) } else { text.len() };
+        Some(Pattern { regex: builder.ok()?, states })
+    }
+
+    fn is_in(&self, node: &Node<'_>, work: &mut Work) -> Outcome<bool> {
+        if node.kind() != Kind::String {
+            return Ok(false);
+        }
+        work.spend(1 + node.range().len().saturating_mul(1 + self.states / 8))?;
+        let text = node.string()?.unwrap_or_default();
+        Ok(str::from_utf8(&text).is_ok_and(|text| self.regex.is_match(text)))
+    }
+}
+
+impl Filter {
+    pub(super) fn holds(
+        &self,
+        current: Node<'_>,
+        root: Node<'_>,
+        work: &mut Work,
+    ) -> Outcome<bool> {
+        work.spend(1)?;
+        match self {
+            Filter::Any(filters) | Filter::All(filters) => {
+                let decisive = matches!(self, Filter::Any(_));
+                for filter in filters {
+                    if filter.holds(current, root, work)? == decisive {
+                        return Ok(decisive);
+                    }
+                }
+                Ok(!decisive)
+            }
+            Filter::Not(filter) => Ok(!filter.holds(current, root, work)?),
+            Filter::Exists(term) => term.with(current, root, work, |_, _| Ok(true)),
+            Filter::Matches(_, None) => Ok(false),
+            Filter::Matches(term, Some(pattern)) => {
+                term.with(current, root, work, |node, work| pattern.is_in(node, work))
+            }
+            Filter::Compare(left, comparison, right) => {
+                left.with(current, root, work, |left, work| {
+                    right.with(current, root, work, |right, work| {
+                        comparison.holds(left, right, work)
+                    })
+                })
+            }
+        }
+    }
+}
+
+impl Term {
+    /// The result of `test` for the value. A path without a match, or with several, has no value and gives false.
+    fn with(
+        &self,
+        current: Node<'_>,
+        root: Node<'_>,
+        work: &mut Work,
+        test: impl FnOnce(&Node<'_>, &mut Work) -> Outcome<bool>,
+    ) -> Outcome<bool> {
+        let found = match self {
+            Term::Value(bytes) => return test(&Document::of(bytes).root()?, work),
+            Term::Current(steps) => matches(steps, current, root, work)?,
+            Term::Root(steps) => matches(steps, root, root, work)?,
+        };
+        match &found[..] {
+            [node] => test(node, work),
+            _ => Ok(false),
+        }
+    }
+}
+
+impl Comparison {
+    fn holds(self, left: &Node<'_>, right: &Node<'_>, work: &mut Work) -> Outcome<bool> {
+        if left.kind() == right.kind() {
+            work.spend_on(left)?;
+            work.spend_on(right)?;
+        }
+        let wanted = match self {
+            Comparison::Equal => return Ok(left.equals(right)?),
+            Comparison::Matches => {
+                work.spend(COMPILING_LOOKS + right.range().len())?;
+                let pattern = right.string()?.and_then(|text| Pattern::new(&text));
+                return pattern.map_or(Ok(false), |pattern| pattern.is_in(left, work));
+            }
+            Comparison::Less => Ordering::is_lt,
+            Comparison::LessOrEqual => Ordering::is_le,
+            Comparison::Greater => Ordering::is_gt,
+            Comparison::GreaterOrEqual => Ordering::is_ge,
+        };
+        Ok(order(left, right)?.is_some_and(wanted))
+    }
+}
+
+/// None for values that have no order between them.
+fn order(left: &Node<'_>, right: &Node<'_>) -> Outcome<Option<Ordering>> {
+    Ok(match (left.kind(), right.kind()) {
+        (Kind::String, Kind::String) => Some(left.string()?.cmp(&right.string()?)),
+        (Kind::Boolean, Kind::Boolean) => Some(left.as_bool().cmp(&right.as_bool())),
+        (Kind::Null, Kind::Null) => Some(Ordering::Equal),
+        _ => left.number().zip(right.number()).and_then(|(left, right)| left.compare(right)),
+    })
+}

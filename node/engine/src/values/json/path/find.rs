@@ -1,0 +1,162 @@
+//! The matches of a path: each step turns a list of values into the next one, so a long path needs no deep stack.
+
+use super::super::form::Kind;
+use super::super::node::Node;
+use super::Step;
+use crate::base::failure::{Failure, Outcome};
+
+/// Values that a step may lead to.
+const MATCHES_MAX: usize = 1 << 21;
+/// Values that a path may look at in any document...
+const LOOKS_MIN: u64 = 1 << 20;
+/// ... and for each byte of it.
+const LOOKS_A_BYTE: u64 = 16;
+/// Values that a reader may look at while others wait for it.
+const LOOKS_AT_ONCE: u64 = 4000;
+
+/// How many more values may be looked at. Paths such as `$..*..*..*` would take longer than anybody waits.
+#[derive(Debug)]
+pub(crate) struct Work {
+    left: u64,
+    /// The read is put off at the end, not refused.
+    defers: bool,
+}
+
+impl Work {
+    /// The bound for one command on a document. It is the same on every replica.
+    pub(crate) fn for_document(root: &Node<'_>) -> Work {
+        Work { left: LOOKS_MIN + LOOKS_A_BYTE * root.range().len() as u64, defers: false }
+    }
+
+    /// The bound for a reader that holds the shard's lock.
+    pub(crate) fn under_lock() -> Work {
+        Work { left: LOOKS_AT_ONCE, defers: true }
+    }
+
+    pub(crate) fn left(&self) -> u64 {
+        self.left
+    }
+
+    #[inline]
+    pub(crate) fn spend(&mut self, looks: usize) -> Outcome {
+        match self.left.checked_sub(looks as u64) {
+            Some(left) => self.left = left,
+            None if self.defers => return Err(Failure::Deferred),
+            None => {
+                return Err(Failure::reply("ERR the path takes too much work in this document"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts the reading of a whole value. Bytes of a string cost less than those that may each be a value.
+    pub(crate) fn spend_on(&mut self, node: &Node<'_>) -> Outcome {
+        let bytes_a_look = if node.kind() == Kind::String { 64 } else { 8 };
+        self.spend(1 + node.range().len() / bytes_a_look)
+    }
+}
+
+pub(super) fn matches<'d>(
+    steps: &[Step],
+    start: Node<'d>,
+    root: Node<'d>,
+    work: &mut Work,
+) -> Outcome<Vec<Node<'d>>> {
+    let (mut nodes, mut search) = (vec![start], Search { root, work, found: Vec::new() });
+    for step in steps {
+        for node in nodes.drain(..) {
+            search.follow(step, node)?;
+        }
+        std::mem::swap(&mut nodes, &mut search.found);
+        if nodes.is_empty() {
+            break;
+        }
+    }
+    Ok(nodes)
+}
+
+struct Search<'d, 'w> {
+    root: Node<'d>,
+    work: &'w mut Work,
+    found: Vec<Node<'d>>,
+}
+
+impl<'d> Search<'d, '_> {
+    fn follow(&mut self, step: &Step, node: Node<'d>) -> Outcome {
+        self.work.spend(1)?;
+        match (step, node.kind()) {
+            (Step::Names(names), Kind::Object) => {
+                names.iter().try_for_each(|name| self.member(&node, name))
+            }
+            (Step::Indices(indices), Kind::Array) => indices.iter().try_for_each(|index| {
+                let index = clamped(*index, node.len());
+                self.elements(&node, index, node.len().min(index + 1), 1)
+            }),
+            (&Step::Slice { start, end, step }, Kind::Array) => {
+                let start = start.map_or(0, |start| clamped(start, node.len()));
+                let end = end.map_or(node.len(), |end| clamped(end, node.len()));
+                self.elements(&node, start, end, step)
+            }
+            (Step::Children, _) => self.elements(&node, 0, node.len(), 1),
+            (Step::Descendants, _) => self.descendants(node),
+            (Step::Filter(filter), Kind::Array | Kind::Object) => {
+                for child in node.children() {
+                    let child = child?;
+                    if filter.holds(child, self.root, self.work)? {
+                        self.keep(child)?;
+                    }
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn member(&mut self, object: &Node<'d>, wanted: &[u8]) -> Outcome {
+        self.work.spend(1)?;
+        for member in object.members() {
+            let (name, value) = member?;
+            self.work.spend(1 + name.len() / 256)?;
+            if *name == *wanted {
+                return self.keep(value);
+            }
+        }
+        Ok(())
+    }
+
+    fn elements(&mut self, node: &Node<'d>, start: usize, end: usize, step: usize) -> Outcome {
+        if start >= end {
+            return self.work.spend(1);
+        }
+        self.work.spend(end)?;
+        let count = (end - start).div_ceil(step);
+        node.children()
+            .skip(start)
+            .step_by(step)
+            .take(count)
+            .try_for_each(|child| self.keep(child?))
+    }
+
+    fn descendants(&mut self, node: Node<'d>) -> Outcome {
+        self.work.spend(1)?;
+        // No step leads on from a value without children, and one always follows.
+        if node.len() > 0 {
+            self.keep(node)?;
+        }
+        node.children().try_for_each(|child| self.descendants(child?))
+    }
+
+    fn keep(&mut self, node: Node<'d>) -> Outcome {
+        if self.found.len() == MATCHES_MAX {
+            return Err(Failure::reply("ERR the path has more than 2097152 matches"));
+        }
+        self.found.push(node);
+        Ok(())
+    }
+}
+
+/// An index before the beginning stands for the first element, as in RedisJSON.
+pub(crate) fn clamped(index: i64, len: usize) -> usize {
+    let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX).min(len);
+    if index < 0 { len - distance } else { distance }
+}

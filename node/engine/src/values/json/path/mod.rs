@@ -1,0 +1,120 @@
+//! Paths in RedisJSON's dialect, which is not RFC 9535.
+//!
+//! A path that is `$`, or begins with `$.` or `$[`, is a JSONPath. Any other is a legacy path: it has the same steps
+//! without the `$`, and commands answer for one of its matches only. Source: the "Path" page of Redis's documentation.
+
+mod filter;
+mod find;
+mod parse;
+
+pub(crate) use find::Work;
+pub(super) use find::clamped;
+
+use super::node::Node;
+use crate::base::failure::Outcome;
+use filter::Filter;
+
+/// A path that was parsed.
+#[derive(Clone, Debug)]
+pub(crate) struct Path {
+    steps: Vec<Step>,
+    is_legacy: bool,
+}
+
+/// The way from a value to others.
+#[derive(Clone, Debug)]
+enum Step {
+    /// The members with these names, as they are printed.
+    Names(Vec<Vec<u8>>),
+    /// The elements with these indices; negative ones count from the end.
+    Indices(Vec<i64>),
+    Slice {
+        start: Option<i64>,
+        end: Option<i64>,
+        step: usize,
+    },
+    /// All elements or members.
+    Children,
+    /// The value, and all values within it.
+    Descendants,
+    Filter(Filter),
+}
+
+/// A step of a path that names one place.
+pub(crate) enum Turn<'p> {
+    /// As it is printed.
+    Name(&'p [u8]),
+    Index(i64),
+}
+
+impl Path {
+    /// The path that a text spells. The error says where the text is wrong.
+    #[inline]
+    pub(crate) fn parse(text: &[u8]) -> Outcome<Path> {
+        let is_legacy = Path::spells_legacy(text);
+        let steps =
+            if Path::spells_root(text) { Vec::new() } else { parse::steps(text, is_legacy)? };
+        Ok(Path { steps, is_legacy })
+    }
+
+    /// Whether a text is one of the two usual paths for the whole document.
+    pub(crate) fn spells_root(text: &[u8]) -> bool {
+        matches!(text, b"$" | b".")
+    }
+
+    /// Whether a text is taken for a legacy path.
+    pub(crate) fn spells_legacy(text: &[u8]) -> bool {
+        !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..])
+    }
+
+    pub(crate) fn is_legacy(&self) -> bool {
+        self.is_legacy
+    }
+
+    pub(crate) fn is_root(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// Its steps.
+    pub(crate) fn len(&self) -> usize {
+        self.steps.len()
+    }
+
+    /// Whether it has one match at most, in any document.
+    pub(crate) fn is_single(&self) -> bool {
+        self.steps.iter().all(|step| match step {
+            Step::Names(names) => names.len() == 1,
+            Step::Indices(indices) => indices.len() == 1,
+            _ => false,
+        })
+    }
+
+    /// The path of the container, and the last step. None for the root, and unless the path [is single](Self::is_single).
+    pub(crate) fn split_last(&self) -> Option<(Path, Turn<'_>)> {
+        let (_, before) = self.steps.split_last().filter(|_| self.is_single())?;
+        Some((Path { steps: before.to_vec(), is_legacy: self.is_legacy }, self.turn(before.len())?))
+    }
+
+    /// The step behind so many others, in a path that [is single](Self::is_single).
+    pub(super) fn turn(&self, before: usize) -> Option<Turn<'_>> {
+        match self.steps.get(before)? {
+            Step::Names(names) => Some(Turn::Name(&names[0])),
+            Step::Indices(indices) => Some(Turn::Index(indices[0])),
+            _ => None,
+        }
+    }
+
+    /// Its matches in the document whose root this is. A value comes as often as the path leads to it.
+    pub(crate) fn find<'d>(&self, root: Node<'d>) -> Outcome<Vec<Node<'d>>> {
+        self.find_within(root, &mut Work::for_document(&root))
+    }
+
+    /// The same with a bound of the caller's.
+    pub(crate) fn find_within<'d>(
+        &self,
+        root: Node<'d>,
+        work: &mut Work,
+    ) -> Outcome<Vec<Node<'d>>> {
+        find::matches(&self.steps, root, root, work)
+    }
+}

@@ -1,0 +1,259 @@
+//! From the text of a path to its steps.
+//!
+//! ```text
+//! steps   = { "." name | ".*" | [ "." ] "[" bracket "]" | ".." ( name | "*" | "[" bracket "]" ) }
+//! bracket = "*" | string { "," string } | index { "," index } | [ index ] ":" [ index ] [ ":" [ step ] ] | "?" any
+//! any     = all { "||" all }            all = test { "&&" test }
+//! test    = "(" any ")" | term [ ( "==" | "!=" | "<" | "<=" | ">" | ">=" | "=~" ) term ]
+//! term    = "@" steps | "$" steps | string | number | "true" | "false" | "null"
+//! ```
+//!
+//! Blanks may stand between all of these.
+
+use cairn_protocol::WireError;
+
+use super::super::{form, text};
+use super::Step;
+use super::filter::{Comparison, Filter, Pattern, Term};
+use crate::base::failure::{Failure, Outcome};
+
+const TEXT_BYTES_MAX: usize = 64 << 10;
+/// Filters and brackets within each other.
+const NESTING_MAX: usize = 32;
+/// Regular expressions in a path. They are compiled before any work is counted.
+const PATTERNS_MAX: usize = 32;
+
+pub(super) fn steps(text: &[u8], is_legacy: bool) -> Outcome<Vec<Step>> {
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(Failure::reply("ERR a JSON path may have 65536 bytes at most"));
+    }
+    if str::from_utf8(text).is_err() {
+        return Err(Failure::reply("ERR the JSON path is not valid UTF-8"));
+    }
+    let mut parser = Parser { text, at: usize::from(!is_legacy), nesting: 0, patterns: 0 };
+    let mut steps = Vec::new();
+    if is_legacy && !text.starts_with(b".") {
+        steps.push(parser.after_dot()?);
+    }
+    parser.steps(&mut steps)?;
+    if parser.next().is_some() { Err(parser.wrong("'.' or '['")) } else { Ok(steps) }
+}
+
+struct Parser<'t> {
+    text: &'t [u8],
+    at: usize,
+    nesting: usize,
+    patterns: usize,
+}
+
+impl<'t> Parser<'t> {
+    /// The next byte that is no blank.
+    fn next(&mut self) -> Option<u8> {
+        self.take_while(|byte| byte == b' ');
+        self.text.get(self.at).copied()
+    }
+
+    fn takes(&mut self, word: &str) -> bool {
+        self.next();
+        let is_there = self.text[self.at..].starts_with(word.as_bytes());
+        self.at += if is_there { word.len() } else { 0 };
+        is_there
+    }
+
+    fn take_while(&mut self, belongs: impl Fn(u8) -> bool) -> &'t [u8] {
+        let rest = &self.text[self.at..];
+        let len = rest.iter().take_while(|byte| belongs(**byte)).count();
+        self.at += len;
+        &rest[..len]
+    }
+
+    #[cold]
+    fn wrong(&self, expected: &str) -> Failure {
+        let position = self.at + 1;
+        WireError::Custom(format!(
+            "ERR invalid JSON path: expected {expected} at position {position}"
+        ))
+        .into()
+    }
+
+    fn steps(&mut self, steps: &mut Vec<Step>) -> Outcome {
+        loop {
+            if self.takes("..") {
+                steps.push(Step::Descendants);
+            } else if !self.takes(".") && self.next() != Some(b'[') {
+                return Ok(());
+            }
+            steps.push(self.after_dot()?);
+        }
+    }
+
+    fn after_dot(&mut self) -> Outcome<Step> {
+        if self.takes("*") {
+            return Ok(Step::Children);
+        }
+        if self.takes("[") {
+            let step = self.bracket()?;
+            return if self.takes("]") { Ok(step) } else { Err(self.wrong("']'")) };
+        }
+        let name = self
+            .take_while(|byte| byte.is_ascii_graphic() && !b".[]()*@?,'\"\\=<>!&|".contains(&byte));
+        match name {
+            [] => Err(self.wrong("'*', a plain name, or any name as [\"name\"]")),
+            _ => Ok(Step::Names(vec![name.to_vec()])),
+        }
+    }
+
+    fn bracket(&mut self) -> Outcome<Step> {
+        if self.takes("*") {
+            return Ok(Step::Children);
+        }
+        if self.takes("?") {
+            return self.any().map(Step::Filter);
+        }
+        if let Some(b'"' | b'\'') = self.next() {
+            let mut names = Vec::new();
+            while names.is_empty() || self.takes(",") {
+                let mut name = Vec::new();
+                text::escape(&self.string()?, &mut name);
+                names.push(name);
+            }
+            return Ok(Step::Names(names));
+        }
+        let start = self.index();
+        if self.takes(":") {
+            let end = self.index();
+            let step = if self.takes(":") { self.index() } else { None };
+            return match usize::try_from(step.unwrap_or(1)) {
+                Ok(step @ 1..) => Ok(Step::Slice { start, end, step }),
+                _ => Err(self.wrong("a step above 0")),
+            };
+        }
+        let mut indices =
+            vec![start.ok_or_else(|| self.wrong("an index, a name in quotes, '*' or '?'"))?];
+        while self.takes(",") {
+            indices.push(self.index().ok_or_else(|| self.wrong("an index"))?);
+        }
+        Ok(Step::Indices(indices))
+    }
+
+    /// An index beyond 64 bits is as far as any.
+    fn index(&mut self) -> Option<i64> {
+        let (start, is_negative) = (self.at, self.takes("-"));
+        let digits = self.take_while(|byte| byte.is_ascii_digit());
+        if digits.is_empty() {
+            self.at = start;
+            return None;
+        }
+        let add =
+            |sum: i64, digit: &u8| sum.saturating_mul(10).saturating_add((digit - b'0').into());
+        let value = digits.iter().fold(0, add);
+        Some(if is_negative { -value } else { value })
+    }
+
+    /// A text in quotes. A backslash protects a quote or a backslash, and nothing else.
+    fn string(&mut self) -> Outcome<Vec<u8>> {
+        let Some(quote @ (b'"' | b'\'')) = self.next() else { return Err(self.wrong("a quote")) };
+        self.at += 1;
+        let mut string = Vec::new();
+        loop {
+            match self.text[self.at..] {
+                [] => return Err(self.wrong("a closing quote")),
+                [b'\\', byte @ (b'\\' | b'"' | b'\''), ..] => {
+                    string.push(byte);
+                    self.at += 1;
+                }
+                [b'\\', ..] => return Err(self.wrong("a quote or a backslash behind a backslash")),
+                [byte, ..] if byte == quote => break,
+                [byte, ..] => string.push(byte),
+            }
+            self.at += 1;
+        }
+        self.at += 1;
+        Ok(string)
+    }
+
+    fn any(&mut self) -> Outcome<Filter> {
+        if self.nesting == NESTING_MAX {
+            return Err(Failure::reply(
+                "ERR the filters of a JSON path may be nested 32 deep at most",
+            ));
+        }
+        self.nesting += 1;
+        let all = |parser: &mut Self| parser.joined("&&", Filter::All, Self::test);
+        let filter = self.joined("||", Filter::Any, all)?;
+        self.nesting -= 1;
+        Ok(filter)
+    }
+
+    fn joined(
+        &mut self,
+        operator: &str,
+        join: fn(Vec<Filter>) -> Filter,
+        operand: impl Fn(&mut Self) -> Outcome<Filter>,
+    ) -> Outcome<Filter> {
+        let mut filters = vec![operand(self)?];
+        while self.takes(operator) {
+            filters.push(operand(self)?);
+        }
+        Ok(if filters.len() == 1 { filters.remove(0) } else { join(filters) })
+    }
+
+    fn test(&mut self) -> Outcome<Filter> {
+        use Comparison::*;
+        if self.takes("(") {
+            let filter = self.any()?;
+            return if self.takes(")") { Ok(filter) } else { Err(self.wrong("')'")) };
+        }
+        let left = self.term()?;
+        if self.takes("!=") {
+            // It also holds where a term has no value.
+            return Ok(Filter::Not(Box::new(Filter::Compare(left, Equal, self.term()?))));
+        }
+        let operators = [
+            ("==", Equal),
+            ("<=", LessOrEqual),
+            (">=", GreaterOrEqual),
+            ("=~", Matches),
+            ("<", Less),
+            (">", Greater),
+        ];
+        match operators.into_iter().find(|(text, _)| self.takes(text)) {
+            None => Ok(Filter::Exists(left)),
+            Some((_, Matches)) if matches!(self.next(), Some(b'"' | b'\'')) => {
+                self.patterns += 1;
+                if self.patterns > PATTERNS_MAX {
+                    return Err(Failure::reply("ERR a JSON path may have 32 patterns at most"));
+                }
+                Ok(Filter::Matches(left, Pattern::new(&self.string()?)))
+            }
+            Some((_, comparison)) => Ok(Filter::Compare(left, comparison, self.term()?)),
+        }
+    }
+
+    fn term(&mut self) -> Outcome<Term> {
+        match self.next() {
+            Some(first @ (b'@' | b'$')) => {
+                self.at += 1;
+                let mut steps = Vec::new();
+                self.steps(&mut steps)?;
+                Ok(if first == b'@' { Term::Current(steps) } else { Term::Root(steps) })
+            }
+            Some(b'"' | b'\'') => {
+                let (mut printed, mut value) = (Vec::new(), Vec::new());
+                text::escape(&self.string()?, &mut printed);
+                form::write_string(&printed, &mut value);
+                Ok(Term::Value(value))
+            }
+            _ => {
+                let start = self.at;
+                let word =
+                    self.take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
+                let value = super::super::parse(&word.to_ascii_lowercase(), None);
+                value.map(|value| Term::Value(value.bytes)).map_err(|_| {
+                    self.at = start;
+                    self.wrong("'@', '$', a string, a number, true, false or null")
+                })
+            }
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! From the binary form to text.
+
+use cairn_protocol::number::IntText;
+use cairn_store::Result;
+
+use super::DEPTH_MAX;
+use super::form::{Head, Kind, Number, damaged};
+use super::node::Node;
+use crate::base::failure::{Failure, Outcome};
+use crate::values::string::LEN_BYTES_MAX;
+
+/// Appends a number. A float has the fewest digits that identify it, and a point or an exponent.
+#[inline]
+pub(crate) fn print_number(number: Number, out: &mut Vec<u8>) {
+    match number {
+        Number::Signed(value) => out.extend_from_slice(IntText::signed(value).as_bytes()),
+        Number::Unsigned(value) => out.extend_from_slice(IntText::unsigned(value).as_bytes()),
+        Number::Float(value) => out.extend_from_slice(ryu::Buffer::new().format(value).as_bytes()),
+    }
+}
+
+/// Appends a value without blanks. It has `depth` containers around it.
+#[inline]
+pub(super) fn compact(head: Head, body: &[u8], depth: usize, out: &mut Vec<u8>) -> Result<()> {
+    match head {
+        Head::Null => out.extend_from_slice(b"null"),
+        Head::Boolean(true) => out.extend_from_slice(b"true"),
+        Head::Boolean(false) => out.extend_from_slice(b"false"),
+        Head::Number(number) => print_number(number, out),
+        Head::String { .. } => quoted(body, out),
+        _ => return container(head, body, depth, out),
+    }
+    Ok(())
+}
+
+fn container(head: Head, mut body: &[u8], depth: usize, out: &mut Vec<u8>) -> Result<()> {
+    if depth >= DEPTH_MAX {
+        return Err(damaged());
+    }
+    let is_object = matches!(head, Head::Object { .. });
+    out.push(if is_object { b'{' } else { b'[' });
+    while !body.is_empty() {
+        if let Head::Packed { pack, .. } = head {
+            let number;
+            (number, body) = body.split_at_checked(pack.width()).ok_or_else(damaged)?;
+            print_number(pack.number(number), out);
+        } else {
+            if is_object {
+                quoted(Head::split(&mut body)?.1, out);
+                out.push(b':');
+            }
+            let (head, inner) = Head::split(&mut body)?;
+            compact(head, inner, depth + 1, out)?;
+        }
+        if !body.is_empty() {
+            out.push(b',');
+        }
+    }
+    out.push(if is_object { b'}' } else { b']' });
+    Ok(())
+}
+
+#[inline]
+fn quoted(printed: &[u8], out: &mut Vec<u8>) {
+    out.push(b'"');
+    out.extend_from_slice(printed);
+    out.push(b'"');
+}
+
+/// The separators between the parts of a text.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Layout<'l> {
+    /// Before an element, once for each container around it.
+    pub(crate) indent: &'l [u8],
+    /// At the end of each line.
+    pub(crate) newline: &'l [u8],
+    /// Behind a colon.
+    pub(crate) space: &'l [u8],
+}
+
+impl Layout<'_> {
+    /// Bytes of its three texts together.
+    pub(crate) fn bytes(&self) -> usize {
+        self.indent.len() + self.newline.len() + self.space.len()
+    }
+
+    /// Appends a value whose line is indented `level` times.
+    pub(crate) fn value(&self, node: &Node<'_>, level: usize, out: &mut Vec<u8>) -> Outcome {
+        match node.kind() {
+            _ if self.bytes() == 0 => Ok(node.print(out)?),
+            Kind::Array => self.container(*b"[]", node.children(), level, out, |child, out| {
+                self.value(&child?, level + 1, out)
+            }),
+            Kind::Object => self.container(*b"{}", node.members(), level, out, |member, out| {
+                let (name, value) = member?;
+                self.name(&name, out);
+                self.value(&value, level + 1, out)
+            }),
+            _ => Ok(node.print(out)?),
+        }
+    }
+
+    /// Appends what stands before the value of a member.
+    pub(crate) fn name(&self, printed: &[u8], out: &mut Vec<u8>) {
+        quoted(printed, out);
+        out.push(b':');
+        out.extend_from_slice(self.space);
+    }
+
+    /// Appends brackets, and between them what `each` appends for the items.
+    pub(crate) fn container<T>(
+        &self,
+        [opening, closing]: [u8; 2],
+        items: impl IntoIterator<Item = T>,
+        level: usize,
+        out: &mut Vec<u8>,
+        mut each: impl FnMut(T, &mut Vec<u8>) -> Outcome,
+    ) -> Outcome {
+        out.push(opening);
+        let mut is_empty = true;
+        for item in items {
+            if !std::mem::take(&mut is_empty) {
+                out.push(b',');
+            }
+            self.new_line(level + 1, out)?;
+            each(item, out)?;
+        }
+        if !is_empty {
+            self.new_line(level, out)?;
+        }
+        out.push(closing);
+        Ok(())
+    }
+
+    /// A long indent makes much of a short document, so the length is checked for each line.
+    fn new_line(&self, level: usize, out: &mut Vec<u8>) -> Outcome {
+        if out.len() as u64 + self.indent.len() as u64 * level as u64 > LEN_BYTES_MAX {
+            return Err(Failure::reply("ERR the reply would be longer than 512 MiB"));
+        }
+        out.extend_from_slice(self.newline);
+        (0..level).for_each(|_| out.extend_from_slice(self.indent));
+        Ok(())
+    }
+}

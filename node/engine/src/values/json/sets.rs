@@ -1,0 +1,120 @@
+//! Many values that are set one after the other, each at a path that names one place.
+//!
+//! The document is read once. The sets are sorted by their next step, and each container hands them on to its children.
+
+use std::collections::BTreeMap;
+
+use super::change::Change;
+use super::document::Document;
+use super::edit::Edits;
+use super::form::{self, Kind};
+use super::node::Node;
+use super::parse::Parsed;
+use super::path::{Path, Turn, clamped};
+use super::{DEPTH_MAX, out_of_range, too_deep};
+use crate::base::failure::Outcome;
+
+/// A value and its path.
+#[derive(Clone, Copy)]
+struct Set<'s> {
+    path: &'s Path,
+    value: &'s Parsed,
+    /// Its place among all sets. New members stand in this order.
+    number: usize,
+}
+
+/// The change by these sets, whose paths [are single](Path::is_single); None if none of them has a place. Each finds
+/// what the earlier ones have left, and adds a member that its object lacks.
+pub(crate) fn set_all(document: &Document<'_>, sets: &[(Path, Parsed)]) -> Outcome<Option<Change>> {
+    let sets = sets.iter().enumerate().map(|(number, (path, value))| Set { path, value, number });
+    let mut edits = Edits::default();
+    set_at(&mut edits, &document.root()?, &sets.collect::<Vec<_>>(), 0)?;
+    edits.finish(document)
+}
+
+/// Makes the sets whose first `depth` steps lead to this node.
+fn set_at(edits: &mut Edits<'_>, node: &Node<'_>, sets: &[Set<'_>], depth: usize) -> Outcome {
+    let (within, replacing) = split_at_first_value(sets, depth);
+    if replacing.is_empty() {
+        return set_within(edits, node, within, depth);
+    }
+    // Sets that a later one overwrites may still fail.
+    set_within(&mut Edits::default(), node, within, depth)?;
+    edits.replace(node, last_value(replacing, depth)?.into())
+}
+
+/// The sets before the first that ends at this depth, and the others.
+fn split_at_first_value<'a, 's>(
+    sets: &'a [Set<'s>],
+    depth: usize,
+) -> (&'a [Set<'s>], &'a [Set<'s>]) {
+    sets.split_at(sets.iter().position(|set| set.path.len() == depth).unwrap_or(sets.len()))
+}
+
+/// The value that a place has after sets of which the first ends there.
+fn last_value(sets: &[Set<'_>], depth: usize) -> Outcome<Vec<u8>> {
+    let mut bytes = Vec::new();
+    for run in sets.chunk_by(|_, next| next.path.len() > depth) {
+        let (value, mut edits) = (run[0].value, Edits::default());
+        if depth + value.depth > DEPTH_MAX {
+            return Err(too_deep());
+        }
+        let document = Document::of(&value.bytes);
+        set_within(&mut edits, &document.root()?, &run[1..], depth)?;
+        bytes = edits
+            .finish(&document)?
+            .unwrap_or_else(|| Change::nothing(&document))
+            .into_whole(&document)?;
+    }
+    Ok(bytes)
+}
+
+/// Makes sets whose paths go on within this node.
+fn set_within(edits: &mut Edits<'_>, node: &Node<'_>, sets: &[Set<'_>], depth: usize) -> Outcome {
+    let mut by_name: BTreeMap<&[u8], Vec<Set<'_>>> = BTreeMap::new();
+    let mut by_index: BTreeMap<usize, Vec<Set<'_>>> = BTreeMap::new();
+    for set in sets {
+        match (set.path.turn(depth), node.kind()) {
+            (Some(Turn::Name(name)), Kind::Object) => by_name.entry(name).or_default().push(*set),
+            (Some(Turn::Index(index)), Kind::Array) if clamped(index, node.len()) < node.len() => {
+                by_index.entry(clamped(index, node.len())).or_default().push(*set);
+            }
+            _ => without_place(set)?,
+        }
+    }
+    let (mut elements, mut passed) = (node.children(), 0);
+    for (index, sets) in by_index {
+        let element = elements.nth(index - passed).ok_or_else(form::damaged)??;
+        set_at(edits, &element, &sets, depth + 1)?;
+        passed = index + 1;
+    }
+    let mut members = node.members();
+    while !by_name.is_empty()
+        && let Some(member) = members.next()
+    {
+        let (name, value) = member?;
+        if let Some(sets) = by_name.remove(&*name) {
+            set_at(edits, &value, &sets, depth + 1)?;
+        }
+    }
+    let mut added = BTreeMap::new();
+    for (name, sets) in by_name {
+        let (early, adding) = split_at_first_value(&sets, depth + 1);
+        early.iter().try_for_each(without_place)?;
+        if let Some(first) = adding.first() {
+            let mut member = Vec::new();
+            form::write_string(name, &mut member);
+            member.extend_from_slice(&last_value(adding, depth + 1)?);
+            added.insert(first.number, member);
+        }
+    }
+    added.into_values().try_for_each(|member| edits.push_member(node, member))
+}
+
+/// A set whose path leads nowhere does nothing. It is an error if it names an element.
+fn without_place(set: &Set<'_>) -> Outcome {
+    match set.path.turn(set.path.len() - 1) {
+        Some(Turn::Index(_)) => Err(out_of_range()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,360 @@
+//! Memory of a stream's producers: an entry that one of them sends again is there once.
+//!
+//! ```text
+//! 3, 0                                   how long ids are kept, how many of each producer; ids ever, known ones;
+//!                                        the next producer's number
+//! 3, 1, producer                         its number; the first of its ids, and the one behind the last
+//! 3, 2, its number, 1, id                the how many-th this is, when it came, the entry's id
+//! 3, 2, its number, 2, how many-th       when it came, the id
+//! ```
+//!
+//! Producers and ids with long names stand there by their digests.
+
+use cairn_store::{Store, StoreError, Tree};
+use ring::digest::{Context, Digest, SHA256};
+
+use super::StreamEdit;
+use super::bytes::{push_ordered, take_numbers, written};
+use super::id::StreamId;
+use crate::values::members::Stop;
+
+const PRODUCERS: u8 = 3;
+const WHOLE: u8 = 0;
+const NAMES: u8 = 1;
+const IDS: u8 = 2;
+const BY_ID: u8 = 1;
+const BY_AGE: u8 = 2;
+
+/// Longer names stand for themselves no more.
+const NAME_BYTES: usize = 32;
+/// Bytes of the longest element.
+const ELEMENT_BYTES: u64 = 96;
+/// Elements that one more id takes: those of all producers, of its own, and two of itself.
+const ID_ELEMENTS: u64 = 4;
+/// Ids that are forgotten with each new one, of its producer and of another. So none stays for good, and no
+/// producer that comes back after a while waits for all of its own.
+const FORGOTTEN: u64 = 2;
+
+/// The most that one more id adds to the content.
+pub(crate) fn cost_of_id() -> u64 {
+    Store::list_cost() + ID_ELEMENTS * Store::element_cost(ELEMENT_BYTES)
+}
+
+/// How long a stream remembers ids, and how many of each producer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Memory {
+    pub(crate) duration_s: u64,
+    pub(crate) ids_max: u64,
+}
+
+/// Redis's.
+const MEMORY: Memory = Memory { duration_s: 100, ids_max: 100 };
+
+/// All producers of a stream, as far as it remembers them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Producers {
+    pub(crate) memory: Memory,
+    /// Ids that ever came.
+    pub(crate) added: u64,
+    /// How often one came again.
+    pub(crate) repeated: u64,
+    next_number: u64,
+}
+
+/// One of them, with the ids from `first` to `behind` in the order in which they came.
+#[derive(Debug, Clone, Copy)]
+struct Producer {
+    number: u64,
+    first: u64,
+    behind: u64,
+}
+
+/// Producers and ids of which a stream knows now.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Tracked {
+    pub(crate) producers: u64,
+    pub(crate) ids: u64,
+}
+
+/// The name that a producer gives an entry, with the producer's own.
+#[derive(Debug)]
+pub(crate) struct Sent {
+    producer: Vec<u8>,
+    id: Vec<u8>,
+}
+
+impl Sent {
+    pub(crate) fn new(producer: &[u8], id: &[u8]) -> Sent {
+        Sent { producer: short(producer), id: short(id) }
+    }
+
+    /// One whose id follows from its fields, in whichever order they stand.
+    pub(crate) fn with_content<'a>(
+        producer: &[u8],
+        fields: impl Iterator<Item = &'a [u8]>,
+    ) -> Sent {
+        let fields: Vec<&[u8]> = fields.collect();
+        let mut pairs: Vec<&[&[u8]]> = fields.chunks(2).collect();
+        pairs.sort_unstable();
+        let mut context = Context::new(&SHA256);
+        for text in pairs.into_iter().flatten() {
+            context.update(&(text.len() as u64).to_le_bytes());
+            context.update(text);
+        }
+        Sent { producer: short(producer), id: by_digest(context.finish()) }
+    }
+}
+
+/// A name as it stands among others: itself, or its digest.
+fn short(name: &[u8]) -> Vec<u8> {
+    match name.len() <= NAME_BYTES {
+        true => [&[0], name].concat(),
+        false => by_digest(ring::digest::digest(&SHA256, name)),
+    }
+}
+
+fn by_digest(digest: Digest) -> Vec<u8> {
+    [&[1], digest.as_ref()].concat()
+}
+
+fn producer_name(name: &[u8]) -> Vec<u8> {
+    [&[PRODUCERS, NAMES], name].concat()
+}
+
+fn within(producer: u64, part: u8) -> Vec<u8> {
+    let mut name = vec![PRODUCERS, IDS];
+    push_ordered(&mut name, producer);
+    name.push(part);
+    name
+}
+
+fn id_name(producer: u64, id: &[u8]) -> Vec<u8> {
+    let mut name = within(producer, BY_ID);
+    name.extend_from_slice(id);
+    name
+}
+
+fn age_name(producer: u64, place: u64) -> Vec<u8> {
+    let mut name = within(producer, BY_AGE);
+    push_ordered(&mut name, place);
+    name
+}
+
+fn read<const N: usize>(bytes: &mut &[u8]) -> cairn_store::Result<[u64; N]> {
+    take_numbers(bytes)
+        .ok_or_else(|| StoreError::corrupt("a producer of a stream that does not add up", 0))
+}
+
+/// Shows `visit` each producer.
+fn each(
+    tree: Tree<'_>,
+    visit: &mut dyn FnMut(Producer) -> cairn_store::Result<()>,
+) -> cairn_store::Result<()> {
+    let names = producer_name(&[]);
+    tree.named_from(&names, false, &mut |name, value| {
+        let is_one = name.starts_with(&names);
+        if is_one {
+            visit(Producer::decode(value)?)?;
+        }
+        Ok(is_one)
+    })
+}
+
+impl Memory {
+    fn has_forgotten(self, came_ms: u64, now_ms: u64) -> bool {
+        now_ms.saturating_sub(came_ms) >= self.duration_s * 1000
+    }
+}
+
+impl Producer {
+    fn decode(mut bytes: &[u8]) -> cairn_store::Result<Producer> {
+        let [number, first, behind] = read(&mut bytes)?;
+        Ok(Producer { number, first, behind })
+    }
+
+    fn encode(self) -> Vec<u8> {
+        written(&[self.number, self.first, self.behind])
+    }
+
+    /// When an id came, and which one it is.
+    fn aged<'a>(self, tree: Tree<'a>, place: u64) -> cairn_store::Result<Option<(u64, &'a [u8])>> {
+        let Some(mut value) = tree.named(&age_name(self.number, place))? else { return Ok(None) };
+        let [came_ms] = read(&mut value)?;
+        Ok(Some((came_ms, value)))
+    }
+
+    /// The first id that is still remembered.
+    fn first_known(self, tree: Tree<'_>, memory: Memory, now_ms: u64) -> cairn_store::Result<u64> {
+        let (mut first, mut behind) = (self.first, self.behind);
+        while first < behind {
+            let middle = first + (behind - first) / 2;
+            match self.aged(tree, middle)? {
+                Some((came_ms, _)) if !memory.has_forgotten(came_ms, now_ms) => behind = middle,
+                _ => first = middle + 1,
+            }
+        }
+        Ok(first)
+    }
+
+    /// Takes out what is too old or too much, a few ids at a time.
+    fn forget(
+        &mut self,
+        edit: &mut StreamEdit<'_, '_>,
+        memory: Memory,
+        ids_max: u64,
+        now_ms: u64,
+    ) -> Result<(), Stop> {
+        for _ in 0..FORGOTTEN {
+            let tree = edit.groups()?.0;
+            let Some((came_ms, id)) = self.aged(tree, self.first)? else { break };
+            if self.behind - self.first < ids_max && !memory.has_forgotten(came_ms, now_ms) {
+                break;
+            }
+            let id = id_name(self.number, id);
+            // One that came again later stands there for the later time.
+            let place = tree.named(&id)?.map(|mut value| read::<1>(&mut value)).transpose()?;
+            if place == Some([self.first]) {
+                edit.take(&id)?;
+            }
+            edit.take(&age_name(self.number, self.first))?;
+            self.first += 1;
+        }
+        Ok(())
+    }
+}
+
+impl Producers {
+    /// Those that a stream in trees remembers.
+    pub(crate) fn of(tree: Tree<'_>) -> cairn_store::Result<Producers> {
+        let Some(mut value) = tree.named(&[PRODUCERS, WHOLE])? else {
+            return Ok(Producers::default());
+        };
+        let [duration_s, ids_max, added, repeated, next_number] = read(&mut value)?;
+        let memory = Memory { duration_s, ids_max };
+        Ok(Producers { memory, added, repeated, next_number })
+    }
+
+    fn put(&self, edit: &mut StreamEdit<'_, '_>) -> Result<(), Stop> {
+        let Producers { memory, added, repeated, next_number } = *self;
+        let numbers = [memory.duration_s, memory.ids_max, added, repeated, next_number];
+        edit.put(&[PRODUCERS, WHOLE], &written(&numbers))?;
+        Ok(())
+    }
+
+    /// How many there are, with how many ids.
+    pub(crate) fn tracked(&self, tree: Tree<'_>, now_ms: u64) -> cairn_store::Result<Tracked> {
+        let mut tracked = Tracked::default();
+        each(tree, &mut |producer| {
+            let ids = producer.behind - producer.first_known(tree, self.memory, now_ms)?;
+            tracked.producers += u64::from(ids > 0);
+            tracked.ids += ids;
+            Ok(())
+        })?;
+        Ok(tracked)
+    }
+
+    /// Ids that are kept, also such as are forgotten.
+    pub(crate) fn stored(tree: Tree<'_>) -> cairn_store::Result<u64> {
+        let mut ids = 0;
+        each(tree, &mut |producer| {
+            ids += producer.behind - producer.first;
+            Ok(())
+        })?;
+        Ok(ids)
+    }
+
+    /// Takes note of an entry that a producer sends; the id of the one that is there where it has sent that before.
+    pub(crate) fn note(
+        edit: &mut StreamEdit<'_, '_>,
+        sent: &Sent,
+        entry: StreamId,
+        now_ms: u64,
+    ) -> Result<Option<StreamId>, Stop> {
+        let tree = edit.groups()?.0;
+        let mut all = Producers::of(tree)?;
+        let name = producer_name(&sent.producer);
+        let known = tree.named(&name)?.map(Producer::decode).transpose()?;
+        let mut producer =
+            known.unwrap_or(Producer { number: all.next_number, first: 0, behind: 0 });
+        let id = id_name(producer.number, &sent.id);
+        if let Some(mut value) = tree.named(&id)? {
+            let [_, came_ms, ms, seq] = read(&mut value)?;
+            if !all.memory.has_forgotten(came_ms, now_ms) {
+                all.repeated += 1;
+                all.put(edit)?;
+                return Ok(Some(StreamId { ms, seq }));
+            }
+        }
+        producer.forget(edit, all.memory, all.memory.ids_max, now_ms)?;
+        let place = producer.behind;
+        producer.behind += 1;
+        edit.put(&id, &written(&[place, now_ms, entry.ms, entry.seq]))?;
+        let aged = [written(&[now_ms]), sent.id.clone()].concat();
+        edit.put(&age_name(producer.number, place), &aged)?;
+        edit.put(&name, &producer.encode())?;
+        all.next_number += u64::from(known.is_none());
+        all.added += 1;
+        all.put(edit)?;
+        all.forget_next(edit, name, now_ms)?;
+        Ok(None)
+    }
+
+    /// Forgets old ids of the producer behind one that has sent something: so whoever sends no more goes in the end.
+    fn forget_next(
+        &self,
+        edit: &mut StreamEdit<'_, '_>,
+        mut after: Vec<u8>,
+        now_ms: u64,
+    ) -> Result<(), Stop> {
+        let tree = edit.groups()?.0;
+        let (names, own) = (producer_name(&[]), after.clone());
+        let behind = |from: &[u8]| {
+            let mut found = None;
+            tree.named_from(from, false, &mut |name, value| {
+                if name.starts_with(&names) {
+                    found = Some((name.to_vec(), Producer::decode(value)?));
+                }
+                Ok(false)
+            })?;
+            Ok::<_, StoreError>(found)
+        };
+        after.push(0);
+        let next = match behind(&after)? {
+            Some(next) => Some(next),
+            None => behind(&names)?,
+        };
+        let Some((name, mut next)) = next.filter(|(name, _)| *name != own) else { return Ok(()) };
+        let before = next.first;
+        next.forget(edit, self.memory, u64::MAX, now_ms)?;
+        if next.first == next.behind {
+            edit.take(&name)?;
+        } else if next.first != before {
+            edit.put(&name, &next.encode())?;
+        }
+        Ok(())
+    }
+
+    /// Changes how long ids are kept, and how many. Whatever was known is forgotten where that is another number.
+    pub(crate) fn set_memory(
+        edit: &mut StreamEdit<'_, '_>,
+        duration_s: Option<u64>,
+        ids_max: Option<u64>,
+    ) -> Result<(), Stop> {
+        let mut all = Producers::of(edit.groups()?.0)?;
+        let before = all.memory;
+        all.memory = Memory {
+            duration_s: duration_s.unwrap_or(before.duration_s),
+            ids_max: ids_max.unwrap_or(before.ids_max),
+        };
+        if all.memory != before {
+            edit.take_between([vec![PRODUCERS, NAMES], vec![PRODUCERS + 1]])?;
+        }
+        all.put(edit)
+    }
+}
+
+impl Default for Producers {
+    fn default() -> Producers {
+        Producers { memory: MEMORY, added: 0, repeated: 0, next_number: 0 }
+    }
+}

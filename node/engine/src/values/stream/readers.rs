@@ -1,0 +1,62 @@
+//! What all groups of a stream know of its entries: whether they have done with one, and forgetting that it was
+//! delivered.
+
+use super::group::{Group, Groups};
+use super::id::StreamId;
+use super::ledger::Ledger;
+use super::{Stream, StreamEdit};
+use crate::values::members::Stop;
+
+/// The groups of a stream, to be asked of its entries.
+pub(crate) struct Readers<'a>(Option<(Groups<'a>, Vec<Group>)>);
+
+impl<'a> Readers<'a> {
+    pub(crate) fn of(stream: &Stream<'a>) -> cairn_store::Result<Readers<'a>> {
+        let Some(groups) = stream.groups() else { return Ok(Readers(None)) };
+        let mut all = Vec::new();
+        groups.each_group(&mut |(_, group)| {
+            all.push(group);
+            Ok(true)
+        })?;
+        Ok(Readers(Some((groups, all))))
+    }
+
+    /// Whether each group was delivered the entry, and has it acknowledged.
+    pub(crate) fn have_done_with(&self, id: StreamId) -> cairn_store::Result<bool> {
+        let Some((groups, all)) = &self.0 else { return Ok(true) };
+        for group in all {
+            if id > group.last || groups.pending(group.number, id)?.is_some() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Has all groups forget that they were delivered these entries; says whether any of them knew of one.
+pub(crate) fn forget(edit: &mut StreamEdit<'_, '_>, ids: &[StreamId]) -> Result<bool, Stop> {
+    let mut names = Vec::new();
+    if let Some(groups) = edit.stream()?.groups() {
+        groups.each_group(&mut |(name, group)| {
+            if group.pending > 0 {
+                names.push(name.to_vec());
+            }
+            Ok(true)
+        })?;
+    }
+    let mut has_changed = false;
+    for name in &names {
+        let Some(mut ledger) = Ledger::open(edit, name)? else { continue };
+        let before = ledger.group.pending;
+        for id in ids {
+            if let Some(pending) = ledger.pending(*id)? {
+                ledger.remove(*id, pending)?;
+            }
+        }
+        if ledger.group.pending != before {
+            ledger.close()?;
+            has_changed = true;
+        }
+    }
+    Ok(has_changed)
+}

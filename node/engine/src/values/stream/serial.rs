@@ -1,0 +1,231 @@
+//! Streams in Redis's serialisation: written whole, and made of what is read part by part.
+
+use super::group::{
+    self, Consumer, Group, Groups, Pending, consumer_name, group_name, number_name,
+    of_consumer_name, pending_name,
+};
+use super::id::StreamId;
+use super::{Progress, Stream, StreamEdit, Totals, entry};
+use crate::base::failure::{Failure, Outcome};
+use crate::rdb::newer::NOBODY;
+use crate::rdb::stream::{Nodes, raw_bytes};
+use crate::rdb::{EntriesRead, EntryId, Refused, StreamPart, write};
+use crate::values::members::Stop;
+
+/// Bytes of the longest entry that Redis reads: no listpack is longer.
+const ENTRY_BYTES_MAX: u64 = 1 << 30;
+
+impl From<EntryId> for StreamId {
+    fn from((ms, seq): EntryId) -> StreamId {
+        StreamId { ms, seq }
+    }
+}
+
+impl From<StreamId> for EntryId {
+    fn from(StreamId { ms, seq }: StreamId) -> EntryId {
+        (ms, seq)
+    }
+}
+
+fn push_lengths(out: &mut Vec<u8>, numbers: &[u64]) {
+    numbers.iter().for_each(|number| out.extend_from_slice(write::length(*number).as_bytes()));
+}
+
+/// A stream as it stands behind its kind.
+pub(crate) fn written(stream: &Stream<'_>) -> Outcome<Vec<u8>> {
+    let (mut nodes, mut is_too_long) = (Nodes::default(), false);
+    stream.walk(0, u64::MAX, false, &mut |value| {
+        is_too_long = value.len() > ENTRY_BYTES_MAX;
+        if is_too_long {
+            return Ok(false);
+        }
+        let bytes = entry::bytes(value)?;
+        let (id, strings) = entry::open(&bytes)?;
+        let strings: Vec<&[u8]> = strings.collect::<cairn_store::Result<_>>()?;
+        nodes.push(id.into(), &strings);
+        Ok(true)
+    })?;
+    if is_too_long {
+        return Err(Failure::reply(
+            "ERR the stream has an entry of more than 1 GiB, which no Redis could restore",
+        ));
+    }
+    let mut out = nodes.finish();
+    let Totals { last, added, deleted, groups: count, .. } = stream.totals()?;
+    let first = stream.id_at(0)?.unwrap_or_default();
+    push_lengths(&mut out, &[stream.len(), last.ms, last.seq, first.ms, first.seq]);
+    push_lengths(&mut out, &[deleted.ms, deleted.seq, added, count]);
+    if let Some(groups) = stream.groups() {
+        groups.each_group(&mut |(name, group)| {
+            push_group(&groups, name, &group, &mut out)?;
+            Ok(true)
+        })?;
+    }
+    Ok(out)
+}
+
+fn push_group(
+    groups: &Groups<'_>,
+    name: &[u8],
+    group: &Group,
+    out: &mut Vec<u8>,
+) -> cairn_store::Result<()> {
+    write::push_string(out, name);
+    push_lengths(out, &[group.last.ms, group.last.seq, group.entries_read.unwrap_or(u64::MAX)]);
+    push_lengths(out, &[group.pending]);
+    groups.each_pending(group.number, StreamId::MIN, &mut |(id, pending)| {
+        out.extend_from_slice(&raw_bytes(id.into()));
+        out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
+        push_lengths(out, &[pending.deliveries]);
+        Ok(true)
+    })?;
+    push_lengths(out, &[group.consumers + u64::from(group.returned > 0)]);
+    groups.each_consumer(group.number, &mut |(name, consumer)| {
+        push_consumer(groups, group, name, &consumer, out)?;
+        Ok(true)
+    })?;
+    if group.returned == 0 {
+        return Ok(());
+    }
+    // All versions know consumers alone: one of its own has what was given back.
+    let mut name = NOBODY.to_vec();
+    while groups.consumer(group.number, &name)?.is_some() {
+        name.push(b'_');
+    }
+    let number = group::NOBODY;
+    let nobody = Consumer { number, seen_ms: 0, active_ms: None, pending: group.returned };
+    push_consumer(groups, group, &name, &nobody, out)
+}
+
+fn push_consumer(
+    groups: &Groups<'_>,
+    group: &Group,
+    name: &[u8],
+    consumer: &Consumer,
+    out: &mut Vec<u8>,
+) -> cairn_store::Result<()> {
+    write::push_string(out, name);
+    out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
+    push_lengths(out, &[consumer.pending]);
+    groups.each_of_consumer(group.number, consumer.number, StreamId::MIN, &mut |id| {
+        out.extend_from_slice(&raw_bytes(id.into()));
+        Ok(true)
+    })
+}
+
+/// A stream that is made of its parts, in the order in which they are read.
+pub(crate) struct Maker {
+    /// The engine version whose rules count.
+    version: u16,
+    totals: Totals,
+    /// The group whose parts come, with its name, ...
+    group: Option<(Vec<u8>, Group)>,
+    /// ... and its consumer.
+    consumer: Option<(Vec<u8>, Consumer)>,
+}
+
+impl Maker {
+    pub(crate) fn new(version: u16) -> Maker {
+        Maker { version, totals: Totals::default(), group: None, consumer: None }
+    }
+
+    /// Adds the next part.
+    pub(crate) fn add(
+        &mut self,
+        edit: &mut StreamEdit<'_, '_>,
+        part: StreamPart<'_>,
+    ) -> Result<(), Stop> {
+        match part {
+            StreamPart::Entry(id, strings) => {
+                edit.push(&entry::encode(id.into(), strings.iter().copied()))
+            }
+            StreamPart::Totals { last, added, deleted } => {
+                let (last, deleted) = (last.into(), deleted.into());
+                self.totals = Totals { last, added, deleted, ..Totals::default() };
+                edit.set_totals(self.totals)
+            }
+            StreamPart::Group { name, last, read } => {
+                self.end_group(edit)?;
+                let last = last.into();
+                let entries_read = match read {
+                    EntriesRead::Known(read) => read,
+                    EntriesRead::Untold => Progress::of(&edit.stream()?)?.entries_up_to(last),
+                };
+                let number = self.totals.next_group;
+                self.totals.groups += 1;
+                self.totals.next_group += 1;
+                let group = Group {
+                    number,
+                    last,
+                    entries_read,
+                    consumers: 0,
+                    next_consumer: 0,
+                    pending: 0,
+                    returned: 0,
+                };
+                edit.check_as_before(self.version, &group_name(name))?;
+                // It is written again when all of it is known.
+                is_new(edit.put(&group_name(name), &group.encode())?)?;
+                self.group = Some((name.to_vec(), group));
+                Ok(())
+            }
+            StreamPart::Consumer { name, seen_ms, active_ms } => {
+                self.end_consumer(edit)?;
+                let Some((_, group)) = &mut self.group else { return Err(malformed()) };
+                let number = group.next_consumer;
+                group.next_consumer += 1;
+                group.consumers += 1;
+                let consumer = Consumer { number, seen_ms, active_ms, pending: 0 };
+                let under = consumer_name(group.number, name);
+                edit.check_as_before(self.version, &under)?;
+                is_new(edit.put(&under, &consumer.encode())?)?;
+                edit.put(&number_name(group.number, number), name)?;
+                self.consumer = Some((name.to_vec(), consumer));
+                Ok(())
+            }
+            StreamPart::Pending { id, delivered_ms, deliveries } => {
+                let (Some((_, group)), Some((_, consumer))) = (&mut self.group, &mut self.consumer)
+                else {
+                    return Err(malformed());
+                };
+                let id = id.into();
+                let pending = Pending { consumer: consumer.number, delivered_ms, deliveries };
+                is_new(edit.put(&pending_name(group.number, id), &pending.encode())?)?;
+                edit.put(&of_consumer_name(group.number, consumer.number, id), &[])?;
+                group.pending += 1;
+                consumer.pending += 1;
+                Ok(())
+            }
+        }
+    }
+
+    /// To be called behind the last part.
+    pub(crate) fn end(mut self, edit: &mut StreamEdit<'_, '_>) -> Result<(), Stop> {
+        self.end_group(edit)?;
+        edit.set_totals(self.totals)
+    }
+
+    fn end_group(&mut self, edit: &mut StreamEdit<'_, '_>) -> Result<(), Stop> {
+        self.end_consumer(edit)?;
+        if let Some((name, group)) = self.group.take() {
+            edit.put(&group_name(&name), &group.encode())?;
+        }
+        Ok(())
+    }
+
+    fn end_consumer(&mut self, edit: &mut StreamEdit<'_, '_>) -> Result<(), Stop> {
+        if let (Some((name, consumer)), Some((_, group))) = (self.consumer.take(), &self.group) {
+            edit.put(&consumer_name(group.number, &name), &consumer.encode())?;
+        }
+        Ok(())
+    }
+}
+
+fn malformed() -> Stop {
+    Failure::from(Refused::Malformed).into()
+}
+
+/// Nothing stands in a stream twice.
+fn is_new(is_new: bool) -> Result<(), Stop> {
+    if is_new { Ok(()) } else { Err(malformed()) }
+}

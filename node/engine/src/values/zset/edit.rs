@@ -1,0 +1,175 @@
+//! Changing sorted sets.
+
+use std::ops::Range;
+
+use cairn_store::{Edit, Encoding, Store};
+
+use super::{Member, Pairs, SCORE_BYTES, ZSet, kept_score, order};
+use crate::base::failure::Outcome;
+use crate::values::limits::Listpack;
+use crate::values::members::Stop;
+use crate::values::packed::{Damage, PACKED_BYTES_MAX, PackedBuf, entry_bytes};
+
+/// A sorted set being changed.
+pub(crate) struct Draft<'e, 's> {
+    form: Form<'e, 's>,
+    limit: Listpack,
+    pub(crate) encoding: Encoding,
+    /// It has got another one.
+    pub(crate) recoded: bool,
+    /// Members have changed.
+    pub(crate) changed: bool,
+}
+
+pub(crate) enum Form<'e, 's> {
+    Packed(&'e mut PackedBuf),
+    Tree(&'e mut Edit<'s>),
+}
+
+impl<'e, 's> Draft<'e, 's> {
+    pub(crate) fn new(form: Form<'e, 's>, limit: Listpack, encoding: Encoding) -> Draft<'e, 's> {
+        Draft { form, limit, encoding, recoded: false, changed: false }
+    }
+
+    /// The set as it is now.
+    pub(crate) fn view(&self) -> Outcome<ZSet<'_>> {
+        Ok(match &self.form {
+            Form::Packed(buf) => ZSet::Packed(buf.view()),
+            Form::Tree(edit) => ZSet::Tree(edit.tree()?),
+        })
+    }
+
+    /// Takes note that so many members may come: Redis changes the encoding at once.
+    pub(crate) fn expect(&mut self, members: usize) {
+        if members as u64 > self.limit.entries {
+            self.recode();
+        }
+    }
+
+    /// Gives a member a score; `is_new` says whether it is a member yet.
+    pub(crate) fn put(&mut self, name: &[u8], score: f64, is_new: bool) -> Result<(), Stop> {
+        if is_new && (self.limit.is_long(name) || self.view()?.len() >= self.limit.entries) {
+            self.recode();
+        }
+        let score = kept_score(score, self.encoding);
+        match &mut self.form {
+            Form::Packed(buf) => put_packed(buf, name, score, is_new)?,
+            Form::Tree(edit) => drop(edit.rank_put(name, score)?),
+        }
+        self.changed = true;
+        Ok(())
+    }
+
+    /// Takes a member out; returns whether it was one.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> Result<bool, Stop> {
+        let removed = match &mut self.form {
+            Form::Packed(buf) => remove_packed(buf, name)?,
+            Form::Tree(edit) => edit.rank_remove(name)?.is_some(),
+        };
+        self.changed |= removed;
+        Ok(removed)
+    }
+
+    /// Takes out the members of a span that lies within the set.
+    pub(crate) fn remove_span(&mut self, span: Range<u64>) -> Result<(), Stop> {
+        if span.is_empty() {
+            return Ok(());
+        }
+        let count = span.end - span.start;
+        match &mut self.form {
+            Form::Packed(buf) => {
+                let from = buf.spot(span.start as usize * 2)?;
+                buf.remove(from, count as usize * 2)?;
+            }
+            Form::Tree(edit) => remove_from_tree(edit, span)?,
+        }
+        self.changed = true;
+        Ok(())
+    }
+
+    fn recode(&mut self) {
+        self.recoded |= self.encoding == Encoding::Listpack;
+        self.encoding = Encoding::Skiplist;
+    }
+}
+
+/// Members are taken out of a tree so many at a time: their names are copied before.
+const REMOVED_AT_ONCE: u64 = 1024;
+
+fn remove_from_tree(edit: &mut Edit<'_>, span: Range<u64>) -> Result<(), Stop> {
+    let mut left = span.end - span.start;
+    let mut names: Vec<Vec<u8>> = Vec::new();
+    while left > 0 {
+        let count = left.min(REMOVED_AT_ONCE);
+        let some = span.start..span.start + count;
+        ZSet::Tree(edit.tree()?).visit(some, false, &mut |name, _| names.push(name.to_vec()))?;
+        for name in names.drain(..) {
+            edit.rank_remove(&name)?;
+        }
+        left -= count;
+    }
+    Ok(())
+}
+
+fn put_packed(buf: &mut PackedBuf, name: &[u8], score: f64, is_new: bool) -> Result<(), Stop> {
+    if !is_new {
+        remove_packed(buf, name)?;
+    }
+    let packed = buf.view();
+    let mut pairs = Pairs::of(&packed);
+    let mut spot = pairs.spot();
+    while let Some(pair) = pairs.next() {
+        let (member, its_score) = pair?;
+        if order((its_score, member), (score, name)).is_gt() {
+            break;
+        }
+        spot = pairs.spot();
+    }
+    // The score first: the member is put before it.
+    if buf.insert(spot, &score.to_le_bytes()) && buf.insert(spot, name) {
+        Ok(())
+    } else {
+        Err(Stop::Outgrown)
+    }
+}
+
+fn remove_packed(buf: &mut PackedBuf, name: &[u8]) -> Result<bool, Damage> {
+    let packed = buf.view();
+    let mut pairs = Pairs::of(&packed);
+    loop {
+        let spot = pairs.spot();
+        match pairs.next() {
+            None => return Ok(false),
+            Some(pair) if pair?.0 != name => {}
+            Some(_) => {
+                buf.remove(spot, 2)?;
+                return Ok(true);
+            }
+        }
+    }
+}
+
+/// The most that a member adds to the content of a tree.
+pub(crate) fn member_cost(name: &[u8]) -> u64 {
+    Store::ranked_cost(name.len())
+}
+
+/// Puts members into a tree.
+pub(crate) fn put_all(edit: &mut Edit<'_>, members: &[Member]) -> Outcome {
+    for (name, score) in members {
+        edit.rank_put(name, *score)?;
+    }
+    Ok(())
+}
+
+/// The packed form of members in order, if they fit into one.
+pub(crate) fn pack(members: &[Member]) -> Option<PackedBuf> {
+    // Without this, a large set would be packed as far as it goes first.
+    let mut left = PACKED_BYTES_MAX;
+    for (name, _) in members {
+        left = left.checked_sub(entry_bytes(name.len()) + entry_bytes(SCORE_BYTES))?;
+    }
+    let mut buf = PackedBuf::new();
+    let mut push = |(name, score): &Member| buf.push(name) && buf.push(&score.to_le_bytes());
+    members.iter().all(&mut push).then_some(buf)
+}

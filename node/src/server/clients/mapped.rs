@@ -1,0 +1,219 @@
+//! Values that clients on this machine read in place: each is copied once into a sealed file in memory, and all
+//! readers map that file.
+//!
+//! Each reader gets a descriptor of its own with a shared lock. The kernel keeps that lock until the reader's last
+//! mapping is gone, so the node learns exactly when a file has no readers, however they ended.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use cairn_store::{Value, ValueId};
+use parking_lot::Mutex;
+use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+
+/// A file without readers waits this long for the next one.
+const KEPT: Duration = Duration::from_secs(3);
+/// Memory comes in pages.
+const PAGE_BYTES: u64 = 4096;
+/// Bytes that are gathered for one write: a value lies in pieces of 16 KiB.
+const WRITE_BYTES: usize = 256 << 10;
+
+/// The value that a file holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Source {
+    /// A value in the pool of this uuid.
+    Pool([u8; 16], ValueId),
+    /// A value that another node has sent. Nobody here knows when it changes, so the next reader gets a new file.
+    Fetched(u64),
+}
+
+/// The copy of one value.
+#[derive(Debug)]
+pub(crate) struct MappedValue {
+    pub(crate) len_bytes: u64,
+    file: OnceLock<Result<File, String>>,
+}
+
+impl MappedValue {
+    /// Whether the value was copied, or that has failed.
+    pub(crate) fn is_filled(&self) -> bool {
+        self.file.get().is_some()
+    }
+
+    /// Copies the value, unless another thread does; then this one waits for it.
+    pub(crate) fn fill(&self, value: Value<'_>) {
+        self.file.get_or_init(|| sealed(value).map_err(|error| error.to_string()));
+    }
+
+    /// A read-only descriptor for one more reader.
+    pub(crate) fn open(&self) -> Result<File, String> {
+        let file = self.file.get().ok_or("it was not copied")?.as_ref().map_err(String::clone)?;
+        let own = File::open(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        let own = own.map_err(|error| format!("/proc/self/fd: {error}"))?;
+        own.try_lock_shared().map_err(|error| error.to_string())?;
+        Ok(own)
+    }
+
+    fn has_readers(&self) -> bool {
+        let Some(Ok(file)) = self.file.get() else { return false };
+        file.try_lock().is_err() || file.unlock().is_err()
+    }
+}
+
+fn sealed(value: Value<'_>) -> io::Result<File> {
+    let file = memfd_create("cairn-value", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
+    let (mut out, mut written) =
+        (io::BufWriter::with_capacity(WRITE_BYTES, File::from(file)), Ok(()));
+    let read = value.read(0..value.len(), |piece| {
+        if written.is_ok() {
+            written = out.write_all(piece);
+        }
+    });
+    read.map_err(io::Error::other).and(written)?;
+    let file = out.into_inner()?;
+    fcntl_add_seals(
+        &file,
+        SealFlags::WRITE | SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL,
+    )?;
+    Ok(file)
+}
+
+/// The room that the node has for mapped values.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Room {
+    pub(crate) bytes: u64,
+    pub(crate) files: u64,
+}
+
+/// The bound that one more file would pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Short {
+    Bytes,
+    Files,
+}
+
+#[derive(Debug, Default)]
+struct Files {
+    /// Each with the time at which it was last asked for, or seen to have readers.
+    all: HashMap<Source, (Arc<MappedValue>, Instant)>,
+    bytes: u64,
+}
+
+impl Files {
+    /// Drops the files that have had no readers for so long.
+    fn drop_unread(&mut self, now: Instant, kept: Duration) {
+        self.all.retain(|_, (value, used)| {
+            // A connection that holds it is about to open it.
+            if Arc::strong_count(value) > 1 || value.has_readers() {
+                *used = now;
+                return true;
+            }
+            let stays = now.saturating_duration_since(*used) < kept;
+            self.bytes -= if stays { 0 } else { value.len_bytes.next_multiple_of(PAGE_BYTES) };
+            stays
+        });
+    }
+}
+
+/// All mapped values of a node.
+#[derive(Debug, Default)]
+pub struct Mapped(Mutex<Files>);
+
+impl Mapped {
+    /// The file of a value, if it has one.
+    pub(crate) fn find(&self, source: Source, now: Instant) -> Option<Arc<MappedValue>> {
+        let mut files = self.0.lock();
+        let (value, used) = files.all.get_mut(&source)?;
+        *used = now;
+        Some(Arc::clone(value)).filter(|value| matches!(value.file.get(), Some(Ok(_))))
+    }
+
+    /// The same, or room for a new one. Files without readers give way to it.
+    pub(crate) fn reserve(
+        &self,
+        (source, len_bytes): (Source, u64),
+        room: Room,
+        now: Instant,
+    ) -> Result<Arc<MappedValue>, Short> {
+        let (mut files, bytes) = (self.0.lock(), len_bytes.next_multiple_of(PAGE_BYTES));
+        if let Some((value, _)) = files.all.get_mut(&source) {
+            if matches!(value.file.get(), Some(Err(_))) {
+                *value = Arc::new(MappedValue { len_bytes, file: OnceLock::new() });
+            }
+            return Ok(Arc::clone(value));
+        }
+        let short = |files: &Files| match () {
+            () if files.bytes + bytes > room.bytes => Some(Short::Bytes),
+            () if files.all.len() as u64 >= room.files => Some(Short::Files),
+            () => None,
+        };
+        if short(&files).is_some() {
+            files.drop_unread(now, Duration::ZERO);
+            short(&files).map_or(Ok(()), Err)?;
+        }
+        let value = Arc::new(MappedValue { len_bytes, file: OnceLock::new() });
+        files.all.insert(source, (Arc::clone(&value), now));
+        files.bytes += bytes;
+        Ok(value)
+    }
+
+    /// Frees the files whose last reader has been gone for a while.
+    pub(crate) fn drop_idle(&self, now: Instant) {
+        self.0.lock().drop_unread(now, KEPT);
+    }
+
+    /// The files and their bytes.
+    pub(crate) fn usage(&self) -> Room {
+        let files = self.0.lock();
+        Room { bytes: files.bytes, files: files.all.len() as u64 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use super::*;
+    use crate::ops::clock;
+
+    const ROOM: Room = Room { bytes: 2 * PAGE_BYTES, files: 10 };
+
+    fn read(mapped: &Mapped, number: u64, room: Room) -> Result<File, Short> {
+        let value = mapped.reserve((Source::Fetched(number), 5), room, clock::now())?;
+        value.fill(Value::Inline(b"bytes"));
+        Ok(value.open().expect("it was copied"))
+    }
+
+    #[test]
+    fn a_reader_cannot_change_what_others_read() {
+        let mapped = Mapped::default();
+        let mut file = read(&mapped, 1, ROOM).expect("room");
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let reopened = File::options().write(true).open(path);
+        assert!(
+            reopened.and_then(|mut file| file.write(b"x").map(drop).or(file.set_len(0))).is_err()
+        );
+        let mut text = String::new();
+        file.read_to_string(&mut text).expect("readable");
+        assert_eq!(text, "bytes");
+    }
+
+    #[test]
+    fn a_file_counts_until_its_last_reader_is_gone() {
+        let mapped = Mapped::default();
+        let readers = [1, 1, 2].map(|number| read(&mapped, number, ROOM).expect("room"));
+        assert_eq!(read(&mapped, 3, ROOM).err(), Some(Short::Bytes));
+        assert_eq!(read(&mapped, 3, Room { bytes: u64::MAX, files: 2 }).err(), Some(Short::Files));
+        let [first, _second, third] = readers;
+        // Another test may fork, and its child would share these descriptors for a moment.
+        [first, third].iter().for_each(|file| file.unlock().expect("it was locked"));
+        mapped.drop_idle(clock::now());
+        assert_eq!(mapped.usage().files, 2, "the next reader may come soon");
+        mapped.drop_idle(clock::now() + KEPT);
+        assert_eq!((mapped.usage().files, mapped.usage().bytes), (1, PAGE_BYTES));
+    }
+}

@@ -1,0 +1,226 @@
+//! What the connections of one io thread share: buffers, options and counters.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use cairn_protocol::resp::Frames;
+use rustls::ServerConnection;
+
+use crate::ops::config::Settings;
+use crate::ops::entropy::Seeds;
+use crate::ops::metrics::Shard as Stats;
+use crate::routing::Way;
+use crate::server::Shared;
+use crate::server::clients::registry::Client;
+use crate::server::clients::wake_list::WakeList;
+use crate::server::connection::{Answered, Moved, READ_BYTES};
+use crate::server::net::long_buffers::LongBuffers;
+use crate::shard::batch::Submission;
+
+/// Capacity above which a buffer does not stay with its set.
+const KEEP_BYTES: usize = 1 << 20;
+
+/// How many idle sets of buffers a thread keeps.
+const KEEP_SCRATCHES: usize = 64;
+
+/// A connection that was accepted and belongs to a thread from here on.
+#[derive(Debug)]
+pub struct Accepted {
+    /// The socket, non-blocking.
+    pub stream: std::net::TcpStream,
+    /// What was agreed on with the client, if it speaks TLS.
+    pub tls: Option<Box<ServerConnection>>,
+    /// Its entry among the connections, made when it was accepted so that they are counted right.
+    pub client: Arc<Client>,
+}
+
+/// A connection that a thread gets.
+#[derive(Debug)]
+pub enum Arrival {
+    /// It is new.
+    New(Accepted),
+    /// Another thread had it.
+    Moved(Box<Moved>),
+}
+
+/// What a connection needs while it works on a batch.
+#[derive(Debug, Default)]
+pub(crate) struct Scratch {
+    /// Bytes as they came.
+    pub input: Vec<u8>,
+    /// Where the requests lie in them.
+    pub frames: Frames,
+    /// Replies to be sent.
+    pub out: Vec<u8>,
+    /// Writes on their way.
+    pub submission: Arc<Submission>,
+    /// Whether the submission's batch holds anything.
+    pub pending: bool,
+    /// Commands of it whose replies are dropped once all are there: only where data are spread.
+    pub muted: Vec<usize>,
+    /// What is pending for other shards.
+    pub lanes: Vec<Lane>,
+    /// In which order the replies are wanted: of which lane, and up to which of its commands.
+    pub order: Vec<(usize, usize)>,
+    /// Reads of the run that is being timed.
+    pub(super) run: Vec<Answered>,
+}
+
+/// What is pending for one of several shards.
+#[derive(Debug)]
+pub(crate) struct Lane {
+    pub way: Way,
+    pub submission: Arc<Submission>,
+    /// Commands whose replies are dropped.
+    pub muted: Vec<usize>,
+}
+
+impl Scratch {
+    /// Whether some replies are still to come, so that those behind them have to wait.
+    #[inline]
+    pub fn is_busy(&self) -> bool {
+        self.pending || !self.lanes.is_empty()
+    }
+
+    /// Puts the pending batch aside, which is for `current`.
+    pub fn park(&mut self, current: &Way) {
+        let at = self.lanes.iter().position(|lane| lane.way.shard() == current.shard());
+        let at = at.unwrap_or_else(|| {
+            let (way, submission) = (current.clone(), Submission::new());
+            self.lanes.push(Lane { way, submission, muted: Vec::new() });
+            self.lanes.len() - 1
+        });
+        let lane = &mut self.lanes[at];
+        std::mem::swap(&mut lane.submission, &mut self.submission);
+        std::mem::swap(&mut lane.muted, &mut self.muted);
+        let upto = lane.submission.batch().len();
+        match self.order.last_mut() {
+            Some((last, before)) if *last == at => *before = upto,
+            _ => self.order.push((at, upto)),
+        }
+        self.pending = false;
+    }
+
+    /// Goes on with what was put aside for a shard, if anything was.
+    pub fn unpark(&mut self, way: &Way) {
+        let lane = self.lanes.iter_mut().find(|lane| lane.way.shard() == way.shard());
+        if let Some(lane) = lane {
+            std::mem::swap(&mut lane.submission, &mut self.submission);
+            std::mem::swap(&mut lane.muted, &mut self.muted);
+            self.pending = !self.submission.batch().is_empty();
+        }
+    }
+
+    fn fresh() -> Box<Scratch> {
+        Box::new(Scratch { input: Vec::with_capacity(READ_BYTES), ..Scratch::default() })
+    }
+
+    fn reset(&mut self, long_buffers: &LongBuffers) {
+        if self.input.capacity() > KEEP_BYTES {
+            long_buffers.keep(std::mem::take(&mut self.input));
+        }
+        if self.out.capacity() > KEEP_BYTES {
+            self.out = Vec::new();
+        }
+        self.input.clear();
+        self.out.clear();
+        self.input.reserve(READ_BYTES);
+        self.frames.clear();
+        self.run.clear();
+        self.pending = false;
+        self.muted.clear();
+        self.lanes.clear();
+        self.order.clear();
+    }
+}
+
+/// What the connections of one thread share.
+#[derive(Debug)]
+pub(crate) struct Thread {
+    /// Its place among the io threads.
+    pub number: usize,
+    pub shared: Arc<Shared>,
+    pub stats: Arc<Stats>,
+    settings: RefCell<Rc<Settings>>,
+    settings_version: Cell<u64>,
+    // Boxed so that a connection's future, which holds one while it works, stays small.
+    #[allow(clippy::vec_box)]
+    scratches: RefCell<Vec<Box<Scratch>>>,
+    /// How many its connections have now.
+    scratches_taken: Cell<usize>,
+    /// The buffers of long requests that are answered.
+    pub long_buffers: LongBuffers,
+    seeds: RefCell<Seeds>,
+    /// Clients that this thread's have published something to.
+    pub wake_list: WakeList,
+    /// Connections that have looked for a place since they were last to.
+    placed: Cell<usize>,
+}
+
+impl Thread {
+    pub(crate) fn new(number: usize, shared: Arc<Shared>) -> Rc<Thread> {
+        Rc::new(Thread {
+            number,
+            stats: shared.metrics.shard(),
+            settings: RefCell::new(Rc::new(Settings::clone(&shared.config.get()))),
+            settings_version: Cell::new(shared.config.version()),
+            scratches: RefCell::default(),
+            scratches_taken: Cell::new(0),
+            long_buffers: LongBuffers::default(),
+            seeds: RefCell::default(),
+            wake_list: WakeList::default(),
+            placed: Cell::new(number),
+            shared,
+        })
+    }
+
+    /// The thread that the next connection goes to which looks for a place: they spread evenly.
+    pub fn next_place(&self) -> usize {
+        let placed = self.placed.replace(self.placed.get().wrapping_add(1));
+        placed % self.shared.io_threads.serving().max(1)
+    }
+
+    /// The settings, fetched anew only after they have changed; this thread's own copy, so that no
+    /// count is shared with others.
+    pub fn settings(&self) -> Rc<Settings> {
+        let version = self.shared.config.version();
+        if self.settings_version.replace(version) != version {
+            self.settings.replace(Rc::new(Settings::clone(&self.shared.config.get())));
+        }
+        Rc::clone(&self.settings.borrow())
+    }
+
+    /// A seed for reads that draw at random; they are not replicated.
+    pub fn next_seed(&self) -> u64 {
+        self.seeds.borrow_mut().next_seed()
+    }
+
+    /// Buffers to work with.
+    pub fn take_scratch(&self) -> Box<Scratch> {
+        self.scratches_taken.set(self.scratches_taken.get() + 1);
+        self.scratches.borrow_mut().pop().unwrap_or_else(Scratch::fresh)
+    }
+
+    /// Whether so few are taken that a connection may keep its own for a while: more than are kept would have
+    /// to be made anew each time.
+    pub fn has_scratches_to_spare(&self) -> bool {
+        self.scratches_taken.get() < KEEP_SCRATCHES
+    }
+
+    /// Drops buffers that nobody else may get.
+    pub fn drop_scratch(&self, scratch: Box<Scratch>) {
+        self.scratches_taken.set(self.scratches_taken.get() - 1);
+        drop(scratch);
+    }
+
+    /// Gives them back, emptied.
+    pub fn put_scratch(&self, mut scratch: Box<Scratch>) {
+        self.scratches_taken.set(self.scratches_taken.get() - 1);
+        scratch.reset(&self.long_buffers);
+        let mut scratches = self.scratches.borrow_mut();
+        if scratches.len() < KEEP_SCRATCHES {
+            scratches.push(scratch);
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! MONITOR: clients that are shown every command that this node executes for others.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use cairn_protocol::command::spec::Flags;
+use cairn_protocol::command::{AnsweredBy, Spec, secrets};
+use cairn_protocol::resp::{Argv, Writer};
+use parking_lot::RwLock;
+
+use crate::ops::config::OutputLimits;
+use crate::server::clients::outbox::Message;
+use crate::server::clients::registry::Client;
+
+/// Who watches.
+#[derive(Debug, Default)]
+pub struct Monitors {
+    /// How many they are: looked at before each batch of commands.
+    count: AtomicUsize,
+    clients: RwLock<BTreeMap<u64, Arc<Client>>>,
+}
+
+/// A client that watches, until this is dropped.
+#[derive(Debug)]
+pub struct Monitoring {
+    monitors: Arc<Monitors>,
+    client: Arc<Client>,
+}
+
+impl Drop for Monitoring {
+    fn drop(&mut self) {
+        if self.monitors.clients.write().remove(&self.client.id).is_some() {
+            self.monitors.count.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.client.note_monitoring(false);
+    }
+}
+
+impl Monitors {
+    /// Whether anybody watches.
+    #[inline]
+    pub fn has_some(&self) -> bool {
+        self.count.load(Ordering::Relaxed) > 0
+    }
+
+    /// Has a client shown what is executed from now on.
+    pub fn begin(self: &Arc<Self>, client: &Arc<Client>) -> Monitoring {
+        if self.clients.write().insert(client.id, Arc::clone(client)).is_none() {
+            self.count.fetch_add(1, Ordering::Relaxed);
+        }
+        client.note_monitoring(true);
+        Monitoring { monitors: Arc::clone(self), client: Arc::clone(client) }
+    }
+
+    /// Shows them a command, but for its secrets. Commands of administrators are shown to nobody.
+    pub fn show(
+        &self,
+        limits: &OutputLimits,
+        (now_us, db, from): (u64, u64, SocketAddr),
+        (spec, argv): (&'static Spec, Argv<'_>),
+    ) {
+        // What scripts call is not shown here, and so they are themselves, whatever their flags say.
+        let is_script = spec.answered_by == AnsweredBy::Script;
+        let is_hidden = [Flags::SKIP_MONITOR, Flags::ADMIN].iter().any(|f| spec.flags.contains(*f));
+        let is_hidden = is_hidden && !is_script;
+        if is_hidden {
+            return;
+        }
+        let mut line = format!("+{}.{:06} [{db} {from}]", now_us / 1_000_000, now_us % 1_000_000);
+        for arg in secrets::shown(spec, argv) {
+            line.push(' ');
+            push_quoted(&mut line, arg);
+        }
+        line.push_str("\r\n");
+        let encode = |w: &mut Writer<'_>| w.raw(line.as_bytes());
+        let mut message = Message::new(&encode);
+        for client in self.clients.read().values() {
+            client.tell(&mut message, limits);
+        }
+    }
+}
+
+/// As Redis quotes arguments.
+fn push_quoted(line: &mut String, arg: &[u8]) {
+    line.push('"');
+    for byte in arg {
+        match byte {
+            b'\\' | b'"' => line.extend(['\\', char::from(*byte)]),
+            b'\n' => line.push_str("\\n"),
+            b'\r' => line.push_str("\\r"),
+            b'\t' => line.push_str("\\t"),
+            7 => line.push_str("\\a"),
+            8 => line.push_str("\\b"),
+            b' '..=b'~' => line.push(char::from(*byte)),
+            _ => line.push_str(&format!("\\x{byte:02x}")),
+        }
+    }
+    line.push('"');
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::command::{CommandId, resolve};
+
+    use super::*;
+
+    fn shown(words: &[&[u8]]) -> String {
+        let address = SocketAddr::from(([127, 0, 0, 1], 60866));
+        let monitors = Arc::<Monitors>::default();
+        let client = Arc::new(Client::new(1, address, address, 3));
+        assert!(!monitors.has_some());
+        let monitoring = monitors.begin(&client);
+        let argv = Argv::from(words);
+        let spec = resolve(argv).expect("a command");
+        let at = (1_339_518_083_107_412, 3, address);
+        monitors.show(&OutputLimits::default(), at, (spec, argv));
+        drop(monitoring);
+        assert!(!monitors.has_some());
+        let mut shown = Vec::new();
+        client.outbox.move_to(&mut shown);
+        String::from_utf8(shown).expect("text")
+    }
+
+    #[test]
+    fn lines_are_those_of_redis() {
+        let wanted = "+1339518083.107412 [3 127.0.0.1:60866] \"SET\" \"a \\\"b\\\\\" \"\\r\\n\\x00\\xff~\"\r\n";
+        assert_eq!(shown(&[b"SET", b"a \"b\\", b"\r\n\0\xff~"]), wanted);
+    }
+
+    #[test]
+    fn secrets_and_administrators_are_not_shown() {
+        assert!(shown(&[b"AUTH", b"pw"]).ends_with("\"AUTH\" \"(redacted)\"\r\n"));
+        assert_eq!(shown(&[b"CONFIG", b"SET", b"requirepass", b"pw"]), "");
+        assert!(CommandId::Monitor.spec().flags.contains(Flags::ADMIN));
+    }
+}

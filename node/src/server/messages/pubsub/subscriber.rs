@@ -1,0 +1,73 @@
+//! What one client subscribes to, until it goes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_protocol::cluster::pubsub::Subject;
+
+use super::PubSub;
+use crate::server::clients::registry::Client;
+
+/// The subscriptions of a client. Dropped, they end.
+#[derive(Debug)]
+pub struct Subscriber {
+    pubsub: Arc<PubSub>,
+    client: Arc<Client>,
+    /// By [`Subject`].
+    names: [BTreeSet<Bytes>; 3],
+}
+
+impl Subscriber {
+    /// One that subscribes to nothing yet.
+    pub fn new(pubsub: &Arc<PubSub>, client: &Arc<Client>) -> Subscriber {
+        let (pubsub, client) = (Arc::clone(pubsub), Arc::clone(client));
+        Subscriber { pubsub, client, names: Default::default() }
+    }
+
+    /// Subscribes, unless it does already.
+    pub fn add(&mut self, subject: Subject, name: &[u8]) {
+        let names = &mut self.names[subject as usize];
+        if !names.contains(name) {
+            let name = Bytes::copy_from_slice(name);
+            names.insert(name.clone());
+            self.client.note_subscriptions(subject, names.len());
+            self.pubsub.subscribe(subject, &name, &self.client);
+        }
+    }
+
+    /// Ends a subscription, if there is one.
+    pub fn remove(&mut self, subject: Subject, name: &[u8]) {
+        let names = &mut self.names[subject as usize];
+        if let Some(name) = names.take(name) {
+            self.client.note_subscriptions(subject, names.len());
+            self.pubsub.unsubscribe(subject, &name, &self.client);
+        }
+    }
+
+    /// All names it subscribes to.
+    pub fn names(&self, subject: Subject) -> Vec<Bytes> {
+        self.names[subject as usize].iter().cloned().collect()
+    }
+
+    /// How many subscriptions replies count: channels and patterns together, shard channels alone.
+    pub fn count(&self, subject: Subject) -> usize {
+        let [channels, patterns, shard_channels] = self.names.each_ref().map(BTreeSet::len);
+        if subject == Subject::ShardChannel { shard_channels } else { channels + patterns }
+    }
+
+    /// Whether it subscribes to nothing.
+    pub fn is_idle(&self) -> bool {
+        self.names.iter().all(BTreeSet::is_empty)
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        for subject in Subject::ALL {
+            for name in self.names(subject) {
+                self.remove(subject, &name);
+            }
+        }
+    }
+}

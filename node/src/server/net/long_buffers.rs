@@ -1,0 +1,64 @@
+//! The buffers of long requests, kept for a moment for the next ones. Fresh pages cost more than all copies of a long
+//! value together, and a buffer that grows is copied again and again.
+
+use std::cell::RefCell;
+
+/// The most bytes that a thread keeps.
+const KEPT_BYTES_MAX: usize = 256 << 20;
+/// A client that sends less than this part of what it claims cannot hold a buffer.
+const ARRIVED_PART: usize = 16;
+
+/// The idle buffers of one thread, each with whether it came since the last look.
+#[derive(Debug, Default)]
+pub(crate) struct LongBuffers(RefCell<Vec<(Vec<u8>, bool)>>);
+
+impl LongBuffers {
+    /// Keeps a buffer, unless there are enough.
+    pub(crate) fn keep(&self, mut buffer: Vec<u8>) {
+        let mut all = self.0.borrow_mut();
+        let kept_bytes: usize = all.iter().map(|(buffer, _)| buffer.capacity()).sum();
+        if kept_bytes + buffer.capacity() <= KEPT_BYTES_MAX {
+            buffer.clear();
+            all.push((buffer, true));
+        }
+    }
+
+    /// The shortest buffer that has room for a request, and for no more than twice its bytes. None before a part of
+    /// the request has arrived.
+    pub(crate) fn take(&self, arrived_bytes: usize, len_bytes: usize) -> Option<Vec<u8>> {
+        if arrived_bytes < len_bytes / ARRIVED_PART {
+            return None;
+        }
+        let mut all = self.0.borrow_mut();
+        let rooms = all.iter().map(|(buffer, _)| buffer.capacity()).zip(0..);
+        let (_, at) =
+            rooms.filter(|(room, _)| *room >= len_bytes && room / 2 <= len_bytes).min()?;
+        Some(all.swap_remove(at).0)
+    }
+
+    /// Frees the buffers that nobody has taken since the last call.
+    pub(crate) fn drop_idle(&self) {
+        self.0.borrow_mut().retain_mut(|(_, is_recent)| std::mem::take(is_recent));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_buffer_serves_a_request_of_its_size_and_goes_when_none_comes() {
+        let buffers = LongBuffers::default();
+        [400, 150, 120, KEPT_BYTES_MAX]
+            .into_iter()
+            .for_each(|room| buffers.keep(Vec::with_capacity(room)));
+        assert_eq!(buffers.take(5, 100), None);
+        let take =
+            |len_bytes| buffers.take(len_bytes / 16, len_bytes).map(|buffer| buffer.capacity());
+        assert_eq!([take(100), take(160), take(KEPT_BYTES_MAX)], [Some(120), None, None]);
+        buffers.drop_idle();
+        assert_eq!(take(100), Some(150));
+        buffers.drop_idle();
+        assert_eq!(take(400), None);
+    }
+}

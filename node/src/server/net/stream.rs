@@ -1,0 +1,308 @@
+//! A client's connection as a stream of bytes, plain or under TLS.
+//!
+//! Whoever uses it asks the socket's readiness, tries, and waits. On a plain connection each call is the
+//! socket's own. Under TLS bytes are decrypted into the buffer of whoever reads, and encrypted out of the
+//! memory of whoever writes, the pool's pages among it: at most [`ENCRYPTED_BYTES_MAX`] lie encrypted
+//! until the socket takes them, and those count as sent only then.
+
+use std::cell::{Cell, RefCell};
+use std::future::Future;
+use std::io::{self, BufRead, IoSlice, Read, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::BorrowedFd;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+
+use bytes::{BufMut, BytesMut};
+use cairn_store::media::uninterrupted;
+use futures_util::FutureExt;
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+use rustls::ServerConnection;
+use tokio::io::{AsyncRead, AsyncReadExt, Interest, ReadBuf};
+use tokio::net::TcpStream;
+
+/// What is encrypted before the socket has taken it.
+const ENCRYPTED_BYTES_MAX: usize = 64 << 10;
+/// What one connection may have encrypted before the thread's others have a turn: a reader as fast as the
+/// cipher would never let it wait.
+const TURN_BYTES: usize = 1 << 20;
+
+/// A client's connection.
+pub(crate) enum Stream {
+    /// Also a Unix socket: the system calls that read and write are the same.
+    Plain(TcpStream),
+    Tls(Box<Tls>),
+}
+
+/// The same while it belongs to no thread.
+pub(crate) type Parted = (std::net::TcpStream, Option<Box<ServerConnection>>);
+
+/// One under TLS, its handshake done.
+pub(crate) struct Tls {
+    socket: TcpStream,
+    session: RefCell<ServerConnection>,
+    /// Bytes of the last write that are encrypted and not all sent: whoever writes gives them again.
+    encrypted: Cell<usize>,
+    /// Bytes sent since others had a turn.
+    turn: Cell<usize>,
+}
+
+impl Stream {
+    pub fn new(socket: TcpStream, session: Option<Box<ServerConnection>>) -> Stream {
+        let Some(mut session) = session else { return Stream::Plain(socket) };
+        session.set_buffer_limit(Some(ENCRYPTED_BYTES_MAX));
+        let (encrypted, turn) = (Cell::new(0), Cell::new(0));
+        Stream::Tls(Box::new(Tls { socket, session: RefCell::new(*session), encrypted, turn }))
+    }
+
+    /// Takes it from this thread. All that was written must have [been sent](Self::has_sent_all).
+    pub fn part(self) -> io::Result<Parted> {
+        match self {
+            Stream::Plain(socket) => socket.into_std().map(|socket| (socket, None)),
+            Stream::Tls(tls) => {
+                let Tls { socket, session, .. } = *tls;
+                socket.into_std().map(|socket| (socket, Some(Box::new(session.into_inner()))))
+            }
+        }
+    }
+
+    /// Gives it to this thread.
+    pub fn join((socket, session): Parted) -> io::Result<Stream> {
+        TcpStream::from_std(socket).map(|socket| Stream::new(socket, session))
+    }
+
+    /// Whether nothing is left of what was written.
+    pub fn has_sent_all(&self) -> bool {
+        match self {
+            Stream::Plain(_) => true,
+            Stream::Tls(tls) => tls.encrypted.get() == 0 && !tls.session.borrow().wants_write(),
+        }
+    }
+
+    /// Tells a peer under TLS that this is the end and no cut, if the socket takes it at once.
+    pub fn close(&mut self) {
+        let Stream::Tls(tls) = self else { return };
+        let session = tls.session.get_mut();
+        session.send_close_notify();
+        while session.wants_write()
+            && session.write_tls(&mut Tried(&tls.socket)).is_ok_and(|sent| sent > 0)
+        {}
+    }
+
+    /// Reads as much as `buffer` has room for, of what is there. 0 at the end.
+    pub fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffer: &mut Vec<u8>,
+    ) -> Poll<io::Result<usize>> {
+        match self {
+            Stream::Plain(socket) => poll_uninterrupted(|| pin!(socket.read_buf(buffer)).poll(cx)),
+            Stream::Tls(tls) => {
+                let room = buffer.capacity() - buffer.len();
+                let mut socket = Polled { socket: &mut tls.socket, cx };
+                match decrypt(tls.session.get_mut(), &mut socket, buffer, room) {
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
+                    read => Poll::Ready(read),
+                }
+            }
+        }
+    }
+
+    /// The same without waiting.
+    pub fn try_read(&self, buffer: &mut BytesMut) -> io::Result<usize> {
+        match self {
+            Stream::Plain(socket) => uninterrupted(|| socket.try_read_buf(buffer)),
+            Stream::Tls(tls) => {
+                let room = buffer.capacity() - buffer.len();
+                decrypt(&mut tls.session.borrow_mut(), &mut Tried(&tls.socket), buffer, room)
+            }
+        }
+    }
+
+    /// Whether there may be something to read.
+    pub fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Stream::Plain(socket) => socket.poll_read_ready(cx),
+            Stream::Tls(tls) if tls.has_decrypted() => Poll::Ready(Ok(())),
+            Stream::Tls(tls) => tls.socket.poll_read_ready(cx),
+        }
+    }
+
+    /// Sends some of `bytes`. Whoever is told that it would block gives the same bytes again.
+    pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Stream::Plain(socket) => uninterrupted(|| socket.try_write(bytes)),
+            Stream::Tls(tls) => tls.try_write_by(|session| session.writer().write(bytes)),
+        }
+    }
+
+    /// The same with bytes that lie in several places.
+    pub fn try_write_vectored(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        match self {
+            Stream::Plain(socket) => uninterrupted(|| socket.try_write_vectored(pieces)),
+            Stream::Tls(tls) => tls.try_write_by(|session| session.writer().write_vectored(pieces)),
+        }
+    }
+
+    /// Sends some of `bytes` and a descriptor, over a Unix socket.
+    pub fn try_write_with(&self, bytes: &[u8], file: BorrowedFd<'_>) -> io::Result<usize> {
+        let Stream::Plain(socket) = self else { return Err(io::ErrorKind::Unsupported.into()) };
+        let (files, mut space) =
+            ([file], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+        let mut beside = SendAncillaryBuffer::new(&mut space);
+        beside.push(SendAncillaryMessage::ScmRights(&files));
+        let mut send =
+            || Ok(sendmsg(socket, &[IoSlice::new(bytes)], &mut beside, SendFlags::NOSIGNAL)?);
+        uninterrupted(|| socket.try_io(Interest::WRITABLE, &mut send))
+    }
+
+    /// As many bytes as one write takes at most; gathering more is in vain.
+    pub fn bytes_at_once(&self) -> u64 {
+        match self {
+            Stream::Plain(_) => u64::MAX,
+            Stream::Tls(_) => ENCRYPTED_BYTES_MAX as u64,
+        }
+    }
+
+    /// Whether a write may get on.
+    pub fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Stream::Plain(socket) => socket.poll_write_ready(cx),
+            Stream::Tls(tls) => {
+                if tls.turn.replace(0) >= TURN_BYTES {
+                    cx.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
+                tls.socket.poll_write_ready(cx)
+            }
+        }
+    }
+
+    /// Whether the peer has closed its end of the socket, as far as is known without reading.
+    pub fn is_read_closed(&self) -> bool {
+        let socket = match self {
+            Stream::Plain(socket) => socket,
+            Stream::Tls(tls) => &tls.socket,
+        };
+        let ready = socket.ready(Interest::READABLE).now_or_never();
+        ready.is_some_and(|ready| ready.map_or(true, |ready| ready.is_read_closed()))
+    }
+}
+
+impl Tls {
+    /// Whether something waits to be read, be it the end.
+    fn has_decrypted(&self) -> bool {
+        let mut session = self.session.borrow_mut();
+        let waits = session.reader().fill_buf().map(|_| ());
+        waits.map_or_else(|error| error.kind() != io::ErrorKind::WouldBlock, |()| true)
+    }
+
+    fn try_write_by(
+        &self,
+        write: impl FnOnce(&mut ServerConnection) -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        if self.turn.get() >= TURN_BYTES {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        let mut session = self.session.borrow_mut();
+        if self.encrypted.get() == 0 {
+            self.encrypted.set(write(&mut session)?);
+        }
+        while session.wants_write() {
+            session.write_tls(&mut Tried(&self.socket))?;
+        }
+        let sent = self.encrypted.take();
+        self.turn.set(self.turn.get() + sent);
+        Ok(sent)
+    }
+}
+
+/// Polls until no signal interrupts it.
+fn poll_uninterrupted<T>(mut poll: impl FnMut() -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    loop {
+        match poll() {
+            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Decrypts what `socket` has into `buffer`, at most `room` bytes. 0 at the end.
+fn decrypt(
+    session: &mut ServerConnection,
+    socket: &mut dyn Read,
+    buffer: &mut impl BufMut,
+    room: usize,
+) -> io::Result<usize> {
+    debug_assert!(room > 0, "whoever reads makes room, or takes what is there for the end");
+    let mut left = room;
+    loop {
+        let mut reader = session.reader();
+        let outcome = match reader.fill_buf() {
+            Ok([]) => Ok(()),
+            Ok(bytes) => {
+                let some = bytes.len().min(left);
+                buffer.put_slice(&bytes[..some]);
+                reader.consume(some);
+                left -= some;
+                if left > 0 {
+                    continue;
+                }
+                Ok(())
+            }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                match session.read_tls(socket) {
+                    Ok(_) => match session.process_new_packets() {
+                        Ok(_) => continue,
+                        Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, error)),
+                    },
+                    Err(error) => Err(error),
+                }
+            }
+            Err(error) => Err(error),
+        };
+        // What went wrong behind bytes that are good shows again at the next read.
+        return if left < room { Ok(room - left) } else { outcome.map(|()| 0) };
+    }
+}
+
+/// A socket that is read by whoever may wait for it. A read that did not fill the buffer spares the next
+/// one, which would find nothing.
+struct Polled<'a, 'w> {
+    socket: &'a mut TcpStream,
+    cx: &'a mut Context<'w>,
+}
+
+impl Read for Polled<'_, '_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut buffer = ReadBuf::new(buffer);
+        let Polled { socket, cx } = self;
+        match poll_uninterrupted(|| Pin::new(&mut **socket).poll_read(cx, &mut buffer)) {
+            Poll::Ready(read) => read.map(|()| buffer.filled().len()),
+            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+}
+
+/// A socket that is tried.
+pub(crate) struct Tried<'a>(pub &'a TcpStream);
+
+impl Read for Tried<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        uninterrupted(|| self.0.try_read(buffer))
+    }
+}
+
+impl Write for Tried<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        uninterrupted(|| self.0.try_write(bytes))
+    }
+
+    fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        uninterrupted(|| self.0.try_write_vectored(pieces))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

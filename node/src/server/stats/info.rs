@@ -1,0 +1,1007 @@
+//! INFO: gathered once into [`Snapshot`], then rendered without looking at anything else.
+//!
+//! Fields that Redis has keep Redis's names and are only printed where they say something true of
+//! Cairn; what only Cairn has stands in the sections `Artifacts` and `Cairn`.
+
+use std::fmt::Write;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+pub use cairn_engine::script::REDIS_VERSION;
+use cairn_engine::{Census, cached_scripts};
+use cairn_protocol::cluster::envelope;
+use cairn_protocol::command::TABLE;
+use cairn_store::log::LogUsage;
+use cairn_store::media::Dax;
+use cairn_store::{Db, Evacuated, TableSums, View};
+
+use super::readiness;
+use crate::artifacts::shelf::Usage;
+use crate::cluster::shards::Troubles;
+use crate::ops::metrics::{CommandTotals, Counter, Instantaneous, Totals};
+use crate::ops::units::human_bytes;
+use crate::ops::{clock, host};
+use crate::routing::router::Router;
+use crate::server::Shared;
+use crate::server::clients::registry::Names;
+use crate::server::clients::role::is_master;
+use crate::server::messages::tracking::TrackingCounts;
+use crate::server::net::certificate::Certificate;
+use crate::shard::replica::{GroupMember, GroupStatus, Replica, Role};
+use crate::transport::{Class, LinkState, PeerStatus, RefusedCounts};
+
+/// Content from which on it is told how much of the pool it takes.
+const RATIO_FROM_BYTES: u64 = 1 << 20;
+
+/// Keys of a database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Keys {
+    /// All of them.
+    pub keys: u64,
+    /// Those with a deadline.
+    pub expires: u64,
+    /// Milliseconds that these have left on average.
+    pub mean_ttl_ms: u64,
+}
+
+/// A replica of one of several shards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShardHere {
+    /// The shard's number.
+    pub shard: u32,
+    /// This node leads it.
+    pub leads: bool,
+    /// Keys of all databases.
+    pub keys: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// What they may come to.
+    pub limit_bytes: u64,
+    /// The replica has stopped.
+    pub is_halted: bool,
+    /// Damaged blocks in its pool.
+    pub damaged_blocks: u64,
+    /// Entries that the slowest member lacks, where this node leads.
+    pub lag_entries: u64,
+}
+
+/// Everything that INFO tells.
+#[derive(Clone, Debug, Default)]
+#[allow(missing_docs)] // Named as the fields they end up in.
+pub struct Snapshot {
+    pub run_id: String,
+    pub replication_id: String,
+    pub os: String,
+    pub executable: String,
+    pub config_file: String,
+    pub dir: String,
+    pub process_id: u32,
+    pub tcp_port: u16,
+    pub tls_port: u16,
+    pub direct_port: u16,
+    pub unixsocket: String,
+    /// It is told to a client of Redis Cluster.
+    pub is_direct: bool,
+    pub tls_certificate_until: String,
+    pub tls_certificate_days: Option<u64>,
+    pub server_time_usec: u64,
+    pub uptime_seconds: u64,
+    pub io_threads: usize,
+    pub configured_hz: String,
+    pub latency_percentiles: Vec<f64>,
+    pub connected_clients: u64,
+    pub maxclients: u64,
+    pub blocked_clients: u64,
+    /// Keys that clients wait for in the lines of this node's shards, and those where they read for groups.
+    pub blocking_keys: [usize; 2],
+    pub watching_clients: u64,
+    /// Clients of other nodes that watch keys here.
+    pub watching_clients_of_peers: u64,
+    pub watched_keys: u64,
+    /// Channels, patterns and shard channels that clients of this node subscribe to.
+    pub subscriptions: [usize; 3],
+    pub tracking: TrackingCounts,
+    /// Bytes of the data, without the copies that clients map.
+    pub used_memory: u64,
+    pub mapped_bytes: u64,
+    pub artifacts: Usage,
+    pub artifacts_missing: u64,
+    pub used_memory_peak: u64,
+    pub used_memory_rss: u64,
+    pub anonymous_bytes: u64,
+    pub system_memory: u64,
+    pub maxmemory: u64,
+    pub maxmemory_policy: &'static str,
+    pub keyspace: Vec<Keys>,
+    /// Where the data are spread over several: those of this node.
+    pub shards: Vec<ShardHere>,
+    /// Some keys have yet to go to their shard.
+    pub is_moving: bool,
+    /// The shards of the cluster that are not well.
+    pub troubles: Troubles,
+    /// This node votes in another shard than the first, and hears no leader there.
+    pub misses_shard_leader: bool,
+    pub totals: Totals,
+    pub rates: Instantaneous,
+    pub cpu: (f64, f64),
+    pub medium: &'static str,
+    pub log_medium: &'static str,
+    pub dax: Option<Dax>,
+    pub durability: &'static str,
+    pub epoch: u64,
+    pub committed_epoch: u64,
+    pub lazyfree: bool,
+    /// Trees that were cut off whole.
+    pub dropped_trees: u64,
+    pub cached_scripts: u64,
+    pub applied_term: u64,
+    pub applied_index: u64,
+    pub clock_ms: u64,
+    /// All replicas of this node follow the rules of the newest engine.
+    pub has_switched: bool,
+    pub pool_bytes: u64,
+    pub dead_bytes: u64,
+    pub leaked_pieces: u64,
+    pub snapshots: u64,
+    pub snapshots_kept_bytes: u64,
+    /// The databases from 16 on and the branches, in the replicas of this node.
+    pub databases: TableSums,
+    /// In some shard, snapshots take the room that data could have.
+    pub filled_by_snapshots: bool,
+    pub pool_used_bytes: u64,
+    pub evacuating: bool,
+    pub evacuated: Evacuated,
+    pub log: LogUsage,
+    pub committed_index: u64,
+    /// Entries that a restart would replay, in all shards.
+    pub uncommitted_entries: u64,
+    pub commits: u64,
+    /// When the last one ended, or this node began.
+    pub committed_at_ms: u64,
+    pub commit_us_last: u64,
+    pub commit_us_max: u64,
+    pub scrub_passes: u64,
+    pub scrub_extents: [u64; 2],
+    pub scrub_damaged: u64,
+    pub scrub_damaged_at: u64,
+    pub scrub_trusted: bool,
+    pub recovered_entries: u64,
+    pub recovered_scanned_bytes: u64,
+    pub recovered_epoch: u64,
+    pub ready_us: u64,
+    pub stopped: String,
+    /// An operation that was void, and why: the last one of the first shard that has any.
+    pub last_voided: String,
+    /// Why nobody should count on this node; empty when it is ready.
+    pub unready: String,
+    /// The longest wait of a write that is not over.
+    pub write_wait_ms: u64,
+    pub role: Role,
+    /// It calls itself a master.
+    pub is_master: bool,
+    pub raft: GroupStatus,
+    /// It is one of its group, as far as it knows.
+    pub is_member: bool,
+    /// It was one, and is none any more.
+    pub is_taken_out: bool,
+    /// Its vote counts for good.
+    pub is_voter: bool,
+    /// Who connects needs a password.
+    pub asks_password: bool,
+    pub members: Vec<GroupMember>,
+    pub peers: Vec<PeerStatus>,
+    pub peers_refused: RefusedCounts,
+    pub peer_certificate_days: Option<u64>,
+}
+
+/// Asks everyone, for a client that calls itself `names`.
+pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
+    let settings = shared.config.get();
+    let (identity, raft) = (&shared.identity, shared.first_replica().status());
+    let certificate = shared.certificate.as_deref();
+    let mut snapshot = Snapshot {
+        run_id: identity.run_id.clone(),
+        replication_id: identity.replication_id.clone(),
+        os: host::os(),
+        executable: executable(),
+        config_file: settings
+            .config_file
+            .as_ref()
+            .map_or_else(String::new, |path| path.display().to_string()),
+        dir: identity.dir.display().to_string(),
+        process_id: std::process::id(),
+        tcp_port: identity.port,
+        tls_port: identity.tls_port,
+        direct_port: identity.direct_port,
+        unixsocket: settings.unixsocket.clone().unwrap_or_default().display().to_string(),
+        mapped_bytes: shared.mapped.usage().bytes,
+        artifacts: shared.artifacts.shelf.usage(),
+        artifacts_missing: shared.artifacts.missing(),
+        tls_certificate_until: certificate.map(Certificate::until).unwrap_or_default(),
+        tls_certificate_days: certificate.and_then(Certificate::days_left),
+        server_time_usec: clock::wall_us(),
+        uptime_seconds: identity.started.elapsed().as_secs(),
+        io_threads: shared.io_threads.serving(),
+        configured_hz: settings.kept.get("hz").unwrap_or_default(),
+        latency_percentiles: settings.kept.latency_percentiles(),
+        connected_clients: shared.clients.len() as u64,
+        maxclients: settings.maxclients,
+        blocked_clients: shared.clients.blocked(),
+        blocking_keys: shared.shards.here().iter().fold([0; 2], |[all, grouped], shard| {
+            let [more, more_grouped] = shard.replica().waiters.keys();
+            [all + more, grouped + more_grouped]
+        }),
+        subscriptions: shared.pubsub.counts(),
+        tracking: shared.tracking.counts(),
+        watching_clients: shared.clients.watching(),
+        watching_clients_of_peers: shared
+            .shards
+            .here()
+            .iter()
+            .map(|shard| shard.watched_from_elsewhere())
+            .sum::<usize>() as u64,
+        used_memory_rss: host::resident_bytes(),
+        anonymous_bytes: host::anonymous_bytes(),
+        system_memory: host::memory_bytes().unwrap_or(0),
+        maxmemory_policy: settings.maxmemory_policy.name(),
+        totals: shared.metrics.totals(),
+        rates: shared.metrics.instantaneous(),
+        cpu: host::cpu_seconds(),
+        medium: identity.medium,
+        log_medium: identity.log_medium,
+        dax: identity.dax,
+        durability: identity.durability,
+        log: shared.first_replica().log().usage(),
+        recovered_entries: identity.found.replayed_entries + shared.keeper.replayed_entries(),
+        recovered_scanned_bytes: identity.found.scanned_bytes,
+        recovered_epoch: identity.found.epoch,
+        ready_us: identity.ready_us,
+        stopped: shared.first_replica().stop_reason().map(ToString::to_string).unwrap_or_default(),
+        last_voided: shared
+            .shards
+            .here()
+            .iter()
+            .find_map(|at| at.replica().last_void())
+            .unwrap_or_default(),
+        unready: readiness::unready(shared).unwrap_or_default(),
+        write_wait_ms: clock::millis(shared.waits.longest(clock::now())),
+        troubles: shared.keeper.troubles(),
+        role: shared.first_replica().role(),
+        is_master: is_master(shared.first_replica().role(), &settings, names),
+        is_member: shared.first_replica().is_member(),
+        is_taken_out: shared.first_replica().is_taken_out(),
+        is_voter: shared.first_replica().is_voter(),
+        raft,
+        asks_password: !shared.acl.default_user(&settings).is_open(),
+        members: shared.first_replica().members(),
+        peers: shared.peers.as_ref().map_or_else(Vec::new, |peers| peers.peers()),
+        peers_refused: shared.peers.as_ref().map(|peers| peers.refused()).unwrap_or_default(),
+        peer_certificate_days: shared.peers.as_ref().and_then(|peers| peers.certificate_days()),
+        ..Snapshot::default()
+    };
+    let commits = shared.commits.totals();
+    snapshot.committed_index = shared.commits.committed_index(shared.first_replica().shard());
+    snapshot.commits = commits.count;
+    snapshot.committed_at_ms = match commits.at_ms {
+        0 => clock::wall_ms().saturating_sub(clock::millis(identity.started.elapsed())),
+        at_ms => at_ms,
+    };
+    (snapshot.commit_us_last, snapshot.commit_us_max) = (commits.last_us, commits.max_us);
+    (snapshot.evacuating, snapshot.evacuated) = (commits.is_evacuating, commits.evacuated);
+    let (scrubbing, scrubbed) = (&shared.scrubbing, shared.scrubbing.total());
+    snapshot.scrub_passes = scrubbing.passes.load(Ordering::Relaxed);
+    snapshot.scrub_extents = [scrubbed.extents_done, scrubbed.extents];
+    snapshot.scrub_damaged = scrubbed.damaged;
+    snapshot.scrub_damaged_at = scrubbed.first_damaged_at;
+    snapshot.scrub_trusted = scrubbing.trusted.load(Ordering::Relaxed);
+    from_store(shared, settings.databases, &mut snapshot);
+    snapshot
+}
+
+fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
+    let engine = shared.first_replica().read();
+    let store = engine.store();
+    let usage = store.usage();
+    snapshot.used_memory = usage.live_bytes;
+    snapshot.used_memory_peak = shared.note_memory(usage.live_bytes + snapshot.mapped_bytes);
+    snapshot.dead_bytes = usage.dead_bytes;
+    snapshot.leaked_pieces = store.leaked().pieces;
+    snapshot.snapshots_kept_bytes = usage.kept_bytes;
+    snapshot.databases = store.view().totals();
+    snapshot.filled_by_snapshots = store.is_filled_by_snapshots();
+    // A damaged catalogue is told by CAIRN.SNAPSHOT LIST; INFO has no place for an error.
+    snapshot.snapshots = store.snapshots().map_or(0, |snapshots| snapshots.len() as u64);
+    snapshot.pool_bytes = usage.extents_bytes;
+    snapshot.pool_used_bytes = usage.used_bytes;
+    snapshot.maxmemory = store.limit_bytes();
+    snapshot.epoch = store.epoch().0;
+    snapshot.committed_epoch = store.committed_epoch().0;
+    snapshot.lazyfree = store.has_dropped();
+    snapshot.dropped_trees = store.trees_cut_off();
+    snapshot.cached_scripts = cached_scripts(store.view());
+    snapshot.watched_keys = engine.watches().len() as u64;
+    let (view, now_ms) = (store.view(), shared.first_replica().wall_ms().max(store.clock_ms()));
+    snapshot.keyspace = (0..databases).map(|db| keys_of(&view, Db(db), now_ms)).collect();
+    let (term, index) = store.applied();
+    (snapshot.applied_term, snapshot.applied_index) = (term.0, index.0);
+    snapshot.uncommitted_entries = index.0.saturating_sub(snapshot.committed_index);
+    snapshot.clock_ms = store.clock_ms();
+    snapshot.has_switched = store.has_fourth_engine();
+    drop(engine);
+    if shared.shards.is_spread() {
+        from_other_shards(shared, databases, snapshot);
+    }
+}
+
+fn keys_of(view: &View<'_>, db: Db, now_ms: u64) -> Keys {
+    let Census { keys, expires, .. } = Census::of(view, db, now_ms);
+    Keys { keys, expires, mean_ttl_ms: Census::mean_ttl_ms(view, db, now_ms) }
+}
+
+/// The databases that a user with that home sees. A node that has no replica of them knows of no keys.
+pub fn keyspace_at(shared: &Shared, home: Db) -> Vec<Keys> {
+    let of_replica = |router: &Arc<Router>| {
+        let engine = router.replica().read();
+        let now_ms = router.replica().wall_ms().max(engine.store().clock_ms());
+        let keys = |member| keys_of(&engine.store().view(), home.relative(member), now_ms);
+        engine.has(home, b"").then(|| (0..Db::CLASSIC).map(keys).collect())
+    };
+    shared.shards.here().iter().find_map(of_replica).unwrap_or_default()
+}
+
+/// What this node's replicas of other shards take, and the keys of all shards, wherever they lie.
+fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
+    for router in shared.shards.here().iter().skip(1) {
+        let (replica, shard) = (router.replica(), router.replica().shard());
+        let lag_entries = from_group(replica, snapshot);
+        let engine = replica.read();
+        let (store, usage) = (engine.store(), engine.store().usage());
+        snapshot.used_memory += usage.live_bytes;
+        snapshot.dead_bytes += usage.dead_bytes;
+        snapshot.leaked_pieces += store.leaked().pieces;
+        snapshot.snapshots_kept_bytes += usage.kept_bytes;
+        snapshot.databases = snapshot.databases.and(store.view().totals());
+        snapshot.filled_by_snapshots |= store.is_filled_by_snapshots();
+        snapshot.pool_bytes += usage.extents_bytes;
+        snapshot.pool_used_bytes += usage.used_bytes;
+        snapshot.lazyfree |= store.has_dropped();
+        snapshot.has_switched &= store.has_fourth_engine();
+        snapshot.dropped_trees += store.trees_cut_off();
+        snapshot.watched_keys += engine.watches().len() as u64;
+        // Each shard has its part of every snapshot, and every script.
+        let snapshots = store.snapshots().map_or(0, |snapshots| snapshots.len() as u64);
+        snapshot.snapshots = snapshot.snapshots.max(snapshots);
+        snapshot.cached_scripts = snapshot.cached_scripts.max(cached_scripts(store.view()));
+        let committed = shared.commits.committed_index(shard);
+        snapshot.uncommitted_entries += store.applied().1.0.saturating_sub(committed);
+        snapshot.shards.push(ShardHere {
+            shard: shard.0,
+            leads: replica.leads(),
+            is_halted: replica.stop_reason().is_some(),
+            damaged_blocks: shared.scrubbing.of(shard).damaged,
+            lag_entries,
+            keys: store.view().all_keys(),
+            bytes: store.content_bytes(),
+            limit_bytes: store.limit_bytes(),
+        });
+    }
+    snapshot.is_moving = shared.shards.table().is_moving;
+    snapshot.used_memory_peak = shared.note_memory(snapshot.used_memory + snapshot.mapped_bytes);
+    snapshot.maxmemory = shared.config.get().memory.unwrap_or_default();
+    snapshot.keyspace = vec![Keys::default(); databases as usize];
+    for (all, (keys, expires)) in snapshot.keyspace.iter_mut().zip(shared.keeper.keys()) {
+        (all.keys, all.expires) = (keys, expires);
+    }
+}
+
+/// Takes in how the group of another shard than the first stands. Returns the entries that its slowest member lacks.
+fn from_group(replica: &Replica, snapshot: &mut Snapshot) -> u64 {
+    if let Some(why) = replica.stop_reason().filter(|_| snapshot.stopped.is_empty()) {
+        snapshot.stopped = format!("shard {}: {why}", replica.shard());
+    }
+    let status = replica.status();
+    if replica.is_voter() {
+        snapshot.misses_shard_leader |= !status.hears_leader() || replica.is_missed();
+        let both = snapshot.raft.stale_ms.zip(status.stale_ms);
+        snapshot.raft.stale_ms = both.map(|(one, other)| one.max(other));
+    }
+    let slowest = replica.members().iter().filter_map(|member| member.matched).min();
+    status.last.zip(slowest).map_or(0, |(last, slowest)| last.0.saturating_sub(slowest.0))
+}
+
+fn executable() -> String {
+    std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default()
+}
+
+/// A section: its name and how its lines are written.
+type Section = (&'static str, fn(&Snapshot, &mut Lines));
+
+/// The modules that clients look for, though they are built in: each name with the version whose commands Cairn has.
+pub(crate) const MODULES: [(&str, i64); 2] = [("search", 80800), ("ReJSON", 80800)];
+
+/// In the order of Redis, ours last.
+const SECTIONS: &[Section] = &[
+    ("Server", server),
+    ("Clients", clients),
+    ("Memory", memory),
+    ("Persistence", persistence),
+    ("Stats", stats),
+    ("Replication", replication),
+    ("CPU", cpu),
+    ("Modules", modules),
+    ("Commandstats", commandstats),
+    ("Errorstats", errorstats),
+    ("Latencystats", latencystats),
+    ("Cluster", |info, lines| lines.field("cluster_enabled", u8::from(info.is_direct))),
+    ("Keyspace", keyspace),
+    ("Artifacts", artifacts),
+    ("Cairn", cairn),
+];
+
+/// Sections that INFO leaves out unless they, `all` or `everything` are asked for.
+const ON_DEMAND: [&str; 2] = ["Commandstats", "Latencystats"];
+
+/// The text of INFO for `sections`, given in lower case; none means the default ones.
+pub fn render(snapshot: &Snapshot, sections: &[String]) -> String {
+    let mut lines = Lines(String::with_capacity(4096));
+    for (name, write) in SECTIONS {
+        if !is_wanted(name, sections) {
+            continue;
+        }
+        if !lines.0.is_empty() {
+            lines.0.push_str("\r\n");
+        }
+        let _ = write!(lines.0, "# {name}\r\n"); // A String takes everything.
+        write(snapshot, &mut lines);
+    }
+    lines.0
+}
+
+fn is_wanted(name: &str, sections: &[String]) -> bool {
+    let by_default = !ON_DEMAND.contains(&name);
+    sections.is_empty() && by_default
+        || sections.iter().any(|section| match section.as_str() {
+            "default" => by_default,
+            "all" | "everything" => true,
+            section => section.eq_ignore_ascii_case(name),
+        })
+}
+
+/// Text of `name:value` lines.
+struct Lines(String);
+
+impl Lines {
+    fn field(&mut self, name: &str, value: impl std::fmt::Display) {
+        let _ = write!(self.0, "{name}:{value}\r\n"); // A String takes everything.
+    }
+
+    fn bytes(&mut self, name: &str, bytes: u64) {
+        self.field(name, bytes);
+        self.field(&format!("{name}_human"), human_bytes(bytes));
+    }
+}
+
+fn modules(_: &Snapshot, lines: &mut Lines) {
+    for (name, version) in MODULES {
+        let about = "api=1,filters=0,usedby=[],using=[],options=[]";
+        lines.field("module", format_args!("name={name},ver={version},{about}"));
+    }
+}
+
+fn server(s: &Snapshot, lines: &mut Lines) {
+    lines.field("redis_version", REDIS_VERSION);
+    lines.field("redis_git_sha1", "00000000");
+    lines.field("redis_git_dirty", 0);
+    lines.field("redis_mode", if s.is_direct { "cluster" } else { "standalone" });
+    lines.field("os", &s.os);
+    lines.field("arch_bits", usize::BITS);
+    lines.field("monotonic_clock", "POSIX clock_gettime");
+    lines.field("multiplexing_api", "epoll");
+    lines.field("process_id", s.process_id);
+    lines.field("process_supervised", "no");
+    lines.field("run_id", &s.run_id);
+    lines.field("tcp_port", s.tcp_port);
+    lines.field("unixsocket", &s.unixsocket);
+    lines.field("server_time_usec", s.server_time_usec);
+    lines.field("uptime_in_seconds", s.uptime_seconds);
+    lines.field("uptime_in_days", s.uptime_seconds / 86_400);
+    lines.field("hz", 10);
+    lines.field("configured_hz", &s.configured_hz);
+    lines.field("executable", &s.executable);
+    lines.field("config_file", &s.config_file);
+    lines.field("io_threads_active", u8::from(s.io_threads > 1));
+}
+
+fn clients(s: &Snapshot, lines: &mut Lines) {
+    lines.field("connected_clients", s.connected_clients);
+    lines.field("cluster_connections", 0);
+    lines.field("maxclients", s.maxclients);
+    lines.field("blocked_clients", s.blocked_clients);
+    lines.field("tracking_clients", s.tracking.clients);
+    lines.field("watching_clients", s.watching_clients);
+    lines.field("watching_clients_of_peers", s.watching_clients_of_peers);
+    lines.field("total_watched_keys", s.watched_keys);
+    let [keys, grouped] = s.blocking_keys;
+    lines.field("total_blocking_keys", keys);
+    lines.field("total_blocking_keys_on_nokey", grouped);
+}
+
+fn artifacts(s: &Snapshot, lines: &mut Lines) {
+    lines.field("artifacts_hot", s.artifacts.hot.files);
+    lines.bytes("artifacts_hot_bytes", s.artifacts.hot.bytes);
+    lines.field("artifacts_hot_limit_bytes", s.artifacts.hot_limit_bytes);
+    lines.field("artifacts_cold", s.artifacts.cold.files);
+    lines.bytes("artifacts_cold_bytes", s.artifacts.cold.bytes);
+    lines.field("artifacts_draft_bytes", s.artifacts.draft_bytes);
+    lines.field("artifacts_damaged", s.artifacts.damaged);
+    lines.field("artifacts_missing", s.artifacts_missing);
+}
+
+fn memory(s: &Snapshot, lines: &mut Lines) {
+    lines.bytes("used_memory", s.used_memory + s.mapped_bytes);
+    lines.bytes("used_memory_mapped", s.mapped_bytes);
+    lines.bytes("used_memory_rss", s.used_memory_rss);
+    lines.bytes("used_memory_peak", s.used_memory_peak);
+    let percent = 100.0 * s.used_memory as f64 / s.used_memory_peak.max(1) as f64;
+    lines.field("used_memory_peak_perc", format_args!("{percent:.2}%"));
+    // Indexes lie among the data, and are counted with them.
+    lines.field("used_memory_overhead", 0);
+    lines.field("used_memory_startup", 0);
+    lines.field("number_of_cached_scripts", s.cached_scripts);
+    lines.field("used_memory_dataset", s.used_memory);
+    lines.field("used_memory_dataset_perc", "100.00%");
+    lines.field("allocator_allocated", s.used_memory);
+    lines.field("allocator_active", s.pool_used_bytes);
+    lines.field("allocator_resident", s.pool_bytes);
+    lines.bytes("total_system_memory", s.system_memory);
+    lines.bytes("maxmemory", s.maxmemory);
+    lines.field("maxmemory_policy", s.maxmemory_policy);
+    // The pool's bytes against those of its content; of next to nothing it would say nothing.
+    if s.used_memory >= RATIO_FROM_BYTES {
+        let ratio = s.pool_used_bytes as f64 / s.used_memory as f64;
+        lines.field("mem_fragmentation_ratio", format_args!("{ratio:.2}"));
+        let bytes = s.pool_used_bytes.saturating_sub(s.used_memory);
+        lines.field("mem_fragmentation_bytes", bytes);
+        lines.field("allocator_frag_ratio", format_args!("{ratio:.2}"));
+        lines.field("allocator_frag_bytes", bytes);
+    }
+    lines.field("mem_not_counted_for_evict", 0);
+    lines.field("mem_replication_backlog", 0);
+    lines.field("mem_clients_slaves", 0);
+    lines.field("mem_aof_buffer", 0);
+    lines.field("mem_allocator", "cairn-pool");
+    lines.field("active_defrag_running", u8::from(s.evacuating));
+    lines.field("lazyfree_pending_objects", u8::from(s.lazyfree));
+    lines.field("lazyfreed_objects", s.dropped_trees);
+}
+
+fn persistence(s: &Snapshot, lines: &mut Lines) {
+    lines.field("loading", 0);
+    lines.field("async_loading", 0);
+    lines.field("rdb_changes_since_last_save", s.uncommitted_entries);
+    lines.field("rdb_bgsave_in_progress", 0);
+    lines.field("rdb_last_save_time", s.committed_at_ms / 1000);
+    lines.field("rdb_last_bgsave_status", "ok");
+    lines.field("rdb_last_bgsave_time_sec", s.commit_us_last / 1_000_000);
+    lines.field("rdb_current_bgsave_time_sec", -1);
+    lines.field("rdb_saves", s.commits);
+    lines.field("rdb_last_cow_size", 0);
+    lines.field("aof_enabled", 1);
+    lines.field("aof_rewrite_in_progress", 0);
+    lines.field("aof_rewrite_scheduled", 0);
+    lines.field("aof_last_rewrite_time_sec", -1);
+    lines.field("aof_current_rewrite_time_sec", -1);
+    lines.field("aof_last_bgrewrite_status", "ok");
+    lines.field("aof_last_write_status", if s.stopped.is_empty() { "ok" } else { "err" });
+}
+
+fn stats(s: &Snapshot, lines: &mut Lines) {
+    use Counter as C;
+    let count = |lines: &mut Lines, counter: Counter| {
+        lines.field(counter.name(), s.totals.get(counter));
+    };
+    count(lines, C::total_connections_received);
+    count(lines, C::total_commands_processed);
+    lines.field("instantaneous_ops_per_sec", s.rates.ops);
+    count(lines, C::total_net_input_bytes);
+    count(lines, C::total_net_output_bytes);
+    lines.field("instantaneous_input_kbps", format_args!("{:.2}", s.rates.input_kbps));
+    lines.field("instantaneous_output_kbps", format_args!("{:.2}", s.rates.output_kbps));
+    count(lines, C::rejected_connections);
+    lines.field("sync_full", 0);
+    lines.field("sync_partial_ok", 0);
+    lines.field("sync_partial_err", 0);
+    count(lines, C::expired_keys);
+    count(lines, C::expired_subkeys);
+    count(lines, C::evicted_keys);
+    count(lines, C::evicted_keys_idle_ms);
+    count(lines, C::room_waits);
+    count(lines, C::room_wait_usec);
+    count(lines, C::voided_operations);
+    count(lines, C::keyspace_hits);
+    count(lines, C::keyspace_misses);
+    let [hits, misses] = [C::keyspace_hits, C::keyspace_misses].map(|it| s.totals.get(it) as f64);
+    lines.field("keyspace_hit_ratio", format_args!("{:.4}", hits / (hits + misses).max(1.0)));
+    let [channels, patterns, shard_channels] = s.subscriptions;
+    lines.field("pubsub_channels", channels);
+    lines.field("pubsub_patterns", patterns);
+    lines.field("pubsubshard_channels", shard_channels);
+    lines.field("latest_fork_usec", 0);
+    lines.field("total_forks", 0);
+    lines.field("migrate_cached_sockets", 0);
+    lines.field("tracking_total_keys", s.tracking.keys);
+    lines.field("tracking_total_items", s.tracking.items);
+    lines.field("tracking_total_prefixes", s.tracking.prefixes);
+    count(lines, C::total_error_replies);
+    count(lines, C::total_reads_processed);
+    count(lines, C::total_writes_processed);
+    count(lines, C::client_query_buffer_limit_disconnections);
+    count(lines, C::client_output_buffer_limit_disconnections);
+    count(lines, C::acl_access_denied_auth);
+    count(lines, C::acl_access_denied_cmd);
+    count(lines, C::acl_access_denied_key);
+    count(lines, C::acl_access_denied_channel);
+}
+
+fn replication(s: &Snapshot, lines: &mut Lines) {
+    let others: Vec<&GroupMember> = s.members.iter().filter(|m| m.node != s.raft.node).collect();
+    lines.field("role", if s.is_master { "master" } else { "slave" });
+    match &s.role {
+        Role::Leader => {
+            let there = others.iter().filter(|member| member.is_there());
+            lines.field("connected_slaves", there.count());
+            for (at, member) in others.iter().enumerate() {
+                let (host, port) = member.for_clients();
+                let offset = member.matched.map_or(0, |index| index.0);
+                // Seconds since it acknowledged anything, as in Redis.
+                let lag = member.seen_ms.map_or(-1, |ms| number(ms / 1000));
+                let state = match (member.is_there(), member.matched) {
+                    (false, _) => "offline",
+                    (true, Some(_)) => "online",
+                    (true, None) => "wait_bgsave",
+                };
+                let text =
+                    format_args!("ip={host},port={port},state={state},offset={offset},lag={lag}")
+                        .to_string();
+                lines.field(&format!("slave{at}"), text);
+            }
+        }
+        Role::Follower(leader) => {
+            let leader = others.iter().find(|member| Some(member.node) == *leader);
+            let (host, port) = leader.map_or_else(Default::default, |leader| leader.for_clients());
+            lines.field("master_host", host);
+            lines.field("master_port", port);
+            let is_up = leader.is_some() && s.raft.hears_leader() && s.is_member;
+            lines.field("master_link_status", if is_up { "up" } else { "down" });
+            let seconds = s.raft.heard_ms.map_or(-1, |ms| number(ms / 1000));
+            lines.field("master_last_io_seconds_ago", seconds);
+            lines.field("slave_repl_offset", s.applied_index);
+            lines.field("slave_read_only", 0);
+            lines.field("connected_slaves", 0);
+        }
+    }
+    lines.field("master_failover_state", "no-failover");
+    lines.field("master_replid", &s.replication_id);
+    lines.field("master_repl_offset", s.applied_index);
+    lines.field("second_repl_offset", -1);
+    lines.field("repl_backlog_active", 0);
+    lines.field("raft_node", s.raft.node);
+    lines.field("raft_role", if s.role == Role::Leader { "leader" } else { "follower" });
+    lines.field("raft_term", s.raft.term.0);
+    lines.field("raft_members", s.members.len());
+    lines.field("raft_lease_ms", s.raft.lease_ms);
+    // One that was taken out hears of nothing any more.
+    lines.field("raft_member", u8::from(s.is_member));
+    lines.field("raft_voter", u8::from(s.is_voter));
+    lines.field("unready", plain(&s.unready));
+    lines.field("stale_ms", s.raft.stale_ms.map_or(-1, number));
+}
+
+fn number(n: u64) -> i64 {
+    i64::try_from(n).unwrap_or(i64::MAX)
+}
+
+fn cpu(s: &Snapshot, lines: &mut Lines) {
+    lines.field("used_cpu_sys", format_args!("{:.6}", s.cpu.1));
+    lines.field("used_cpu_user", format_args!("{:.6}", s.cpu.0));
+    lines.field("used_cpu_sys_children", "0.000000");
+    lines.field("used_cpu_user_children", "0.000000");
+}
+
+fn commandstats(s: &Snapshot, lines: &mut Lines) {
+    for (spec, totals) in TABLE.iter().zip(&s.totals.commands) {
+        if *totals == CommandTotals::default() {
+            continue;
+        }
+        let CommandTotals { calls, nanos, rejected, failed, .. } = *totals;
+        let usec = nanos / 1000;
+        let per_call = nanos as f64 / 1000.0 / calls.max(1) as f64;
+        lines.field(
+            &format!("cmdstat_{}", spec.name),
+            format_args!(
+                "calls={calls},usec={usec},usec_per_call={per_call:.2},\
+                 rejected_calls={rejected},failed_calls={failed}"
+            ),
+        );
+    }
+}
+
+/// The percentiles that `latency-tracking-info-percentiles` names, as if the calls of a bucket lay evenly in it.
+fn latencystats(s: &Snapshot, lines: &mut Lines) {
+    for (spec, totals) in TABLE.iter().zip(&s.totals.commands).filter(|(_, of)| of.calls > 0) {
+        let told = s.latency_percentiles.iter();
+        let told = told.map(|share| format!("p{share}={:.3}", totals.quantile_us(share / 100.0)));
+        let told: Vec<String> = told.collect();
+        lines.field(&format!("latency_percentiles_usec_{}", spec.name), told.join(","));
+    }
+}
+
+fn errorstats(s: &Snapshot, lines: &mut Lines) {
+    for (code, count) in &s.totals.errors {
+        lines.field(&format!("errorstat_{code}"), format_args!("count={count}"));
+    }
+}
+
+fn keyspace(s: &Snapshot, lines: &mut Lines) {
+    for (db, Keys { keys, expires, mean_ttl_ms }) in s.keyspace.iter().enumerate() {
+        if *keys > 0 {
+            let text = format_args!("keys={keys},expires={expires},avg_ttl={mean_ttl_ms}");
+            lines.field(&format!("db{db}"), text);
+        }
+    }
+}
+
+fn cairn(s: &Snapshot, lines: &mut Lines) {
+    lines.field("cairn_version", env!("CARGO_PKG_VERSION"));
+    lines.field("engine_switched", u8::from(s.has_switched));
+    lines.field("direct_port", s.direct_port);
+    lines.field("medium", s.medium);
+    lines.field("log_medium", s.log_medium);
+    if let Some(Dax { map_sync, instruction }) = s.dax {
+        lines.field("dax_map_sync", u8::from(map_sync));
+        lines.field("dax_write_back", instruction);
+    }
+    lines.field("durability", s.durability);
+    lines.field("dir", &s.dir);
+    lines.field("process_anonymous_bytes", s.anonymous_bytes);
+    lines.field("epoch", s.epoch);
+    lines.field("epoch_committed", s.committed_epoch);
+    lines.field("epoch_commits", s.commits);
+    lines.field("pool_bytes", s.pool_bytes);
+    lines.field("pool_used_bytes", s.pool_used_bytes);
+    lines.field("pool_live_bytes", s.used_memory);
+    lines.field("pool_dead_bytes", s.dead_bytes);
+    lines.field("pool_leaked_pieces", s.leaked_pieces);
+    lines.field("log_bytes", s.log.file_bytes);
+    lines.field("log_held_bytes", s.log.held_bytes);
+    lines.field("snapshots", s.snapshots);
+    lines.field("snapshots_kept_bytes", s.snapshots_kept_bytes);
+    lines.field("databases", s.databases.databases);
+    lines.field("databases_keys", s.databases.keys);
+    lines.field("databases_bytes", s.databases.bytes);
+    lines.field("databases_snapshots", s.databases.snapshots);
+    lines.field("evacuation_running", u8::from(s.evacuating));
+    lines.field("evacuation_passes", s.evacuated.passes);
+    lines.field("evacuated_blocks", s.evacuated.blocks);
+    lines.field("evacuated_bytes", s.evacuated.bytes);
+    lines.field("evacuation_damaged_blocks", s.evacuated.damaged);
+    lines.field("raft_applied_term", s.applied_term);
+    lines.field("raft_applied_index", s.applied_index);
+    lines.field("epoch_committed_index", s.committed_index);
+    lines.field("shard_clock_ms", s.clock_ms);
+    lines.field("epoch_commit_last_usec", s.commit_us_last);
+    lines.field("epoch_commit_max_usec", s.commit_us_max);
+    let [done, extents] = s.scrub_extents;
+    lines.field("scrub_passes", s.scrub_passes);
+    lines.field("scrub_progress_percent", (done * 100).checked_div(extents).unwrap_or(100));
+    lines.field("scrub_checks_reads", u8::from(!s.scrub_trusted));
+    lines.field("scrub_damaged_blocks", s.scrub_damaged);
+    lines.field("scrub_first_damaged_at", s.scrub_damaged_at);
+    lines.field("recovered_epoch", s.recovered_epoch);
+    lines.field("recovered_log_entries", s.recovered_entries);
+    lines.field("recovered_log_bytes_scanned", s.recovered_scanned_bytes);
+    lines.field("ready_usec", s.ready_us);
+    let Totals { read_holds, write_holds, read_hold_max, write_hold_max, .. } = &s.totals;
+    for (name, holds, max) in
+        [("read", read_holds, read_hold_max), ("write", write_holds, write_hold_max)]
+    {
+        for (suffix, permille) in [("p50", 500), ("p99", 990), ("p999", 999)] {
+            let under = Totals::hold_quantile(holds, permille).min(*max);
+            lines.field(&format!("{name}_lock_hold_nsec_{suffix}"), under);
+        }
+        lines.field(&format!("{name}_lock_hold_nsec_max"), max);
+    }
+    lines.field("stopped", plain(&s.stopped));
+    lines.field("write_wait_ms", s.write_wait_ms);
+    lines.field("shards_down", s.troubles.down.len());
+    lines.field("shards_short_of_replicas", s.troubles.short.len());
+    lines.field("last_voided", plain(&s.last_voided));
+    tls(s, lines);
+    peers(s, lines);
+}
+
+/// Where clients speak TLS, and for how long they believe this node.
+fn tls(s: &Snapshot, lines: &mut Lines) {
+    if s.tls_port > 0 {
+        lines.field("tls_port", s.tls_port);
+        lines.field("tls_certificate_until", &s.tls_certificate_until);
+        lines.field("tls_certificate_days", s.tls_certificate_days.map_or(-1, number));
+    }
+}
+
+/// What this node speaks to others, who they are, and what was turned away.
+fn peers(s: &Snapshot, lines: &mut Lines) {
+    lines.field("wire_version", envelope::VERSION);
+    lines.field("wire_features", format_args!("{:#x}", envelope::FEATURES));
+    if let Some(days) = s.peer_certificate_days {
+        lines.field("peer_certificate_days", days);
+    }
+    let RefusedCounts { handshakes, certificates, versions, clusters, .. } = s.peers_refused;
+    let RefusedCounts { identities, malformed, busy, .. } = s.peers_refused;
+    let refused = [
+        ("handshakes", handshakes),
+        ("certificates", certificates),
+        ("versions", versions),
+        ("clusters", clusters),
+        ("identities", identities),
+        ("malformed", malformed),
+        ("busy", busy),
+    ];
+    for (why, count) in refused {
+        lines.field(&format!("peers_refused_{why}"), count);
+    }
+    // Who was taken out may still be known to the transport.
+    let is_member = |peer: &&PeerStatus| s.members.iter().any(|member| member.node == peer.node);
+    for (at, peer) in s.peers.iter().filter(is_member).enumerate() {
+        lines.field(&format!("peer{at}"), peer_text(peer));
+    }
+}
+
+/// Words of any origin as clients can read them: those that find commas and equals signs in a value
+/// take it for fields, and fail over what is none.
+fn plain(text: &str) -> String {
+    text.replace(['\r', '\n'], " ").replace(',', ";").replace('=', ":")
+}
+
+/// A peer in one line.
+fn peer_text(peer: &PeerStatus) -> String {
+    let mut text = format!("node={},address={}", peer.node, peer.address);
+    if let Some(hello) = &peer.hello {
+        let (version, features) = (hello.versions.1, hello.features);
+        let _ = write!(text, ",wire_version={version},wire_features={features:#x}");
+    }
+    for (class, link) in Class::ALL.into_iter().zip(&peer.links) {
+        let _ = write!(text, ",{}={}", class.name(), link.state.name());
+    }
+    if let Some(link) = peer.links.iter().find(|link| link.state == LinkState::BackingOff) {
+        let _ = write!(text, ",error={}", plain(&link.last_error));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::cluster::message::Hello;
+    use cairn_protocol::ids::{ClusterId, LogIndex, NodeId};
+
+    use super::*;
+    use crate::ops::metrics::Metrics;
+
+    fn snapshot() -> Snapshot {
+        let metrics = Metrics::new(TABLE.len());
+        let shard = metrics.shard();
+        shard.command(0, 2500);
+        shard.count(Counter::keyspace_hits, 7);
+        metrics.error("WRONGTYPE");
+        Snapshot {
+            totals: metrics.totals(),
+            keyspace: vec![Keys::default(), Keys { keys: 3, expires: 1, mean_ttl_ms: 70 }],
+            used_memory: 2048,
+            role: Role::Leader,
+            is_master: true,
+            ..Snapshot::default()
+        }
+    }
+
+    fn text(sections: &[&str]) -> String {
+        let sections: Vec<String> = sections.iter().map(|s| (*s).to_owned()).collect();
+        render(&snapshot(), &sections)
+    }
+
+    #[test]
+    fn the_default_leaves_out_what_redis_leaves_out() {
+        let default = text(&[]);
+        assert!(default.starts_with("# Server\r\nredis_version:7.4"));
+        assert!(default.contains("\r\n\r\n# Keyspace\r\ndb1:keys=3,expires=1,avg_ttl=70\r\n"));
+        assert!(default.contains("# Cairn\r\n"));
+        assert!(!default.contains("Commandstats"));
+        assert!(!default.contains("db0:"), "an empty database has no line");
+        assert_eq!(default, text(&["default"]));
+    }
+
+    #[test]
+    fn sections_are_chosen_by_name() {
+        assert_eq!(text(&["keyspace"]), "# Keyspace\r\ndb1:keys=3,expires=1,avg_ttl=70\r\n");
+        assert_eq!(text(&["nonsense"]), "");
+        let two = text(&["cluster", "errorstats"]);
+        assert_eq!(
+            two,
+            "# Errorstats\r\nerrorstat_WRONGTYPE:count=1\r\n\r\n# Cluster\r\ncluster_enabled:0\r\n"
+        );
+        let all = text(&["all"]);
+        assert!(all.contains(&format!(
+            "cmdstat_{}:calls=1,usec=2,usec_per_call=2.50,rejected_calls=0,failed_calls=0\r\n",
+            TABLE[0].name
+        )));
+    }
+
+    #[test]
+    fn a_replicas_lag_is_the_seconds_since_it_was_heard() {
+        let member = |seen_ms| GroupMember {
+            node: NodeId(7),
+            address: "host:16379".into(),
+            client_address: None,
+            is_voter: true,
+            matched: Some(LogIndex(5)),
+            seen_ms,
+            missing_ms: seen_ms,
+            missed_ms: 1000,
+        };
+        let snapshot =
+            Snapshot { members: [Some(40), Some(3999), None].map(member).into(), ..snapshot() };
+        let text = render(&snapshot, &["replication".to_owned()]);
+        let lags: Vec<&str> =
+            text.lines().filter_map(|line| Some(line.split_once(",lag=")?.1)).collect();
+        assert_eq!(lags, ["0", "3", "-1"]);
+    }
+
+    #[test]
+    fn peers_are_told_with_what_they_speak_and_why_they_cannot_be_reached() {
+        let mut peer = PeerStatus {
+            node: NodeId(7),
+            address: "host:1".into(),
+            hello: None,
+            links: Default::default(),
+        };
+        let idle = "replication=idle,heartbeat=idle,snapshot=idle,messages=idle";
+        assert_eq!(peer_text(&peer), format!("node=7,address=host:1,{idle}"));
+        peer.hello = Some(Hello {
+            node: NodeId(7),
+            cluster: ClusterId::NONE,
+            versions: (1, 2),
+            features: 3,
+            boot_id: [0; 16],
+            class: 0,
+            address: String::new(),
+        });
+        peer.links[0].state = LinkState::Connected;
+        peer.links[0].last_error = "long ago".into();
+        peer.links[1].state = LinkState::BackingOff;
+        peer.links[1].last_error = "nobody, why=\r\nthere".into();
+        let text = "node=7,address=host:1,wire_version=2,wire_features=0x3,replication=connected,\
+                    heartbeat=backing-off,snapshot=idle,messages=idle,error=nobody; why:  there";
+        assert_eq!(peer_text(&peer), text);
+    }
+
+    #[test]
+    fn what_tools_look_for_is_there() {
+        let all = text(&["everything"]);
+        for field in [
+            "used_memory:2048",
+            "used_memory_human:2.00K",
+            "keyspace_hits:7",
+            "expired_keys:0",
+            "connected_clients:0",
+            "total_blocking_keys:0",
+            "total_blocking_keys_on_nokey:0",
+            "number_of_cached_scripts:0",
+            "lazyfreed_objects:0",
+            "loading:0",
+            "total_error_replies:0",
+            "role:master",
+            "peers_refused_versions:0",
+        ] {
+            assert!(all.contains(&format!("\r\n{field}\r\n")), "{field}");
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! What the node reports of itself.
+
+pub mod command_log;
+pub mod hot_keys;
+pub mod info;
+pub mod latency;
+pub mod readiness;
+pub mod slot_stats;
+pub(crate) mod top_keys;
+pub(crate) mod topology;

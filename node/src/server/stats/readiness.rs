@@ -1,0 +1,138 @@
+//! Whether a node should be sent clients: what `cairn health --ready` asks of it, asked within.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::{LogIndex, ShardId};
+use cairn_protocol::resp::Argv;
+use parking_lot::Mutex;
+
+use crate::ops::clock;
+use crate::ops::metrics::Shard as Stats;
+use crate::routing::client::ShardClient;
+use crate::server::Shared;
+use crate::shard::batch::{Submission, error_code};
+use crate::shard::replica::BEHIND;
+
+/// How long a read through the leader may take, as `cairn health` has it.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A node whose writes have waited for so long is not ready. It is a little more than clients wait for a leader
+/// before they are refused: one shard without a leader must not take all nodes away from the others' clients.
+pub const STALLED: Duration = Duration::from_secs(12);
+/// Between two looks at what waits.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// For how long writes have been waiting, whatever holds them up.
+#[derive(Debug, Default)]
+pub struct Waits(Mutex<Waiting>);
+
+#[derive(Debug, Default)]
+struct Waiting {
+    /// The replicas that had something to apply at the last look: the last entry that each has applied, and since
+    /// when it has stood there.
+    standing: BTreeMap<ShardId, (LogIndex, Instant)>,
+    /// The longest wait of a client at that look, for a shard here or elsewhere.
+    of_clients: Duration,
+}
+
+impl Waits {
+    /// The longest wait that is not over.
+    pub fn longest(&self, now: Instant) -> Duration {
+        let waiting = self.0.lock();
+        let of_replicas = waiting.standing.values().map(|(_, since)| now.duration_since(*since));
+        of_replicas.fold(waiting.of_clients, Duration::max)
+    }
+
+    /// Takes note of the replicas that have something to apply, each with its last entry.
+    fn note(&self, busy: Vec<(ShardId, LogIndex)>, of_clients: Duration, now: Instant) {
+        let mut waiting = self.0.lock();
+        let standing = busy.into_iter().map(|(shard, applied)| {
+            let before = waiting.standing.get(&shard).filter(|(before, _)| *before == applied);
+            (shard, before.copied().unwrap_or((applied, now)))
+        });
+        let standing = standing.collect();
+        *waiting = Waiting { standing, of_clients };
+    }
+}
+
+/// Looks at what waits for as long as the node runs. It takes no lock that a stalled writer could hold.
+pub async fn watch_waits(shared: &Shared) {
+    loop {
+        tokio::time::sleep(LOOK).await;
+        let (here, now) = (shared.shards.here(), clock::now());
+        let busy = here.iter().map(|shard| shard.replica()).filter(|one| one.has_waiting());
+        let clients = shared.clients.all();
+        let of_clients = clients.iter().map(|client| client.shard_wait_ms(now)).max();
+        shared.waits.note(
+            busy.map(|replica| (replica.shard(), replica.applied())).collect(),
+            Duration::from_millis(of_clients.unwrap_or(0)),
+            now,
+        );
+    }
+}
+
+/// Why nobody should count on this node, as far as it knows by itself: for the first shard, for another that it
+/// votes on or that has stopped here, or because writes wait. A shard that it is only being filled with has enough
+/// members without it.
+pub fn unready(shared: &Shared) -> Option<String> {
+    let here = shared.shards.here();
+    let others = here.iter().skip(1).map(|shard| shard.replica());
+    let others = others.filter(|replica| replica.is_voter() || replica.stop_reason().is_some());
+    let reasons = [shared.first_replica()].into_iter().chain(others).filter_map(|replica| {
+        replica.unready().or_else(|| shared.artifacts.is_behind(replica).then(|| BEHIND.to_owned()))
+    });
+    let waited = shared.waits.longest(clock::now());
+    let stalled =
+        (waited >= STALLED).then(|| format!("writes have waited for {} s", waited.as_secs()));
+    // A reason that passes by itself must not hide one that does not.
+    reasons.chain(stalled).min_by_key(|why| why == BEHIND)
+}
+
+/// Why this node cannot do what clients ask of one; None when it can. `stats` are the calling thread's.
+pub async fn why_not_ready(shared: &Shared, stats: &Stats) -> Option<String> {
+    if shared.stop.has_begun() {
+        return Some("it is stopping".to_owned());
+    }
+    if let Some(why) = unready(shared) {
+        return Some(why);
+    }
+    // A cheap read, which is only answered by who leads or reaches who does.
+    let spec = CommandId::DbSize.spec();
+    let mut submission = Submission::new();
+    let mut way = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);
+    way.batch().push_read(spec, 0, Argv::from(&[&b"DBSIZE"[..]][..]), false);
+    if tokio::time::timeout(PATIENCE, way.run()).await.is_err() {
+        return Some(format!("nobody who leads answered within {} s", PATIENCE.as_secs()));
+    }
+    let mut reply = Vec::new();
+    way.batch().take_replies(&mut reply);
+    let is_answered = !way.is_lost() && reply.first() == Some(&b':');
+    (!is_answered).then(|| match error_code(&reply) {
+        Some(_) => String::from_utf8_lossy(&reply).trim_start_matches('-').trim_end().to_owned(),
+        None => "the leader was lost while it answered".to_owned(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_waits_for_as_long_as_it_has_work_and_applies_none() {
+        let (waits, start) = (Waits::default(), clock::now());
+        let look = |seconds, busy: &[(u32, u64)], client_seconds| {
+            let now = start + Duration::from_secs(seconds);
+            let busy = busy.iter().map(|(shard, index)| (ShardId(*shard), LogIndex(*index)));
+            waits.note(busy.collect(), Duration::from_secs(client_seconds), now);
+            waits.longest(now).as_secs()
+        };
+        assert_eq!(look(0, &[(0, 1), (3, 7)], 0), 0);
+        assert_eq!(look(20, &[(0, 2), (3, 7)], 0), 20, "the progress of another shard is no help");
+        assert_eq!(look(21, &[(0, 3), (3, 8)], 0), 0);
+        assert_eq!(look(22, &[], 0), 0);
+        assert_eq!(look(60, &[(3, 8)], 0), 0, "it was idle in between");
+        assert_eq!(look(61, &[(3, 8)], 30), 30, "a client waits for another node");
+    }
+}

@@ -1,0 +1,137 @@
+//! What is looked at every second: connections that idle or take nothing, keys that clients keep beyond the limit,
+//! and what was done meanwhile.
+
+use std::time::Instant;
+
+use crate::ops::config::Settings;
+use crate::ops::metrics::{Counter, Shard as Stats};
+use crate::server::Shared;
+use crate::server::clients::registry::{Class, Client};
+
+/// Why a connection is closed from outside.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Keep,
+    Idle,
+    TakesNothing,
+}
+
+/// Closes connections that were idle past `timeout`, or whose replies have waited too long.
+pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
+    shared.history.note(&shared.metrics, now);
+    // A replica that is busy is left to the next look: this thread accepts connections too.
+    let here = shared.shards.here();
+    let idle =
+        here.iter().map(|shard| shard.replica()).filter(|replica| !replica.is_engine_taken());
+    shared.note_memory(idle.map(|replica| replica.read().store().usage().live_bytes).sum());
+    let settings = shared.config.get();
+    shared.tracking.keep_limit(shared, &settings);
+    shared.cursors.drop_idle(now);
+    shared.mapped.drop_idle(now);
+    for client in shared.clients.all() {
+        client.look(now);
+        match judge(&client, &settings, now) {
+            Verdict::Keep => {}
+            Verdict::Idle => client.kill(),
+            Verdict::TakesNothing => {
+                stats.count(Counter::client_output_buffer_limit_disconnections, 1);
+                tracing::warn!("closing client {}: it does not read its replies", client.address);
+                client.kill();
+            }
+        }
+    }
+}
+
+fn judge(client: &Client, settings: &Settings, now: Instant) -> Verdict {
+    let stalled_ms = client.stalled_ms(now);
+    let past = |seconds: u64, ms: u64| seconds > 0 && ms > seconds.saturating_mul(1000);
+    let soft = client.output_limit(&settings.output_limits);
+    let over_soft = soft.soft_bytes > 0
+        && client.waiting_bytes() > soft.soft_bytes
+        && past(soft.soft_seconds.max(1), stalled_ms);
+    let is_crowded = past(soft.soft_seconds.max(1), client.crowded_ms(now, soft.soft_bytes));
+    if over_soft || is_crowded || past(settings.output_stall_seconds, stalled_ms) {
+        return Verdict::TakesNothing;
+    }
+    // Who subscribes has nothing to say.
+    let may_idle = stalled_ms > 0 || client.class() == Class::PubSub;
+    if !may_idle && past(settings.timeout_seconds, client.idle_ms(now)) {
+        return Verdict::Idle;
+    }
+    Verdict::Keep
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::cluster::pubsub::Subject;
+    use cairn_protocol::resp::Writer;
+
+    use super::*;
+    use crate::ops::clock;
+    use crate::ops::config::OutputLimit;
+    use crate::server::clients::outbox::Message;
+    use std::net::SocketAddr;
+    use std::time::Duration;
+
+    #[test]
+    fn idle_and_stalled_connections_are_told_apart() {
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let client = Client::new(1, address, address, 3);
+        let start = clock::now();
+        let later = start + Duration::from_secs(100);
+        let mut settings = Settings::defaults();
+        assert_eq!(judge(&client, &settings, later), Verdict::Keep, "no timeout by default");
+        settings.timeout_seconds = 90;
+        assert_eq!(judge(&client, &settings, later), Verdict::Idle);
+        assert_eq!(judge(&client, &settings, start), Verdict::Keep);
+        client.note_output(start, 10);
+        assert_eq!(judge(&client, &settings, later), Verdict::TakesNothing);
+        settings.output_stall_seconds = 0;
+        assert_eq!(judge(&client, &settings, later), Verdict::Keep, "it has replies to take");
+        settings.output_limits.normal.soft_bytes = 9;
+        settings.output_limits.normal.soft_seconds = 50;
+        assert_eq!(judge(&client, &settings, later), Verdict::TakesNothing);
+        client.note_output(start, 9);
+        assert_eq!(judge(&client, &settings, later), Verdict::Keep);
+    }
+
+    #[test]
+    fn who_is_being_answered_is_not_idle() {
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let client = Client::new(1, address, address, 3);
+        let after = |seconds| client.since + Duration::from_secs(seconds);
+        let mut settings = Settings::defaults();
+        settings.timeout_seconds = 90;
+        client.set_answered(true);
+        client.look(after(95));
+        assert_eq!(judge(&client, &settings, after(95)), Verdict::Keep);
+        client.set_answered(false);
+        client.look(after(180));
+        assert_eq!(judge(&client, &settings, after(180)), Verdict::Keep, "idle for 85 s");
+        assert_eq!(judge(&client, &settings, after(190)), Verdict::Idle);
+    }
+
+    #[test]
+    fn subscribers_may_idle_but_not_leave_too_much_for_long() {
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let client = Client::new(1, address, address, 3);
+        let after = |seconds| client.since + Duration::from_secs(seconds);
+        let mut settings = Settings::defaults();
+        settings.timeout_seconds = 5;
+        client.note_subscriptions(Subject::Channel, 1);
+        assert_eq!(judge(&client, &settings, after(100)), Verdict::Keep);
+        settings.output_limits.pubsub =
+            OutputLimit { hard_bytes: 0, soft_bytes: 3, soft_seconds: 9 };
+        let message = |w: &mut Writer<'_>| w.raw(b"1234");
+        assert!(client.tell(&mut Message::new(&message), &settings.output_limits));
+        assert_eq!(judge(&client, &settings, after(200)), Verdict::Keep, "since when is not known");
+        assert_eq!(judge(&client, &settings, after(209)), Verdict::Keep);
+        assert_eq!(judge(&client, &settings, after(210)), Verdict::TakesNothing);
+        client.outbox.note_sent(1);
+        assert_eq!(judge(&client, &settings, after(211)), Verdict::Keep);
+        client.outbox.note_sent(3);
+        settings.output_limits.pubsub.hard_bytes = 3;
+        assert!(!client.tell(&mut Message::new(&message), &settings.output_limits));
+        assert!(client.is_killed() && client.outbox.has_overflowed());
+    }
+}

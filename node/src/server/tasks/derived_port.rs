@@ -1,0 +1,214 @@
+//! Ports that follow from the clients' unless they are given: that of the console, and the direct one.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr, TcpListener};
+
+use socket2::Socket;
+
+use crate::ops::config::{DIRECT_PORT_OFFSET, DerivedPort, HTTP_PORT_OFFSET, Settings};
+use crate::server::tasks::listener::{bind, is_not_there, listen};
+
+/// What a port is for.
+#[derive(Clone, Copy, Debug)]
+pub struct Purpose {
+    /// The option that gives it.
+    option: &'static str,
+    /// How far it is above the clients' port.
+    offset: u16,
+    /// What the log says there is none of.
+    lacking: &'static str,
+    /// What cannot be done if it was given and cannot be had.
+    doing: &'static str,
+    choice: fn(&Settings) -> DerivedPort,
+    /// The addresses, and those of them that need not be there.
+    addresses: fn(&Settings) -> (&[IpAddr], &[IpAddr]),
+}
+
+/// The console, the metrics and the probes.
+pub const HTTP: Purpose = Purpose {
+    option: "--http-port",
+    offset: HTTP_PORT_OFFSET,
+    lacking: "no console and no metrics",
+    doing: "answer HTTP",
+    choice: |settings| settings.http_port,
+    addresses: |settings| (&settings.http_bind, &settings.http_bind_if_there),
+};
+
+/// Redis Cluster.
+pub const DIRECT: Purpose = Purpose {
+    option: "--direct-port",
+    offset: DIRECT_PORT_OFFSET,
+    lacking: "no port for clients of Redis Cluster",
+    doing: "listen for clients of Redis Cluster",
+    choice: |settings| settings.direct_port,
+    addresses: |settings| (&settings.bind, &settings.bind_if_there),
+};
+
+/// Addresses that were taken; nobody can connect yet.
+#[derive(Debug)]
+pub struct Bound {
+    purpose: Purpose,
+    sockets: Vec<Socket>,
+    /// The port was asked for: without it the node does not start.
+    is_given: bool,
+}
+
+impl Bound {
+    /// Takes the addresses. A port that nobody asked for, and that another server has, is left to it: a
+    /// node that served its clients yesterday must not stay down today for want of a console.
+    ///
+    /// # Errors
+    /// What cannot be had, with a word on what to do.
+    pub fn take(purpose: Purpose, settings: &Settings) -> Result<Bound, String> {
+        let clients = settings.client_port();
+        let nothing = Bound { purpose, sockets: Vec::new(), is_given: false };
+        let (mut port, is_given) = match (purpose.choice)(settings) {
+            DerivedPort::Off => return Ok(nothing),
+            DerivedPort::Given(port) => (port, true),
+            // The system chose the clients' port, and chooses this one too.
+            DerivedPort::Auto if clients == 0 => (0, false),
+            DerivedPort::Auto => match clients.checked_add(purpose.offset) {
+                Some(port) => (port, false),
+                None => {
+                    let Purpose { lacking, option, .. } = purpose;
+                    tracing::warn!(
+                        "{lacking}: above port {clients} there is no room for theirs; {option} gives \
+                         them one"
+                    );
+                    return Ok(nothing);
+                }
+            },
+        };
+        let (mut sockets, mut missing) = (Vec::new(), None);
+        let (addresses, if_there) = (purpose.addresses)(settings);
+        for ip in addresses {
+            let address = SocketAddr::new(*ip, port);
+            match bind(address) {
+                Ok(socket) => {
+                    // With port 0 the system chooses for the first address, and the others follow it.
+                    let at = socket.local_addr().ok().and_then(|at| at.as_socket());
+                    port = at.map_or(port, |at| at.port());
+                    sockets.push(socket);
+                }
+                Err(error)
+                    if if_there.contains(ip)
+                        && (is_not_there(&error) || !is_given || settings.binds_by_default()) =>
+                {
+                    missing = Some((error, address));
+                }
+                Err(error) => {
+                    return purpose.go_without(&error, address, is_given).map(|()| nothing);
+                }
+            }
+        }
+        match missing {
+            Some((error, address)) if sockets.is_empty() => {
+                purpose.go_without(&error, address, is_given).map(|()| nothing)
+            }
+            _ => Ok(Bound { purpose, sockets, is_given }),
+        }
+    }
+
+    /// The port; None if there is none.
+    pub fn port(&self) -> Option<u16> {
+        let address = self.sockets.first()?.local_addr().ok()?;
+        address.as_socket().map(|address| address.port())
+    }
+
+    /// Has others connect.
+    ///
+    /// # Errors
+    /// As [`Bound::take`]: another server may have begun to listen there since.
+    pub fn listen(self, backlog: u32) -> Result<Vec<TcpListener>, String> {
+        let mut listeners = Vec::new();
+        for socket in self.sockets {
+            let address = socket.local_addr().ok().and_then(|at| at.as_socket());
+            let address = address.unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], 0)));
+            match listen(socket, backlog) {
+                Ok(listener) => listeners.push(listener),
+                Err(error) => {
+                    let goes_on = self.purpose.go_without(&error, address, self.is_given);
+                    return goes_on.map(|()| Vec::new());
+                }
+            }
+        }
+        Ok(listeners)
+    }
+}
+
+impl Purpose {
+    /// Whether the node goes on without such a port.
+    fn go_without(
+        &self,
+        error: &std::io::Error,
+        address: SocketAddr,
+        is_given: bool,
+    ) -> Result<(), String> {
+        let Purpose { option, offset, lacking, doing, .. } = self;
+        let is_taken = error.kind() == ErrorKind::AddrInUse;
+        if is_taken && !is_given {
+            tracing::warn!(
+                "{lacking}: another server has {address}, {offset} above the clients' port; {option} \
+                 gives them another, or `no`"
+            );
+            return Ok(());
+        }
+        let why = if is_taken { "another server has it".to_owned() } else { error.to_string() };
+        Err(format!(
+            "cannot {doing} at {address}: {why}; {option} gives another port, or `no` for none"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn listeners(settings: &Settings) -> Result<Vec<SocketAddr>, String> {
+        let listeners = Bound::take(HTTP, settings)?.listen(64)?;
+        Ok(listeners.iter().map(|listener| listener.local_addr().expect("bound")).collect())
+    }
+
+    // Promise: monitoring.md#access
+    #[test]
+    fn a_port_that_is_taken_is_an_error_only_if_it_was_asked_for() {
+        // Below what the kernel gives out by itself.
+        let free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
+        let port = (23_000..23_900).find(free).expect("a free port");
+        let mut settings = Settings { port: port - HTTP_PORT_OFFSET, ..Settings::defaults() };
+        assert_eq!(listeners(&settings), Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))]));
+        (settings.port, settings.tls.port) = (0, settings.port);
+        let beside_tls = listeners(&settings);
+        assert_eq!(beside_tls, Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))]), "TLS alone");
+        let _taken = TcpListener::bind(("127.0.0.1", port)).expect("it was free");
+        assert_eq!(listeners(&settings), Ok(vec![]), "it was derived");
+        settings.http_port = DerivedPort::Given(port);
+        let refusal = listeners(&settings).expect_err("it was given");
+        assert!(
+            refusal.contains(&port.to_string()) && refusal.contains("--http-port"),
+            "{refusal}"
+        );
+        settings.http_port = DerivedPort::Off;
+        assert_eq!(listeners(&settings), Ok(vec![]));
+    }
+
+    // Promise: monitoring.md#access
+    #[test]
+    fn an_address_that_need_not_be_there_may_be_missing() {
+        // TEST-NET-1: no machine has it.
+        let (nowhere, here) = ([192, 0, 2, 1].into(), [127, 0, 0, 1].into());
+        let mut settings = Settings { port: 0, ..Settings::defaults() };
+        (settings.http_bind, settings.http_bind_if_there) = (vec![nowhere, here], vec![nowhere]);
+        assert_eq!(listeners(&settings).expect("one of them is here").len(), 1);
+        settings.http_bind = vec![nowhere];
+        assert!(listeners(&settings).expect_err("nothing is left").contains("192.0.2.1"));
+    }
+
+    // Promise: monitoring.md#access
+    #[test]
+    fn the_last_ports_leave_none_and_port_0_takes_any() {
+        let at = |port| listeners(&Settings { port, ..Settings::defaults() }).expect("no error");
+        assert_eq!(at(65_000), []);
+        assert!(at(0)[0].port() > 0);
+    }
+}

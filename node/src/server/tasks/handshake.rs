@@ -1,0 +1,285 @@
+//! The handshakes of clients that speak TLS, on a thread of their own: each takes up to a millisecond of
+//! processor time, for which neither whoever accepts nor a client that is served may wait.
+//!
+//! They are bounded in time and number. When there are too many, the oldest goes: who has been silent for
+//! longest is least likely to be a client.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::net::{Shutdown, SocketAddr};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use rustls::{AlertDescription, CertificateError, ServerConnection};
+use socket2::SockRef;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::task::{AbortHandle, JoinSet, LocalSet};
+use tokio::time::{interval, timeout};
+
+use super::listener::Dealer;
+use crate::ops::clock;
+use crate::ops::metrics::{Counter, Shard as Stats};
+use crate::server::Shared;
+use crate::server::clients::registry::Client;
+use crate::server::connection::thread::Accepted;
+use crate::server::net::certificate::Certificate;
+use crate::server::net::stream::Tried;
+
+/// Handshakes at once, each a socket.
+pub const HANDSHAKES_MAX: usize = 1024;
+/// How long one may take, the client's way included.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client that was refused may take to hear it.
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+/// What it may still send meanwhile.
+const FAREWELL_BYTES: u64 = 64 << 10;
+/// Between two looks at the files of the certificate.
+const LOOK: Duration = Duration::from_secs(20);
+/// Between two lines of the log about clients that were refused.
+const SAY: Duration = Duration::from_secs(1);
+/// The first byte of a connection under TLS: a handshake (RFC 8446, section 5.1).
+const HANDSHAKE: u8 = 22;
+
+const PLAIN: &[u8] =
+    b"-ERR this port speaks TLS: connect under TLS, as redis-cli --tls does, or to the \
+port without\r\n";
+
+type Arrival = (std::net::TcpStream, SocketAddr);
+
+/// The thread that does them.
+#[derive(Debug)]
+pub struct Handshakes {
+    sender: Sender<Arrival>,
+    thread: JoinHandle<()>,
+}
+
+impl Handshakes {
+    /// Starts it. Clients go on to `dealer`, whose statistics are `stats`.
+    ///
+    /// # Errors
+    /// When the system refuses a thread or its runtime.
+    pub fn start(
+        dealer: Dealer,
+        shared: Arc<Shared>,
+        certificate: Arc<Certificate>,
+        stats: Arc<Stats>,
+    ) -> io::Result<Handshakes> {
+        // While the thread is busy others wait where the kernel holds them.
+        let (sender, arrivals) = channel(1);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let work = move || {
+            let said = Cell::new(None);
+            let host = Host { dealer, shared, certificate, stats, said };
+            LocalSet::new().block_on(&runtime, meet_all(arrivals, Rc::new(host)));
+        };
+        let thread = std::thread::Builder::new().name("cairn-tls".into()).spawn(work)?;
+        Ok(Handshakes { sender, thread })
+    }
+
+    /// The way to it.
+    pub fn shaking(&self) -> Shaking {
+        Shaking(self.sender.clone())
+    }
+
+    /// Ends it, and the handshakes that are not done.
+    pub fn finish(self) {
+        drop(self.sender);
+        // If it panicked there is nothing left to wait for.
+        let _ = self.thread.join();
+    }
+}
+
+/// Hands connections to the thread of handshakes.
+#[derive(Debug)]
+pub struct Shaking(Sender<Arrival>);
+
+impl Shaking {
+    /// Waits until it takes one more.
+    pub(crate) async fn take(&self, stream: std::net::TcpStream, address: SocketAddr) {
+        // Without the thread the node is stopping.
+        let _ = self.0.send((stream, address)).await;
+    }
+}
+
+/// What all handshakes share.
+struct Host {
+    dealer: Dealer,
+    shared: Arc<Shared>,
+    certificate: Arc<Certificate>,
+    stats: Arc<Stats>,
+    /// When the log last said that a client was refused.
+    said: Cell<Option<Instant>>,
+}
+
+/// Why there is no client under TLS.
+enum Failure {
+    /// It went, or never said anything: a probe of a load balancer, or of a port.
+    Gone,
+    /// It speaks without TLS.
+    Plain,
+    /// They did not agree.
+    Refused(String),
+}
+
+impl From<io::Error> for Failure {
+    fn from(_: io::Error) -> Failure {
+        Failure::Gone
+    }
+}
+
+async fn meet_all(mut arrivals: Receiver<Arrival>, host: Rc<Host>) {
+    let mut tasks = JoinSet::new();
+    let mut open: BTreeMap<u64, (AbortHandle, SocketAddr)> = BTreeMap::new();
+    let mut looks = interval(LOOK);
+    for number in 0.. {
+        let (stream, address) = loop {
+            tokio::select! {
+                arrived = arrivals.recv() => match arrived {
+                    Some(arrived) => break arrived,
+                    None => return,
+                },
+                Some(ended) = tasks.join_next() => {
+                    if let Ok(ended) = ended {
+                        open.remove(&ended);
+                    }
+                }
+                _ = looks.tick() => host.certificate.look(),
+            }
+        };
+        if open.len() >= HANDSHAKES_MAX
+            && let Some((_, (oldest, address))) = open.pop_first()
+        {
+            oldest.abort();
+            host.refuse(
+                address,
+                "too many have come since who have not finished their handshakes either",
+            );
+        }
+        let host = Rc::clone(&host);
+        let task = tasks.spawn_local(async move {
+            host.meet(stream, address).await;
+            number
+        });
+        open.insert(number, (task, address));
+    }
+}
+
+impl Host {
+    async fn meet(&self, stream: std::net::TcpStream, address: SocketAddr) {
+        let Ok(socket) = TcpStream::from_std(stream) else { return };
+        let Ok(mut session) = ServerConnection::new(self.certificate.config()) else { return };
+        // Without it a handshake takes longer.
+        let _ = socket.set_nodelay(true);
+        match timeout(HANDSHAKE_TIMEOUT, agree(&socket, &mut session)).await {
+            Ok(Ok(())) => match self.dealer.admit(&socket, address) {
+                Ok(client) => return self.deal(socket, session, client),
+                // Both fit the socket's empty buffer.
+                Err(refusal) => drop(session.writer().write(refusal)),
+            },
+            Ok(Err(Failure::Gone)) => return,
+            Ok(Err(Failure::Plain)) => {
+                self.refuse(address, "it does not speak TLS");
+                drop(socket.try_write(PLAIN));
+                return part(socket).await;
+            }
+            Ok(Err(Failure::Refused(why))) => self.refuse(address, &why),
+            Err(_) => return self.refuse(address, "its handshake took too long"),
+        }
+        session.send_close_notify();
+        drop(session.write_tls(&mut Tried(&socket)));
+        part(socket).await;
+    }
+
+    fn deal(&self, socket: TcpStream, session: ServerConnection, client: Arc<Client>) {
+        match socket.into_std() {
+            Ok(stream) => {
+                let tls = Some(Box::new(session));
+                self.dealer.deal(Accepted { stream, tls, client });
+            }
+            Err(_) => self.shared.clients.remove(client.id),
+        }
+    }
+
+    /// Counts a client that is refused and says why, once a second at most: whoever tries again and again
+    /// must not fill the log.
+    fn refuse(&self, address: SocketAddr, why: &str) {
+        self.stats.count(Counter::rejected_connections, 1);
+        let now = clock::now();
+        if self.said.get().is_none_or(|said| now.duration_since(said) >= SAY) {
+            self.said.set(Some(now));
+            tracing::info!("refused {address} on the TLS port: {why}");
+        }
+    }
+}
+
+/// Closes a socket once the client has had time to hear why: one that is closed with bytes unread takes
+/// back what it sent.
+async fn part(socket: TcpStream) {
+    let _ = SockRef::from(&socket).shutdown(Shutdown::Write);
+    let mut rest = socket.take(FAREWELL_BYTES);
+    let _ = timeout(FAREWELL_TIMEOUT, tokio::io::copy(&mut rest, &mut tokio::io::sink())).await;
+}
+
+/// Goes through a handshake to its end.
+async fn agree(socket: &TcpStream, session: &mut ServerConnection) -> Result<(), Failure> {
+    let mut first = [0];
+    if socket.peek(&mut first).await? == 0 {
+        return Err(Failure::Gone);
+    }
+    if first[0] != HANDSHAKE {
+        return Err(Failure::Plain);
+    }
+    loop {
+        while session.wants_write() {
+            if let Err(error) = session.write_tls(&mut Tried(socket)) {
+                would_block(error)?;
+                socket.writable().await?;
+            }
+        }
+        if !session.is_handshaking() {
+            return Ok(());
+        }
+        match session.read_tls(&mut Tried(socket)) {
+            Ok(0) => return Err(Failure::Gone),
+            Ok(_) => {
+                session.process_new_packets().map_err(|error| Failure::Refused(reason(&error)))?;
+            }
+            Err(error) => {
+                would_block(error)?;
+                socket.readable().await?;
+            }
+        }
+    }
+}
+
+fn would_block(error: io::Error) -> io::Result<()> {
+    if error.kind() == io::ErrorKind::WouldBlock { Ok(()) } else { Err(error) }
+}
+
+/// For whoever has to find out why a client does not come through.
+fn reason(error: &rustls::Error) -> String {
+    use AlertDescription as Alert;
+    match error {
+        rustls::Error::AlertReceived(
+            Alert::UnknownCA
+            | Alert::BadCertificate
+            | Alert::CertificateUnknown
+            | Alert::CertificateExpired,
+        ) => format!(
+            "it does not believe this node's certificate ({error}): it needs the authority's, the name \
+             it connects to must be in the certificate, and that must not have ended"
+        ),
+        rustls::Error::NoCertificatesPresented => {
+            "it has no certificate, and --tls-auth-clients is yes".to_owned()
+        }
+        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+            "its certificate is of no authority in --tls-ca-cert-file".to_owned()
+        }
+        error => error.to_string(),
+    }
+}

@@ -1,0 +1,122 @@
+//! A thread that serves connections: one single-threaded runtime, and the buffers its connections
+//! borrow while they have something to do.
+//!
+//! An idle connection holds no buffer: it takes a [`Scratch`] from its thread when bytes arrive and
+//! gives it back when they are answered, so ten thousand idle connections cost their sockets and a
+//! few hundred bytes each, and the few buffers in use stay in cache.
+
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::{JoinSet, LocalSet};
+
+use crate::ops::host;
+use crate::server::Shared;
+use crate::server::connection::Connection;
+use crate::server::connection::thread::{Accepted, Arrival, Thread};
+use crate::server::net::stream::Stream;
+use crate::transport::quic::take_shortcuts;
+
+/// How often a thread looks up for nothing, at least.
+const TICK: Duration = Duration::from_secs(1);
+
+/// A running thread.
+#[derive(Debug)]
+pub struct IoThread {
+    sender: UnboundedSender<Arrival>,
+    handle: JoinHandle<()>,
+    /// Its directory below `/proc`.
+    directory: PathBuf,
+}
+
+impl IoThread {
+    /// Starts the thread with number `number`.
+    ///
+    /// # Errors
+    /// When the system refuses a thread or its runtime.
+    pub fn start(number: usize, shared: Arc<Shared>) -> std::io::Result<IoThread> {
+        let (sender, receiver) = unbounded_channel();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let (tell, told) = channel();
+        let work = move || {
+            // The thread that starts this one waits for the answer.
+            let _ = tell.send(host::this_thread());
+            if number == 0 {
+                // The other threads serve only under load, and may be left without connections.
+                take_shortcuts();
+            }
+            LocalSet::new().block_on(&runtime, serve_all(receiver, Thread::new(number, shared)));
+        };
+        let handle = std::thread::Builder::new().name(format!("cairn-io-{number}")).spawn(work)?;
+        let directory = told.recv().map_err(std::io::Error::other)?;
+        Ok(IoThread { sender, handle, directory })
+    }
+
+    /// Processor time that it has used.
+    pub(crate) fn processor_time(&self) -> Duration {
+        let (user, system) = host::cpu_seconds_of(&self.directory);
+        Duration::from_secs_f64(user + system)
+    }
+
+    /// Hands a connection to the thread; false if the thread is gone.
+    pub fn give(&self, arrival: Arrival) -> bool {
+        self.sender.send(arrival).is_ok()
+    }
+
+    /// Tells the thread that nothing more comes; it ends when its connections have. The handle
+    /// tells when.
+    pub fn finish(self) -> JoinHandle<()> {
+        drop(self.sender);
+        self.handle
+    }
+}
+
+/// Keeps a timer that is due soon. tokio wakes the thread, by a system call and a turn of its loop for
+/// nothing, for each new timer that is due before all others. Without this one that would be so for
+/// every write of a cluster's client, since each has a time limit.
+async fn keep_a_timer(thread: Rc<Thread>) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        thread.long_buffers.drop_idle();
+    }
+}
+
+async fn serve_all(mut receiver: UnboundedReceiver<Arrival>, thread: Rc<Thread>) {
+    let mut connections = JoinSet::new();
+    let waking = Rc::clone(&thread);
+    tokio::task::spawn_local(async move { waking.wake_list.keep_waking().await });
+    tokio::task::spawn_local(keep_a_timer(Rc::clone(&thread)));
+    loop {
+        tokio::select! {
+            arrival = receiver.recv() => match arrival {
+                Some(arrival) => adopt(&thread, arrival, &mut connections),
+                None => break,
+            },
+            Some(_) = connections.join_next() => {}
+        }
+    }
+    while connections.join_next().await.is_some() {}
+}
+
+fn adopt(thread: &Rc<Thread>, arrival: Arrival, connections: &mut JoinSet<()>) {
+    let (client, adopted) = match arrival {
+        Arrival::New(Accepted { stream, tls, client }) => {
+            let begin = |stream| Connection::new(Rc::clone(thread), stream, Arc::clone(&client));
+            let connection = Stream::join((stream, tls)).map(begin);
+            (client, connection)
+        }
+        Arrival::Moved(moved) => (Arc::clone(moved.client()), moved.arrive(Rc::clone(thread))),
+    };
+    match adopted {
+        Ok(connection) => client.set_task(connections.spawn_local(connection.serve())),
+        Err(error) => {
+            thread.shared.clients.remove(client.id);
+            tracing::warn!("cannot serve {}: {error}", client.address);
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Accepting: binds, refuses whom it must, deals the rest to the io threads; under TLS after the handshake.
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::net::sockopt::socket_peercred;
+use rustix::process::geteuid;
+use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, TcpKeepalive, Type};
+use tokio::net::{TcpListener, UnixListener};
+
+use super::handshake::Shaking;
+use crate::ops::config::Settings;
+use crate::ops::metrics::{Counter, Shard as Stats};
+use crate::server::Shared;
+use crate::server::clients::registry::Client;
+use crate::server::connection::thread::{Accepted, Arrival};
+
+const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+
+const PROTECTED: &[u8] = b"-DENIED Cairn is running in protected mode because protected mode is \
+enabled and no password is set for the default user. In this mode connections are only accepted \
+from the loopback interface. If you want to connect from external computers to Cairn you may adopt \
+one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET \
+protected-mode no' from the loopback interface by connecting to Cairn from the same host the server \
+is running, however MAKE SURE Cairn is not publicly accessible from internet if you do so. 2) \
+Alternatively restart the server with the '--protected-mode no' option. 3) Set up an authentication \
+password for the default user. NOTE: You only need to do one of the above things in order for the \
+server to start accepting connections from the outside.\r\n";
+
+/// Takes one address; nobody can connect yet. An IPv6 socket takes no IPv4 connections, so that `::`
+/// and `0.0.0.0` can be bound beside each other.
+///
+/// # Errors
+/// With the address in its text, when it cannot be bound.
+pub fn bind(address: SocketAddr) -> io::Result<Socket> {
+    let bind = || {
+        let domain = if address.is_ipv6() { Domain::IPV6 } else { Domain::IPV4 };
+        let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
+        socket.set_reuse_address(true)?;
+        if address.is_ipv6() {
+            socket.set_only_v6(true)?;
+        }
+        socket.bind(&address.into())?;
+        Ok(socket)
+    };
+    bind().map_err(|error| refusal(address, &error))
+}
+
+/// Whether [`bind`] failed because this machine, or container, does not have the address, nor perhaps IPv6
+/// at all.
+pub fn is_not_there(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::AddrNotAvailable | io::ErrorKind::Unsupported)
+}
+
+/// Whether [`bind`] failed because another server listens there.
+pub fn is_taken(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::AddrInUse
+}
+
+/// Has clients connect to an address that was taken.
+///
+/// # Errors
+/// As [`bind`]: another server may have begun to listen there since.
+pub fn listen(socket: Socket, backlog: u32) -> io::Result<std::net::TcpListener> {
+    let listener = std::net::TcpListener::from(socket);
+    let address = listener.local_addr()?;
+    let socket = SockRef::from(&listener);
+    let listens = socket.listen(i32::try_from(backlog).unwrap_or(i32::MAX));
+    let listens = listens.and_then(|()| listener.set_nonblocking(true));
+    listens.map(|()| listener).map_err(|error| refusal(address, &error))
+}
+
+fn refusal(address: SocketAddr, error: &io::Error) -> io::Error {
+    let hint = match error.kind() {
+        io::ErrorKind::AddrInUse => "; another server has it: stop that, or choose a --port",
+        io::ErrorKind::PermissionDenied => "; ports under 1024 need a privilege",
+        _ => "",
+    };
+    // The system has no name for it that std knows: no IPv6 here.
+    let no_family = error.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error());
+    let kind = if no_family { io::ErrorKind::Unsupported } else { error.kind() };
+    io::Error::new(kind, format!("cannot listen on {address}: {error}{hint}"))
+}
+
+/// Where a connection goes that was accepted.
+pub enum Next {
+    /// To a thread that serves it.
+    Serve(Dealer),
+    /// To its handshake.
+    Shake(Shaking),
+}
+
+/// Accepts on one listener until it is dropped or aborted.
+pub async fn accept_all(listener: TcpListener, next: Next) {
+    loop {
+        let Some((stream, address)) = accepted(listener.accept().await).await else { continue };
+        let Ok(stream) = stream.into_std() else { continue };
+        match &next {
+            Next::Serve(dealer) => dealer.take(stream, address),
+            Next::Shake(shaking) => shaking.take(stream, address).await,
+        }
+    }
+}
+
+/// The same on the Unix socket. Its clients count as clients of the port who come from loopback.
+pub async fn accept_local(listener: UnixListener, dealer: Dealer) {
+    let address = SocketAddr::from(([127, 0, 0, 1], dealer.shared.identity.port));
+    loop {
+        let Some((stream, _)) = accepted(listener.accept().await).await else { continue };
+        let Ok(stream) = stream.into_std() else { continue };
+        dealer.take(OwnedFd::from(stream).into(), address);
+    }
+}
+
+async fn accepted<T>(outcome: io::Result<T>) -> Option<T> {
+    if let Err(error) = &outcome {
+        // Usually no file descriptors: wait for some to be closed.
+        tracing::warn!("cannot accept a connection: {error}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    outcome.ok()
+}
+
+/// Lets clients in and hands them to the io threads.
+pub struct Dealer {
+    shared: Arc<Shared>,
+    stats: Arc<Stats>,
+}
+
+impl Dealer {
+    /// `stats` are those of the thread that does it.
+    pub fn new(shared: Arc<Shared>, stats: Arc<Stats>) -> Dealer {
+        Dealer { shared, stats }
+    }
+
+    fn take(&self, mut stream: std::net::TcpStream, address: SocketAddr) {
+        match self.admit(&stream, address) {
+            Ok(client) => self.deal(Accepted { stream, tls: None, client }),
+            // It fits the socket's empty buffer; a peer that is gone already needs no explanation.
+            Err(refusal) => drop(stream.write(refusal)),
+        }
+    }
+
+    /// Hands a client on that was admitted.
+    pub(crate) fn deal(&self, accepted: Accepted) {
+        self.shared.io_threads.deal(Arrival::New(accepted));
+    }
+
+    /// Makes a client of a connection, or says what it is to be told.
+    pub(crate) fn admit(
+        &self,
+        stream: &(impl AsFd + AsRawFd),
+        address: SocketAddr,
+    ) -> Result<Arc<Client>, &'static [u8]> {
+        let (shared, settings) = (&self.shared, self.shared.config.get());
+        let refusal = if shared.clients.len() as u64 + shared.mapped.usage().files
+            >= settings.maxclients
+        {
+            Some(TOO_MANY)
+        } else if shared.acl.default_user(&settings).is_open() && is_protected(&settings, address) {
+            Some(PROTECTED)
+        } else {
+            None
+        };
+        if let Some(text) = refusal {
+            self.stats.count(Counter::rejected_connections, 1);
+            return Err(text);
+        }
+        self.stats.count(Counter::total_connections_received, 1);
+        let socket = SockRef::from(stream);
+        let local = socket.local_addr().ok();
+        // Without these it works, only slower or longer.
+        let _ = socket.set_tcp_nodelay(true);
+        if settings.tcp_keepalive_seconds > 0 {
+            let _ = socket.set_tcp_keepalive(&keepalive(settings.tcp_keepalive_seconds));
+        }
+        let id = shared.clients.next_id();
+        // A socket that is gone already has no address.
+        let here = local.as_ref().and_then(SockAddr::as_socket).unwrap_or(address);
+        let mut client = Client::new(id, address, here, stream.as_raw_fd());
+        client.unixsocket =
+            local.and_then(|local| Some(local.as_pathname()?.display().to_string()));
+        let peer = client.unixsocket.as_ref().and_then(|_| socket_peercred(&*socket).ok());
+        client.is_own_user = peer.is_some_and(|peer| peer.uid.is_root() || peer.uid == geteuid());
+        let client = Arc::new(client);
+        shared.clients.insert(Arc::clone(&client));
+        Ok(client)
+    }
+}
+
+/// How a peer is probed that was silent for so long.
+fn keepalive(seconds: u64) -> TcpKeepalive {
+    // What Linux takes; it refuses the rest, and then goes by its own two hours, or 75 s between probes.
+    let seconds = seconds.clamp(1, 32_767);
+    let interval = Duration::from_secs((seconds / 3).max(1));
+    TcpKeepalive::new()
+        .with_time(Duration::from_secs(seconds))
+        .with_interval(interval)
+        .with_retries(3)
+}
+
+/// Whether a peer is kept out as long as clients need no password.
+fn is_protected(settings: &Settings, peer: SocketAddr) -> bool {
+    settings.protected_mode && !peer.ip().to_canonical().is_loopback()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn protected_mode_lets_in_loopback() {
+        let outside = SocketAddr::from(([192, 0, 2, 1], 5));
+        let inside = SocketAddr::from(([127, 0, 0, 9], 5));
+        let mut settings = Settings::defaults();
+        assert!(is_protected(&settings, outside));
+        assert!(!is_protected(&settings, inside));
+        settings.protected_mode = false;
+        assert!(!is_protected(&settings, outside));
+    }
+
+    #[test]
+    fn the_system_takes_every_tcp_keepalive() {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP)).expect("any");
+        for seconds in [1, 2, 300, 86_400, i32::MAX as u64] {
+            let taken = socket.set_tcp_keepalive(&keepalive(seconds));
+            assert!(taken.is_ok(), "{seconds}: {taken:?}");
+        }
+    }
+
+    #[test]
+    fn an_address_in_use_is_named() {
+        let first = bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("any port");
+        let first = listen(first, 5).expect("nobody else listens");
+        let taken = first.local_addr().expect("bound");
+        let refusal = bind(taken).expect_err("taken").to_string();
+        assert!(refusal.contains(&taken.to_string()) && refusal.contains("--port"), "{refusal}");
+    }
+}

@@ -1,0 +1,10 @@
+//! What runs by itself: listeners, io threads, and the work of every second.
+
+pub mod cron;
+pub mod derived_port;
+pub mod drain;
+pub mod handshake;
+pub mod io_thread;
+pub mod io_threads;
+pub mod listener;
+pub mod shard_service;

@@ -1,0 +1,49 @@
+//! What the server has a replica know of clients and options, and what it has done for one in the background.
+
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+
+use crate::background::moving::Mover;
+use crate::background::{chores, recency};
+use crate::routing::router::Router;
+use crate::server::messages::notifications;
+use crate::server::{Shared, acl, commands};
+use crate::shard::replica::Replica;
+
+/// Has a replica go by this node's options, users and subscribers, before clients reach it.
+pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
+    let settings = shared.config.get();
+    replica.set_eviction(settings.eviction());
+    replica.set_busy_after_ms(settings.busy_reply_threshold_ms);
+    let counting = Arc::downgrade(shared);
+    replica.count_receivers_by(Box::new(move |is_sharded, channel| {
+        counting.upgrade().map_or(0, |shared| shared.pubsub.receivers(is_sharded, channel))
+    }));
+    let asked = Arc::downgrade(shared);
+    replica.permit_by(Box::new(move |view, user, command, is_tried| {
+        asked
+            .upgrade()
+            .map_or(Ok(None), |shared| acl::permit(&shared, view, user, command, is_tried))
+    }));
+    let asked = Arc::downgrade(shared);
+    replica.ask_server_by(Box::new(move |replica, spec, argv, proto| {
+        let shared = asked.upgrade()?;
+        commands::answer_script(&shared, replica, (spec, argv), proto)
+    }));
+    notifications::listen_to(shared, replica);
+}
+
+/// Begins what is done in the background for a replica, whichever shard it is of. What happens to its keys is told by
+/// the thread for messages ([`notifications::tell_all`]).
+pub fn attend(shared: &Arc<Shared>, router: Arc<Router>, tasks: &mut JoinSet<()>) {
+    tasks.spawn(recency::keep(Arc::clone(&router)));
+    let metrics = Arc::clone(&shared.metrics);
+    let mover = Mover::new(Arc::clone(&router), shared.shards.clone(), metrics);
+    tasks.spawn(mover.keep());
+    let stats = shared.metrics.shard();
+    tasks.spawn(chores::keep(Arc::clone(&router), stats, Arc::clone(&shared.active_expire)));
+    let (pending, stats) = (Arc::clone(&router), shared.metrics.shard());
+    tasks.spawn(async move { pending.keep_pending(&stats).await });
+    tasks.spawn(async move { router.keep_line().await });
+}

@@ -1,0 +1,86 @@
+//! A node's directory as the tools find it.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use crate::shard::pool_file::PoolFile;
+use crate::shard::recovery::{LOG_DIR, other_pools, pool_path};
+use cairn_protocol::ids::ShardId;
+
+/// Where pool and log lie.
+#[derive(Debug)]
+pub struct Files {
+    /// The pool file, which is there.
+    pub pool: PathBuf,
+    /// The log's directory.
+    pub log: PathBuf,
+    /// Whether that is there.
+    pub has_log: bool,
+    /// The pools of other shards than the first.
+    others: Vec<(ShardId, PathBuf)>,
+}
+
+impl Files {
+    /// Looks for pool and log in `dir`.
+    ///
+    /// # Errors
+    /// A text that says what is missing, and what to do.
+    pub fn find(dir: &Path) -> Result<Files, String> {
+        let shown = dir.display();
+        match std::fs::metadata(dir) {
+            Ok(meta) if meta.is_dir() => {}
+            Ok(_) => return Err(format!("{shown} is a file: --dir names a node's directory")),
+            Err(error) => return Err(no_directory(dir, &error)),
+        }
+        let (pool, log) = (pool_path(dir, ShardId::FIRST), dir.join(LOG_DIR));
+        let has_log = log.is_dir();
+        match (std::fs::metadata(&pool), has_log) {
+            (Ok(_), _) => Ok(Files { pool, log, has_log, others: other_pools(dir) }),
+            (Err(error), _) if error.kind() != ErrorKind::NotFound => {
+                Err(format!("cannot look at {}: {error}", pool.display()))
+            }
+            (Err(_), true) => Err(format!(
+                "{shown} has a log but no pool ({} is missing): restore both from one \
+                 backup, or from a peer",
+                file_name(&pool)
+            )),
+            (Err(_), false) => Err(format!(
+                "there is no pool in {shown} ({} is missing): no node has run there; name \
+                 its directory with --dir",
+                file_name(&pool)
+            )),
+        }
+    }
+}
+
+impl Files {
+    /// The pool of each shard, the first one's first.
+    pub fn pools(&self) -> Vec<(ShardId, PathBuf)> {
+        [(ShardId::FIRST, self.pool.clone())].into_iter().chain(self.others.clone()).collect()
+    }
+}
+
+fn file_name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// What has come of a peer's pool that is to take the place of this one, and what it takes of the disk.
+pub(super) fn incoming(pool: &Path) -> Option<(PathBuf, u64)> {
+    let path = PoolFile::new(pool).incoming();
+    let meta = std::fs::metadata(&path).ok()?;
+    Some((path, meta.blocks() * 512))
+}
+
+fn no_directory(dir: &Path, error: &std::io::Error) -> String {
+    let shown = dir.display();
+    match error.kind() {
+        ErrorKind::NotFound => {
+            format!("there is no directory {shown}: name the node's own with --dir")
+        }
+        ErrorKind::PermissionDenied => {
+            format!("this user may not look into {shown}: run this as the node's user")
+        }
+        _ => format!("cannot look at {shown}: {error}"),
+    }
+}
