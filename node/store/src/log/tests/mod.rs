@@ -2,7 +2,7 @@
 //! persist point in [`crash`], with a pool beside it in [`pair`], with flipped bits in [`damage`], on a
 //! disk that is [`full`].
 
-#[path = "../../../tests/crash/content.rs"]
+#[path = "../../../tests/store/crash/content.rs"]
 mod content;
 
 mod basic;

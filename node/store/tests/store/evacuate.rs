@@ -2,8 +2,7 @@
 //!
 //! `CAIRN_SEEDS=N` runs N seeds, `CAIRN_SEED=S` replays one.
 
-mod common;
-
+use crate::common::{Rng, seeds};
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::check::check;
 use cairn_store::layout::pool::SUPERBLOCK_AT;
@@ -13,7 +12,6 @@ use cairn_store::{
     Committer, Db, Demand, Encoding, Evacuation, Meta, PoolOptions, Progress, Spare, Store, Type,
     Usage,
 };
-use common::{Rng, seeds};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

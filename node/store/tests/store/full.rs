@@ -1,8 +1,7 @@
 //! What a full pool leaves: whatever finds no room has changed nothing, whichever step of it that
 //! was.
 
-mod common;
-
+use crate::common::Rng;
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::check::check;
 use cairn_store::media::{HeapMedia, Media, Medium};
@@ -10,7 +9,6 @@ use cairn_store::persist::Mem;
 use cairn_store::{
     Committer, Db, Demand, Encoding, Key, Meta, PoolOptions, Spare, Store, StoreError, Type,
 };
-use common::Rng;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;

@@ -4,8 +4,7 @@
 //! `CAIRN_SEED=S` replays one seed of the random ones; `CAIRN_KEYS=N` sends N keys in the one that
 //! measures, and `CAIRN_TRANSFER_DIR` says where.
 
-mod common;
-
+use crate::common::Rng;
 use cairn_store::check::check_file;
 use cairn_store::layout::pool::{SUPERBLOCK_AT, sb};
 use cairn_store::layout::transfer::{chunk, head};
@@ -13,7 +12,6 @@ use cairn_store::{
     Committer, Db, Encoding, Export, Head, Import, Meta, PoolOptions, Store, StoreError,
     TransferError, Type,
 };
-use common::Rng;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;

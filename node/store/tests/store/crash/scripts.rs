@@ -1,6 +1,6 @@
 //! Short histories, each with one thing that must survive a crash at any moment of it.
 
-use crate::life::{Life, Story, meta};
+use super::life::{Life, Story, meta};
 use cairn_store::media::Pages;
 use cairn_store::{Db, Evacuation, Progress, SnapshotOutcome, StoreError, Type};
 

@@ -1,15 +1,13 @@
 //! Snapshots in pools that are full: what they keep takes pages of its own, and those find room, or
 //! wait for it, and nothing is lost meanwhile.
 
-mod common;
-
+use crate::common::{Rng, seeds};
 use cairn_store::check::check;
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
 use cairn_store::{
     Committer, Db, Encoding, Meta, PoolOptions, SnapshotOutcome, Store, StoreError, Type,
 };
-use common::{Rng, seeds};
 use std::sync::Arc;
 
 const DB: Db = Db(0);

@@ -22,7 +22,7 @@ fn rounds(count: u64, mut body: impl FnMut(&[u8])) {
         let len = 1 + mix(seed) % 32;
         let bytes: Vec<u8> = (0..len).map(|n| mix(mix(seed) ^ n) as u8).collect();
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| body(&bytes))) {
-            eprintln!("to repeat: CAIRN_SEED={seed} cargo test -p cairn-store --test fuzz");
+            eprintln!("to repeat: CAIRN_SEED={seed} cargo test -p cairn-store --test store fuzz::");
             resume_unwind(panic);
         }
     }

@@ -2,7 +2,7 @@
 //! growth, evacuation and an earlier crash in them. Their moments are too many to try each, so some
 //! are drawn, and of each some images.
 
-use crate::life::{Life, Story};
+use super::life::{Life, Story};
 use cairn_store::hash::mix;
 use cairn_store::{Db, Evacuation, SnapshotOutcome, StoreError, Type};
 

@@ -1,7 +1,7 @@
 //! What a crash may leave, image by image, and whether each is what was promised.
 
-use crate::content::history;
-use crate::life::{CAPACITY, OPTIONS, State, Story, meta};
+use super::content::history;
+use super::life::{CAPACITY, OPTIONS, State, Story, meta};
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::check::check;
 use cairn_store::hash::mix;

@@ -2,8 +2,7 @@
 //!
 //! `CAIRN_SEEDS=N` runs N seeds, `CAIRN_SEED=S` replays one.
 
-mod common;
-
+use crate::common::{Rng, seeds};
 use cairn_store::check::check;
 use cairn_store::layout::pool::SLABS_PER_EXTENT;
 use cairn_store::media::{CrashMedia, Granularity, HeapMedia};
@@ -12,18 +11,13 @@ use cairn_store::{
     Bound, Committer, Db, Encoding, Evacuation, Meta, Pin, PoolOptions, Published, Record,
     SnapshotOutcome, Store, StoreError, Tree, Type, View,
 };
-use common::{Rng, seeds};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-#[path = "model/databases.rs"]
 mod databases;
-#[path = "model/streams.rs"]
 mod streams;
-#[path = "model/transfer.rs"]
 mod transfer;
-#[path = "model/trial.rs"]
 mod trial;
 
 const CAPACITY: u64 = 64 << 20;

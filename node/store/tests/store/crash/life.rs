@@ -1,6 +1,6 @@
 //! A pool that lives on a recording medium, and the states it went through.
 
-use crate::content::{History, history};
+use super::content::{History, history};
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::media::{CrashMedia, Event, Granularity, HeapMedia, Pages, Replay, Trace};
 use cairn_store::persist::Mem;

@@ -1,8 +1,7 @@
 //! Fields of hashes that have a deadline, against a model: time goes on, the pool is killed and opened
 //! again, packed, rolled back. `CAIRN_SEEDS=N` runs N seeds, `CAIRN_SEED=S` replays one.
 
-mod common;
-
+use crate::common::{Rng, seeds};
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::check::check;
 use cairn_store::layout::pool::{FIELD_DEADLINES, NEWER_STREAMS, SUPERBLOCK_AT, sb};
@@ -12,7 +11,6 @@ use cairn_store::{
     Committer, Db, Edit, Encoding, Evacuated, Evacuation, Meta, PoolOptions, Progress, Result,
     SnapshotOutcome, Store, Type,
 };
-use common::{Rng, seeds};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

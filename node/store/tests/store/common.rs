@@ -1,5 +1,4 @@
 //! What the tests of the store share: chance that a seed repeats.
-#![allow(dead_code)] // Not every test uses all of it.
 
 pub use cairn_store::log::crash_disk::Rng;
 

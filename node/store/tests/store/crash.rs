@@ -87,7 +87,6 @@ fn every_crash(granularity: Granularity) {
     }
     let met = sites(&stories);
     assert_eq!(not_met(&met), Vec::<String>::new(), "nothing here makes these persist");
-    std::panic::set_hook(Box::new(|_| {}));
     let (mut missed, mut known) = (Vec::new(), Vec::new());
     for (name, lost) in met {
         if granularity == Granularity::Page && lost.0 == Persist::Flush {
@@ -109,7 +108,6 @@ fn every_crash(granularity: Granularity) {
             _ => {}
         }
     }
-    let _ = std::panic::take_hook();
     assert!(missed.is_empty(), "nothing misses these: {missed:#?}");
 }
 
