@@ -10,8 +10,9 @@
 //! [`bench`] (loading, medians, tables), [`moment`] (writers whose data tell of one moment), [`load`] (many connections at once, measured), [`queues`] (clients that wait for elements, and who got what), [`soak`]
 //! (the long run against a model), [`http`] (the console's port), [`browser`] (pages as people see them),
 //! [`history`] (what clients did and saw), [`linearize`] (the judge
-//! of it), [`rig`] (clusters in network namespaces under fault, judged by it), [`sim`] (a cluster in
-//! one process, from a seed).
+//! of it), [`rig`] (clusters in network namespaces under fault, judged by it), [`generate`] (commands from a seed).
+//!
+//! It knows the server only as a process. What links the server lies in `tests/sim`.
 #![forbid(unsafe_code)]
 
 pub mod artifacts;
@@ -21,6 +22,7 @@ pub mod bench;
 pub mod browser;
 pub mod cluster;
 pub mod full_cache;
+pub mod generate;
 pub mod history;
 pub mod hot_keys;
 pub mod http;
@@ -39,7 +41,6 @@ pub mod resp;
 pub mod rig;
 pub mod rng;
 pub mod scratch;
-pub mod sim;
 pub mod soak;
 pub mod tools;
 pub mod wall_clock;

@@ -52,7 +52,8 @@ fn crates_import_downwards() {
         ("client/src", &["cairn_store", "cairn_engine", "cairn_node"]),
         ("node/store/src", &["cairn_engine", "cairn_node", "cairn_client"]),
         ("node/engine/src", &["cairn_node", "cairn_client"]),
-        ("node/src", &["cairn_client", "cairn_tests"]),
+        ("node/src", &["cairn_client", "cairn_tests", "cairn_sim"]),
+        ("tests/src", &["cairn_node", "cairn_sim"]),
     ];
     for (dir, above) in walls {
         let sources = sources(dir);

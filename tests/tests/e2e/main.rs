@@ -36,7 +36,6 @@ mod permissions;
 mod pipelines;
 mod pubsub;
 mod refusals;
-mod replay;
 mod replicas;
 mod scripts;
 mod search;

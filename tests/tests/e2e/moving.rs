@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_tests::cluster::await_spread;
+use cairn_tests::generate::{Step, stream};
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::peer::Peer;
 use cairn_tests::process::assert_in_time;
@@ -19,8 +20,6 @@ use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::soak::now_ms;
 use cairn_tests::tools;
-
-use crate::differential::generate::{Step, stream};
 
 mod following;
 

@@ -5,9 +5,9 @@ use std::fs::OpenOptions;
 use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use cairn_node::ops::config::{OPTIONS, OptionRow};
-use cairn_tests::node::{Node, NodeOptions, Refusal};
+use cairn_tests::node::{Node, NodeOptions, Refusal, binary};
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -47,8 +47,12 @@ fn has_everything(options: &NodeOptions) {
 #[test]
 fn a_variable_that_is_empty_is_as_good_as_none() {
     let scratch = Scratch::new(Medium::Memory);
-    let names = OPTIONS.iter().map(OptionRow::env_name).chain(["CAIRN_CONFIG".to_owned()]);
-    let options = names.fold(NodeOptions::new(scratch.path()), |node, name| node.env(&name, ""));
+    let help = Command::new(binary()).arg("--help").output().expect("cairn runs");
+    let help = String::from_utf8_lossy(&help.stdout);
+    let words = help.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let names = words.filter(|word| word.starts_with("CAIRN_")).chain(["CAIRN_CONFIG"]);
+    assert!(names.clone().any(|name| name == "CAIRN_MAXMEMORY_POLICY"), "{help}");
+    let options = names.fold(NodeOptions::new(scratch.path()), |node, name| node.env(name, ""));
     let node = options.without("memory").start();
     assert_eq!(node.info("maxmemory_policy"), "noeviction");
     node.stop();

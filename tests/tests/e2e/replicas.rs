@@ -15,9 +15,8 @@ use cairn_store::check::check;
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
 use cairn_store::{Committer, PoolOptions, Store};
+use cairn_tests::generate::{Step, show, stream};
 use cairn_tests::rng::{Rng, seeds};
-
-use crate::differential::generate::{Step, show, stream};
 
 const CAPACITY_BYTES: u64 = 256 << 20;
 const OPTIONS: PoolOptions =

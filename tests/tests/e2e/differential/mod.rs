@@ -6,13 +6,13 @@
 //! runs that many new ones.
 
 mod compare;
-pub(crate) mod generate;
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use cairn_tests::generate::{self, Step, stream};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::peer::Peer;
 use cairn_tests::resp::{Conn, Reply};
@@ -20,7 +20,6 @@ use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
 
 use compare::{allows, scanned_score};
-use generate::{Step, stream};
 
 /// Steps of a stream.
 const STEPS: usize = 400;
