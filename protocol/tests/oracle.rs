@@ -2,7 +2,7 @@
 //! that are no request, is what we say.
 //!
 //! Debian's redis-server is 7.0 and we speak 7.2; each accepted difference stands here with its
-//! reason. Without redis-server the test says so and passes, except where `CI` is set.
+//! reason.
 
 mod redis;
 
@@ -10,6 +10,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use cairn_needs::needs;
 use cairn_protocol::command::spec::{Group, Spec};
 use cairn_protocol::command::{TABLE, describe, lookup_full, resolve};
 use cairn_protocol::resp::encode::push_request;
@@ -24,10 +25,10 @@ struct Redis {
 }
 
 impl Redis {
-    fn start() -> Option<Self> {
-        let mut redis = Self { server: Server::start()? };
+    fn start() -> Self {
+        let mut redis = Self { server: Server::start() };
         redis.ask(&["HELLO", "3"]);
-        Some(redis)
+        redis
     }
 
     fn ask(&mut self, words: &[&str]) -> Value {
@@ -171,9 +172,10 @@ fn normal(value: Value, drop: &[&str]) -> Value {
     }
 }
 
+#[needs(redis)]
 #[test]
 fn command_info_says_what_redis_says() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     for name in names() {
         let words = ["command", "info", name];
         let [mut ours, mut theirs] = [ours(&words), redis.ask(&words)].map(|v| normal(v, &[]));
@@ -198,9 +200,10 @@ fn command_info_says_what_redis_says() {
     }
 }
 
+#[needs(redis)]
 #[test]
 fn command_docs_say_what_redis_says() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     // 7.2 reworded every summary, added display_text, and deprecated SETNX, SETEX, PSETEX and QUIT.
     let drop = ["summary", "display_text", "subcommands"];
     let newly_deprecated = ["doc_flags", "deprecated_since", "replaced_by"];
@@ -224,9 +227,10 @@ fn command_docs_say_what_redis_says() {
     }
 }
 
+#[needs(redis)]
 #[test]
 fn keys_are_those_redis_finds() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     for request in [
         "get a",
         "set a b",
@@ -270,12 +274,13 @@ fn keys_are_those_redis_finds() {
 }
 
 /// Whatever the arguments: counts of keys that are not there, none, too few for the command.
+#[needs(redis)]
 #[test]
 fn keys_of_any_request_are_those_redis_finds() {
     const WORDS: [&str; 7] = ["a", "0", "1", "2", "3", "-1", "store"];
     /// What 7.2 has and 7.0 has not, or takes other arguments for.
     const LATER: [&str; 2] = ["zrank", "zrevrank"];
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     let known = strings(&redis.ask(&["command", "list"]));
     let mut tails: Vec<Vec<&str>> = WORDS.iter().map(|word| vec![*word]).collect();
     let mut from = 0;
@@ -316,9 +321,10 @@ fn strings(list: &Value) -> Vec<String> {
     items.iter().map(text).collect()
 }
 
+#[needs(redis)]
 #[test]
 fn command_list_filters_agree() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     for words in [
         &["command", "list", "filterby", "pattern", "nosuch*"][..],
         &["command", "list", "filterby", "module", "x"],
@@ -330,9 +336,10 @@ fn command_list_filters_agree() {
     }
 }
 
+#[needs(redis)]
 #[test]
 fn requests_without_a_row_get_the_same_error() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     let long = "x".repeat(300);
     let requests: [&[&str]; 16] = [
         &["nosuch"],
@@ -362,9 +369,10 @@ fn requests_without_a_row_get_the_same_error() {
     }
 }
 
+#[needs(redis)]
 #[test]
 fn broken_requests_get_the_same_error() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     let long = |head: &str| format!("{head}{}", "1".repeat(70_000));
     let requests = [
         "*x\r\n",
@@ -393,9 +401,10 @@ fn broken_requests_get_the_same_error() {
     }
 }
 
+#[needs(redis)]
 #[test]
 fn tolerated_requests_mean_the_same() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     // Each ends with an ECHO whose argument both must find; what comes before is skipped by both.
     // Not among them: a NUL in a line, for whose end Redis waits for ever where we go on.
     let requests: [&[u8]; 8] = [

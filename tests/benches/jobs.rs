@@ -28,9 +28,7 @@ fn main() {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     let requirements = tests.join("tests/e2e/clients/requirements.txt");
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let Some(python) = tools::python_with_all(base, &requirements, "bullmq, celery, rq") else {
-        return;
-    };
+    let python = tools::python_with_all(base, &requirements, "bullmq, celery, rq");
     let Some(lone) = in_memory() else { return };
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());

@@ -26,9 +26,9 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Starts one that keeps its things in `dir`; None where Chromium is missing, which has been said.
-    pub fn start(dir: &Path) -> Option<Browser> {
-        let program = tools::find("chromium", "apt-get install chromium")?;
+    /// Starts one that keeps its things in `dir`.
+    pub fn start(dir: &Path) -> Browser {
+        let program = tools::program("chromium");
         // It reads its third descriptor and writes its fourth.
         let mut child = Command::new("sh")
             .args(["-c", "exec \"$0\" \"$@\" 3<&0 4>&1 0</dev/null 1>&2"])
@@ -52,7 +52,7 @@ impl Browser {
         for domain in ["Page", "Runtime", "Log", "Accessibility"] {
             browser.call(&format!("{domain}.enable"), json!({}));
         }
-        Some(browser)
+        browser
     }
 
     /// Asks the browser for something of its debugging protocol.

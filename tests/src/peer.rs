@@ -18,11 +18,10 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Debian's redis-server without persistence, in a directory it never writes to. None means
-    /// skip; the reason has been printed.
-    pub fn oracle() -> Option<Peer> {
-        let program = tools::find("redis-server", tools::REDIS_REMEDY)?;
-        Some(Peer::start(&program, Path::new("/"), &["--save", "", "--appendonly", "no"]))
+    /// Debian's redis-server without persistence, in a directory it never writes to.
+    pub fn oracle() -> Peer {
+        let program = tools::program("redis-server");
+        Peer::start(&program, Path::new("/"), &["--save", "", "--appendonly", "no"])
     }
 
     /// `program` on a free port, its data in `dir`, with further options.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import socket
 import subprocess
@@ -20,7 +21,7 @@ import cairn_kv
 REDIS = shutil.which("redis-server")
 
 
-@pytest.fixture(scope="session", params=["cairn", "redis"] if REDIS else ["cairn"])
+@pytest.fixture(scope="session", params=["cairn", "redis"])
 def url(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """A server that all tests share: they keep to prefixes of their own."""
     directory = tmp_path_factory.mktemp(request.param)
@@ -91,7 +92,9 @@ def free_port() -> int:
 
 @contextmanager
 def redis_server(directory: Path, *options: str) -> Iterator[str]:
-    assert REDIS is not None
+    if REDIS is None:
+        assert "CI" not in os.environ, "redis-server is not installed"
+        pytest.skip("needs redis-server")
     port = free_port()
     words = [REDIS, "--port", str(port), "--bind", "127.0.0.1", "--dir", str(directory)]
     process = subprocess.Popen([*words, "--save", "", *options], stdout=subprocess.DEVNULL)

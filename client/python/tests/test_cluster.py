@@ -14,11 +14,11 @@ import redis.asyncio
 import cairn_kv
 from cairn_kv.langgraph import AsyncCairnSaver, AsyncCairnStore, CairnSaver, CairnStore
 
-from .conftest import REDIS, free_port, redis_server
+from .conftest import free_port, redis_server
 from .test_conformance import passed
 
 
-@pytest.fixture(scope="module", params=["cairn", "redis"] if REDIS else ["cairn"])
+@pytest.fixture(scope="module", params=["cairn", "redis"])
 def port(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     """A port where only keys of one slot go together, and others are refused."""
     directory = tmp_path_factory.mktemp("cluster")

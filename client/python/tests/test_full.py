@@ -15,7 +15,7 @@ from langgraph.store.base import PutOp
 import cairn_kv
 from cairn_kv.langgraph import CairnSaver, CairnStore
 
-from .conftest import REDIS, redis_server
+from .conftest import redis_server
 from .test_graphs import CHANNELS, graph_with
 from .test_meaning import INDEX
 
@@ -67,7 +67,7 @@ class Server:
                     self.client.set(f"ballast:{number}", bytes(size))
 
 
-@pytest.fixture(scope="module", params=["node", "database", *(["redis"] if REDIS else [])])
+@pytest.fixture(scope="module", params=["node", "database", "redis"])
 def started(request: pytest.FixtureRequest, tmp_path_factory: Any) -> Iterator[Server]:
     directory = tmp_path_factory.mktemp("full")
     if request.param == "redis":

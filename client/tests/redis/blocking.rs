@@ -6,14 +6,16 @@ use std::time::Duration;
 use cairn_client::commands::lists::End;
 use cairn_client::commands::zsets::ZEnd;
 use cairn_client::{Client, Cmd, Error, List};
+use cairn_needs::needs;
 
 use crate::{Redis, comes_to_say};
 
 const BRIEF: Option<Duration> = Some(Duration::from_millis(10));
 
+#[needs(redis)]
 #[tokio::test]
 async fn each_command_takes_what_is_there_and_else_waits_in_vain() -> Result<(), Error> {
-    let Some(redis) = Redis::start() else { return Ok(()) };
+    let redis = Redis::start();
     let client = redis.client().await;
     let text = |text: &str| text.as_bytes().to_vec();
     client.rpush("l", ["a", "b", "c", "d", "e", "f"]).await?;
@@ -44,9 +46,10 @@ async fn each_command_takes_what_is_there_and_else_waits_in_vain() -> Result<(),
     Ok(())
 }
 
+#[needs(redis)]
 #[tokio::test]
 async fn who_waits_holds_up_nobody_and_connections_are_used_again() -> Result<(), Error> {
-    let Some(redis) = Redis::start() else { return Ok(()) };
+    let redis = Redis::start();
     let client = redis.client().await;
     for round in 0..3 {
         let waiting: Vec<_> = (0..5)
@@ -66,9 +69,10 @@ async fn who_waits_holds_up_nobody_and_connections_are_used_again() -> Result<()
     Ok(())
 }
 
+#[needs(redis)]
 #[tokio::test]
 async fn a_wait_that_is_given_up_ends_on_the_server_too() -> Result<(), Error> {
-    let Some(redis) = Redis::start() else { return Ok(()) };
+    let redis = Redis::start();
     let client = redis.client().await;
     for _ in 0..3 {
         let waiting = tokio::spawn({
@@ -89,10 +93,11 @@ async fn a_wait_that_is_given_up_ends_on_the_server_too() -> Result<(), Error> {
 
 /// Waits are given up at every moment: before they are sent, on the server, and while an element is on
 /// its way.
+#[needs(redis)]
 #[tokio::test]
 async fn nothing_is_lost_by_giving_up() -> Result<(), Error> {
     const ELEMENTS: usize = 2000;
-    let Some(redis) = Redis::start() else { return Ok(()) };
+    let redis = Redis::start();
     let client = redis.client().await;
     let pushing = tokio::spawn({
         let client = client.clone();
@@ -129,9 +134,10 @@ async fn nothing_is_lost_by_giving_up() -> Result<(), Error> {
     Ok(())
 }
 
+#[needs(redis)]
 #[tokio::test]
 async fn a_server_that_ends_is_an_error_and_the_next_one_is_found() -> Result<(), Error> {
-    let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else { return Ok(()) };
+    let (first, second) = (Redis::start(), Redis::start());
     let other = second.client().await;
     first.client().await;
     let client = Client::open(first.options().or_at(&second.address)).await?;

@@ -1,5 +1,4 @@
-//! The client against redis-server: the typed methods here, what waits or listens in modules. Without
-//! redis-server the tests say so and pass, except where `CI` is set.
+//! The client against redis-server: the typed methods here, what waits or listens in modules.
 
 mod blocking;
 mod scripts;
@@ -20,6 +19,7 @@ use cairn_client::commands::zsets::{
 };
 use cairn_client::commands::{Expiry, MemberScanOptions};
 use cairn_client::{Client, Cmd, Error, Options};
+use cairn_needs::needs;
 
 /// A redis-server of one test's own.
 struct Redis {
@@ -28,18 +28,13 @@ struct Redis {
 }
 
 impl Redis {
-    fn start() -> Option<Self> {
-        let port = TcpListener::bind("127.0.0.1:0").ok()?.local_addr().ok()?.port();
+    fn start() -> Self {
+        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let port = port.to_string();
         let args = ["--port", &port, "--save", "", "--appendonly", "no", "--requirepass", "secret"];
-        match Command::new("redis-server").args(args).stdout(Stdio::null()).spawn() {
-            Ok(process) => Some(Self { process, address: format!("127.0.0.1:{port}") }),
-            Err(_) => {
-                assert!(std::env::var_os("CI").is_none(), "redis-server is missing");
-                eprintln!("skipped: no redis-server (Debian and Ubuntu: apt install redis-server)");
-                None
-            }
-        }
+        let process = Command::new("redis-server").args(args).stdout(Stdio::null()).spawn();
+        let process = process.expect("redis-server is installed");
+        Self { process, address: format!("127.0.0.1:{port}") }
     }
 
     fn options(&self) -> Options {
@@ -76,9 +71,10 @@ async fn comes_to_say(client: &Client, field: &str) {
     panic!("the server never says {field}");
 }
 
+#[needs(redis)]
 #[tokio::test]
 async fn typed_methods_mean_what_they_say() -> Result<(), Error> {
-    let Some(redis) = Redis::start() else { return Ok(()) };
+    let redis = Redis::start();
     let client = redis.client().await;
     introduction(&client).await?;
     strings(&client).await?;

@@ -1,14 +1,16 @@
 //! Scripts and functions.
 
 use cairn_client::{Client, Error, List, Script, Value};
+use cairn_needs::needs;
 
 use crate::Redis;
 
 const NONE: [&str; 0] = [];
 
+#[needs(redis)]
 #[tokio::test]
 async fn scripts_are_sent_once_and_again_where_they_are_not_known() -> Result<(), Error> {
-    let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else { return Ok(()) };
+    let (first, second) = (Redis::start(), Redis::start());
     let other = second.client().await;
     first.client().await;
     let client = Client::open(first.options().or_at(&second.address)).await?;
@@ -47,9 +49,10 @@ async fn scripts_are_sent_once_and_again_where_they_are_not_known() -> Result<()
     Ok(())
 }
 
+#[needs(redis)]
 #[tokio::test]
 async fn replies_and_errors_of_scripts_and_functions_are_typed() -> Result<(), Error> {
-    let Some(redis) = Redis::start() else { return Ok(()) };
+    let redis = Redis::start();
     let client = redis.client().await;
     assert_eq!(client.eval::<i64>("return 3.9", NONE, NONE).await?, 3);
     assert_eq!(client.eval::<Option<String>>("return false", NONE, NONE).await?, None);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_client::{Client, Cmd, Error, Event, Message, Subscription, Value};
+use cairn_needs::needs;
 use futures_core::Stream;
 use tokio::time::timeout;
 
@@ -26,10 +27,11 @@ async fn cut(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
+#[needs(redis)]
 #[tokio::test]
 async fn messages_come_in_order_until_the_subscription_is_dropped() -> Result<(), Error> {
     fn is_stream(_: &impl Stream<Item = Result<Event, Error>>) {}
-    let Some(redis) = Redis::start() else { return Ok(()) };
+    let redis = Redis::start();
     let client = redis.client().await;
     let mut news = client.subscribe(["news", "sport"]).await?;
     let mut all = client.psubscribe(["n*", "none"]).await?;
@@ -61,9 +63,10 @@ async fn messages_come_in_order_until_the_subscription_is_dropped() -> Result<()
     Ok(())
 }
 
+#[needs(redis)]
 #[tokio::test]
 async fn a_lost_connection_is_a_gap() -> Result<(), Error> {
-    let Some(redis) = Redis::start() else { return Ok(()) };
+    let redis = Redis::start();
     let client = redis.client().await;
     let mut news = client.subscribe(["news"]).await?;
     for round in ["first", "second"] {
@@ -77,9 +80,10 @@ async fn a_lost_connection_is_a_gap() -> Result<(), Error> {
     Ok(())
 }
 
+#[needs(redis)]
 #[tokio::test]
 async fn a_subscription_moves_to_another_node() -> Result<(), Error> {
-    let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else { return Ok(()) };
+    let (first, second) = (Redis::start(), Redis::start());
     let other = second.client().await;
     first.client().await;
     let client = Client::open(first.options().or_at(&second.address)).await?;
@@ -91,9 +95,10 @@ async fn a_subscription_moves_to_another_node() -> Result<(), Error> {
     Ok(())
 }
 
+#[needs(redis)]
 #[tokio::test]
 async fn a_refusal_ends_the_stream() -> Result<(), Error> {
-    let Some(redis) = Redis::start() else { return Ok(()) };
+    let redis = Redis::start();
     let client = redis.client().await;
     let nothing = client.subscribe([""; 0]).await;
     assert_eq!(nothing.unwrap_err().code(), Some("ERR"));
@@ -107,9 +112,10 @@ async fn a_refusal_ends_the_stream() -> Result<(), Error> {
 }
 
 /// What nobody reads waits at the server up to its limit, and not here.
+#[needs(redis)]
 #[tokio::test]
 async fn a_slow_reader_gets_a_gap() -> Result<(), Error> {
-    let Some(redis) = Redis::start() else { return Ok(()) };
+    let redis = Redis::start();
     let client = redis.client().await;
     let limit = Cmd::new("CONFIG SET client-output-buffer-limit").arg("pubsub 1mb 0 0");
     client.call::<()>(limit).await?;

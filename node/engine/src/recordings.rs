@@ -5,18 +5,15 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// The lines of the recording in a folder, or `None` where it is missing.
-pub(crate) fn recorded(folder: &str) -> Option<Vec<Value>> {
+/// The lines of the recording in a folder.
+pub(crate) fn recorded(folder: &str) -> Vec<Value> {
     let shared = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared");
     let path = shared.join(folder).join("replies.jsonl.gz");
-    if !path.exists() {
-        println!("no recorded replies beside the repository: nothing was compared");
-        return None;
-    }
+    assert!(path.exists(), "{} is missing", path.display());
     let unpacked = Command::new("gzip").arg("-dc").arg(path).output().expect("gzip runs");
     assert!(unpacked.status.success());
     let lines = unpacked.stdout.split(|&byte| byte == b'\n').filter(|line| !line.is_empty());
-    Some(lines.map(|line| serde_json::from_slice(line).expect("JSON")).collect())
+    lines.map(|line| serde_json::from_slice(line).expect("JSON")).collect()
 }
 
 /// A text of the recording. Bytes that are none stand there in base 64.

@@ -568,12 +568,11 @@ fn a_member_that_applies_for_long_goes_on_answering() {
 /// While a slow disk takes what came before, heartbeats are answered: the leader would be taken for
 /// dead.
 // Promise: failures.md#slow-disks-commands-and-networks
+#[cairn_needs::needs(disk)]
 #[test]
 fn heartbeats_do_not_wait_for_the_disk() {
     let scene = Scene::new();
-    if scene.replica.log().is_immediate() {
-        return eprintln!("skipped: where temporary files lie nothing waits for a disk");
-    }
+    assert!(!scene.replica.log().is_immediate(), "temporary files lie in memory");
     scene.follow(5, Some(id(0, 0)), 0, vec![blank(5, 1)]);
     let vote = WireVote { term: Term(5), node: Some(OTHERS[0]), committed: true };
     let (entries, prev) = (vec![set(5, 2, &"v".repeat(4 << 20))], Some(id(5, 1)));

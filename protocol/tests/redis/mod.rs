@@ -23,17 +23,12 @@ fn socket_path() -> PathBuf {
 }
 
 impl Server {
-    /// None, which is said, where there is no redis-server; with `CI` set that is an error.
-    pub fn start() -> Option<Server> {
+    pub fn start() -> Server {
         let socket = socket_path();
         let args = ["--port", "0", "--save", "", "--appendonly", "no", "--unixsocket"];
         let process =
             Command::new("redis-server").args(args).arg(&socket).stdout(Stdio::null()).spawn();
-        let Ok(process) = process else {
-            assert!(std::env::var_os("CI").is_none(), "redis-server is missing");
-            eprintln!("skipped: no redis-server (Debian and Ubuntu: apt install redis-server)");
-            return None;
-        };
+        let process = process.expect("redis-server is installed");
         let give_up = Instant::now() + Duration::from_secs(10);
         let stream = loop {
             match UnixStream::connect(&socket) {
@@ -42,7 +37,7 @@ impl Server {
             }
             std::thread::sleep(Duration::from_millis(20));
         };
-        Some(Server { process, socket, stream })
+        Server { process, socket, stream }
     }
 }
 

@@ -6,6 +6,7 @@ use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, insist};
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::is_well;
@@ -13,13 +14,11 @@ use cairn_tests::process::{assert_in_time, eventually};
 use cairn_tests::scratch::{Medium, Scratch};
 
 // Promise: failures.md#a-full-disk
+#[needs(mount, ext4)]
 #[test]
 fn a_member_whose_disk_was_full_counts_again_when_there_is_room() {
     let scratch = Scratch::new(Medium::File);
-    let small = match Mounted::made(Scratch::new(Medium::File), "ext4", 128) {
-        Ok(small) => small,
-        Err(why) => return eprintln!("skipped: no small file system here: {why}"),
-    };
+    let small = Mounted::made(Scratch::new(Medium::File), "ext4", 128).expect("it is mounted");
     let plan = Cluster::plan(scratch.path());
     let first = plan.options(0).in_dir(&small.at().join("data"));
     let mut cluster = Cluster::of(vec![first, plan.options(1), plan.options(2)]).started();

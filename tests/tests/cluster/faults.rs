@@ -5,21 +5,16 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_tests::rig::namespaces::Namespaces;
+use cairn_needs::needs;
 use cairn_tests::rig::scene::{Scene, Setup};
 use cairn_tests::rig::switch::Link;
 use cairn_tests::rng::seeds;
 use cairn_tests::scratch::Medium;
 
-/// The namespaces of a process bear its name: one test at a time has them. None where they cannot be made.
-fn turn() -> Option<MutexGuard<'static, ()>> {
+/// The namespaces of a process bear its name: one test at a time has them.
+fn turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
-    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Err(reason) = Namespaces::new(1) {
-        eprintln!("skipped: no network namespaces can be made here: {reason}");
-        return None;
-    }
-    Some(turn)
+    TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Three nodes, and the seed that chance follows from.
@@ -30,9 +25,10 @@ fn three_nodes() -> (Scene, u64) {
     (Scene::start(&setup, |_, options| options).expect("a cluster"), seed)
 }
 
+#[needs(namespaces)]
 #[test]
 fn every_slot_has_one_owner_while_keys_move_and_nodes_are_killed() {
-    let Some(_turn) = turn() else { return };
+    let _turn = turn();
     let (mut scene, seed) = three_nodes();
     scene.load(5000);
     scene.order(&["SHARDS", "6"]);
@@ -50,9 +46,10 @@ fn every_slot_has_one_owner_while_keys_move_and_nodes_are_killed() {
 }
 
 // Promise: consistency.md#in-a-cluster
+#[needs(namespaces)]
 #[test]
 fn a_cluster_stays_linearizable_when_its_leader_is_killed_cut_off_and_paused() {
-    let Some(_turn) = turn() else { return };
+    let _turn = turn();
     let (mut scene, seed) = three_nodes();
     let killed = scene.leader();
     scene.measured(|scene| {

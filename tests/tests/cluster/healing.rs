@@ -7,12 +7,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, await_spread, insist, layout};
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::{NodeOptions, binary, is_well};
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::{http, pools, tools};
+use cairn_tests::{http, pools};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -162,15 +163,10 @@ impl Drop for Frozen<'_> {
 }
 
 // Promise: failures.md#slow-disks-commands-and-networks
+#[needs(mount, ext4)]
 #[test]
 fn a_node_whose_writes_wait_for_long_is_not_ready() {
-    if tools::find("fsfreeze", "install util-linux").is_none() {
-        return;
-    }
-    let disk = match Mounted::made(Scratch::new(Medium::File), "ext4", 512) {
-        Ok(disk) => disk,
-        Err(why) => return eprintln!("skipped: no file system of its own here: {why}"),
-    };
+    let disk = Mounted::made(Scratch::new(Medium::File), "ext4", 512).expect("it is mounted");
     let options = NodeOptions::new(&disk.at().join("data")).set("memory", "16mb");
     let node = options.set("http-port", "0").start();
     let (mut reader, mut writer) = (node.connect(), node.connect());

@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cairn_needs::needs;
 use cairn_tests::authority::Authority;
 use cairn_tests::cluster::{Cluster, insist};
 use cairn_tests::node::{NodeOptions, is_well};
@@ -78,6 +79,7 @@ fn certificates_stand_in_the_place_of_a_secret() {
 /// LXC and systemd-nspawn show another boot id at each start of a container, though the machine runs on
 /// and has all that was written, synced or not.
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
+#[needs(mount)]
 #[test]
 fn a_container_that_is_started_anew_is_no_machine_that_went_down() {
     let (scratch, ids) = (Scratch::new(Medium::File), Scratch::new(Medium::Memory));
@@ -96,12 +98,6 @@ fn a_container_that_is_started_anew_is_no_machine_that_went_down() {
         );
         ["unshare", "-m", "sh", "-c", &show].map(str::to_owned)
     };
-    let sample = boot(0);
-    let words: Vec<&str> = sample.iter().map(String::as_str).collect();
-    let shown = std::process::Command::new(words[0]).args(&words[1..]).arg("true").status();
-    if !shown.is_ok_and(|status| status.success()) {
-        return eprintln!("skipped: only root can show a process another boot id");
-    }
     for (number, in_order) in [(1, false), (2, true), (3, false)] {
         insist(cluster.node(0).address(), &["SET", "key", &number.to_string()]);
         if in_order {

@@ -231,7 +231,7 @@ fn catches_up(cluster: &Cluster, at: usize) -> bool {
 /// node, back too.
 // Promise: failures.md#builds-of-different-versions
 #[test]
-#[ignore = "needs another build: tests/rigs/versions/run"]
+#[ignore = "tests/rigs/versions/run runs it"]
 fn a_build_with_a_feature_more_runs_beside_this_one() {
     let differs_in = ["node protocol", "log format", "pool format"];
     let (ours, other) = (Build::ours(), Build::other("CAIRN_OTHER_FEATURE", &differs_in));
@@ -271,7 +271,7 @@ fn both_named(log: &str) -> bool {
 /// build goes on as if it were down, and takes the node back as this build.
 // Promise: failures.md#builds-of-different-versions
 #[test]
-#[ignore = "needs another build: tests/rigs/versions/run"]
+#[ignore = "tests/rigs/versions/run runs it"]
 fn a_newer_wire_is_refused_with_both_versions_named() {
     let (ours, newer) = (Build::ours(), Build::other("CAIRN_OTHER_WIRE", &["node protocol"]));
     let scratch = Scratch::new(Medium::Memory);
@@ -324,7 +324,7 @@ fn assert_refused(cluster: &Cluster, with: &str) {
 /// own data are refused with both formats named, and are none the worse for it.
 // Promise: failures.md#builds-of-different-versions
 #[test]
-#[ignore = "needs another build: tests/rigs/versions/run"]
+#[ignore = "tests/rigs/versions/run runs it"]
 fn what_a_newer_format_wrote_is_refused_with_both_formats_named() {
     let newer = Build::other("CAIRN_OTHER_FORMAT", &["log format", "pool format"]);
     let ours = Build::ours();
@@ -386,7 +386,7 @@ fn fill_up(cluster: &Cluster, at: usize) -> u64 {
 /// The released build keeps more of the memory limit back than this one. All members admit the same, so
 /// the last that is upgraded decides; then the released build is refused, and misreads nothing.
 #[test]
-#[ignore = "needs the released build: tests/rigs/versions/run"]
+#[ignore = "tests/rigs/versions/run runs it"]
 fn the_limit_is_filled_once_no_member_is_of_the_released_build() {
     let released = std::env::var_os("CAIRN_RELEASED").expect("tests/rigs/versions/run sets it");
     let (released, ours) = (Path::new(&released), binary());
@@ -434,7 +434,7 @@ fn of_released(scratch: &Scratch) -> Cluster {
 /// An entry that the released build cannot execute would end its part in the cluster, or have it hold other
 /// data. So such writes wait until its last member is gone.
 #[test]
-#[ignore = "needs the released build: tests/rigs/versions/run"]
+#[ignore = "tests/rigs/versions/run runs it"]
 fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
     let (scratch, ours) = (Scratch::new(Medium::Memory), binary());
     let mut cluster = of_released(&scratch);
@@ -482,7 +482,7 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
 /// It would stop at the first entry that it is sent.
 // Promise: failures.md#builds-of-different-versions
 #[test]
-#[ignore = "needs the released build: tests/rigs/versions/run"]
+#[ignore = "tests/rigs/versions/run runs it"]
 fn the_released_build_is_not_taken_in_after_the_switch() {
     let released = std::env::var_os("CAIRN_RELEASED").expect("tests/rigs/versions/run sets it");
     let scratch = Scratch::new(Medium::Memory);
@@ -506,7 +506,7 @@ fn the_released_build_is_not_taken_in_after_the_switch() {
 /// Nodes of the released build read from their own replicas what their clients were given; this build's ask the
 /// leader, where that is one of them.
 #[test]
-#[ignore = "needs the released build: tests/rigs/versions/run"]
+#[ignore = "tests/rigs/versions/run runs it"]
 fn who_waits_is_served_while_the_released_build_is_replaced() {
     let (scratch, ours) = (Scratch::new(Medium::Memory), binary());
     let mut cluster = of_released(&scratch);

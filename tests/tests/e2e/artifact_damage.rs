@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use cairn_needs::needs;
 use cairn_tests::artifacts::{content, files, put, read};
 use cairn_tests::cluster::{Cluster, insist};
 use cairn_tests::local::Local;
@@ -108,12 +109,10 @@ ctypes.memmove(address, b'changed', 7)
 ";
 
 // Promise: artifacts.md#what-you-can-rely-on
+#[needs(python, mount, overlayfs)]
 #[test]
 fn on_overlayfs_a_writable_mapping_does_not_reach_a_sealed_artifact() {
-    let overlay = match Mounted::overlay(Scratch::new(Medium::Memory)) {
-        Ok(overlay) => overlay,
-        Err(why) => return eprintln!("skipped: no overlayfs here: {why}"),
-    };
+    let overlay = Mounted::overlay(Scratch::new(Medium::Memory)).expect("it is mounted");
     let node = NodeOptions::new(&overlay.at().join("data")).set("memory", "16mb").start();
     let (mut local, outside) = (Local::of(&node), overlay.at().join("model"));
     fs::write(&outside, [0; 7]).expect("written");

@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
 
+use cairn_needs::needs;
 use cairn_protocol::command::TABLE;
 use cairn_tests::artifacts::{Sealer, content, files, insist_on_reading, put, read};
 use cairn_tests::cluster::{Cluster, await_spread, insist, open};
@@ -246,12 +247,10 @@ fn files_move_between_the_tiers_by_use() {
 }
 
 // Promise: artifacts.md#what-you-can-rely-on
+#[needs(mount)]
 #[test]
 fn a_full_medium_refuses_the_artifact_and_loses_nothing() {
-    let small = match Mounted::tmpfs(Scratch::new(Medium::Memory), 96) {
-        Ok(small) => small,
-        Err(why) => return eprintln!("skipped: no small file system here: {why}"),
-    };
+    let small = Mounted::tmpfs(Scratch::new(Medium::Memory), 96).expect("it is mounted");
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
     plan.set("memory", "16mb");

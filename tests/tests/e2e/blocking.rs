@@ -4,6 +4,7 @@ mod play;
 
 use std::time::{Duration, Instant};
 
+use cairn_needs::needs;
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::peer::Peer;
 use cairn_tests::process::{self, eventually};
@@ -213,9 +214,10 @@ const SCRIPTS: &[&str] = &[
 
 /// Several clients in a scripted order, with redis-server as the judge.
 // Promise: consistency.md#clients-that-wait-for-a-key
+#[needs(redis)]
 #[test]
 fn who_waits_is_served_as_by_redis() {
-    let Some(oracle) = Peer::oracle() else { return };
+    let oracle = Peer::oracle();
     let (_scratch, node) = start();
     for protocol in [2, 3] {
         for script in SCRIPTS {
@@ -335,9 +337,10 @@ fn any_line(rng: &mut Rng, play: &Play, tries_all_keys: bool) -> String {
 
 /// The same in random orders.
 // Promise: consistency.md#clients-that-wait-for-a-key
+#[needs(redis)]
 #[test]
 fn any_order_of_clients_ends_as_in_redis() {
-    let Some(oracle) = Peer::oracle() else { return };
+    let oracle = Peer::oracle();
     let (_scratch, node) = start();
     // Before 7.2 Redis tries only the key that has changed.
     let about = oracle.connect().call(&["INFO", "server"]).expect("answered").text();

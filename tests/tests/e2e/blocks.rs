@@ -8,8 +8,7 @@
 //!
 //! [`mixes`] has the power fail at one moment, after runs that were killed.
 //!
-//! `tests/rigs/blocks/run` takes 200 images; here it is a handful. Skipped, with the reason, where
-//! nothing may be mounted.
+//! `tests/rigs/blocks/run` takes 200 images; here it is a handful.
 
 mod artifacts;
 mod mixes;
@@ -19,11 +18,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairn_needs::needs;
 use cairn_tests::mount::{self, Mounted};
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools;
 use cairn_tests::writers::{Moment, Progress, Reached, Writer};
 
 /// Writers at work while images are taken.
@@ -48,23 +47,12 @@ struct Image {
 }
 
 impl Disk {
-    /// None where there can be no such disk; the reason has been printed.
-    fn find() -> Option<Disk> {
-        tools::find("mkfs.xfs", "apt-get install xfsprogs")?;
-        let skipped = |why| eprintln!("skipped: no images of a disk can be taken here: {why}");
-        Disk::make().map_err(skipped).ok()
-    }
-
     fn make() -> Result<Disk, String> {
         let xfs = Mounted::made(Scratch::new(Medium::File), "xfs", 16 << 10)?;
         let file = xfs.at().join("disk");
         mount::make("ext4", 2 << 10, &file)?;
         let ext4 = Mounted::file(&file, &xfs.at().join("live"))?;
-        let disk = Disk { ext4, xfs };
-        // Whether blocks can be shared is known once it was tried.
-        disk.copy("trial")
-            .and_then(|file| std::fs::remove_file(file).map_err(|e| e.to_string()))?;
-        Ok(disk)
+        Ok(Disk { ext4, xfs })
     }
 
     fn copy(&self, name: &str) -> Result<PathBuf, String> {
@@ -78,7 +66,7 @@ impl Disk {
     fn image(&self, number: u64, writers: &[Arc<Progress>]) -> Image {
         let start = Instant::now();
         let before: Vec<Moment> = writers.iter().map(|writer| writer.moment()).collect();
-        let file = self.copy(&format!("image-{number}")).expect("a copy like the one before");
+        let file = self.copy(&format!("image-{number}")).expect("xfs shares blocks");
         let after = writers.iter().map(|writer| writer.moment());
         let moments = before.iter().zip(after);
         let moments = moments
@@ -113,12 +101,11 @@ struct Rig {
 }
 
 impl Rig {
-    /// None where there is no such disk.
-    fn new(durability: &'static str, seed: u64) -> Option<Rig> {
-        let disk = Disk::find()?;
+    fn new(durability: &'static str, seed: u64) -> Rig {
+        let disk = Disk::make().expect("a disk");
         let writers = (0..WRITERS).map(|id| Writer::new(id, seed)).collect();
         let tally = Tally::default();
-        Some(Rig { disk, rng: Rng::new(seed), writers, seed, durability, tally })
+        Rig { disk, rng: Rng::new(seed), writers, seed, durability, tally }
     }
 
     fn options(&self, disk: &Path) -> NodeOptions {
@@ -234,10 +221,11 @@ fn images(usual: u64) -> u64 {
 
 /// Images of the ext4 under a writing node; `tests/rigs/blocks/run` takes 200 of them.
 // Promise: consistency.md#durability
+#[needs(mount, ext4, xfs)]
 #[test]
 fn no_image_of_the_disk_lacks_what_was_acknowledged() {
     for seed in seeds(1) {
-        let Some(mut rig) = Rig::new("always", seed) else { return };
+        let mut rig = Rig::new("always", seed);
         eprintln!("images of a disk: seed {seed} (CAIRN_SEED={seed} repeats it)");
         rig.run(images(6));
         let Tally { images, acknowledged, judged, mended, wrong, copy_ms } = rig.tally;
@@ -256,10 +244,11 @@ fn no_image_of_the_disk_lacks_what_was_acknowledged() {
 /// The images can tell: a node that acknowledges from the page cache lacks writes in them. A start
 /// takes what is there all the same.
 // Promise: consistency.md#durability
+#[needs(mount, ext4, xfs)]
 #[test]
 fn images_of_a_node_that_syncs_each_second_lack_writes() {
     let seed = seeds(1)[0];
-    let Some(mut rig) = Rig::new("everysec", seed) else { return };
+    let mut rig = Rig::new("everysec", seed);
     eprintln!("images of a disk, everysec: seed {seed} (CAIRN_SEED={seed} repeats it)");
     rig.run(images(3));
     let Tally { images, wrong, .. } = rig.tally;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use cairn_needs::needs;
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::{tools, wall_clock};
+use cairn_tests::wall_clock;
 
 /// Writes a key that lives for a second, and one until a given time, and looks for them.
 fn expires_when_it_says(conn: &mut Conn) {
@@ -20,11 +21,10 @@ fn expires_when_it_says(conn: &mut Conn) {
 }
 
 // Promise: consistency.md#expiry-and-clocks
+#[needs(faketime)]
 #[test]
 fn keys_expire_when_they_say_after_the_clock_was_ahead() {
-    if let Err(why) = wall_clock::available() {
-        return tools::skip("libfaketime", &why);
-    }
+    wall_clock::available().expect("libfaketime");
     let scratch = Scratch::new(Medium::Memory);
     let options = wall_clock::faked(NodeOptions::new(&scratch.path().join("node")));
     wall_clock::set(options.dir(), "+3600");

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cairn_client::commands::databases::{DatabaseRules, Other};
 use cairn_client::{Client, Options};
+use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, await_spread, blocked, insist, open};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::eventually;
@@ -404,6 +405,7 @@ fn families_move_between_shards_with_their_history_while_they_are_used() {
 }
 
 // Promise: databases.md#homes
+#[needs(python)]
 #[test]
 fn a_client_of_redis_cluster_finds_all_slots_at_its_home() {
     let scratch = Scratch::new(Medium::Memory);
@@ -411,7 +413,7 @@ fn a_client_of_redis_cluster_finds_all_slots_at_its_home() {
     insist(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "6"]);
     (100..106).for_each(|home| drop(tenant(cluster.node(0), home)));
     await_calm(&cluster, 6);
-    redis_cluster(port, "home").into_iter().for_each(ends_well);
+    ends_well(redis_cluster(port, "home"));
 }
 
 #[tokio::test]

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use cairn_needs::needs;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::peer::Peer;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools::{self, REDIS_REMEDY};
+use cairn_tests::tools;
 
 /// Answered alike, byte for byte.
 const ALIKE: &[&str] = &[
@@ -49,9 +50,10 @@ const ALIKE: &[&str] = &[
     "LOLWUT VERSION x",
 ];
 
+#[needs(redis)]
 #[test]
 fn tools_are_answered_as_by_redis() {
-    let Some(redis) = tools::find("redis-server", REDIS_REMEDY) else { return };
+    let redis = tools::program("redis-server");
     let scratch = Scratch::new(Medium::Memory);
     let dir = scratch.path().join("redis");
     std::fs::create_dir_all(&dir).expect("our own directory");
@@ -109,9 +111,10 @@ fn is_newly_for_scripts(name: &str) -> bool {
 }
 
 /// Arity, flags, keys, categories and hints: proxies and clients go by them.
+#[needs(redis)]
 #[test]
 fn every_command_and_parameter_of_redis_is_known() {
-    let Some(redis) = tools::find("redis-server", REDIS_REMEDY) else { return };
+    let redis = tools::program("redis-server");
     let scratch = Scratch::new(Medium::Memory);
     let dir = scratch.path().join("redis");
     std::fs::create_dir_all(&dir).expect("our own directory");

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, insist, layout};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::ports;
@@ -16,13 +17,13 @@ use cairn_tests::tools;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Runs redis-py's client for Redis Cluster.
-pub(crate) fn redis_cluster(port: u16, phase: &str) -> Option<Child> {
-    let python = tools::python_with(Path::new(env!("CARGO_TARGET_TMPDIR")), "redis")?;
+pub(crate) fn redis_cluster(port: u16, phase: &str) -> Child {
+    let python = tools::python_with(Path::new(env!("CARGO_TARGET_TMPDIR")), "redis");
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/clients");
     let mut command = Command::new(python);
     command.arg("-B").arg(folder.join("redis_cluster.py")).args([&port.to_string(), phase]);
     let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
-    Some(command.spawn().expect("Python can be run"))
+    command.spawn().expect("Python can be run")
 }
 
 #[track_caller]
@@ -59,13 +60,14 @@ pub(crate) fn await_calm(cluster: &Cluster, count: usize) {
 }
 
 // Promise: consistency.md#over-several-shards
+#[needs(python)]
 #[test]
 fn clients_of_redis_cluster_count_right_while_data_are_spread_and_a_leader_dies() {
     let scratch = Scratch::new(Medium::Memory);
     let (mut cluster, port) = with_direct_ports(&scratch);
-    let Some(methods) = redis_cluster(port, "methods") else { return };
+    let methods = redis_cluster(port, "methods");
     ends_well(methods);
-    let mut counting = redis_cluster(port, "count").expect("it ran before");
+    let mut counting = redis_cluster(port, "count");
     let mut said = String::new();
     let lines = counting.stdout.as_mut().expect("it is piped");
     BufReader::new(lines).read_line(&mut said).expect("it says that it has begun");
@@ -78,7 +80,7 @@ fn clients_of_redis_cluster_count_right_while_data_are_spread_and_a_leader_dies(
     await_calm(&cluster, 6);
     drop(counting.stdin.take());
     ends_well(counting);
-    ends_well(redis_cluster(port + 1, "methods").expect("it ran before"));
+    ends_well(redis_cluster(port + 1, "methods"));
 }
 
 #[test]
@@ -121,15 +123,14 @@ fn who_asks_the_wrong_node_is_sent_to_the_leader() {
     assert_eq!(plain.call(&["GET", "foo"]).expect("answered").text(), "1");
 }
 
+#[needs(python)]
 #[test]
 fn a_lone_node_is_a_whole_cluster_by_itself_and_stays_the_same_node() {
     let scratch = Scratch::new(Medium::Memory);
     let port = ports::claim(1);
     let options = NodeOptions::new(scratch.path()).set("direct-port", &port.to_string());
     let node = options.start();
-    if let Some(methods) = redis_cluster(port, "methods") {
-        ends_well(methods);
-    }
+    ends_well(redis_cluster(port, "methods"));
     let id = || {
         let mut conn = Conn::open(([127, 0, 0, 1], port).into()).expect("it listens");
         conn.call(&["CLUSTER", "MYID"]).expect("answered").text()

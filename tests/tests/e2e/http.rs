@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use cairn_needs::needs;
 use cairn_tests::browser::Browser;
 use cairn_tests::cluster::{Cluster, await_spread, insist};
 use cairn_tests::http::{ask, get};
@@ -118,9 +119,9 @@ fn a_password_holds_for_http_and_probes_do_without() {
     assert!(metrics.contains("cairn_acl_access_denied_auth_total 1\n"), "{metrics}");
 }
 
-/// Has Prometheus' own tool judge something; false where it is missing, which has been said.
-fn is_judged(args: &[&str], input: &str) -> bool {
-    let Some(program) = tools::find("promtool", "apt-get install prometheus") else { return false };
+/// Has Prometheus' own tool judge something.
+fn assert_accepted(args: &[&str], input: &str) {
+    let program = tools::program("promtool");
     let mut judge = Command::new(program)
         .args(args)
         .stdin(Stdio::piped())
@@ -136,13 +137,13 @@ fn is_judged(args: &[&str], input: &str) -> bool {
     let text = String::from_utf8_lossy(&said.stdout) + String::from_utf8_lossy(&said.stderr);
     assert!(said.status.success(), "{text}");
     assert!(args[1] == "rules" || text.is_empty(), "{text}");
-    true
 }
 
 fn monitoring(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/docs/monitoring").join(file)
 }
 
+#[needs(promtool)]
 #[test]
 fn prometheus_finds_no_fault_with_metrics_and_alerts_and_both_speak_of_the_same() {
     let scratch = Scratch::new(Medium::Memory);
@@ -161,9 +162,9 @@ fn prometheus_finds_no_fault_with_metrics_and_alerts_and_both_speak_of_the_same(
     ] {
         assert!(metrics.lines().any(|other| other == line), "{line} is not in {metrics}");
     }
-    is_judged(&["check", "metrics"], &metrics);
+    assert_accepted(&["check", "metrics"], &metrics);
     let alerts = monitoring("alerts.yml");
-    is_judged(&["check", "rules", &alerts.display().to_string()], "");
+    assert_accepted(&["check", "rules", &alerts.display().to_string()], "");
     for file in ["alerts.yml", "grafana.json"] {
         let text = std::fs::read_to_string(monitoring(file)).expect("a file of the documentation");
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
@@ -256,6 +257,7 @@ fn spread_data_are_shown_with_their_snapshots_and_no_dead_leaders() {
     assert!(process::eventually(PATIENCE, || !leads()), "{}", status()["layout"]);
 }
 
+#[needs(chromium)]
 #[test]
 fn the_console_of_any_node_shows_the_cluster_and_a_dead_node() {
     let scratch = Scratch::new(Medium::Memory);
@@ -278,36 +280,28 @@ fn the_console_of_any_node_shows_the_cluster_and_a_dead_node() {
 
     let _client = cluster.node(asked).connect();
     let mut browser = Browser::start(&scratch.path().join("browser"));
-    if let Some(browser) = &mut browser {
-        browser.open(&format!("http://{at}/"));
-        browser.until("document.querySelectorAll('article').length === 3");
-        browser
-            .until("/^All is well: 3 nodes/.test(document.getElementById('verdict').textContent)");
-        browser.until("document.getElementById('slow').textContent.includes('<img src=x')");
-        browser.until("document.getElementById('snapshots').textContent.includes('<b>before</b>')");
-        browser.until("document.getElementById('holders').textContent.includes('<img src=x')");
-        browser.until(
-            "document.getElementById('kinds').textContent.includes('CAIRN.SNAPSHOT CREATE')",
-        );
-        browser.until("document.getElementById('clients').textContent.includes('127.0.0.1')");
-        browser.evaluate("document.getElementById('today').click()");
-        browser.until("document.getElementById('plots-title').textContent === 'The last 24 hours'");
-        browser.evaluate("document.getElementById('lately').click()");
-        assert_eq!(browser.evaluate("document.images.length"), 0, "texts are no markup");
-    }
+    browser.open(&format!("http://{at}/"));
+    browser.until("document.querySelectorAll('article').length === 3");
+    browser.until("/^All is well: 3 nodes/.test(document.getElementById('verdict').textContent)");
+    browser.until("document.getElementById('slow').textContent.includes('<img src=x')");
+    browser.until("document.getElementById('snapshots').textContent.includes('<b>before</b>')");
+    browser.until("document.getElementById('holders').textContent.includes('<img src=x')");
+    browser.until("document.getElementById('kinds').textContent.includes('CAIRN.SNAPSHOT CREATE')");
+    browser.until("document.getElementById('clients').textContent.includes('127.0.0.1')");
+    browser.evaluate("document.getElementById('today').click()");
+    browser.until("document.getElementById('plots-title').textContent === 'The last 24 hours'");
+    browser.evaluate("document.getElementById('lately').click()");
+    assert_eq!(browser.evaluate("document.images.length"), 0, "texts are no markup");
     let gone = cluster.node(dead).address().to_string();
     cluster.kill9(dead);
     let is_silent =
         || nodes().iter().any(|n| n["address"] == gone.as_str() && n["answers"] == false);
     assert!(process::eventually(PATIENCE, is_silent), "{:?}", nodes());
-    if let Some(browser) = &mut browser {
-        browser
-            .until(&format!("document.getElementById('problems').textContent.includes('{gone}')"));
-        browser.until("document.querySelector('article.silent') !== null");
-        assert_readable(browser);
-        assert_named(browser);
-        assert_eq!(browser.complaints, [""; 0]);
-    }
+    browser.until(&format!("document.getElementById('problems').textContent.includes('{gone}')"));
+    browser.until("document.querySelector('article.silent') !== null");
+    assert_readable(&mut browser);
+    assert_named(&mut browser);
+    assert_eq!(browser.complaints, [""; 0]);
     assert_eq!(status(at, "/ready", &[]), 200);
     cluster.kill9(leader);
     let is_ready = || status(at, "/ready", &[]) == 200;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use cairn_needs::needs;
 use cairn_store::media::MEDIUM_FAILED_EXIT_CODE;
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::{Node, NodeOptions, is_well};
@@ -111,15 +112,14 @@ fn a_log_cut_under_a_running_node_stops_it_with_file_and_offset() {
     assert!(refusal.text.contains(&name), "{refusal:?}");
 }
 
-/// Mounts a tmpfs of `mib`, or an ext4 in a file of that size; `None`, with the reason printed,
-/// where this user may not mount.
-fn small(medium: Medium, mib: u64) -> Option<Mounted> {
+/// Mounts a tmpfs of `mib`, or an ext4 in a file of that size.
+fn small(medium: Medium, mib: u64) -> Mounted {
     let scratch = Scratch::new(medium);
     let mounted = match medium {
         Medium::Memory => Mounted::tmpfs(scratch, mib),
         Medium::File => Mounted::made(scratch, "ext4", mib),
     };
-    mounted.map_err(|why| eprintln!("skipped: no small file system here: {why}")).ok()
+    mounted.expect("it is mounted")
 }
 
 /// Fills what is left of a file system with a file, which is returned.
@@ -154,10 +154,11 @@ fn has_all(conn: &mut Conn, acknowledged: usize) {
 
 /// Nothing ends over a full disk, and nobody has to start the node again once there is room.
 // Promise: failures.md#a-full-disk
+#[needs(mount, ext4)]
 #[test]
 fn a_full_file_system_refuses_writes_until_there_is_room_again() {
     for medium in Medium::ALL {
-        let Some(small) = small(medium, 96) else { return };
+        let small = small(medium, 96);
         let dir = small.at().join("data");
         let node = NodeOptions::new(&dir).start();
         load(&node);
@@ -207,6 +208,7 @@ fn fill(node: &Node) -> (f64, String) {
 /// What `--memory auto` promises finds room beside the log, and who fills it can start again: also when others take
 /// what is left.
 // Promise: failures.md#a-full-disk
+#[needs(mount, ext4)]
 #[test]
 fn a_node_keeps_what_it_promises_on_a_small_medium_and_starts_again_on_it() {
     let sizes = [
@@ -218,7 +220,7 @@ fn a_node_keeps_what_it_promises_on_a_small_medium_and_starts_again_on_it() {
         (Medium::Memory, 256),
     ];
     for (medium, mib) in sizes {
-        let Some(small) = small(medium, mib) else { return };
+        let small = small(medium, mib);
         let options = NodeOptions::new(&small.at().join("data")).without("memory");
         let node = options.start();
         let limit = node.info("maxmemory");
@@ -249,9 +251,10 @@ fn a_node_keeps_what_it_promises_on_a_small_medium_and_starts_again_on_it() {
 
 /// What a debugger, a profiler or SIGSTOP do to system calls.
 // Promise: failures.md#slow-disks-commands-and-networks
+#[needs(strace)]
 #[test]
 fn calls_that_signals_interrupt_are_made_again() {
-    let Some(strace) = tools::find("strace", "apt-get install strace") else { return };
+    let strace = tools::program("strace");
     let calls = "fallocate,msync,madvise,fstatfs,statfs,statx,recvfrom,sendto,writev";
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);

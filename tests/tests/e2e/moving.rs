@@ -10,6 +10,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_needs::needs;
 use cairn_tests::cluster::await_spread;
 use cairn_tests::generate::{Step, stream};
 use cairn_tests::node::{Node, NodeOptions, binary};
@@ -23,11 +24,11 @@ use cairn_tests::tools;
 
 mod following;
 
-/// A redis-server whose data lie in `dir`; None means skip.
-fn redis(dir: &Path, options: &[&str]) -> Option<Peer> {
-    let program = tools::find("redis-server", tools::REDIS_REMEDY)?;
+/// A redis-server whose data lie in `dir`.
+fn redis(dir: &Path, options: &[&str]) -> Peer {
+    let program = tools::program("redis-server");
     let plain = ["--save", "", "--appendonly", "no", "--enable-debug-command", "yes"];
-    Some(Peer::start(&program, dir, &[&plain[..], options].concat()))
+    Peer::start(&program, dir, &[&plain[..], options].concat())
 }
 
 fn command(args: &[&str]) -> Command {
@@ -179,11 +180,11 @@ struct Scene {
 }
 
 impl Scene {
-    fn new(options: &[&str]) -> Option<Scene> {
+    fn new(options: &[&str]) -> Scene {
         let (here, data) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
-        let redis = redis(here.path(), options)?;
+        let redis = redis(here.path(), options);
         let node = NodeOptions::new(data.path()).start();
-        Some(Scene { here, _data: data, node, redis })
+        Scene { here, _data: data, node, redis }
     }
 
     fn to(&self) -> String {
@@ -236,9 +237,10 @@ fn add_large(conn: &mut Conn) {
     );
 }
 
+#[needs(redis)]
 #[test]
 fn a_file_of_redis_is_imported_with_every_key() {
-    let Some(scene) = Scene::new(&[]) else { return };
+    let scene = Scene::new(&[]);
     fill(scene.redis.address(), 0..40);
     add_large(&mut scene.redis.connect());
     let (file, to) = (scene.saved(), scene.to());
@@ -262,9 +264,10 @@ fn a_file_of_redis_is_imported_with_every_key() {
     assert_same(scene.redis.address(), scene.node.address());
 }
 
+#[needs(redis)]
 #[test]
 fn a_damaged_file_is_an_error_that_says_where() {
-    let Some(scene) = Scene::new(&[]) else { return };
+    let scene = Scene::new(&[]);
     let mut conn = scene.redis.connect();
     (0..5000).for_each(|n| conn.queue(&["SET", &format!("key:{n}"), &n.to_string()]));
     conn.flush().expect("it takes them");
@@ -324,9 +327,10 @@ fn what_a_module_wrote_is_refused_by_name_or_left_out() {
     assert_eq!(ok(&mut node.connect(), &["DBSIZE"]).int(), Some(2));
 }
 
+#[needs(redis)]
 #[test]
 fn a_target_whose_memory_is_full_says_what_to_do() {
-    let Some(scene) = Scene::new(&[]) else { return };
+    let scene = Scene::new(&[]);
     let mut conn = scene.redis.connect();
     let value: String = (0..3000u32).map(|n| n.wrapping_mul(2_654_435_761).to_string()).collect();
     (0..3000).for_each(|n| conn.queue(&["SET", &format!("key:{n}"), &value]));
@@ -444,7 +448,7 @@ impl Drop for Over<'_> {
 
 /// Moves a server that two clients write to, and compares every key when they are held up there.
 fn move_live(options: &[&str], is_broken_once: bool) {
-    let Some(scene) = Scene::new(options) else { return };
+    let scene = Scene::new(options);
     fill(scene.redis.address(), 100..120);
     add_large(&mut scene.redis.connect());
     let (is_over, from) = (AtomicBool::new(false), scene.redis.address());
@@ -484,20 +488,23 @@ fn move_live(options: &[&str], is_broken_once: bool) {
     });
 }
 
+#[needs(redis)]
 #[test]
 fn a_running_server_is_moved_under_writes() {
     move_live(&["--repl-diskless-sync", "no"], false);
 }
 
+#[needs(redis)]
 #[test]
 fn a_move_goes_on_after_its_connection_broke() {
     let diskless = ["--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "0"];
     move_live(&diskless, true);
 }
 
+#[needs(redis)]
 #[test]
 fn a_move_says_what_a_source_refuses() {
-    let Some(scene) = Scene::new(&[]) else { return };
+    let scene = Scene::new(&[]);
     let place = scene.redis.address();
     ok(&mut scene.redis.connect(), &["CONFIG", "SET", "requirepass", "secret word"]);
     let to = scene.to();
@@ -513,12 +520,14 @@ fn a_move_says_what_a_source_refuses() {
     assert_eq!(ok(&mut scene.node.connect(), &["GET", "k"]).text(), "v");
 }
 
+#[needs(redis)]
 #[test]
 fn what_is_exported_redis_loads() {
     let data = Scratch::new(Medium::Memory);
     export_from(NodeOptions::new(data.path()).start());
 }
 
+#[needs(redis)]
 #[test]
 fn what_is_exported_of_several_shards_redis_loads() {
     let data = Scratch::new(Medium::Memory);
@@ -529,9 +538,6 @@ fn what_is_exported_of_several_shards_redis_loads() {
 
 /// Fills a node, and has Redis load what is exported of it, running and stopped.
 fn export_from(node: Node) {
-    if tools::find("redis-server", tools::REDIS_REMEDY).is_none() {
-        return;
-    }
     let there = Scratch::new(Medium::Memory);
     fill(node.address(), 200..230);
     add_large(&mut node.connect());
@@ -542,7 +548,7 @@ fn export_from(node: Node) {
     let refused = cairn(&["export", text(&file), "--host", &host, "--port", &port]);
     assert!(refused.expect_err("it is there").contains("there already"));
     assert_eq!(fs::read_dir(there.path()).expect("it is there").count(), 1, "nothing else is left");
-    let loaded = redis(there.path(), &[]).expect("it was there before");
+    let loaded = redis(there.path(), &[]);
     assert!(assert_same(node.address(), loaded.address()) > 30);
     assert_eq!(ok(&mut loaded.connect(), &["FCALL", "one", "0"]).int(), Some(1));
 
@@ -552,13 +558,14 @@ fn export_from(node: Node) {
     let again = there.path().join("again.rdb");
     cairn(&["export", text(&again), "--dir", text(options.dir())]).expect("written");
     let options = ["--dbfilename", "again.rdb"];
-    let loaded = redis(there.path(), &options).expect("it was there before");
+    let loaded = redis(there.path(), &options);
     assert!(before == contents(loaded.address()));
 }
 
+#[needs(redis)]
 #[test]
 fn keys_migrate_both_ways() {
-    let Some(scene) = Scene::new(&[]) else { return };
+    let scene = Scene::new(&[]);
     fill(scene.node.address(), 300..306);
     add_large(&mut scene.node.connect());
     let before = contents(scene.node.address());
@@ -595,12 +602,13 @@ fn keys_migrate_both_ways() {
 }
 
 /// Both answer the same, whatever is wrong.
+#[needs(redis)]
 #[test]
 fn migrate_answers_what_redis_answers() {
-    let Some(scene) = Scene::new(&[]) else { return };
-    let other = redis(scene.here.path(), &[]).expect("it was there before");
+    let scene = Scene::new(&[]);
+    let other = redis(scene.here.path(), &[]);
     ok(&mut other.connect(), &["CONFIG", "SET", "requirepass", "pw"]);
-    let open = redis(scene.here.path(), &[]).expect("it was there before");
+    let open = redis(scene.here.path(), &[]);
     // Somebody listens there, and never answers.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let silent = silent.local_addr().expect("an address").port().to_string();

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use cairn_needs::needs;
 use cairn_tests::cluster::Cluster;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::peer::Peer;
@@ -194,9 +195,10 @@ const COMMANDS: &[&str] = &[
     "FLUSHALL",
 ];
 
+#[needs(redis)]
 #[test]
 fn events_are_those_of_redis() {
-    let Some(oracle) = Peer::oracle() else { return };
+    let oracle = Peer::oracle();
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).start();
     for classes in ["KEA", "KEg$lshzxe"] {

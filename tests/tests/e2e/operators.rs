@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use cairn_needs::needs;
 use cairn_tests::node::{NodeOptions, binary};
 use cairn_tests::ports;
 use cairn_tests::resp::Conn;
@@ -102,13 +103,11 @@ fn owners(dir: &Path) -> Vec<u32> {
 }
 
 /// The service's user owns the directory, and root restores into it.
+#[needs(root)]
 #[test]
 fn what_root_restores_the_service_opens() {
     const SERVICE: u32 = 4711;
     let scratch = Scratch::new(Medium::Memory);
-    if fs::metadata(scratch.path()).expect("it is there").uid() != 0 {
-        return eprintln!("skipped: only root can restore for others");
-    }
     let (from, backups, to) =
         (scratch.path().join("from"), scratch.path().join("backups"), scratch.path().join("to"));
     [&from, &backups, &to].iter().for_each(|dir| fs::create_dir(dir).expect("made"));
@@ -154,12 +153,10 @@ fn a_wrong_value_is_wrong_usage_everywhere() {
 }
 
 /// Whom a node's directory belongs to is told where that is why it does not start.
+#[needs(root)]
 #[test]
 fn a_file_of_roots_in_a_users_directory_is_named() {
     let scratch = Scratch::new(Medium::Memory);
-    if fs::metadata(scratch.path()).expect("it is there").uid() != 0 {
-        return eprintln!("skipped: only root has files that others may not open");
-    }
     chown(scratch.path(), Some(4711), Some(4711)).expect("root may");
     fs::write(scratch.path().join("cairn.lock"), "").expect("written");
     let refusal = NodeOptions::new(scratch.path()).user(4711).try_start();

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use cairn_needs::needs;
 use cairn_protocol::command::spec::{Arg, ArgType};
 use cairn_protocol::command::{Categories, Flags, Spec, TABLE};
 use cairn_tests::cluster::open;
@@ -269,9 +270,10 @@ const OTHERWISE: [&str; 5] = ["migrate", "pfmerge", "sort", "sort_ro", "wait"];
 
 /// With redis-server as the judge.
 // Promise: consistency.md#users
+#[needs(redis)]
 #[test]
 fn redis_permits_the_same() {
-    let Some(redis) = Peer::oracle() else { return };
+    let redis = Peer::oracle();
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).start();
     let (mut ours, mut theirs, mut users) = (node.connect(), redis.connect(), users());

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use cairn_needs::needs;
 use cairn_tests::cluster::Cluster;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::peer::Peer;
@@ -56,9 +57,10 @@ fn play(address: SocketAddr, steps: &[&str]) -> Vec<String> {
     seen
 }
 
+#[needs(redis)]
 #[test]
 fn subscribers_are_answered_as_by_redis() {
-    let Some(oracle) = Peer::oracle() else { return };
+    let oracle = Peer::oracle();
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).start();
     let steps = [

@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use cairn_needs::needs;
 use cairn_tests::node::{Node, NodeOptions, Refusal, binary};
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -131,9 +132,10 @@ fn a_port_in_use_is_named() {
 }
 
 /// For some clients `localhost` is ::1 first. A node goes without that where it cannot have it, unless asked for.
+#[needs(ipv6)]
 #[test]
 fn localhost_is_served_by_either_name_as_far_as_there_is_one() {
-    let Ok(taken) = TcpListener::bind("[::1]:0") else { return };
+    let taken = TcpListener::bind("[::1]:0").expect("the address ::1");
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path());
     let bound = |node: &Node| {

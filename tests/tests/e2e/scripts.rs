@@ -5,6 +5,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, insist};
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::peer::Peer;
@@ -372,9 +373,10 @@ fn a_leader_with_an_endless_script_is_replaced() {
 }
 
 /// What both servers answer to commands about scripts.
+#[needs(redis)]
 #[test]
 fn commands_about_scripts_answer_as_redis_does() {
-    let Some(oracle) = Peer::oracle() else { return };
+    let oracle = Peer::oracle();
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
     const LIBRARY: &str = "#!lua name=l\nredis.register_function('f', function(keys, args) \

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use cairn_needs::needs;
 use cairn_tests::cluster::open;
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::NodeOptions;
@@ -12,16 +13,14 @@ use crate::backup::ok;
 const PATIENCE: Duration = Duration::from_secs(20);
 
 // Promise: failures.md#slow-disks-commands-and-networks
+#[needs(mount, ext4)]
 #[test]
 fn reads_are_answered_while_the_disk_stands_still() {
     ["always", "everysec"].into_iter().for_each(stands_still);
 }
 
 fn stands_still(durability: &str) {
-    let disk = match Mounted::made(Scratch::new(Medium::Memory), "ext4", 256) {
-        Ok(disk) => disk,
-        Err(why) => return eprintln!("skipped: no file system of its own here: {why}"),
-    };
+    let disk = Mounted::made(Scratch::new(Medium::Memory), "ext4", 256).expect("it is mounted");
     let options = NodeOptions::new(&disk.at().join("data"))
         .set("memory", "16mb")
         .set("durability", durability);

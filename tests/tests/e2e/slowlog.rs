@@ -1,5 +1,6 @@
 //! SLOWLOG beside redis-server's: everything that ran, in order, and no password.
 
+use cairn_needs::needs;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::peer::Peer;
 use cairn_tests::resp::{Conn, Reply};
@@ -67,9 +68,10 @@ fn kept(conn: &mut Conn) -> Vec<(String, String)> {
     kept
 }
 
+#[needs(redis)]
 #[test]
 fn it_keeps_what_redis_keeps_and_no_password() {
-    let Some(oracle) = Peer::oracle() else { return };
+    let oracle = Peer::oracle();
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).start();
     let long = format!("SET long {}", "x".repeat(200));

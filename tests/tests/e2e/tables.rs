@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::time::Duration;
 
+use cairn_needs::needs;
 use cairn_store::media::{self, medium_in};
 use cairn_tests::cluster::{Cluster, insist};
 use cairn_tests::node::{Node, NodeOptions};
@@ -34,13 +35,10 @@ fn scattered(first: u64) -> impl Iterator<Item = u64> + Clone {
     (0..LOOKED_UP).map(move |number| first + number * (ROWS / LOOKED_UP))
 }
 
-fn on_a_disk() -> Option<Scratch> {
+fn on_a_disk() -> Scratch {
     let scratch = Scratch::new(Medium::File);
-    if medium_in(scratch.path()).expect("a file system") != media::Medium::File {
-        eprintln!("skipped: temporary files lie in memory; CAIRN_FILE_DIR names another place");
-        return None;
-    }
-    Some(scratch)
+    assert_eq!(medium_in(scratch.path()).expect("a file system"), media::Medium::File);
+    scratch
 }
 
 fn load(conn: &mut Conn) {
@@ -101,9 +99,10 @@ fn faults_during(node: &Node, work: impl FnOnce()) -> u64 {
     faults() - before
 }
 
+#[needs(disk)]
 #[test]
 fn cold_rows_are_fetched_together_once_the_pool_does_not_fit() {
-    let Some(scratch) = on_a_disk() else { return };
+    let scratch = on_a_disk();
     let node = loaded(&scratch).set("scrub-rate", "0").start();
     let mut conn = node.connect();
     for look_up in [look_up_fields, look_up_keys] {
@@ -121,9 +120,10 @@ fn cold_rows_are_fetched_together_once_the_pool_does_not_fit() {
     }
 }
 
+#[needs(disk)]
 #[test]
 fn a_leader_fetches_together_for_the_clients_of_other_nodes() {
-    let Some(scratch) = on_a_disk() else { return };
+    let scratch = on_a_disk();
     let mut cluster = Cluster::start(scratch.path());
     load(&mut cluster.node(cluster.leader()).connect());
     for at in 0..3 {
@@ -141,9 +141,10 @@ fn a_leader_fetches_together_for_the_clients_of_other_nodes() {
     assert!(faults < LOOKED_UP / 4, "{faults} faults");
 }
 
+#[needs(disk)]
 #[test]
 fn scrubbing_leaves_in_memory_what_was_there_and_no_more() {
-    let Some(scratch) = on_a_disk() else { return };
+    let scratch = on_a_disk();
     let node = loaded(&scratch).set("scrub-rate", "40").set("page-cache", LITTLE_MEMORY).start();
     let mut conn = node.connect();
     look_up_fields(&mut conn, 0);

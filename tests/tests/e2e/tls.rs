@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairn_needs::needs;
 use cairn_tests::authority::Authority;
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::ports;
@@ -15,7 +16,7 @@ use cairn_tests::process::{assert_in_time, eventually};
 use cairn_tests::resp::Conn;
 use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools::{self, REDIS_REMEDY};
+use cairn_tests::tools;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -88,11 +89,12 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
 
+#[needs(redis_tools, python)]
 #[test]
 fn other_peoples_clients_show_their_certificates_and_the_node_its_own() {
-    let Some(cli) = tools::find("redis-cli", REDIS_REMEDY) else { return };
+    let cli = tools::program("redis-cli");
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let Some(python) = tools::python_with(base, "redis") else { return };
+    let python = tools::python_with(base, "redis");
     // TLS alone.
     let tls = TlsNode::start(&[("port", "0"), ("requirepass", "secret")]);
     let port = tls.address.port().to_string();
@@ -144,9 +146,10 @@ fn other_peoples_clients_show_their_certificates_and_the_node_its_own() {
     assert!(!health(&["--port", &port, "--tls"]).is_empty(), "it shows no certificate");
 }
 
+#[needs(redis_tools)]
 #[test]
 fn clients_may_show_certificates_of_version_one_that_an_authority_signed_itself() {
-    let Some(cli) = tools::find("redis-cli", REDIS_REMEDY) else { return };
+    let cli = tools::program("redis-cli");
     for version in ["TLSv1.2", "TLSv1.3"] {
         let tls = TlsNode::start(&[("tls-protocols", version)]);
         let (ours, strange) = (tls.file("ours"), tls.file("strange"));

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use cairn_needs::needs;
 use cairn_tests::cluster::Cluster;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::peer::Peer;
@@ -124,9 +125,10 @@ const STEPS: &[&str] = &[
     "0 RESET; CLIENT TRACKINGINFO",
 ];
 
+#[needs(redis)]
 #[test]
 fn clients_are_told_what_to_forget_as_by_redis() {
-    let Some(oracle) = Peer::oracle() else { return };
+    let oracle = Peer::oracle();
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).start();
     let mut scenes = [node.address(), oracle.address()].map(Scene::of);
@@ -227,9 +229,10 @@ fn no_change_is_missed_through_a_node_that_does_not_lead() {
     writing.join().expect("all was written");
 }
 
+#[needs(redis)]
 #[test]
 fn who_monitors_is_shown_what_redis_shows() {
-    let Some(oracle) = Peer::oracle() else { return };
+    let oracle = Peer::oracle();
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).start();
     let requests = [

@@ -1,8 +1,6 @@
 //! Random commands, sensible and not, put to redis-server and to the engine: the same bytes come
 //! back, in RESP2 and RESP3. The oracle is Debian's redis-server 7.0.
 //!
-//! Without redis-server the test says so and passes, except where `CI` is set.
-//!
 //! Not compared: MEMORY USAGE and OBJECT IDLETIME, which tell of the implementation; the order of
 //! KEYS and SCAN, which follows another hash; PTTL and TTL beyond a second, since time passes at
 //! the server while it stands still here.
@@ -12,6 +10,7 @@ mod redis;
 
 use std::io::{Read, Write};
 
+use cairn_needs::needs;
 use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Limits, Proto, Value, ValueDecoder};
 use cairn_store::Db;
@@ -24,8 +23,8 @@ struct Redis {
 }
 
 impl Redis {
-    fn start() -> Option<Redis> {
-        Some(Redis { server: Server::start()? })
+    fn start() -> Redis {
+        Redis { server: Server::start() }
     }
 
     /// The reply, byte for byte.
@@ -267,9 +266,10 @@ fn is_extravagant(argv: &[Vec<u8>]) -> bool {
         && argv.get(2).is_some_and(|offset| offset == b"536870911")
 }
 
+#[needs(redis)]
 #[test]
 fn redis_server_gives_the_same_replies() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     for seed in seeds(40) {
         println!("seed {seed}: replay with CAIRN_SEED={seed}");
         let mut rng = Rng(seed);
@@ -299,9 +299,10 @@ fn redis_server_gives_the_same_replies() {
     }
 }
 
+#[needs(redis)]
 #[test]
 fn floats_add_as_at_redis_server() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     for seed in seeds(4) {
         println!("seed {seed}: replay with CAIRN_SEED={seed}");
         let mut rng = Rng(seed);
@@ -324,9 +325,10 @@ const FILLED_AND_READ: [(&str, &[&[u8]]); 5] = [
     ("ZADD", &[b"ZRANGE", b"K", b"0", b"-1", b"WITHSCORES"]),
 ];
 
+#[needs(redis)]
 #[test]
 fn values_travel_to_redis_server_and_back() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     let words = |words: &[&[u8]]| words.iter().map(|word| word.to_vec()).collect::<Vec<_>>();
     let payload = |reply: &[u8]| match decode(reply) {
         Some(Value::Bulk(payload)) => payload,
@@ -366,9 +368,10 @@ fn values_travel_to_redis_server_and_back() {
 }
 
 /// All of a stream, its groups and what is pending: what redis-server says of it before and after.
+#[needs(redis)]
 #[test]
 fn streams_travel_to_redis_server_and_back() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     let words =
         |text: &str| text.split(' ').map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>();
     for seed in seeds(150) {

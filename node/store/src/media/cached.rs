@@ -65,22 +65,19 @@ mod tests {
     use super::*;
 
     /// Written past the page cache, as on file systems that have a cache of their own.
+    #[cairn_needs::needs(direct_io)]
     #[test]
     fn what_was_written_elsewhere_is_cached_once_it_is_held() {
         use std::io::Write;
         use std::os::unix::fs::OpenOptionsExt;
-        let dir = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut options = std::fs::OpenOptions::new();
         options.read(true).write(true).create(true).custom_flags(libc::O_DIRECT);
-        let Ok(mut file) = options.open(dir.path().join("file")) else {
-            return eprintln!("skipped: everything here is written through the page cache");
-        };
+        let mut file = options.open(dir.path().join("file")).unwrap();
         let buffer = vec![b'x'; 2 * PAGE as usize];
         let from = buffer.as_ptr().align_offset(PAGE as usize);
         file.write_all(&buffer[from..from + PAGE as usize]).unwrap();
-        if is_cached(&file).unwrap() {
-            return eprintln!("skipped: it was written through the page cache all the same");
-        }
+        assert!(!is_cached(&file).unwrap(), "it was written through the page cache");
         hold_in_cache(&file).unwrap();
         assert!(is_cached(&file).unwrap());
     }

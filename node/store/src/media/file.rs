@@ -448,12 +448,11 @@ mod tests {
         pages.iter().filter(|page| **page & 1 == 1).count()
     }
 
+    #[cairn_needs::needs(disk)]
     #[test]
     fn after_a_failed_sync_what_is_read_is_what_the_disk_has() {
         let dir = tempfile::tempdir().expect("a directory");
-        if kind_in(dir.path()).expect("a file system") != Kind::File {
-            return eprintln!("skipped: temporary files lie in memory");
-        }
+        assert_eq!(kind_in(dir.path()).expect("a file system"), Kind::File);
         let path = dir.path().join("pool");
         std::fs::write(&path, vec![7; 1 << 20]).expect("written");
         let open = || FileMedia::open(&path, 1 << 20).expect("opens").0;

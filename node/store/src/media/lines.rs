@@ -225,9 +225,9 @@ mod tests {
 
     /// Every instruction that this processor has leaves the bytes as they are.
     #[test]
-    #[cfg_attr(miri, ignore = "inline assembly")]
+    #[cfg_attr(any(miri, not(target_arch = "x86_64")), ignore = "inline assembly of x86-64")]
     fn writing_back_changes_nothing() {
-        let Some(best) = WriteBack::of_this_cpu() else { return };
+        let best = WriteBack::of_this_cpu().expect("every x86-64 has one");
         let all = [WriteBack::Clwb, WriteBack::ClflushOpt, WriteBack::Clflush];
         let from = all.iter().position(|&w| w == best).expect("one of them");
         let bytes: Vec<u8> = (0..1000).map(|i| i as u8).collect();

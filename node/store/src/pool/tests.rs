@@ -197,12 +197,11 @@ fn nothing_counts_as_kept_when_no_snapshot_is_left() {
 /// On DAX a range is given its space by zeros written through the file: of the copies of a record that
 /// they reach a power cut might keep the older as it was.
 #[test]
+#[cfg_attr(not(target_arch = "x86_64"), ignore = "DAX is only for x86-64")]
 fn growing_over_extents_that_are_taken_back_leaves_their_records_as_they_are() {
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let path = dir.path().join("a.pool");
-    let Some(media) = FileMedia::open_as_dax(&path, 4 * OPTIONS.capacity_bytes).unwrap() else {
-        return;
-    };
+    let media = FileMedia::open_as_dax(&path, 4 * OPTIONS.capacity_bytes).unwrap().unwrap();
     let mem = Arc::new(Mem::new(Box::new(media)));
     let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
     let extents = fill_and_let_go(&mut store, &mut committer);

@@ -21,15 +21,16 @@ fn scratch() -> tempfile::TempDir {
     made.expect("a directory")
 }
 
-fn dax(path: &Path) -> Option<FileMedia> {
-    FileMedia::open_as_dax(path, 4 * CAPACITY).expect("opens")
+fn dax(path: &Path) -> FileMedia {
+    FileMedia::open_as_dax(path, 4 * CAPACITY).expect("opens").expect("an x86-64")
 }
 
 #[test]
 fn media_are_told_apart() {
     let shm = scratch();
     let pool = shm.path().join("a.pool");
-    if let Some(media) = dax(&pool) {
+    if cfg!(target_arch = "x86_64") {
+        let media = dax(&pool);
         let how = media.dax().expect("is DAX");
         assert_eq!(media.medium(), Medium::Dax);
         assert!(!how.map_sync, "nobody has granted anything here");
@@ -46,11 +47,12 @@ fn media_are_told_apart() {
 }
 
 #[test]
+#[cfg_attr(not(target_arch = "x86_64"), ignore = "DAX is only for x86-64")]
 fn growing_zeroes_what_is_new_and_keeps_what_is_there() {
     let dir = scratch();
     let path = dir.path().join("a.pool");
     std::fs::write(&path, [7; 8192]).expect("a file");
-    let Some(media) = dax(&path) else { return };
+    let media = dax(&path);
     media.grow(3 << 20, &[(4096, 4096), (1 << 20, 300 << 10)]).expect("grows");
     let bytes = std::fs::read(&path).expect("is there");
     assert_eq!((media.len(), bytes.len()), (3 << 20, 3 << 20));
@@ -60,23 +62,22 @@ fn growing_zeroes_what_is_new_and_keeps_what_is_there() {
 }
 
 #[test]
+#[cfg_attr(not(target_arch = "x86_64"), ignore = "DAX is only for x86-64")]
 #[should_panic(expected = "a flush out of bounds")]
 fn a_flush_beyond_the_end_is_a_mistake_of_ours() {
     let dir = scratch();
-    match dax(&dir.path().join("a.pool")) {
-        Some(media) => media.flush(0, 1),
-        None => panic!("a flush out of bounds cannot be tried here"),
-    }
+    dax(&dir.path().join("a.pool")).flush(0, 1);
 }
 
 /// Lives of a pool, each ended without a last commit, judged by a map.
 #[test]
+#[cfg_attr(not(target_arch = "x86_64"), ignore = "DAX is only for x86-64")]
 fn a_pool_lives_on_dax() {
     let dir = scratch();
     let path = dir.path().join("a.pool");
     let mut model: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
     for life in 0..4u32 {
-        let Some(media) = dax(&path) else { return };
+        let media = dax(&path);
         let mem = Arc::new(Mem::new(Box::new(media)));
         let (mut store, mut committer, opened) = Store::open(mem.clone(), &OPTIONS).expect("opens");
         assert_eq!(opened.created, life == 0);
@@ -112,7 +113,7 @@ fn a_pool_lives_on_dax() {
         if life == 2 {
             // Never committed, so the next life knows nothing of it.
             drop((store, committer));
-            let Some(media) = dax(&path) else { return };
+            let media = dax(&path);
             let mem = Arc::new(Mem::new(Box::new(media)));
             let (store, ..) = Store::open(mem, &OPTIONS).expect("opens");
             assert_eq!(store.len(Db(0)), model.len() as u64);

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cairn_needs::needs;
 use cairn_tests::artifacts::Sealer;
 use cairn_tests::cluster::Cluster;
 use cairn_tests::mount::Mounted;
@@ -25,7 +26,7 @@ fn on(disk: &Path, plan: &[NodeOptions]) -> Cluster {
 }
 
 fn lose_power(seed: u64, count: usize) {
-    let Some(disk) = Disk::find() else { return };
+    let disk = Disk::make().expect("a disk");
     let cluster = Cluster::plan(disk.ext4.at());
     let plan = match count {
         1 => vec![NodeOptions::new(disk.ext4.at()).set("memory", "256mb")],
@@ -67,6 +68,7 @@ fn lose_power(seed: u64, count: usize) {
 }
 
 // Promise: artifacts.md#what-you-can-rely-on
+#[needs(mount, ext4, xfs)]
 #[test]
 fn a_loss_of_power_leaves_no_key_without_its_artifact() {
     for seed in seeds(1) {

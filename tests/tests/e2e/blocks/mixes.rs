@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, insist};
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::{Node, NodeOptions};
@@ -75,10 +76,11 @@ fn judge(
 }
 
 // Promise: consistency.md#durability
+#[needs(mount, ext4, xfs)]
 #[test]
 fn a_power_cut_after_a_kill_loses_nothing_in_any_mix_of_durability() {
     let seed = seeds(1)[0];
-    let Some(disk) = Disk::find() else { return };
+    let disk = Disk::make().expect("a disk");
     let (mut rng, count) = (Rng::new(seed), images(4));
     let wrong = (0..count).filter_map(|number| lone(&disk, &mut rng, number).err());
     let wrong: Vec<String> = wrong.inspect(|why| eprintln!("mixes of durability: {why}")).collect();
@@ -88,9 +90,10 @@ fn a_power_cut_after_a_kill_loses_nothing_in_any_mix_of_durability() {
 
 /// The same of three members, whose machines lose their power together.
 // Promise: consistency.md#durability
+#[needs(mount, ext4, xfs)]
 #[test]
 fn three_members_come_back_together_from_a_power_cut_after_a_kill() {
-    let Some(disk) = Disk::find() else { return };
+    let disk = Disk::make().expect("a disk");
     for number in 0..images(10).div_ceil(10) {
         let dir = disk.ext4.at().join(format!("cluster-{number}"));
         let mut cluster = Cluster::plan(&dir);

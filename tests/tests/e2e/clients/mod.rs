@@ -4,9 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use cairn_needs::needs;
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools::{self, REDIS_REMEDY};
+use cairn_tests::tools;
 
 fn output(command: &mut Command) -> Output {
     command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"))
@@ -27,13 +28,10 @@ fn at(program: &Path, node: &Node) -> Command {
     command
 }
 
-fn redis_cli() -> Option<PathBuf> {
-    tools::find("redis-cli", REDIS_REMEDY)
-}
-
+#[needs(redis_tools)]
 #[test]
 fn redis_cli_talks_in_both_protocols_and_finds_its_words_after_a_kill() {
-    let Some(cli) = redis_cli() else { return };
+    let cli = tools::program("redis-cli");
     let scratch = Scratch::new(Medium::Memory);
     let mut node = NodeOptions::new(scratch.path()).start();
     for flag in ["-2", "-3"] {
@@ -52,9 +50,10 @@ fn redis_cli_talks_in_both_protocols_and_finds_its_words_after_a_kill() {
     }
 }
 
+#[needs(redis_tools)]
 #[test]
 fn redis_cli_scans_and_takes_pipes_and_docs() {
-    let Some(cli) = redis_cli() else { return };
+    let cli = tools::program("redis-cli");
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).start();
     let lines: String = (0..500).map(|i| format!("SET key:{i} {i}\r\n")).collect();
@@ -71,9 +70,10 @@ fn redis_cli_scans_and_takes_pipes_and_docs() {
     assert!(info.contains("db0:keys=500"), "{info}");
 }
 
+#[needs(redis_tools)]
 #[test]
 fn redis_benchmark_runs_and_what_it_wrote_survives() {
-    let Some(benchmark) = tools::find("redis-benchmark", REDIS_REMEDY) else { return };
+    let benchmark = tools::program("redis-benchmark");
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
         let node = NodeOptions::new(scratch.path()).start();
@@ -108,10 +108,11 @@ fn state(node: &Node) -> Vec<(String, String)> {
     names.into_iter().zip(values).collect()
 }
 
+#[needs(python)]
 #[test]
 fn redis_py_works_in_both_protocols_and_finds_its_words_after_a_kill() {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let Some(python) = tools::python_with(base, "redis") else { return };
+    let python = tools::python_with(base, "redis");
     let script = base.join("redis_py.py");
     std::fs::write(&script, include_str!("redis_py.py")).expect("cargo's own directory");
     for protocol in ["2", "3"] {
@@ -135,12 +136,12 @@ struct Script {
 }
 
 impl Script {
-    fn find(name: &str) -> Option<Script> {
+    fn find(name: &str) -> Script {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/clients");
         let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
         let imports = "redis, flask_session, langchain_community.chat_message_histories.redis";
-        let python = tools::python_with_all(base, &folder.join("requirements.txt"), imports)?;
-        Some(Script { python, path: folder.join(name) })
+        let python = tools::python_with_all(base, &folder.join("requirements.txt"), imports);
+        Script { python, path: folder.join(name) }
     }
 
     /// Runs it to its end, which must be a happy one.
@@ -153,9 +154,10 @@ impl Script {
     }
 }
 
+#[needs(python)]
 #[test]
 fn redis_py_knows_the_collections_and_transactions_in_both_protocols_also_after_a_kill() {
-    let Some(script) = Script::find("redis_py_collections.py") else { return };
+    let script = Script::find("redis_py_collections.py");
     for protocol in ["2", "3"] {
         let scratch = Scratch::new(Medium::Memory);
         let node = NodeOptions::new(scratch.path()).start();
@@ -166,17 +168,19 @@ fn redis_py_knows_the_collections_and_transactions_in_both_protocols_also_after_
     }
 }
 
+#[needs(python)]
 #[test]
 fn redis_py_publishes_and_subscribes_in_both_protocols() {
-    let Some(script) = Script::find("redis_py_pubsub.py") else { return };
+    let script = Script::find("redis_py_pubsub.py");
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).start();
     ["2", "3"].iter().for_each(|protocol| script.run(&node, &[protocol]));
 }
 
+#[needs(python)]
 #[test]
 fn web_sessions_survive_a_kill() {
-    let Some(script) = Script::find("sessions.py") else { return };
+    let script = Script::find("sessions.py");
     let scratch = Scratch::new(Medium::Memory);
     let cookies = scratch.path().join("cookies.json").display().to_string();
     let node = NodeOptions::new(&scratch.path().join("data")).start();
@@ -185,9 +189,10 @@ fn web_sessions_survive_a_kill() {
     script.run(&node, &["find", &cookies]);
 }
 
+#[needs(python)]
 #[test]
 fn conversations_survive_a_kill() {
-    let Some(script) = Script::find("chat_history.py") else { return };
+    let script = Script::find("chat_history.py");
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).start();
     script.run(&node, &["leave"]);

@@ -12,6 +12,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use cairn_needs::needs;
 use cairn_tests::generate::{self, Step, stream};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::peer::Peer;
@@ -288,9 +289,10 @@ fn judge(pair: &Pair, protocol: u8, seed: u64) {
 
 /// Streams of commands, transactions among them, with redis-server as the judge.
 // Promise: consistency.md#reads
+#[needs(redis)]
 #[test]
 fn replies_are_those_of_redis() {
-    let Some(oracle) = Peer::oracle() else { return };
+    let oracle = Peer::oracle();
     let scratch = Scratch::new(Medium::Memory);
     let pair = Pair { node: NodeOptions::new(scratch.path()).start(), oracle };
     let seeds = seeds(40);

@@ -4,6 +4,7 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
+use cairn_needs::needs;
 use cairn_tests::process;
 
 use super::*;
@@ -15,9 +16,10 @@ fn await_value(node: &Node, key: &str, value: &str) {
     assert!(process::eventually(Duration::from_secs(20), has), "{key} does not arrive");
 }
 
+#[needs(redis)]
 #[test]
 fn a_move_outlives_hours_without_a_write() {
-    let Some(scene) = Scene::new(&[]) else { return };
+    let scene = Scene::new(&[]);
     ok(&mut scene.redis.connect(), &["SET", "before", "x"]);
     let mut moving = Move::start(&scene, &[]);
     moving.wait_for("It follows what is written");
@@ -36,9 +38,10 @@ fn a_move_outlives_hours_without_a_write() {
 }
 
 /// Longer than a record of the target's log, in every way that a source knows.
+#[needs(redis)]
 #[test]
 fn transactions_scripts_and_commands_of_any_length_are_followed() {
-    let Some(scene) = Scene::new(&[]) else { return };
+    let scene = Scene::new(&[]);
     let mut moving = Move::start(&scene, &["--until-caught-up"]);
     moving.wait_for("It follows what is written");
     let mut conn = scene.redis.connect();
@@ -65,9 +68,10 @@ fn transactions_scripts_and_commands_of_any_length_are_followed() {
 }
 
 /// A source that executes a script says nothing of how far it is, and what the script writes comes last.
+#[needs(redis)]
 #[test]
 fn a_source_that_is_busy_is_waited_for() {
-    let Some(scene) = Scene::new(&["--busy-reply-threshold", "100"]) else { return };
+    let scene = Scene::new(&["--busy-reply-threshold", "100"]);
     let mut moving = Move::start(&scene, &["--until-caught-up"]);
     moving.wait_for("It follows what is written");
     let script = "local function now() return tonumber(redis.call('TIME')[1]) end \
@@ -79,9 +83,10 @@ fn a_source_that_is_busy_is_waited_for() {
     await_value(&scene.node, "late", "x");
 }
 
+#[needs(redis)]
 #[test]
 fn databases_that_the_target_lacks_are_left_out_and_counted() {
-    let Some(mut scene) = Scene::new(&["--databases", "32"]) else { return };
+    let mut scene = Scene::new(&["--databases", "32"]);
     // With 16 or more it would have them all.
     scene.node = scene.node.kill9().set("databases", "8").start();
     let mut conn = scene.redis.connect();

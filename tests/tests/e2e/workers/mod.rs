@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use cairn_needs::needs;
 use cairn_tests::balancer::Balancer;
 use cairn_tests::cluster::Cluster;
 use cairn_tests::node::NodeOptions;
@@ -22,51 +23,61 @@ use cairn_tests::tools;
 /// How long a program may take with the usual number of tasks.
 const PATIENCE: Duration = Duration::from_secs(240);
 
+#[needs(python)]
 #[test]
 fn celery_works() {
     work("celery_tasks.py");
 }
 
+#[needs(python)]
 #[test]
 fn dramatiq_works() {
     work("dramatiq_tasks.py");
 }
 
+#[needs(python)]
 #[test]
 fn huey_works() {
     work("huey_tasks.py");
 }
 
+#[needs(python)]
 #[test]
 fn rq_works() {
     work("rq_jobs.py");
 }
 
+#[needs(python)]
 #[test]
 fn bullmq_works() {
     work("bullmq_jobs.py");
 }
 
+#[needs(python)]
 #[test]
 fn taskiq_works_on_streams() {
     work("taskiq_tasks.py");
 }
 
+#[needs(python)]
 #[test]
 fn redis_py_locks_and_listens() {
     work("redis_py_locks.py");
 }
 
+#[needs(python)]
 #[test]
 fn redlock_locks() {
     work("pottery_redlock.py");
 }
 
+#[needs(python)]
 #[test]
 fn socket_io_reaches_clients_of_other_servers() {
     work("socketio_rooms.py");
 }
 
+#[needs(python)]
 #[test]
 fn limits_are_kept() {
     work("limits_windows.py");
@@ -75,7 +86,7 @@ fn limits_are_kept() {
 /// Runs a program in trouble. With `CAIRN_WORKERS_ROUNDS` it runs undisturbed first, and both as many times as that
 /// says, each time with `CAIRN_WORKERS_TASKS` tasks.
 fn work(name: &str) {
-    let Some(program) = Program::find(name) else { return };
+    let program = Program::find(name);
     let on_redis = std::env::var("CAIRN_WORKERS_ON").is_ok_and(|server| server == "redis");
     let rounds = number("CAIRN_WORKERS_ROUNDS", usize::from(on_redis));
     if rounds == 0 {
@@ -113,7 +124,7 @@ fn on_a_cluster(program: &Program, round: usize) {
 
 /// It is killed half way too, and started again with all that it had acknowledged.
 fn on_redis_server(program: &Program) {
-    let Some(redis) = tools::find("redis-server", tools::REDIS_REMEDY) else { return };
+    let redis = tools::program("redis-server");
     let scratch = Scratch::new(Medium::Memory);
     let start = |mood: &str| {
         let dir = scratch.path().join(mood);
@@ -143,13 +154,13 @@ struct Program {
 }
 
 impl Program {
-    fn find(name: &str) -> Option<Program> {
+    fn find(name: &str) -> Program {
         let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e");
         let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
         let requirements = tests.join("clients/requirements.txt");
         let imports = "bullmq, celery, dramatiq, huey, limits, pottery, redis, rq, socketio, taskiq_redis, werkzeug";
-        let python = tools::python_with_all(base, &requirements, imports)?;
-        Some(Program { python, path: tests.join("workers").join(name) })
+        let python = tools::python_with_all(base, &requirements, imports);
+        Program { python, path: tests.join("workers").join(name) }
     }
 
     /// Runs it to its end, which must be a happy one, and `trouble` as soon as it is half way.

@@ -2,8 +2,6 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::Command;
 
 use serde_json::Value as Json;
 
@@ -219,19 +217,12 @@ fn alike(one: &str, other: &str) -> bool {
 }
 
 /// RediSearch's recorded replies lie beside the repository, in `shared/search`. Where they are
-/// missing, the test says so and passes.
+/// missing, the test is ignored.
+#[cairn_needs::needs(recordings)]
 #[test]
 fn expressions_have_the_values_that_redisearch_computed() {
-    let path =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/search/replies.jsonl.gz");
-    if !path.exists() {
-        println!("no recorded replies beside the repository: nothing was compared");
-        return;
-    }
-    let unpacked = Command::new("gzip").arg("-dc").arg(path).output().expect("gzip runs");
     let (mut compared, mut wrong) = (0, Vec::new());
-    for line in unpacked.stdout.split(|&byte| byte == b'\n').filter(|line| !line.is_empty()) {
-        let line: Json = serde_json::from_slice(line).unwrap();
+    for line in crate::recordings::recorded("search") {
         let Some(words) = line["cmd"].as_array() else { continue };
         let applies =
             |word: &Json| word.as_str().is_some_and(|word| word.eq_ignore_ascii_case("apply"));

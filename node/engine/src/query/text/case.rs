@@ -48,12 +48,10 @@ mod tests {
     use super::super::case_table::UNICODE;
     use super::*;
 
+    #[cairn_needs::needs(unicode_17)]
     #[test]
     fn the_table_is_that_of_its_unicode() {
-        if char::UNICODE_VERSION != UNICODE {
-            println!("this compiler has another Unicode, {:?}", char::UNICODE_VERSION);
-            return;
-        }
+        assert_eq!(char::UNICODE_VERSION, UNICODE);
         for letter in ('\0'..=char::MAX).filter(|&letter| letter != '\u{130}') {
             assert_eq!(letter.to_lowercase().collect::<Vec<_>>(), [lower(letter)], "{letter:?}");
         }

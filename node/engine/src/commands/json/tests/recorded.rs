@@ -1,7 +1,7 @@
 //! RedisJSON's recorded replies, to the same commands in the same order.
 //!
 //! The replies lie beside the repository, in `shared/json`; its README describes them. Where they are missing, the
-//! test says so and passes.
+//! test is ignored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -269,9 +269,10 @@ const SAME: &str = "the same";
 const POWER: &str = "the last bit of a power";
 const UNBROKEN: &str = "a write that changes nothing breaks no WATCH here";
 
+#[cairn_needs::needs(recordings)]
 #[test]
 fn replies_are_those_of_redisjson() {
-    let Some(lines) = recorded("json") else { return };
+    let lines = recorded("json");
     let (mut scripts, mut counts) = (Scripts::new(64 << 20), BTreeMap::<_, u32>::new());
     for stream in lines.chunk_by(|one, other| one["stream"] == other["stream"]) {
         let proto = if stream[0]["proto"] == 3 { Proto::Resp3 } else { Proto::Resp2 };

@@ -1,7 +1,7 @@
 //! RediSearch's recorded replies to FT.SEARCH, given the same data and asked the same questions.
 //!
 //! The replies lie beside the repository, in `shared/search`; its README describes them. Where they are missing, the
-//! test says so and passes.
+//! test is ignored.
 
 use std::collections::BTreeMap;
 
@@ -122,7 +122,7 @@ fn computed(reply: &Value, is_sorted: bool) -> Vec<BTreeMap<String, String>> {
 
 /// Asks what was recorded of one command, and compares.
 fn replay(command: &str, agree: impl Fn(&[Vec<u8>], &Value, &Value) -> bool) -> (u32, Vec<String>) {
-    let Some(lines) = recorded("search") else { return (0, Vec::new()) };
+    let lines = recorded("search");
     let loads: BTreeMap<String, &Value> = lines
         .iter()
         .filter_map(|line| Some((line.get("set")?.to_string(), line.get("load")?)))
@@ -165,12 +165,14 @@ fn replay(command: &str, agree: impl Fn(&[Vec<u8>], &Value, &Value) -> bool) -> 
     (same, other)
 }
 
+#[cairn_needs::needs(recordings)]
 #[test]
 fn searches_answer_what_redisearch_has_answered() {
     let (_, other) = replay("ft.search", agree);
     assert!(other.is_empty(), "{} replies differ", other.len());
 }
 
+#[cairn_needs::needs(recordings)]
 #[test]
 fn aggregations_compute_what_redisearch_has_computed() {
     let (_, other) = replay("ft.aggregate", |words, ours, theirs| {

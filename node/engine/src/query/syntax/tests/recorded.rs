@@ -2,7 +2,7 @@
 //! must find those that RediSearch found.
 //!
 //! The replies lie beside the repository, in `shared/search`; its README describes them. Where they
-//! are missing, the test says so and passes.
+//! are missing, the test is ignored.
 
 use serde_json::Value;
 
@@ -155,9 +155,10 @@ fn matches(node: &Node, document: &Document, fields: &Fields) -> bool {
     }
 }
 
+#[cairn_needs::needs(recordings)]
 #[test]
 fn queries_find_what_redisearch_found() {
-    let Some(lines) = recorded("search") else { return };
+    let lines = recorded("search");
     let mut indexes = BTreeMap::new();
     let (mut read, mut compared, mut refused_by_both, mut wrong) = (0, 0, 0, Vec::new());
     for line in lines {

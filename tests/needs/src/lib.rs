@@ -1,0 +1,90 @@
+//! `#[needs(redis, python)]` above `#[test]` ignores the test, with the reason, where the machine lacks one of them.
+//!
+//! The machine is asked when the test is compiled. A macro does that and no build script, so the product is never
+//! compiled again for it. `touch tests/needs/src/lib.rs` has the next build ask again.
+#![forbid(unsafe_code)]
+
+use std::collections::BTreeMap;
+use std::process::Command;
+use std::sync::{Mutex, PoisonError};
+
+use proc_macro::TokenStream;
+
+/// Ignores the test below it where the machine lacks something that it names.
+#[proc_macro_attribute]
+pub fn needs(names: TokenStream, test: TokenStream) -> TokenStream {
+    static PROBED: Mutex<BTreeMap<String, (bool, &str)>> = Mutex::new(BTreeMap::new());
+    // A `#[test]` above this attribute has been expanded already, and would not see `#[ignore]`.
+    let is_test = |token: String| token.starts_with("[test]") || token.starts_with("[tokio::test");
+    let mut tokens = test.clone().into_iter().map(|token| token.to_string().replace(' ', ""));
+    assert!(tokens.any(is_test), "put #[needs] above #[test]");
+    let mut probed = PROBED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut missing = Vec::new();
+    for name in names.to_string().split(',').map(str::trim) {
+        let (is_there, what) = *probed.entry(name.to_owned()).or_insert_with(|| probe(name));
+        if !is_there {
+            missing.push(what);
+        }
+    }
+    if missing.is_empty() {
+        return test;
+    }
+    // `.ci/again` knows these tests by the reason's first word.
+    let ignore = format!("#[ignore = \"needs {}\"]", missing.join("; "));
+    [ignore.parse().expect("an attribute"), test].into_iter().collect()
+}
+
+/// Whether the machine has it, and what to call it. No probe changes the machine.
+fn probe(name: &str) -> (bool, &'static str) {
+    match name {
+        "chromium" => (has("chromium"), "chromium"),
+        "direct_io" => (
+            holds(r#"stat -f -c %T "${TMPDIR:-/tmp}" | grep -E 'ext|xfs'"#),
+            "TMPDIR on ext4 or xfs",
+        ),
+        "disk" => (
+            holds(r#"stat -f -c %T "${TMPDIR:-/tmp}" | grep -vE 'tmpfs|ramfs'"#),
+            "TMPDIR on a disk",
+        ),
+        "ext4" => (
+            has("mkfs.ext4") && has("fsfreeze") && holds("test -w /dev/loop-control"),
+            "loop devices, mkfs.ext4 and fsfreeze",
+        ),
+        "faketime" => {
+            (holds("test -f /usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1"), "faketime")
+        }
+        "ipv6" => (holds("grep -E '^0{31}1 ' /proc/net/if_inet6"), "the address ::1"),
+        "mount" => (holds("unshare --mount true"), "the right to mount"),
+        "namespaces" => (
+            holds("unshare --mount --net ip link add type veth"),
+            "ip, and the right to make network namespaces",
+        ),
+        "overlayfs" => (holds("grep -w overlay /proc/filesystems"), "overlayfs"),
+        "promtool" => (has("promtool"), "promtool"),
+        // The tests install the packages that they import.
+        "python" => (holds("python3 -c 'import ensurepip'"), "python3 with venv"),
+        "recordings" => (
+            holds("cd -P ../../../shared && ls json/replies.jsonl.gz search/replies.jsonl.gz"),
+            "the recordings in ../shared",
+        ),
+        "redis" => (has("redis-server"), "redis-server"),
+        "redis_tools" => {
+            (has("redis-cli") && has("redis-benchmark"), "redis-cli and redis-benchmark")
+        }
+        "root" => (holds("test $(id -u) = 0"), "root"),
+        "strace" => (has("strace"), "strace"),
+        "unicode_17" => (char::UNICODE_VERSION == (17, 0, 0), "a compiler with Unicode 17"),
+        "xfs" => (has("mkfs.xfs"), "mkfs.xfs"),
+        _ => panic!("tests/needs has no probe for `{name}`"),
+    }
+}
+
+fn has(program: &str) -> bool {
+    holds(&format!("command -v {program}"))
+}
+
+fn holds(condition: &str) -> bool {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", condition]).current_dir(env!("CARGO_MANIFEST_DIR"));
+    shell.output().expect("a shell").status.success()
+}
