@@ -1,5 +1,5 @@
 //! This build beside others in one cluster. `tests/rigs/versions/run` makes them and runs these
-//! tests, which nobody else can: each other build is this one with a constant or two changed.
+//! tests, which nobody else can: each other build is a released one, or this one with a constant or two changed.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -36,6 +36,16 @@ impl Build {
 
     fn ours() -> Build {
         Build::of(binary())
+    }
+
+    fn released() -> Build {
+        let program = std::env::var_os("CAIRN_RELEASED").expect("tests/rigs/versions/run sets it");
+        Build::of(Path::new(&program))
+    }
+
+    fn engine_version(&self) -> u16 {
+        let version = self.says.iter().find_map(|line| line.strip_prefix("engine ")?.parse().ok());
+        version.expect("--version names the engine")
     }
 
     /// The one that `variable` names, which differs from this one in lines that begin so, and in no
@@ -312,7 +322,7 @@ fn refused(cluster: &Cluster, at: usize) -> u64 {
 }
 
 const POOL_REFUSED: &str =
-    "pool format 1 with features 0x2, this build reads format 1 without them: start a newer cairn";
+    "pool format 1 with features 0x80000000, this build reads format 1 without them";
 
 fn assert_refused(cluster: &Cluster, with: &str) {
     let refusal = cluster.options(0).try_start().expect_err("it is refused");
@@ -383,13 +393,13 @@ fn fill_up(cluster: &Cluster, at: usize) -> u64 {
     number("used_memory") * 100 / number("maxmemory")
 }
 
-/// The released build keeps more of the memory limit back than this one. All members admit the same, so
+/// The first released build keeps more of the memory limit back than this one. All members admit the same, so
 /// the last that is upgraded decides; then the released build is refused, and misreads nothing.
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn the_limit_is_filled_once_no_member_is_of_the_released_build() {
-    let released = std::env::var_os("CAIRN_RELEASED").expect("tests/rigs/versions/run sets it");
-    let (released, ours) = (Path::new(&released), binary());
+    let released = Build::released().program;
+    let (released, ours) = (released.as_path(), binary());
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = plan(&scratch);
     plan.set("memory", "64mb");
@@ -425,10 +435,26 @@ fn the_limit_is_filled_once_no_member_is_of_the_released_build() {
 
 /// Three members of the released build.
 fn of_released(scratch: &Scratch) -> Cluster {
-    let released = std::env::var_os("CAIRN_RELEASED").expect("tests/rigs/versions/run sets it");
+    let released = Build::released().program;
     let mut plan = plan(scratch);
-    (0..3).for_each(|at| plan.program_for(at, Path::new(&released)));
+    (0..3).for_each(|at| plan.program_for(at, &released));
     plan.started()
+}
+
+/// This build opens each node's directory in turn, and works beside the nodes that are left.
+// Promise: failures.md#builds-of-different-versions
+#[test]
+#[ignore = "tests/rigs/versions/run runs it"]
+fn no_write_is_lost_while_the_released_build_is_replaced() {
+    let (scratch, ours) = (Scratch::new(Medium::Memory), Build::ours());
+    let mut roll = Roll::of(of_released(&scratch));
+    fill(roll.cluster.node(0).address(), KEYS, 1);
+    (0..3).for_each(|at| roll.replace(at, &ours));
+    let switched = || (0..3).all(|at| roll.cluster.node(at).info("engine_switched") == "1");
+    assert!(eventually(PATIENCE, switched), "{}", roll.cluster.node(0).log());
+    let filled = insist(roll.cluster.node(0).address(), &["KEYS", "fill-*"]);
+    assert_eq!(filled.items().len() as u64, KEYS);
+    roll.assert_kept();
 }
 
 /// An entry that the released build cannot execute would end its part in the cluster, or have it hold other
@@ -440,7 +466,7 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
     let mut cluster = of_released(&scratch);
     cluster.leader();
     let long = "n".repeat(20_000);
-    let news: [&[&str]; 13] = [
+    let of_engine_2: [&[&str]; 8] = [
         &["SET", &long, "x"],
         &["SADD", "set", &long],
         &["HSET", "hash", &long, "x"],
@@ -449,20 +475,29 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
         &["HSETEX", "fields", "EX", "1000", "FIELDS", "1", "field", "x"],
         &["XADD", "stream", "*", "field", "x"],
         &["CONFIG", "SET", "stream-node-max-entries", "10"],
-        // The released build keeps its own records in database 16.
+    ];
+    let of_engine_3: [&[&str]; 5] = [
+        // Older builds keep their own records in database 16.
         &["CAIRN.IN", "16", "SET", "key", "x"],
         &["CAIRN.IN", "16", "DBSIZE"],
         &["CAIRN.IN", "256", "GET", "count"],
         &["COPY", "count", "copy", "DB", "100"],
         &["CAIRN.DB", "SNAPSHOT", "before"],
     ];
+    let news = match Build::released().engine_version() {
+        1 => [&of_engine_2[..], &of_engine_3].concat(),
+        2 => of_engine_3.to_vec(),
+        version => panic!("engine version {version} executes all of these"),
+    };
     let ask = |cluster: &Cluster, through: usize, request: &[&str]| {
         let address = cluster.node(through).address();
         let mut conn = open(address, Duration::from_secs(15)).expect("a connection");
         conn.call(request).expect("answered")
     };
     for at in 0..3 {
-        for (through, request) in (0..3).flat_map(|node| news.map(|request| (node, request))) {
+        for (through, request) in
+            (0..3).flat_map(|node| news.iter().map(move |request| (node, request)))
+        {
             let reply = ask(&cluster, through, request);
             assert!(reply.is_error(), "{} through {through}: {reply:?}", request[0]);
             insist(cluster.node(through).address(), &["INCR", "count"]);
@@ -484,7 +519,7 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn the_released_build_is_not_taken_in_after_the_switch() {
-    let released = std::env::var_os("CAIRN_RELEASED").expect("tests/rigs/versions/run sets it");
+    let released = Build::released().program;
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = plan(&scratch).started();
     let leader = cluster.leader();
@@ -494,7 +529,7 @@ fn the_released_build_is_not_taken_in_after_the_switch() {
     cluster.kill9(at);
     cluster.wipe(at);
     // It says every ten seconds why it waits.
-    let newcomer = cluster.options(at).program(Path::new(&released)).within(&["timeout", "15"]);
+    let newcomer = cluster.options(at).program(&released).within(&["timeout", "15"]);
     let told = newcomer.try_start().expect_err("it is not let in").text;
     assert!(told.contains("switched to engine version 4"), "{told}");
     assert!(cluster.node(leader).comes_to_log("switched to engine version 4"));
