@@ -18,7 +18,6 @@ mod index;
 mod keyspace;
 mod observe;
 mod query;
-pub mod rdb;
 #[cfg(test)]
 mod recordings;
 mod rehearsal;
@@ -46,8 +45,7 @@ pub use commands::internal::{
     encode_expire_fields, encode_fill_limit, encode_limits, encode_memory, encode_reclaim,
     encode_stage, encode_upgrade,
 };
-pub use commands::keys::{slots_in, type_name};
-pub use commands::object::encoding_name;
+pub use commands::keys::slots_in;
 pub use commands::snapshots::KEEPS_USERS;
 pub use entry::applying::{Applying, Executes, Unapplied, apply_entry};
 pub use entry::engine::Engine;
@@ -86,3 +84,4 @@ pub use transfer::export::{Exported, export};
 pub use transfer::moving::{Bodies, Definitions, encode_changes, encode_families, encode_key};
 pub use transfer::state_hash::{state_hash, value_hash};
 pub use values::limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};
+pub use values::rdb;

@@ -8,7 +8,7 @@ mod text;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use cairn_store::check::shape::{encoding_name, kind_name, type_name};
+use cairn_store::check::shape::kind_name;
 use cairn_store::check::{Report, check_file};
 use cairn_store::layout::pool::{EXTENT, SLAB};
 use cairn_store::log::{Log, Recovered, SegmentLook};
@@ -236,7 +236,7 @@ fn walk_json(report: &Report) -> Value {
     );
     let types = shape.types.iter().map(|((ty, encoding), shape)| {
         json!({
-            "type": type_name(*ty), "encoding": encoding_name(*encoding), "keys": shape.keys,
+            "type": ty.name(), "encoding": encoding.name(), "keys": shape.keys,
             "bytes": shape.bytes, "trees": shape.trees, "tree_elements": shape.tree_elements,
         })
     });

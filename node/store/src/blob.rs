@@ -10,6 +10,7 @@ use crate::keyspace::View;
 use crate::layout::pool::{BIRTH_MASK, BLOCK_MAX, CHUNK_BYTES, HEADER, OFFSET_MASK, blob, kind};
 use crate::media::streaming;
 use crate::persist::Mem;
+pub use crate::types::{Encoding, Type};
 use overflow::{Name, overflow_bytes};
 use std::ops::Range;
 
@@ -22,54 +23,6 @@ pub const VALUE_MAX: u64 = 512 << 20;
 
 /// Chunk number to chunk.
 pub(crate) type Chunks = Btree<1, 1>;
-
-/// The type of a value, as Redis's TYPE tells it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[repr(u8)]
-#[allow(missing_docs)]
-pub enum Type {
-    String = 0,
-    List = 1,
-    Set = 2,
-    ZSet = 3,
-    Hash = 4,
-    Stream = 5,
-    Json = 6,
-    Artifact = 7,
-}
-
-impl Type {
-    fn from_u8(byte: u8) -> Option<Type> {
-        use Type::*;
-        [String, List, Set, ZSet, Hash, Stream, Json, Artifact].get(byte as usize).copied()
-    }
-}
-
-/// The encoding that OBJECT ENCODING reports: kept beside the value, whatever its physical form.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[repr(u8)]
-#[allow(missing_docs)]
-pub enum Encoding {
-    Raw = 0,
-    Int = 1,
-    Embstr = 2,
-    Listpack = 3,
-    Quicklist = 4,
-    Hashtable = 5,
-    Intset = 6,
-    Skiplist = 7,
-    Stream = 8,
-    ListpackEx = 9,
-}
-
-impl Encoding {
-    fn from_u8(byte: u8) -> Option<Encoding> {
-        use Encoding::*;
-        [Raw, Int, Embstr, Listpack, Quicklist, Hashtable, Intset, Skiplist, Stream, ListpackEx]
-            .get(byte as usize)
-            .copied()
-    }
-}
 
 /// What is kept beside a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -28,6 +28,7 @@ use crate::layout::pool::{blob as fields, dropped};
 use crate::persist::Mem;
 use crate::pool::Store;
 use crate::trie::{self, Position, visit_from};
+use crate::types::Trees;
 use std::result::Result as Outcome;
 
 /// The longest collection that is packed into its key's blob, in bytes.
@@ -45,13 +46,17 @@ const MEMBER: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_
 impl Roots {
     /// The trees of a collection of type `ty`, and what they are when they are taken apart.
     pub(crate) fn trees(&self, ty: Type, out: &mut Vec<(u64, u64)>) -> Result<()> {
-        match ty {
-            Type::Set => out.push((self.tree, dropped::KEYS)),
-            Type::Hash => out.extend([(self.tree, dropped::KEYS), (self.order, dropped::EXPIRY)]),
-            Type::ZSet => out.extend([(self.tree, dropped::KEYS), (self.order, dropped::ORDER)]),
-            Type::List | Type::Json => out.push((self.tree, dropped::LIST)),
-            Type::Stream => out.extend([(self.tree, dropped::LIST), (self.order, dropped::LIST)]),
-            Type::String | Type::Artifact => {
+        match ty.trees() {
+            Trees::Members => out.push((self.tree, dropped::KEYS)),
+            Trees::Fields => {
+                out.extend([(self.tree, dropped::KEYS), (self.order, dropped::EXPIRY)])
+            }
+            Trees::Ranked => out.extend([(self.tree, dropped::KEYS), (self.order, dropped::ORDER)]),
+            Trees::List => out.push((self.tree, dropped::LIST)),
+            Trees::TwoLists => {
+                out.extend([(self.tree, dropped::LIST), (self.order, dropped::LIST)])
+            }
+            Trees::None => {
                 let what = "a collection of a type that has no trees";
                 return Err(StoreError::corrupt(what, self.tree));
             }
@@ -594,10 +599,10 @@ impl Store {
                 return tree
                     .ranked(0, false, &mut |name, score| edit.rank_put(name, score).map(|_| true));
             }
-            if source.ty() == Type::Stream {
+            if source.ty().trees() == Trees::TwoLists {
                 edit.copy_stream(&tree)?;
             }
-            if matches!(source.ty(), Type::List | Type::Stream | Type::Json) {
+            if matches!(source.ty().trees(), Trees::List | Trees::TwoLists) {
                 return tree.elements(0, false, &mut |element| {
                     match element.as_inline() {
                         Some(bytes) => edit.list_push_back(bytes)?,

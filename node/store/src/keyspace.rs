@@ -526,14 +526,9 @@ impl Store {
 
     /// A value of this type is about to be written: the pool is marked with types that older builds do not know.
     pub(crate) fn note_type(&mut self, ty: blob::Type) {
-        match ty {
-            blob::Type::Stream => self.features |= pool::STREAMS,
-            blob::Type::Json => self.features |= pool::JSON,
-            blob::Type::Artifact => {
-                self.features |= pool::ARTIFACTS;
-                self.artifact_puts += 1;
-            }
-            _ => {}
+        self.features |= ty.feature();
+        if ty == blob::Type::Artifact {
+            self.artifact_puts += 1;
         }
     }
 

@@ -3,7 +3,7 @@
 //!
 //! Knows no clock, no randomness, no sockets: times and seeds come in with each operation.
 //! Rooms, bottom up: `layout` (bytes on media) < `media` < `persist` < `alloc` < `heap` <
-//! `btree`, `trie` < `blob` < `order`, `list` < `keyspace`, `databases`, `pool`, `trial` < `artifacts`, `limit`, `snapshot`, `evacuate`,
+//! `btree`, `trie`, `types` < `blob` < `order`, `list` < `keyspace`, `databases`, `pool`, `trial` < `artifacts`, `limit`, `snapshot`, `evacuate`,
 //! `check` < `transfer`; `log` and `cells` stand beside them, on `layout` and `media`; `vectors` stands alone; `fuzzing` above all.
 
 #[cfg(test)]
@@ -44,6 +44,7 @@ mod ticks;
 pub mod transfer;
 mod trial;
 pub mod trie;
+mod types;
 mod undo;
 pub mod vectors;
 
@@ -74,3 +75,4 @@ pub use transfer::{
     BackupAbout, BackupError, BackupReader, BackupWriter, Export, FrameWriter, Head, Import,
     Imported, TransferError,
 };
+pub use types::Trees;

@@ -17,26 +17,10 @@ const SHARED_REFERENCES: i64 = i32::MAX as i64;
 /// OBJECT ENCODING key
 pub(super) fn encoding(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     match cx.find(&argv[2], Touch::Peek)? {
-        Some(record) => w.bulk(encoding_name(record.encoding()).as_bytes()),
+        Some(record) => w.bulk(record.encoding().name().as_bytes()),
         None => w.null(),
     }
     Ok(())
-}
-
-/// The encoding as OBJECT ENCODING reports it.
-pub fn encoding_name(encoding: Encoding) -> &'static str {
-    match encoding {
-        Encoding::Raw => "raw",
-        Encoding::Int => "int",
-        Encoding::Embstr => "embstr",
-        Encoding::Listpack => "listpack",
-        Encoding::Quicklist => "quicklist",
-        Encoding::Hashtable => "hashtable",
-        Encoding::Intset => "intset",
-        Encoding::Skiplist => "skiplist",
-        Encoding::Stream => "stream",
-        Encoding::ListpackEx => "listpackex",
-    }
 }
 
 /// OBJECT REFCOUNT key: there is one reference to anything, but clients know Redis's figures

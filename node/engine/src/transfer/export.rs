@@ -7,12 +7,13 @@ use cairn_store::{Db, Role, Type, View};
 
 use crate::base::expiry::exists_at;
 use crate::base::failure::Failure;
-use crate::commands::keys::{Dumped, Piece};
 use crate::keyspace::census::Census;
 use crate::keyspace::units::Units;
-use crate::rdb::FileWriter;
 use crate::rehearsal::library_codes;
+use crate::values::dumped::Dumped;
 use crate::values::members::Members;
+use crate::values::rdb::{FileWriter, write};
+use crate::values::typed::{Piece, Typed};
 
 /// Bytes that are handed out at once.
 const PIECE_BYTES: usize = 1 << 20;

@@ -1,7 +1,7 @@
 //! One number for everything a shard holds, to compare replicas by.
 
 use cairn_store::hash::{mix, siphash13};
-use cairn_store::{Db, Record, StoreError, Tree, Type, Value, View};
+use cairn_store::{Db, Record, StoreError, Tree, Trees, Value, View};
 
 use crate::commands::databases::internal::DatabaseChange;
 use crate::values::json::Document;
@@ -87,11 +87,11 @@ impl State {
             self.bytes(&document.text()?);
             return Ok(());
         }
-        match view.tree(record) {
-            Some(tree) if record.ty() == Type::List => self.list(&tree),
-            Some(tree) if record.ty() == Type::Stream => self.stream(&tree),
-            Some(tree) => self.members(&tree),
-            None => self.value(&record.value()),
+        let Some(tree) = view.tree(record) else { return self.value(&record.value()) };
+        match record.ty().trees() {
+            Trees::List => self.list(&tree),
+            Trees::TwoLists => self.stream(&tree),
+            Trees::None | Trees::Members | Trees::Fields | Trees::Ranked => self.members(&tree),
         }
     }
 

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use cairn_store::{Record, Result, Type, Value, View};
+use cairn_store::{Result, Value};
 
-use super::json::{Document, Kind, Node};
+use super::json::{Kind, Node};
 use super::list::List;
 use super::members::Members;
 use super::stream::group::{Consumer, Group, Groups, Pending};
@@ -20,35 +20,12 @@ use crate::base::failure::Outcome;
 const PAGE_ELEMENTS: u64 = 1024;
 const PAGE_BYTES: u64 = 64 << 10;
 
-/// Whether two keys of a view have the same type and value. Their names and deadlines do not count.
-pub(crate) fn same_value<'a>(view: &View<'a>, a: &Record<'a>, b: &Record<'a>) -> Outcome<bool> {
-    let ty = a.ty();
-    if ty != b.ty() {
-        return Ok(false);
-    }
-    if a.value().as_inline().is_some_and(|bytes| Some(bytes) == b.value().as_inline()) {
-        return Ok(true);
-    }
-    match ty {
-        Type::String | Type::Artifact => Ok(same_bytes(a.value(), b.value())?),
-        Type::Hash | Type::Set => {
-            same_members(&Members::of(view, a, ty)?, &Members::of(view, b, ty)?)
-        }
-        Type::ZSet => same_scores(&ZSet::of(view, a)?, &ZSet::of(view, b)?),
-        Type::List => {
-            let (a, b) = (List::of(view, a)?, List::of(view, b)?);
-            let pages = |from| Ok([page_of_list(&a, from)?, page_of_list(&b, from)?]);
-            Ok(a.len() == b.len() && same_pages(a.len(), pages)?)
-        }
-        Type::Stream => Ok(same_streams(&Stream::of(view, a)?, &Stream::of(view, b)?)?),
-        Type::Json => match (Document::open(view, a)?, Document::open(view, b)?) {
-            (Some(a), Some(b)) => Ok(same_nodes(&a.root()?, &b.root()?)?),
-            _ => Ok(false),
-        },
-    }
+pub(super) fn same_lists<'a>(a: &List<'a>, b: &List<'a>) -> Result<bool> {
+    let pages = |from| Ok([page_of_list(a, from)?, page_of_list(b, from)?]);
+    Ok(a.len() == b.len() && same_pages(a.len(), pages)?)
 }
 
-fn same_bytes(a: Value<'_>, b: Value<'_>) -> Result<bool> {
+pub(super) fn same_bytes(a: Value<'_>, b: Value<'_>) -> Result<bool> {
     if let (Some(a), Some(b)) = (a.as_inline(), b.as_inline()) {
         return Ok(a == b);
     }
@@ -64,7 +41,7 @@ fn same_bytes(a: Value<'_>, b: Value<'_>) -> Result<bool> {
     Ok(is_same)
 }
 
-fn same_members(a: &Members<'_>, b: &Members<'_>) -> Outcome<bool> {
+pub(super) fn same_members(a: &Members<'_>, b: &Members<'_>) -> Outcome<bool> {
     if a.len() != b.len() {
         return Ok(false);
     }
@@ -80,7 +57,7 @@ fn same_members(a: &Members<'_>, b: &Members<'_>) -> Outcome<bool> {
     has_all
 }
 
-fn same_scores(a: &ZSet<'_>, b: &ZSet<'_>) -> Outcome<bool> {
+pub(super) fn same_scores(a: &ZSet<'_>, b: &ZSet<'_>) -> Outcome<bool> {
     let mut is_same = a.len() == b.len();
     if is_same {
         a.for_each(&mut |name, score| {
@@ -130,7 +107,7 @@ fn page_of_stream<'a>(stream: &Stream<'a>, from: u64) -> Result<Vec<Value<'a>>> 
 }
 
 /// Groups and consumers have numbers by the order in which they were made. Clients know only their names.
-fn same_streams<'a>(a: &Stream<'a>, b: &Stream<'a>) -> Result<bool> {
+pub(super) fn same_streams<'a>(a: &Stream<'a>, b: &Stream<'a>) -> Result<bool> {
     let totals = |stream: &Stream<'_>| stream.totals().map(|all| Totals { next_group: 0, ..all });
     let pages = |from| Ok([page_of_stream(a, from)?, page_of_stream(b, from)?]);
     if a.len() != b.len() || totals(a)? != totals(b)? || !same_pages(a.len(), pages)? {
@@ -175,7 +152,7 @@ fn same_groups((a, own): (Groups<'_>, Group), (b, other): (Groups<'_>, Group)) -
 }
 
 /// Unlike [`Node::equals`] it tells 1 from 1.0, as JSON.TYPE does.
-fn same_nodes(a: &Node<'_>, b: &Node<'_>) -> Result<bool> {
+pub(super) fn same_nodes(a: &Node<'_>, b: &Node<'_>) -> Result<bool> {
     if a.kind() != b.kind() || a.len() != b.len() {
         return Ok(false);
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_engine::{encoding_name, value_hash};
+use cairn_engine::value_hash;
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, help};
 use cairn_protocol::number::{parse_f64, parse_i64};
@@ -155,7 +155,7 @@ fn object(cx: &Context<'_>, key: &[u8], w: &mut Writer<'_>) -> Result<(), WireEr
     w.simple(&format!(
         "Value at:{:#x} refcount:1 encoding:{} serializedlength:{} lru:0 lru_seconds_idle:{idle}",
         record.offset(),
-        encoding_name(record.encoding()),
+        record.encoding().name(),
         record.bytes(),
     ));
     Ok(())

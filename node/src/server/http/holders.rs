@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_engine::type_name;
 use cairn_protocol::ids::ShardId;
 use cairn_store::{Db, Record};
 use parking_lot::Mutex;
@@ -139,7 +138,7 @@ impl Seen {
         }
         let place = self.largest.partition_point(|large| large.bytes >= bytes);
         if place < TOLD {
-            let (key, ty) = (key.into_owned(), type_name(record.ty()));
+            let (key, ty) = (key.into_owned(), record.ty().name());
             self.largest.insert(place, Large { bytes, db, key, ty });
             self.largest.truncate(TOLD);
         }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use cairn_store::TableSums;
 use cairn_store::check::Report;
-use cairn_store::check::shape::{Shape, encoding_name, kind_name, type_name};
+use cairn_store::check::shape::{Shape, kind_name};
 use cairn_store::layout::pool::EXTENT;
 use cairn_store::log::{Recovered, SegmentLook};
 use cairn_store::pool::{Copy, CopyLook, Superblock};
@@ -248,7 +248,7 @@ fn tables(out: &mut Page, shape: &Shape) {
         .types
         .iter()
         .map(|((ty, encoding), s)| {
-            let name = format!("{}, {}", type_name(*ty), encoding_name(*encoding));
+            let name = format!("{}, {}", ty.name(), encoding.name());
             named(name, &[s.keys, s.bytes, s.trees, s.tree_elements])
         })
         .collect();

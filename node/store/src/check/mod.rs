@@ -34,6 +34,7 @@ use crate::pool::{Store, Superblock};
 use crate::snapshot::Snapshot;
 use crate::trie;
 use crate::trie::earliest::{Earliest, body_words};
+use crate::types::Trees;
 use cairn_protocol::ids::{LogIndex, Term};
 use std::collections::HashMap;
 use std::path::Path;
@@ -549,7 +550,7 @@ impl<'a> Walk<'a> {
 
     /// The elements of a collection: as many as it says, and counting as much.
     fn collection(&mut self, record: &Record<'_>, roots: Roots) -> Result<()> {
-        if matches!(record.ty(), Type::List | Type::Json) {
+        if record.ty().trees() == Trees::List {
             let sum = self.list(roots.tree)?;
             if (sum.count, LIST_BYTES + list::content_bytes(sum)) != (roots.len, roots.bytes) {
                 return Err(StoreError::corrupt(
@@ -559,7 +560,7 @@ impl<'a> Walk<'a> {
             }
             return Ok(());
         }
-        if record.ty() == Type::Stream {
+        if record.ty().trees() == Trees::TwoLists {
             return self.stream(record, roots);
         }
         let keys = self.report.keys;

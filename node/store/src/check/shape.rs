@@ -84,7 +84,7 @@ pub struct Shape {
     /// Sums over the databases from 16 on, and over all branches.
     pub totals: crate::TableSums,
     /// Keys by type and encoding, as bytes of the format.
-    pub types: BTreeMap<(u8, u8), TypeShape>,
+    pub types: BTreeMap<(Type, Encoding), TypeShape>,
     /// Live blocks by kind.
     pub kinds: [Tally; 20],
     /// Of those, blocks of trees that were dropped and wait to be freed.
@@ -143,7 +143,7 @@ impl Shape {
     }
 
     pub(super) fn key(&mut self, ty: Type, encoding: Encoding, bytes: u64, elements: Option<u64>) {
-        let shape = self.types.entry((ty as u8, encoding as u8)).or_default();
+        let shape = self.types.entry((ty, encoding)).or_default();
         shape.keys += 1;
         shape.bytes += bytes;
         shape.trees += u64::from(elements.is_some());
@@ -188,36 +188,4 @@ pub fn kind_name(kind: usize) -> &'static str {
         (kind::FORK, "forks of databases"),
     ];
     NAMES.iter().find(|(number, _)| usize::from(*number) == kind).map_or("unknown", |(_, n)| *n)
-}
-
-/// The name of a type, as TYPE answers it.
-pub fn type_name(ty: u8) -> &'static str {
-    const NAMES: [(Type, &str); 8] = [
-        (Type::String, "string"),
-        (Type::List, "list"),
-        (Type::Set, "set"),
-        (Type::ZSet, "zset"),
-        (Type::Hash, "hash"),
-        (Type::Stream, "stream"),
-        (Type::Json, "ReJSON-RL"),
-        (Type::Artifact, "artifact"),
-    ];
-    NAMES.iter().find(|(known, _)| *known as u8 == ty).map_or("unknown", |(_, name)| *name)
-}
-
-/// The name of an encoding, as OBJECT ENCODING answers it.
-pub fn encoding_name(encoding: u8) -> &'static str {
-    const NAMES: [(Encoding, &str); 10] = [
-        (Encoding::Raw, "raw"),
-        (Encoding::Int, "int"),
-        (Encoding::Embstr, "embstr"),
-        (Encoding::Listpack, "listpack"),
-        (Encoding::Quicklist, "quicklist"),
-        (Encoding::Hashtable, "hashtable"),
-        (Encoding::Intset, "intset"),
-        (Encoding::Skiplist, "skiplist"),
-        (Encoding::Stream, "stream"),
-        (Encoding::ListpackEx, "listpackex"),
-    ];
-    NAMES.iter().find(|(known, _)| *known as u8 == encoding).map_or("unknown", |(_, name)| *name)
 }

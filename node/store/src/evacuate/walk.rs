@@ -17,6 +17,7 @@ use crate::order;
 use crate::persist::Mem;
 use crate::pool::Store;
 use crate::trie::{self, Position};
+use crate::types::Trees;
 use cairn_protocol::slot::SlotId;
 
 /// Where a pass stands.
@@ -455,13 +456,13 @@ impl Store {
                 let tree = chunks.tree;
                 self.evacuate_chunks(key, Home::Key, tree, &mut inside.chunks, done)
             }
-            (Value::Tree(roots), Type::List | Type::Json) => {
+            (Value::Tree(roots), ty) if ty.trees() == Trees::List => {
                 self.evacuate_list(key, roots.tree, inside, done)
             }
-            (Value::Tree(roots), Type::Stream) if inside.is_second => {
+            (Value::Tree(roots), ty) if ty.trees() == Trees::TwoLists && inside.is_second => {
                 self.evacuate_list(key, roots.order, inside, done)
             }
-            (Value::Tree(roots), Type::Stream) => {
+            (Value::Tree(roots), ty) if ty.trees() == Trees::TwoLists => {
                 if !self.evacuate_list(key, roots.tree, inside, done)? {
                     let chunks = inside.chunks;
                     *inside = Inside { is_second: true, chunks, ..Inside::default() };
@@ -470,8 +471,8 @@ impl Store {
             }
             (Value::Tree(roots), ty) => {
                 if let Some(rank) = &mut inside.order {
-                    return match ty {
-                        Type::Hash => self.evacuate_order::<3, 1>(key, roots, rank),
+                    return match ty.trees() {
+                        Trees::Fields => self.evacuate_order::<3, 1>(key, roots, rank),
                         _ => self.evacuate_order::<2, 0>(key, roots, rank),
                     };
                 }

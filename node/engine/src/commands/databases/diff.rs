@@ -10,7 +10,7 @@ use super::{count, snapshot_named};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::keyspace::rules::check_exists;
-use crate::values::equal::same_value;
+use crate::values::typed::same_value;
 
 /// Nodes and keys that a page looks at for each key that it may name.
 const STEPS_A_KEY: u64 = 40;

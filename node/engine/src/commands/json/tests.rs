@@ -7,7 +7,7 @@ mod sets;
 use cairn_store::Db;
 
 use crate::commands::test::Bench;
-use crate::rdb::{modules, payload};
+use crate::values::rdb::{modules, payload};
 use crate::{ENGINE_VERSION, state_hash, value_hash};
 
 fn run(bench: &mut Bench, words: &[&str]) -> String {

@@ -10,7 +10,6 @@ mod scan;
 mod slots;
 
 pub(super) use dump::dump;
-pub(crate) use dump::{Dumped, Piece};
 pub(super) use flush::{flushall, flushdb};
 pub(super) use moving::{copy, move_key, rename, renamenx, swapdb};
 pub(crate) use restore::Survey;
@@ -20,7 +19,7 @@ pub(super) use slots::slots;
 pub use slots::slots_in;
 
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Record, Type};
+use cairn_store::Record;
 
 use crate::base::failure::Outcome;
 use crate::base::seed::mix;
@@ -73,22 +72,8 @@ fn count_existing(
 /// TYPE key
 pub(super) fn type_of(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let found = cx.find(&argv[1], Touch::Peek)?;
-    w.simple(found.map_or("none", |record| type_name(record.ty())));
+    w.simple(found.map_or("none", |record| record.ty().name()));
     Ok(())
-}
-
-/// The type as TYPE reports it.
-pub fn type_name(ty: Type) -> &'static str {
-    match ty {
-        Type::String => "string",
-        Type::List => "list",
-        Type::Set => "set",
-        Type::ZSet => "zset",
-        Type::Hash => "hash",
-        Type::Stream => "stream",
-        Type::Json => "ReJSON-RL",
-        Type::Artifact => "artifact",
-    }
 }
 
 /// RANDOMKEY

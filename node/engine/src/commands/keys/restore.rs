@@ -12,13 +12,13 @@ use crate::base::expiry::{Time, has_passed};
 use crate::base::failure::{Failure, Outcome};
 use crate::commands::streams::cost_of_name;
 use crate::keyspace::WriteContext;
-use crate::rdb::{self, Part, Refused, StreamPart, fields, modules, payload, read_value};
 use crate::values::hash::check_name;
 use crate::values::json::{self, Change};
 use crate::values::limits::Limits;
 use crate::values::list::LISTPACK_EMPTY_BYTES;
 use crate::values::members::Stop;
 use crate::values::packed::{PACKED_BYTES_MAX, PackedBuf, entry_bytes};
+use crate::values::rdb::{self, Part, Refused, StreamPart, fields, modules, payload, read_value};
 use crate::values::stream::serial::Maker;
 use crate::values::stream::{self, StreamEdit, TOTALS_BYTES, entry};
 use crate::values::zset::{self, kept_score};
@@ -401,8 +401,8 @@ mod tests {
     use super::*;
     use crate::base::seed::Draws;
     use crate::commands::test::Bench;
-    use crate::rdb::tests::{CONTENTS, PAYLOADS, mutated};
-    use crate::rdb::write;
+    use crate::values::rdb::tests::{CONTENTS, PAYLOADS, mutated};
+    use crate::values::rdb::write;
 
     fn bulk(reply: &[u8]) -> Vec<u8> {
         let start = reply.iter().position(|&byte| byte == b'\n').expect("a line") + 1;

@@ -11,7 +11,6 @@ use cairn_protocol::slot::{SlotId, slot_of, tag_of};
 
 use cairn_store::{CURSOR_HASH_BITS, Db};
 
-use super::type_name;
 use crate::base::failure::{Failure, Outcome};
 use crate::commands::iterate::{Options, parse_cursor, reply_with_cursor};
 use crate::keyspace::ReadContext;
@@ -62,7 +61,7 @@ fn step(
     let (mut found, mut seen) = (Gathered::default(), 0);
     let next = cx.view.scan(cx.db, cursor, &mut |record| {
         seen += 1;
-        if cx.shows(record)? && of_type(type_name(record.ty())) {
+        if cx.shows(record)? && of_type(record.ty().name()) {
             let key = record.key()?;
             if only.is_some_and(|only| slot_of(&key) != only) {
                 return Ok(false);

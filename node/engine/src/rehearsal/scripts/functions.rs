@@ -18,10 +18,10 @@ use super::{Asks, Outcome, Scripts, is_flush, registry, rights};
 use crate::base::version::ENGINE_VERSION;
 use crate::commands::scripts::COUNTS;
 use crate::keyspace::system;
-use crate::rdb::newer::in_known_form;
 use crate::rehearsal::stage::Asked;
 use crate::rehearsal::{Rehearsal, Rights, Stage};
 use crate::script::{Function, Library, Script};
+use crate::values::rdb::newer::in_known_form;
 
 const LIBRARY: &[u8] = b"{script}library:";
 /// How long the code of a library may take that a client loads, as in Redis.

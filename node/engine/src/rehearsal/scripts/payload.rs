@@ -1,7 +1,7 @@
 //! What FUNCTION DUMP returns: each library's code as an RDB file has it, then the version of that
 //! format and a checksum.
 
-use crate::rdb::{LIBRARY, payload, read_string, write};
+use crate::values::rdb::{LIBRARY, payload, read_string, write};
 
 /// Why a payload cannot be restored.
 #[derive(Debug, PartialEq, Eq)]

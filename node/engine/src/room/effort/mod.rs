@@ -26,7 +26,7 @@ use crate::index::catalogue;
 use crate::index::elements::State;
 use crate::keyspace::admission::Gauge;
 use crate::keyspace::{Hold, ReadContext, Touch};
-use crate::rdb::payload;
+use crate::values::rdb::payload;
 use crate::values::string;
 use crate::values::zset::{LexRange, ScoreRange, ZSet};
 

@@ -15,8 +15,9 @@ use cairn_store::{Change, Db, Record, StoreError, Type, View};
 
 use crate::base::failure::Failure;
 use crate::commands::artifacts::ArtifactStep;
-use crate::commands::keys::{Dumped, Piece};
-use crate::rdb::{Crc64, payload};
+use crate::values::dumped::Dumped;
+use crate::values::rdb::{Crc64, payload};
+use crate::values::typed::Piece;
 
 /// Sends what has changed in some units since `before`, or all of them. Databases that move whole take their indexes
 /// along; those of database 0 are the caller's.

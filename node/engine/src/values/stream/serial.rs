@@ -7,10 +7,10 @@ use super::group::{
 use super::id::StreamId;
 use super::{Progress, Stream, StreamEdit, Totals, entry};
 use crate::base::failure::{Failure, Outcome};
-use crate::rdb::newer::NOBODY;
-use crate::rdb::stream::{Nodes, raw_bytes};
-use crate::rdb::{EntriesRead, EntryId, Refused, StreamPart, write};
 use crate::values::members::Stop;
+use crate::values::rdb::newer::NOBODY;
+use crate::values::rdb::stream::{Nodes, raw_bytes};
+use crate::values::rdb::{EntriesRead, EntryId, Refused, StreamPart, write};
 
 /// Bytes of the longest entry that Redis reads: no listpack is longer.
 const ENTRY_BYTES_MAX: u64 = 1 << 30;

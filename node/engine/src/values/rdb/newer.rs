@@ -217,7 +217,7 @@ mod tests {
     use super::*;
     use crate::base::seed::Draws;
     use crate::commands::test::Bench;
-    use crate::rdb::tests::mutated;
+    use crate::values::rdb::tests::mutated;
 
     fn bytes(hex: &str) -> Vec<u8> {
         let digit = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex digits");

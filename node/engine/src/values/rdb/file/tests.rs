@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::seed::Draws;
-use crate::rdb::tests::mutated;
+use crate::values::rdb::tests::mutated;
 
 /// `SAVE` of redis-server 7.0.15: keys of all types, small and large, in two databases, some with a deadline,
 /// all with an idle time, and a library.

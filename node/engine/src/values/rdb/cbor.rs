@@ -157,7 +157,7 @@ fn float(value: f64, out: &mut Vec<u8>) {
 mod tests {
     use super::*;
     use crate::base::seed::Draws;
-    use crate::rdb::tests::mutated;
+    use crate::values::rdb::tests::mutated;
 
     /// The scalars and containers are from appendix A of RFC 8949.
     const DOCUMENTS: &[(&[u8], &str)] = &[

@@ -231,7 +231,7 @@ fn index_names(source: &mut impl Source) -> Result<Data, Refused> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rdb::read_value;
+    use crate::values::rdb::read_value;
 
     /// Pieces, separated by blanks: numbers, with a point floats, and else strings, `~` being a zero byte.
     fn pieces(name: &str, version: u64, text: &str) -> Vec<u8> {

@@ -1,0 +1,124 @@
+//! The types of values: all that the store knows of each stands in its row.
+
+use crate::layout::pool::{ARTIFACTS, JSON, STREAMS};
+
+/// The type of a value. Its number is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[repr(u8)]
+#[allow(missing_docs)]
+pub enum Type {
+    String = 0,
+    List = 1,
+    Set = 2,
+    ZSet = 3,
+    Hash = 4,
+    Stream = 5,
+    Json = 6,
+    Artifact = 7,
+}
+
+/// The trees of a value that does not lie beside its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trees {
+    /// None: its bytes lie in chunks.
+    None,
+    /// A trie of names.
+    Members,
+    /// A trie of names, and their order by deadline.
+    Fields,
+    /// A trie of names, and their order by score.
+    Ranked,
+    /// A list.
+    List,
+    /// A list, a list of named elements, and some words.
+    TwoLists,
+}
+
+/// By number: the name that TYPE answers, the trees, and the `incompat` bit that a pool gets with the first value.
+const TYPES: [(Type, &str, Trees, u32); 8] = [
+    (Type::String, "string", Trees::None, 0),
+    (Type::List, "list", Trees::List, 0),
+    (Type::Set, "set", Trees::Members, 0),
+    (Type::ZSet, "zset", Trees::Ranked, 0),
+    (Type::Hash, "hash", Trees::Fields, 0),
+    (Type::Stream, "stream", Trees::TwoLists, STREAMS),
+    (Type::Json, "ReJSON-RL", Trees::List, JSON),
+    (Type::Artifact, "artifact", Trees::None, ARTIFACTS),
+];
+
+impl Type {
+    #[inline]
+    pub(crate) fn from_u8(byte: u8) -> Option<Type> {
+        TYPES.get(usize::from(byte)).map(|row| row.0)
+    }
+
+    /// As TYPE answers it.
+    pub fn name(self) -> &'static str {
+        TYPES[self as usize].1
+    }
+
+    /// How a large value is stored.
+    #[inline]
+    pub fn trees(self) -> Trees {
+        TYPES[self as usize].2
+    }
+
+    #[inline]
+    pub(crate) fn feature(self) -> u32 {
+        TYPES[self as usize].3
+    }
+}
+
+/// The encoding that OBJECT ENCODING reports: kept beside the value, whatever its physical form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[repr(u8)]
+#[allow(missing_docs)]
+pub enum Encoding {
+    Raw = 0,
+    Int = 1,
+    Embstr = 2,
+    Listpack = 3,
+    Quicklist = 4,
+    Hashtable = 5,
+    Intset = 6,
+    Skiplist = 7,
+    Stream = 8,
+    ListpackEx = 9,
+}
+
+/// By number.
+const ENCODINGS: [(Encoding, &str); 10] = [
+    (Encoding::Raw, "raw"),
+    (Encoding::Int, "int"),
+    (Encoding::Embstr, "embstr"),
+    (Encoding::Listpack, "listpack"),
+    (Encoding::Quicklist, "quicklist"),
+    (Encoding::Hashtable, "hashtable"),
+    (Encoding::Intset, "intset"),
+    (Encoding::Skiplist, "skiplist"),
+    (Encoding::Stream, "stream"),
+    (Encoding::ListpackEx, "listpackex"),
+];
+
+impl Encoding {
+    #[inline]
+    pub(crate) fn from_u8(byte: u8) -> Option<Encoding> {
+        ENCODINGS.get(usize::from(byte)).map(|row| row.0)
+    }
+
+    /// As OBJECT ENCODING answers it.
+    pub fn name(self) -> &'static str {
+        ENCODINGS[self as usize].1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_row_stands_at_its_number() {
+        assert!(TYPES.iter().enumerate().all(|(at, row)| row.0 as usize == at));
+        assert!(ENCODINGS.iter().enumerate().all(|(at, row)| row.0 as usize == at));
+    }
+}
