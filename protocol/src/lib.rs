@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod artifact;
+mod cause;
 pub mod cluster;
 pub mod command;
 pub mod database;
@@ -20,5 +21,6 @@ pub mod resp;
 pub mod slot;
 pub mod slot_map;
 
+pub use cause::Cause;
 pub use error::WireError;
 pub use slot::SlotId;

@@ -95,9 +95,9 @@ fn ours(words: &[&str]) -> Value {
 
 fn names() -> impl Iterator<Item = &'static str> {
     let is_known = |spec: &&Spec| {
-        let ours_alone = matches!(spec.docs.group, Group::Cairn | Group::Internal);
+        let ours_alone = matches!(spec.group, Group::Cairn | Group::Internal);
         // Debian's redis-server is 7.0, and has no modules.
-        let is_of_a_module = matches!(spec.docs.group, Group::Search | Group::Json);
+        let is_of_a_module = matches!(spec.group, Group::Search | Group::Json);
         !ours_alone && !is_of_a_module && spec.docs.since < "7.2"
     };
     TABLE.iter().filter(is_known).map(|spec| spec.name)

@@ -38,7 +38,7 @@ pub use base::version::LONG_OPERATIONS;
 pub use base::version::{ENGINE_VERSION, ENGINE_VERSION_USUAL, FOURTH_ENGINE};
 pub use chores::reclaim::{Expired, PassedOver};
 pub use chores::slices::Slice;
-pub use commands::artifacts::{ArtifactStep, LOST_ARTIFACT};
+pub use commands::artifacts::ArtifactStep;
 pub use commands::databases::internal::DatabaseChange;
 pub use commands::internal::{
     Piece, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict, encode_expire,

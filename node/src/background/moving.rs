@@ -17,7 +17,6 @@ use cairn_engine::{
     Bodies, Definitions, Holding, Survey, Touch, Units, UnitsChange, databases_in, encode_changes,
     encode_put, encode_units,
 };
-use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{ShardId, Term};
 use cairn_protocol::number::parse_i64;
@@ -25,6 +24,7 @@ use cairn_protocol::op::{encode_op, operations, runs};
 use cairn_protocol::resp::frame::{elements, reply_end};
 use cairn_protocol::resp::{Argv, Proto};
 use cairn_protocol::slot_map::{Run, ShardMap, Unit};
+use cairn_protocol::{Cause, WireError};
 use cairn_store::Db;
 use tokio::sync::mpsc::{Receiver, channel};
 
@@ -412,7 +412,7 @@ impl Mover {
             while let Some(ops) = left.pop() {
                 match self.put(way, &ops).await {
                     // One with steps of a family has no trial, and the bound of its indexes may be too high.
-                    Err(why) if why.starts_with("OOM") => {
+                    Err(why) if Cause::of(&why) == Some(Cause::NoRoom) => {
                         let (first, second) = halves(&ops).ok_or(why)?;
                         left.extend([second, first]);
                     }
@@ -564,7 +564,7 @@ impl Mover {
 fn next_chunk_bytes(bytes: u64, failed: Option<&String>) -> u64 {
     match failed {
         None => (bytes * 2).min(CHUNK_BYTES),
-        Some(why) if why.starts_with("OOM") => (bytes / 4).max(CHUNK_BYTES_LEAST),
+        Some(why) if Cause::of(why) == Some(Cause::NoRoom) => (bytes / 4).max(CHUNK_BYTES_LEAST),
         Some(_) => bytes,
     }
 }

@@ -23,6 +23,7 @@ pub use cairn_engine::first_key;
 use cairn_engine::{
     Effects, Engine, Estimate, Staged, Touch, Watch, encode_exec, forks, is_wide, is_wide_with,
 };
+use cairn_protocol::Cause;
 use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec};
 use cairn_protocol::ids::{NodeId, Term};
@@ -66,7 +67,7 @@ struct Step {
 /// What EXEC is answered where other writes are answered `text`. While a script runs too long Redis drops a
 /// transaction, and says so.
 fn refusal_of_exec(text: &str) -> Cow<'_, str> {
-    match text.starts_with("BUSY ") {
+    match Cause::of(text) == Some(Cause::Busy) {
         true => format!("EXECABORT Transaction discarded because of: {text}").into(),
         false => text.into(),
     }

@@ -60,7 +60,7 @@ impl<'g> WriteGuard<'g> {
     /// To be called after each operation: lets go when it has held for long.
     pub fn ran(&mut self, spec: &Spec, bytes: usize) {
         let is_short = bytes < SHORT_BYTES
-            && (spec.flags.contains(Flags::FAST) || spec.docs.group == Family::String);
+            && (spec.flags.contains(Flags::FAST) || spec.group == Family::String);
         self.short += 1;
         if is_short && self.short < SHORT_AT_ONCE {
             return;

@@ -172,7 +172,7 @@ fn named_docs(spec: &Spec, out: &mut Writer<'_>) {
     out.map(3 + fields.into_iter().filter(|present| *present).count());
     field("summary", docs.summary, out);
     field("since", docs.since, out);
-    field("group", docs.group.name(), out);
+    field("group", spec.group.name(), out);
     if !docs.complexity.is_empty() {
         field("complexity", docs.complexity, out);
     }

@@ -175,6 +175,14 @@ pub enum Shards {
     Refused,
 }
 
+impl Shards {
+    /// Whether the command is about the indexes of a whole database.
+    #[must_use]
+    pub const fn spans_indexes(self) -> bool {
+        matches!(self, Self::All(Merge::Documents | Merge::Definitions | Merge::Catalogue))
+    }
+}
+
 /// How the replies of several shards become one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {
@@ -198,6 +206,8 @@ pub enum Merge {
     Documents,
     /// Each shard has the same definitions of indexes, and changes them alike.
     Definitions,
+    /// A read of those definitions: the first shard that has keys answers.
+    Catalogue,
 }
 
 /// When the server answers a command of its own.

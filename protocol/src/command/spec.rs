@@ -354,7 +354,7 @@ pub enum Reply {
     Verbatim,
 }
 
-/// The chapter of the documentation a command stands in.
+/// What a command works on. The node goes by it, and COMMAND DOCS reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
     /// Strings.
@@ -442,8 +442,6 @@ pub struct Docs {
     pub summary: &'static str,
     /// The Redis version that brought it.
     pub since: &'static str,
-    /// Its chapter.
-    pub group: Group,
     /// Cost in O notation; empty for containers.
     pub complexity: &'static str,
     /// Since when it is deprecated and what replaces it.
@@ -647,6 +645,8 @@ pub struct Spec {
     pub tips: &'static [&'static str],
     /// The usual shape of the reply.
     pub reply: Reply,
+    /// What it works on.
+    pub group: Group,
     /// Who answers it.
     pub answered_by: AnsweredBy,
     /// What space it takes in the pool.
@@ -753,7 +753,6 @@ impl Spec {
         let docs = Docs {
             summary: "",
             since: "",
-            group: Group::Internal,
             complexity: "",
             deprecated: None,
             syscmd: false,
@@ -773,6 +772,7 @@ impl Spec {
             secrets: &[],
             tips: &[],
             reply: Reply::Any,
+            group: Group::Internal,
             answered_by,
             space: Space::Nothing,
             effort: Effort::Short,
@@ -903,10 +903,10 @@ impl Spec {
         self
     }
 
-    /// The chapter it stands in and the Redis version that brought it.
+    /// What it works on, and the Redis version that brought it.
     #[must_use]
-    pub const fn docs(mut self, group: Group, since: &'static str) -> Self {
-        self.docs.group = group;
+    pub const fn about(mut self, group: Group, since: &'static str) -> Self {
+        self.group = group;
         self.docs.since = since;
         self
     }
@@ -1013,7 +1013,7 @@ impl Spec {
     /// Whether only a node itself may propose it.
     #[must_use]
     pub const fn is_internal(&self) -> bool {
-        matches!(self.docs.group, Group::Internal)
+        matches!(self.group, Group::Internal)
     }
 
     /// Whether it is a node's own work on the shard that it is proposed to. Any other command is refused where its

@@ -1,19 +1,15 @@
 //! The operations on keys of artifacts. The engine knows their descriptions alone: their bytes are the node's affair.
 
-use cairn_protocol::WireError;
 use cairn_protocol::artifact::Artifact;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::{Cause, WireError};
 use cairn_store::artifacts::value_of;
 use cairn_store::{Db, Encoding, Meta, Store, Type};
 
-use crate::base::failure::{Failure, Outcome};
+use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch, WriteContext};
-
-/// The refusal of a step whose stage was swept: some nodes may have removed the file since.
-pub const LOST_ARTIFACT: &str =
-    "TRYAGAIN the artifact took too long to reach a majority: seal it again";
 
 const META: Meta = Meta { ty: Type::Artifact, encoding: Encoding::Raw, deadline_ms: None };
 
@@ -73,7 +69,9 @@ pub(super) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
             if cx.store.get(Db::STAGE, &stage)?.and_then(|record| record.artifact())
                 != Some(artifact)
             {
-                return Err(Failure::reply(LOST_ARTIFACT));
+                return Err(Cause::ArtifactLost
+                    .error("the artifact took too long to reach a majority")
+                    .into());
             }
             cx.store.remove_record(&stage)?;
             cx.room.forget();
@@ -130,7 +128,8 @@ mod tests {
     fn a_key_gets_an_artifact_only_in_the_place_of_its_stage() {
         let mut bench = sealed();
         assert_eq!(bench.engine.store().len(Db::STAGE), 0);
-        assert_eq!(step(&mut bench, ArtifactStep::Set), format!("-{LOST_ARTIFACT}"));
+        let lost = "-TRYAGAIN the artifact took too long to reach a majority: seal it again";
+        assert_eq!(step(&mut bench, ArtifactStep::Set), lost);
         assert_eq!(step(&mut bench, ArtifactStep::Stage), "+OK");
         assert_eq!(step(&mut bench, ArtifactStep::SetNew), "$-1");
         assert_eq!(bench.engine.store().len(Db::STAGE), 0);

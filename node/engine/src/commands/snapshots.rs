@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::{Cause, WireError};
 use cairn_store::{Db, Meta, Snapshot, SnapshotOutcome, Store, StoreError};
 
 use crate::base::failure::Outcome;
@@ -220,10 +220,9 @@ fn exists(name: &[u8]) -> crate::base::failure::Failure {
 
 fn no_such(name: &[u8]) -> crate::base::failure::Failure {
     let name = name.escape_ascii();
-    WireError::Custom(format!(
-        "NOSNAPSHOT there is no snapshot '{name}': CAIRN.SNAPSHOT LIST shows those there are"
-    ))
-    .into()
+    Cause::NoSnapshot
+        .error(format!("there is no snapshot '{name}': CAIRN.SNAPSHOT LIST shows those there are"))
+        .into()
 }
 
 /// Names what was taken after `name`, the newest first.
@@ -234,13 +233,14 @@ fn later(name: &[u8], snapshots: &[Snapshot]) -> crate::base::failure::Failure {
     let more = names.len().saturating_sub(LISTED_MAX);
     names.truncate(LISTED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    WireError::Custom(format!(
-        "LATERSNAPSHOTS were taken after '{}': {}{more}; drop them first, or add DROPLATER to \
+    Cause::LaterSnapshots
+        .error(format!(
+            "were taken after '{}': {}{more}; drop them first, or add DROPLATER to \
          give them up",
-        name.escape_ascii(),
-        names.join(", "),
-    ))
-    .into()
+            name.escape_ascii(),
+            names.join(", "),
+        ))
+        .into()
 }
 
 #[cfg(test)]

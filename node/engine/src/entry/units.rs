@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
-use cairn_protocol::command::spec::{Group, Merge, Shards};
+use cairn_protocol::command::spec::{Merge, Shards};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::{Argv, Writer};
@@ -80,7 +80,7 @@ impl Engine {
             }
             // A search needs all keys of its database. Where they are spread, a node asks each shard for its part.
             _ if spec.shards == Shards::All(Merge::Documents) => !has_whole(&self.units, db),
-            _ if spec.docs.group == Group::Search => {
+            _ if spec.shards.spans_indexes() => {
                 self.units.stand_still() || db != Db(0) && !self.has_definitions(spec, db)
             }
             // What is on its way was read before, and would come back.
@@ -113,7 +113,7 @@ impl Engine {
     /// Whether a command of a client's transaction is for another shard.
     fn lacks_part(&self, part: &OpRef<'_>) -> bool {
         let (spec, db) = (part.command.spec(), Db(part.db));
-        let defines = spec.docs.group == Group::Search && self.store.has_fourth_engine();
+        let defines = spec.shards.spans_indexes() && self.store.has_fourth_engine();
         self.lacks(spec, db, part.argv()) || defines && db != Db(0) && !self.has(db, b"")
     }
 

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use cairn_protocol::Cause;
 use cairn_store::{Db, Encoding, Meta, Record, Store, Tree, Type, View};
 
 use super::definition::{Definition, words};
@@ -18,12 +19,6 @@ use crate::base::failure::{Failure, Outcome};
 const DEFINITION: u8 = b'd';
 const ELEMENTS: u8 = b'e';
 const ALIAS: u8 = b'a';
-
-/// The code of the error for an index that is not there.
-pub(crate) const UNKNOWN: &str = "SEARCH_INDEX_NOT_FOUND";
-
-/// The end of the error for an index of whose keys only a part was deleted.
-pub(crate) const UNFINISHED: &str = "send the same command again until it answers OK";
 
 const TEXT: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 const LISTS: Meta = Meta { ty: Type::Stream, encoding: Encoding::Stream, deadline_ms: None };
@@ -60,7 +55,8 @@ fn text(view: &View<'_>, db: Db, kind: u8, name: &[u8]) -> Outcome<Option<Vec<u8
 
 /// The error for a client that names an index that does not exist. Client libraries look for these words.
 fn unknown(name: &[u8]) -> Failure {
-    Failure::text(format!("{UNKNOWN} Unknown index name, no such index: '{}'", name.escape_ascii()))
+    let name = name.escape_ascii();
+    Cause::NoIndex.error(format!("Unknown index name, no such index: '{name}'")).into()
 }
 
 /// The name of the index that is meant: its own, or an alias.

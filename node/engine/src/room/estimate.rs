@@ -185,7 +185,7 @@ impl Estimate {
         use Space::*;
         let (spec, argv, unseen_bytes) = (op.command.spec(), op.argv(), self.unseen_bytes);
         let (args, own_bytes) = (argv.len() as u64, self.own.bytes);
-        let is_in_order = matches!(spec.docs.group, Group::List | Group::Stream);
+        let is_in_order = matches!(spec.group, Group::List | Group::Stream);
         self.keys += 1;
         self.write(engine, op, if is_in_order { 1 + args / 8 } else { args.max(2) - 1 });
         let own_bytes = self.own.bytes - own_bytes;
@@ -194,7 +194,7 @@ impl Estimate {
         let (doubted_bytes, copied_bytes) = match spec.space {
             Elements if is_in_order => (0, scattered()),
             Elements | FieldDeadlines => (0, args * WAY_TO_KEY_BYTES),
-            Less if spec.docs.group == Group::List => {
+            Less if spec.group == Group::List => {
                 let count =
                     argv.get(2).and_then(|it| parse_u64(it.strip_prefix(b"-").unwrap_or(it)));
                 (
@@ -209,7 +209,7 @@ impl Estimate {
             Less => (0, scattered().saturating_add(args * WAY_TO_KEY_BYTES)),
             Groups => (engine.effort_beyond(op), scattered()),
             Part if spec.categories.contains(Categories::HYPERLOGLOG) => (UNPACKED_BYTES, 0),
-            Part if spec.docs.group == Group::Stream => (0, scattered()),
+            Part if spec.group == Group::Stream => (0, scattered()),
             Stretched => {
                 let len = match op.command {
                     CommandId::SetRange => argv.get(2).and_then(parse_u64).unwrap_or(0),

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Proto, Writer};
+use cairn_protocol::{Cause, WireError};
 use cairn_store::{Db, Store, StoreError};
 
 use crate::base::failure::Fatal;
@@ -30,7 +30,8 @@ pub struct Shortage {
 impl Shortage {
     /// The one that the reply of a write tells of, if it does.
     pub(crate) fn in_reply(engine: &Engine, reply: &[u8]) -> Option<Shortage> {
-        let text = reply.strip_prefix(b"-").filter(|text| text.starts_with(b"OOM "))?;
+        let text =
+            reply.strip_prefix(b"-").filter(|_| Cause::of_reply(reply) == Some(Cause::NoRoom))?;
         let text = String::from_utf8_lossy(text).trim_end().to_owned();
         // With a margin, a write that is refused below the limit is too large by itself.
         let is_crowded = |shard: Gauge| shard.is_full() || shard.margin_bytes == 0;

@@ -15,7 +15,6 @@ use super::request::{Asks, Form, Request};
 use super::score::Counts;
 use super::survey::{self, SURVEY};
 use crate::base::failure::{Failure, Outcome};
-use crate::index::catalogue;
 use crate::keyspace::ReadContext;
 use crate::keyspace::units::{are_all, own_units};
 use crate::query::budget::Budget;
@@ -139,23 +138,6 @@ impl Inquiry {
         let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
         let request = Request::parse(self.command, Argv::from(&words[..]))?;
         Ok(answer(&request, (&definition, bodies), moment, w)?.map(Progress::Pages))
-    }
-
-    /// Whether a reply to FT.DROPINDEX says that keys are left to be deleted.
-    pub(super) fn is_unfinished(reply: &[u8]) -> bool {
-        reply
-            .strip_suffix(b"\r\n")
-            .is_some_and(|text| text.ends_with(catalogue::UNFINISHED.as_bytes()))
-    }
-
-    /// Whether a reply says that an index or an alias of this name is there already.
-    pub(super) fn is_duplicate(reply: &[u8]) -> bool {
-        reply.starts_with(b"-ERR") && reply.ends_with(b" already exists\r\n")
-    }
-
-    /// Whether a reply says that there is no such index.
-    pub(super) fn is_unknown(reply: &[u8]) -> bool {
-        reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(catalogue::UNKNOWN.as_bytes()))
     }
 }
 

@@ -11,11 +11,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_protocol::Cause;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::Argv;
 
-use super::inquiry::Inquiry;
 use super::survey::{Meaning, Survey};
 use crate::index::catalogue;
 use crate::index::definition::{self, Definition, SEAM};
@@ -208,7 +208,8 @@ impl Redefinition {
 
     /// Takes a shard's reply to an order. One that says that the shard lacks the keys is not noted.
     pub fn note(&mut self, order: Order, reply: Vec<u8>) {
-        if self.is_over || Inquiry::is_unfinished(&reply) {
+        let cause = Cause::of_reply(&reply);
+        if self.is_over || cause == Some(Cause::KeysLeft) {
             return;
         }
         if order.is_repair {
@@ -216,10 +217,10 @@ impl Redefinition {
         }
         self.told.insert(order.shard);
         let is_drop = self.command == CommandId::FtDropIndex;
-        let has_failed = is_drop && reply != OK && !Inquiry::is_unknown(&reply);
+        let has_failed = is_drop && reply != OK && cause != Some(Cause::NoIndex);
         // Any other database lies whole in one shard.
         self.is_over = has_failed || self.db != 0;
-        let was_unknown = self.reply.as_deref().is_some_and(Inquiry::is_unknown);
+        let was_unknown = self.reply.as_deref().and_then(Cause::of_reply) == Some(Cause::NoIndex);
         if self.reply.is_none() || has_failed || is_drop && was_unknown {
             self.reply = Some(reply);
         }
@@ -229,11 +230,15 @@ impl Redefinition {
         let is_own_index = self.command == CommandId::FtCreate
             && order.command == self.command
             && order.words[1..] == self.words[1..];
-        let was_overtaken = Inquiry::is_duplicate(&reply)
-            || order.command != CommandId::FtAliasUpdate && Inquiry::is_unknown(&reply);
+        let was_overtaken = match Cause::of_reply(&reply) {
+            Some(Cause::NoIndex) => order.command != CommandId::FtAliasUpdate,
+            cause => cause == Some(Cause::NameTaken),
+        };
         if reply == OK {
             self.failed.retain(|failed| failed.shard != order.shard);
-            if is_own_index && self.reply.as_deref().is_some_and(Inquiry::is_duplicate) {
+            if is_own_index
+                && self.reply.as_deref().and_then(Cause::of_reply) == Some(Cause::NameTaken)
+            {
                 // The same command was interrupted before, and is whole now.
                 self.reply = Some(reply);
             }

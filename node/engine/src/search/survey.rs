@@ -1,10 +1,10 @@
 //! What a name stands for in a shard, and for which keys that shard answers: the question that comes before and after
 //! each change of a definition.
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
+use cairn_protocol::{Cause, WireError};
 
-use super::inquiry::{Inquiry, part_in};
+use super::inquiry::part_in;
 use super::part::{Body, Facts, Part, Question, encode};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::catalogue;
@@ -42,7 +42,7 @@ impl Survey {
     /// Reads a shard's reply; None if that is an error.
     pub fn read(reply: &[u8]) -> Option<Survey> {
         if reply.starts_with(b"-") {
-            return Inquiry::is_unknown(reply).then(Survey::default);
+            return (Cause::of_reply(reply) == Some(Cause::NoIndex)).then(Survey::default);
         }
         let (Part { units, definition: kept, body }, mut survey) =
             (part_in(reply)?, Survey::default());

@@ -11,7 +11,6 @@ use crate::keyspace::census::Census;
 use crate::keyspace::units::Units;
 use crate::rehearsal::library_codes;
 use crate::values::dumped::Dumped;
-use crate::values::members::Members;
 use crate::values::rdb::{FileWriter, write};
 use crate::values::typed::{Piece, Typed};
 
@@ -94,7 +93,7 @@ pub fn export(
                 let value = match Dumped::of(view, record)? {
                     Dumped::Expiring(..) => {
                         done.lasting_hashes += 1;
-                        Dumped::Hash(Members::of(view, record, Type::Hash)?)
+                        Dumped::Stored(write::HASH, Typed::of(view, record)?)
                     }
                     value => value,
                 };

@@ -109,8 +109,7 @@ fn walk_row(spec: &'static Spec, ty: &str, rng: &mut Rng, faults: &mut Faults) -
         has_sense |= sensible.is_some();
         let request = sensible.or(having().next()).expect("it was drawn");
         let values = request.args.iter().filter(|(_, arg)| arg.kind != ArgType::PureToken);
-        let spots: Vec<Spot> =
-            values.map(|value| spot_of(request, *value, spec.docs.group)).collect();
+        let spots: Vec<Spot> = values.map(|value| spot_of(request, *value, spec.group)).collect();
         let word = place_of(request, arg);
         let own = spots.iter().find(|spot| Some(spot.word) == word);
         // A name's length hardly depends on what the key holds, so the usual run has each with one form.
@@ -161,7 +160,7 @@ fn walk_rows(is_taken: impl Fn(&Spec) -> bool) {
         TABLE.iter().filter(|spec| spec.answered_by != AnsweredBy::Server && !spec.is_internal());
     for spec in rows.filter(|spec| is_taken(spec) && is_wanted(spec)) {
         let has_keys = leaves(spec.docs.args).iter().any(|arg| arg.kind == ArgType::Key);
-        let types = match type_of(spec.docs.group) {
+        let types = match type_of(spec.group) {
             Some(ty) => &TYPES[ty..=ty],
             None if has_keys && spec.answered_by != AnsweredBy::Script => &TYPES[..],
             None => &TYPES[..1],
@@ -186,12 +185,12 @@ fn walk_rows(is_taken: impl Fn(&Spec) -> bool) {
 // Promise: differences.md#limits
 #[test]
 fn every_argument_of_commands_that_write() {
-    walk_rows(|spec| spec.answered_by != AnsweredBy::Read && type_of(spec.docs.group).is_some());
+    walk_rows(|spec| spec.answered_by != AnsweredBy::Read && type_of(spec.group).is_some());
 }
 
 #[test]
 fn every_argument_of_commands_that_write_any_type() {
-    walk_rows(|spec| spec.answered_by != AnsweredBy::Read && type_of(spec.docs.group).is_none());
+    walk_rows(|spec| spec.answered_by != AnsweredBy::Read && type_of(spec.group).is_none());
 }
 
 #[test]
@@ -234,7 +233,7 @@ fn every_part_of_queries_paths_and_scripts() {
     for (spec, usual, spots) in written().filter(|(spec, ..)| is_wanted(spec)) {
         let (repeated, single): (Vec<_>, Vec<_>) =
             spots.into_iter().partition(|spot| spot.sort == Sort::Repeated);
-        let has_keys = type_of(spec.docs.group).is_some();
+        let has_keys = type_of(spec.group).is_some();
         let mut has_sense = false;
         for form in &Form::ALL[..if has_keys { 3 } else { 1 }] {
             let mut scene = Scene::new(spec, *form);

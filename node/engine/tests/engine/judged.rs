@@ -141,8 +141,8 @@ fn outcome(
     value: &str,
 ) -> (Vec<u8>, [Vec<Kept>; 2]) {
     let mut replica = Replica::new(START_MS);
-    fill(&mut replica, judged, spec.docs.group, "one");
-    fill(&mut replica, others, spec.docs.group, value);
+    fill(&mut replica, judged, spec.group, "one");
+    fill(&mut replica, others, spec.group, value);
     let before = content(replica.engine.store());
     let slices: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
     let reply = match blocking::read(spec, 0, Argv::from(&slices[..])) {

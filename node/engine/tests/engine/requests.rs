@@ -70,7 +70,7 @@ pub struct Described {
 /// As [`any_request`].
 pub fn any_described(rng: &mut Rng, spec: &Spec, style: Style) -> Described {
     let words = spec.name.split('|').map(|word| word.to_ascii_uppercase().into_bytes()).collect();
-    let group = spec.docs.group;
+    let group = spec.group;
     let args = Vec::new();
     let mut request = Request { rng, style, group, words, args, counted: None, streams: None };
     spec.docs.args.iter().for_each(|arg| request.add(arg));

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairn_protocol::Cause;
 use cairn_protocol::cluster::forward::{Ask, BACKUP, BackupStep};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
@@ -184,7 +185,10 @@ where
     loop {
         let id = entropy::random_16();
         let Err(why) = order(SnapshotOrder::Create(moment(&id))).await else { return (id, Ok(())) };
-        let Some(later) = why.strip_prefix("TRYAGAIN ") else { return (id, Err(why)) };
+        let (Some(Cause::TryAgain), Some((_, later))) = (Cause::of(&why), why.split_once(' '))
+        else {
+            return (id, Err(why));
+        };
         if start.elapsed() > SETTLED_WITHIN {
             return (id, Err(format!("{later}: take the backup when they have arrived")));
         }

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use cairn_engine::{UnitsChange, encode_units};
+use cairn_protocol::Cause;
 use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::Argv;
@@ -23,9 +24,6 @@ use crate::shard::batch::{Batch, Submission, error_code};
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Between two tries.
 const PAUSE: Duration = Duration::from_millis(20);
-
-/// How a shard begins that has no snapshot of that name.
-const NO_SUCH: &str = "NOSNAPSHOT";
 
 /// A change of a snapshot, in all shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +83,7 @@ impl Keeper {
                 // One that some shards lack was never whole.
                 let is_known = dropped.iter().any(Result::is_ok);
                 let lacks = |done: &Result<(), String>| {
-                    done.as_ref().is_err_and(|why| why.starts_with(NO_SUCH))
+                    done.as_ref().is_err_and(|why| Cause::of(why) == Some(Cause::NoSnapshot))
                 };
                 all_of(dropped.into_iter().filter(|done| !is_known || !lacks(done)).collect())?;
             }
@@ -134,9 +132,9 @@ impl Keeper {
         // Snapshots are the same in all shards. So what the first one refuses all would.
         let (first, others) = shards.split_at(1.min(shards.len()));
         let first = all_of(self.in_all(first, CommandId::SnapshotRollback, words).await);
-        let is_refused = first
-            .as_ref()
-            .is_err_and(|why| why.starts_with(NO_SUCH) || why.starts_with("LATERSNAPSHOTS"));
+        let is_refused = first.as_ref().is_err_and(|why| {
+            matches!(Cause::of(why), Some(Cause::NoSnapshot | Cause::LaterSnapshots))
+        });
         if !is_refused {
             first.clone()?;
             all_of(self.in_all(others, CommandId::SnapshotRollback, words).await)?;

@@ -1,7 +1,7 @@
 //! Commands about a whole database, or all of them: every shard that has keys there is asked the same.
 
 use cairn_protocol::WireError;
-use cairn_protocol::command::spec::{Group, Merge};
+use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::number::{parse_i64, parse_u64};
 use cairn_protocol::resp::Argv;
@@ -34,7 +34,7 @@ impl Asker<'_> {
             Merge::Any => self.draw(spec, argv).await,
             Merge::Definitions => self.define(spec, argv).await,
             _ if self.needs_census(spec) => self.take_census(spec, argv, merge).await,
-            Merge::First if spec.docs.group == Group::Search => self.look_up(spec, argv).await,
+            Merge::Catalogue => self.look_up(spec, argv).await,
             _ => {
                 let ways = self.shards.table().ways_of(self.db).cloned().collect();
                 self.ask_alike(spec, argv, self.means(spec, ways), merge).await

@@ -18,7 +18,6 @@ mod snapshots;
 use std::time::Duration;
 
 use cairn_engine::Touch;
-use cairn_protocol::command::spec::Group;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_protocol::resp::{Argv, Proto};
 use futures_util::future::join_all;
@@ -143,7 +142,7 @@ impl Asker<'_> {
     /// whose leader changes between two masters' turns would keep its own.
     fn means(&self, spec: &'static Spec, ways: Vec<Way>) -> Vec<Way> {
         // Clients of Redis Cluster ask any one master for all documents.
-        let is_whole = spec.docs.group == Group::Search;
+        let is_whole = spec.shards.spans_indexes();
         let is_flush = matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb);
         if !self.means_led_here || is_whole || is_flush {
             return ways;

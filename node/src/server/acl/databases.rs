@@ -99,7 +99,7 @@ fn uses_selected(spec: &Spec) -> bool {
             let has_keys = !spec.keys.is_empty() && !spec.categories.contains(Categories::PUBSUB);
             has_keys || spec.id == CommandId::Debug || spec.parent == Some(CommandId::Debug)
         }
-        _ => spec.docs.group != Group::Scripting && spec.id != CommandId::SwapDb,
+        _ => spec.group != Group::Scripting && spec.id != CommandId::SwapDb,
     }
 }
 

@@ -6,12 +6,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use cairn_engine::{ArtifactStep, LOST_ARTIFACT};
-use cairn_protocol::WireError;
+use cairn_engine::ArtifactStep;
 use cairn_protocol::artifact::{Artifact, KEY_MAX};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder, Writer};
+use cairn_protocol::{Cause, WireError};
 use cairn_store::Db;
 
 use super::spread::on_the_move;
@@ -166,6 +166,7 @@ impl Connection {
                 batch.push_encoded(spec, |out| step.encode(out, db, key, &artifact));
             }
         };
+        let mut lost = String::new();
         for _ in 0..SEAL_ATTEMPTS {
             self.ask_about(spec, key, push(ArtifactStep::Stage)).await?;
             let way = self.current();
@@ -174,11 +175,13 @@ impl Connection {
                 .await
                 .map_err(|Gone| Refusal::Gone)??;
             match self.ask_about(spec, key, push(last)).await {
-                Err(Refusal::Told(text)) if text == LOST_ARTIFACT => {}
+                Err(Refusal::Told(text)) if Cause::of(&text) == Some(Cause::ArtifactLost) => {
+                    lost = text
+                }
                 reply => return Ok(reply? != Value::Null),
             }
         }
-        Err(LOST_ARTIFACT.to_owned().into())
+        Err(lost.into())
     }
 
     /// The artifact at a key, by all that was acknowledged.

@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use cairn_engine::{At, has_passed};
-use cairn_protocol::WireError;
+use cairn_protocol::Cause;
 use cairn_protocol::artifact::Artifact;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Value as Reply, Writer};
@@ -91,7 +91,7 @@ impl Connection {
         let words = [spec.name.as_bytes(), key];
         loop {
             let reply = self.read_whole(scratch, spec, key).await?;
-            if !matches!(&reply, Reply::Error(text) if *text == WireError::Elsewhere.text()) {
+            if !matches!(&reply, Reply::Error(text) if Cause::of(text) == Some(Cause::Elsewhere)) {
                 return Ok(reply);
             }
             if !self.goes_elsewhere(spec, Argv::from(&words), start).await {

@@ -33,7 +33,7 @@ impl Gift {
     /// Whether it may be something for `tried`.
     pub fn may_serve(&self, tried: &Spec) -> bool {
         match self.from {
-            from @ (Group::List | Group::SortedSet | Group::Stream) => from == tried.docs.group,
+            from @ (Group::List | Group::SortedSet | Group::Stream) => from == tried.group,
             Group::String | Group::Hash | Group::Set => false,
             _ => true,
         }
@@ -81,10 +81,10 @@ impl Written {
     /// next.
     fn is_in_vain(&self, engine: &Engine, op: &OpRef<'_>, at: usize) -> bool {
         let spec = op.command.spec();
-        let is_source_empty = (spec.space, spec.docs.group) == (Space::Moved, Group::List)
+        let is_source_empty = (spec.space, spec.group) == (Space::Moved, Group::List)
             && self.held(engine, op, 1).is_some_and(|held| held != Some(Type::List));
         let needs_one = matches!(op.command, CommandId::LPushX | CommandId::RPushX);
-        let has_no_room_for_it = match (self.held(engine, op, at), spec.docs.group) {
+        let has_no_room_for_it = match (self.held(engine, op, at), spec.group) {
             (Some(None), _) => needs_one,
             _ if !matches!(spec.space, Space::Elements | Space::Moved) => false,
             (Some(Some(ty)), Group::List) => ty != Type::List,
@@ -126,7 +126,7 @@ pub fn add_gifts(
         let place = (db, engine.hash(moved).hash);
         Gift { place, count: UNKNOWN, from: Group::Generic }
     }));
-    let count = match (spec.space, spec.docs.group) {
+    let count = match (spec.space, spec.group) {
         (Space::Elements, Group::List) => argv.len().saturating_sub(2),
         // Each with its score.
         (Space::Elements, Group::SortedSet) => (argv.len().saturating_sub(2) / 2).max(1),
@@ -143,9 +143,9 @@ pub fn add_gifts(
         if queues.waiting(place).next().is_none() || written.is_in_vain(engine, op, at) {
             continue;
         }
-        match gifts.iter_mut().find(|gift| gift.place == place && gift.from == spec.docs.group) {
+        match gifts.iter_mut().find(|gift| gift.place == place && gift.from == spec.group) {
             Some(gift) => gift.count += count,
-            None => gifts.push(Gift { place, count, from: spec.docs.group }),
+            None => gifts.push(Gift { place, count, from: spec.group }),
         }
     }
     written.add(engine, op);

@@ -232,7 +232,7 @@ pub fn execute(
 
 /// Whether an operation that is tried finds anything in a key of this type.
 pub fn serves(ty: Type, tried: &Spec) -> bool {
-    match tried.docs.group {
+    match tried.group {
         Group::List => ty == Type::List,
         Group::SortedSet => ty == Type::ZSet,
         Group::Stream => ty == Type::Stream,

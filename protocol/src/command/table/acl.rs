@@ -18,14 +18,14 @@ const fn sub(id: Id, name: &'static str, arity: i16) -> Spec {
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Acl, "acl", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Server, "6.0.0")
+        .about(Group::Server, "6.0.0")
         .summary("A container for Access List Control commands.")
         .complexity("Depends on subcommand.")
         .help(help::ACL),
     sub(Id::AclCat, "acl|cat", -2)
         .flags(ANYBODY)
         .reply(Reply::Array)
-        .docs(Group::Server, "6.0.0")
+        .about(Group::Server, "6.0.0")
         .summary("Lists the ACL categories, or the commands inside a category.")
         .complexity("O(1) since the categories and commands are a fixed set.")
         .args(&[Arg::value("category", ArgType::String).optional()]),
@@ -34,14 +34,14 @@ pub(super) const ROWS: &[Spec] = &[
         .engine_version(2)
         .secrets(ABOUT_USERS)
         .reply(Reply::Integer)
-        .docs(Group::Server, "6.0.0")
+        .about(Group::Server, "6.0.0")
         .summary("Deletes ACL users, and terminates their connections.")
         .complexity("O(1) amortized time considering the typical user.")
         .args(&[USERNAME.multiple()]),
     sub(Id::AclDryRun, "acl|dryrun", -4)
         .flags(ADMIN)
         .secrets(&[Secret::OfCommand(3)])
-        .docs(Group::Server, "7.0.0")
+        .about(Group::Server, "7.0.0")
         .summary("Simulates the execution of a command by a user, without executing the command.")
         .complexity("O(1).")
         .args(&[
@@ -52,7 +52,7 @@ pub(super) const ROWS: &[Spec] = &[
     sub(Id::AclGenPass, "acl|genpass", -2)
         .flags(ANYBODY)
         .reply(Reply::Bulk)
-        .docs(Group::Server, "6.0.0")
+        .about(Group::Server, "6.0.0")
         .summary(
             "Generates a pseudorandom, secure password that can be used to identify ACL users.",
         )
@@ -61,7 +61,7 @@ pub(super) const ROWS: &[Spec] = &[
     sub(Id::AclGetUser, "acl|getuser", 3)
         .flags(ADMIN)
         .reply(Reply::Map)
-        .docs(Group::Server, "6.0.0")
+        .about(Group::Server, "6.0.0")
         .summary("Lists the ACL rules of a user.")
         .complexity(
             "O(N). Where N is the number of password, command and pattern rules that the user has.",
@@ -78,26 +78,26 @@ pub(super) const ROWS: &[Spec] = &[
     sub(Id::AclHelp, "acl|help", 2)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
-        .docs(Group::Server, "6.0.0")
+        .about(Group::Server, "6.0.0")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     sub(Id::AclList, "acl|list", 2)
         .flags(ADMIN)
         .reply(Reply::Array)
-        .docs(Group::Server, "6.0.0")
+        .about(Group::Server, "6.0.0")
         .summary("Dumps the effective rules in ACL file format.")
         .complexity(BY_USERS),
     sub(Id::AclLoad, "acl|load", 2)
         .flags(ADMIN)
         .engine_version(2)
         .reply(Reply::Simple)
-        .docs(Group::Server, "6.0.0")
+        .about(Group::Server, "6.0.0")
         .summary("Reloads the rules from the configured ACL file.")
         .complexity(BY_USERS),
     sub(Id::AclLog, "acl|log", -2)
         .flags(ADMIN)
         .reply(Reply::Array)
-        .docs(Group::Server, "6.0.0")
+        .about(Group::Server, "6.0.0")
         .summary("Lists recent security events generated due to ACL rules.")
         .complexity("O(N) with N being the number of entries shown.")
         .history(&[("7.2.0", "Added entry ID, timestamp created, and timestamp last updated.")])
@@ -109,7 +109,7 @@ pub(super) const ROWS: &[Spec] = &[
     sub(Id::AclSave, "acl|save", 2)
         .flags(ADMIN)
         .reply(Reply::Simple)
-        .docs(Group::Server, "6.0.0")
+        .about(Group::Server, "6.0.0")
         .summary("Saves the effective ACL rules in the configured ACL file.")
         .complexity(BY_USERS),
     sub(Id::AclSetUser, "acl|setuser", -3)
@@ -117,7 +117,7 @@ pub(super) const ROWS: &[Spec] = &[
         .engine_version(2)
         .secrets(ABOUT_USERS)
         .reply(Reply::Simple)
-        .docs(Group::Server, "6.0.0")
+        .about(Group::Server, "6.0.0")
         .summary("Creates and modifies an ACL user and its rules.")
         .complexity("O(N). Where N is the number of rules provided.")
         .history(&[
@@ -128,13 +128,13 @@ pub(super) const ROWS: &[Spec] = &[
     sub(Id::AclUsers, "acl|users", 2)
         .flags(ADMIN)
         .reply(Reply::Array)
-        .docs(Group::Server, "6.0.0")
+        .about(Group::Server, "6.0.0")
         .summary("Lists all ACL users.")
         .complexity(BY_USERS),
     sub(Id::AclWhoAmI, "acl|whoami", 2)
         .flags(ANYBODY)
         .reply(Reply::Bulk)
-        .docs(Group::Server, "6.0.0")
+        .about(Group::Server, "6.0.0")
         .summary("Returns the authenticated username of the current connection.")
         .complexity("O(1)"),
 ];

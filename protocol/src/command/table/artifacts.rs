@@ -19,7 +19,7 @@ const READ: &[KeySpec] = &[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACC
 const fn row(id: Id, name: &'static str, arity: i16, flags: Flags) -> Spec {
     Spec::server(id, name, arity, Timing::InTurn, Shards::One)
         .flags(flags.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
 }
 
 pub(super) const ROWS: &[Spec] = &[

@@ -13,7 +13,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(OF_CLIENT)
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Connection, "6.0.0")
+        .about(Group::Connection, "6.0.0")
         .summary("Controls server-assisted client-side caching for the connection.")
         .complexity("O(1). Some options may introduce additional complexity.")
         .args(&[
@@ -34,7 +34,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(OF_CLIENT)
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Connection, "6.0.0")
+        .about(Group::Connection, "6.0.0")
         .summary("Instructs the server whether to track the keys in the next request.")
         .complexity("O(1)")
         .args(&[Arg::one_of("mode", &[Arg::flag("yes", "YES"), Arg::flag("no", "NO")])]),
@@ -43,7 +43,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(OF_CLIENT)
         .acl(Categories::CONNECTION)
         .reply(Reply::Map)
-        .docs(Group::Connection, "6.2.0")
+        .about(Group::Connection, "6.2.0")
         .summary("Returns information about server-assisted client-side caching for the connection.")
         .complexity("O(1)"),
     Spec::server(Id::ClientGetRedir, "client|getredir", 2, Timing::InTurn, Shards::Node)
@@ -51,7 +51,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(OF_CLIENT)
         .acl(Categories::CONNECTION)
         .reply(Reply::Integer)
-        .docs(Group::Connection, "6.0.0")
+        .about(Group::Connection, "6.0.0")
         .summary(
             "Returns the client ID to which the connection's tracking notifications are redirected.",
         )
@@ -61,7 +61,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(OF_CLIENT))
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Connection, "2.9.50")
+        .about(Group::Connection, "2.9.50")
         .summary("Suspends commands processing.")
         .complexity("O(1)")
         .history(&[("6.2.0", "`CLIENT PAUSE WRITE` mode added along with the `mode` option.")])
@@ -76,12 +76,12 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(OF_CLIENT))
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Connection, "6.2.0")
+        .about(Group::Connection, "6.2.0")
         .summary("Resumes processing commands from paused clients.")
         .complexity("O(N) Where N is the number of paused clients"),
     Spec::server(Id::Monitor, "monitor", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(OF_CLIENT))
         .reply(Reply::Simple)
-        .docs(Group::Server, "1.0.0")
+        .about(Group::Server, "1.0.0")
         .summary("Listens for all requests received by the server in real-time."),
 ];

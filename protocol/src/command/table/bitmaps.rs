@@ -20,7 +20,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::BITMAP)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::Bitmap, "2.2.0")
+        .about(Group::Bitmap, "2.2.0")
         .summary(
             "Sets or clears the bit at offset of the string value. Creates the key if \
             it doesn't exist.",
@@ -37,7 +37,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::BITMAP)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
-        .docs(Group::Bitmap, "2.2.0")
+        .about(Group::Bitmap, "2.2.0")
         .summary("Returns a bit value by offset.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("offset", ArgType::Integer)])
@@ -46,7 +46,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::BITMAP)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
-        .docs(Group::Bitmap, "2.6.0")
+        .about(Group::Bitmap, "2.6.0")
         .summary("Counts the number of set bits (population counting) in a string.")
         .complexity("O(N)")
         .history(&[("7.0.0", "Added the `BYTE|BIT` option.")])
@@ -63,7 +63,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::BITMAP)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
-        .docs(Group::Bitmap, "2.8.7")
+        .about(Group::Bitmap, "2.8.7")
         .summary("Finds the first set (1) or clear (0) bit in a string.")
         .complexity("O(N)")
         .history(&[("7.0.0", "Added the `BYTE|BIT` option.")])
@@ -89,7 +89,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(3, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS)),
         ])
         .reply(Reply::Integer)
-        .docs(Group::Bitmap, "2.6.0")
+        .about(Group::Bitmap, "2.6.0")
         .summary("Performs bitwise operations on multiple strings, and stores the result.")
         .complexity("O(N)")
         .args(&[
@@ -129,7 +129,7 @@ pub(super) const ROWS: &[Spec] = &[
         })
         .notes("This command allows both access and modification of the key")])
         .reply(Reply::Array)
-        .docs(Group::Bitmap, "3.2.0")
+        .about(Group::Bitmap, "3.2.0")
         .summary("Performs arbitrary bitfield integer operations on strings.")
         .complexity("O(1) for each subcommand specified")
         .args(&[
@@ -187,7 +187,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::BITMAP)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
-        .docs(Group::Bitmap, "6.0.0")
+        .about(Group::Bitmap, "6.0.0")
         .summary("Performs arbitrary read-only bitfield integer operations on strings.")
         .complexity("O(1) for each subcommand specified")
         .args(&[Arg::key("key", 0), GET.optional().multiple().multiple_token()])

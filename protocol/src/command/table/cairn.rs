@@ -14,7 +14,7 @@ const NAME: Arg = Arg::value("name", ArgType::String);
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Snapshot, "cairn.snapshot", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("A container for commands about snapshots of all the data.")
         .complexity("Depends on subcommand.")
         .help(help::SNAPSHOT),
@@ -31,7 +31,7 @@ pub(super) const ROWS: &[Spec] = &[
     .within(Id::Snapshot)
     .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
     .reply(Reply::Simple)
-    .docs(Group::Cairn, SINCE)
+    .about(Group::Cairn, SINCE)
     .summary("Keeps the data as they are now under a name.")
     .complexity("O(1)")
     .args(&[NAME]),
@@ -47,7 +47,7 @@ pub(super) const ROWS: &[Spec] = &[
     .within(Id::Snapshot)
     .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
     .reply(Reply::Simple)
-    .docs(Group::Cairn, SINCE)
+    .about(Group::Cairn, SINCE)
     .summary("Forgets a snapshot; what only it kept is freed in the background.")
     .complexity("O(N) where N is the number of snapshots")
     .args(&[NAME]),
@@ -64,20 +64,20 @@ pub(super) const ROWS: &[Spec] = &[
     .within(Id::Snapshot)
     .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
     .reply(Reply::Simple)
-    .docs(Group::Cairn, SINCE)
+    .about(Group::Cairn, SINCE)
     .summary("Makes the data those of a snapshot again.")
     .complexity("O(N) where N is the number of snapshots, whatever the data")
     .args(&[NAME, Arg::flag("droplater", "DROPLATER").optional()]),
     Spec::read(Id::SnapshotList, "cairn.snapshot|list", 2, Effort::Short, Shards::Together)
         .within(Id::Snapshot)
         .reply(Reply::Array)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Lists the snapshots, the newest first.")
         .complexity("O(N) where N is the number of snapshots"),
     Spec::read(Id::SnapshotInfo, "cairn.snapshot|info", -2, Effort::Short, Shards::Together)
         .within(Id::Snapshot)
         .reply(Reply::Map)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Says what is known of a snapshot, or of all of them together.")
         .complexity("O(N) where N is the number of snapshots")
         .args(&[NAME.optional()]),
@@ -85,11 +85,11 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Snapshot)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Raft, "cairn.raft", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("A container for commands about the groups of this node.")
         .complexity("Depends on subcommand.")
         .help(help::RAFT),
@@ -97,14 +97,14 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Raft)
         .flags(Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE))
         .reply(Reply::Map)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Says how this node stands in its shard's group.")
         .complexity("O(N) where N is the number of members"),
     Spec::server(Id::RaftRemove, "cairn.raft|remove", 3, Timing::InTurn, Shards::All(Merge::Ok))
         .within(Id::Raft)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Takes a member, named by its number or address, out of the group for good.")
         .complexity("O(1)")
         .args(&[Arg::value("node", ArgType::String)]),
@@ -112,11 +112,11 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Raft)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Layout, "cairn.cluster", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("A container for commands about how the data lie over shards and nodes.")
         .complexity("Depends on subcommand.")
         .help(help::LAYOUT),
@@ -124,14 +124,14 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Bulk)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Says how the data lie over shards and nodes, as JSON.")
         .complexity("O(N) where N is the number of nodes and shards"),
     Spec::server(Id::LayoutShards, "cairn.cluster|shards", 3, Timing::InTurn, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Spreads the data over so many shards.")
         .complexity("O(1) before the answer; then all keys that move are copied")
         .args(&[Arg::value("count", ArgType::Integer)]),
@@ -139,7 +139,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Changes how many replicas each shard has.")
         .complexity("O(1) before the answer; then replicas are copied")
         .args(&[Arg::value("count", ArgType::Integer)]),
@@ -147,7 +147,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Empties a node, named by its number or address.")
         .complexity("O(1) before the answer; then replicas are copied")
         .args(&[Arg::value("node", ArgType::String)]),
@@ -155,7 +155,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Lets a node that was being emptied have replicas again.")
         .complexity("O(1)")
         .args(&[Arg::value("node", ArgType::String)]),
@@ -163,7 +163,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Has a replica of a shard on another node.")
         .complexity("O(1) before the answer; then the replica is copied")
         .args(&[
@@ -175,11 +175,11 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Layout)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Backup, "cairn.backup", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("A container for commands that take a backup; `cairn backup` gives them.")
         .complexity("Depends on subcommand.")
         .help(help::BACKUP),
@@ -187,7 +187,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Backup)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Map)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary(
             "Holds the data of this moment for this connection to take, and says what they are.",
         )
@@ -196,28 +196,28 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Backup)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Bulk)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Returns the backup's next bytes, a megabyte at most, and null behind the last.")
         .complexity("O(N) where N is the number of bytes"),
     Spec::server(Id::BackupEnd, "cairn.backup|end", 2, Timing::InTurn, Shards::Node)
         .within(Id::Backup)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Lets go of the backup that this connection takes.")
         .complexity("O(1)"),
     Spec::server(Id::BackupHelp, "cairn.backup|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Backup)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Map, "cairn.map", 2, Timing::InTurn, Shards::One)
         .flags(Flags::READONLY.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Returns the length of a string or an artifact, and passes a read-only descriptor of its bytes.")
         .complexity("O(N) for the first reader of a string, where N is the length; else O(1)")
         .args(&[Arg::key("key", 0)]),

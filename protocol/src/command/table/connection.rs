@@ -18,7 +18,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .secrets(&[Secret::After("AUTH", 2)])
         .reply(Reply::Map)
-        .docs(Group::Connection, "6.0.0")
+        .about(Group::Connection, "6.0.0")
         .summary("Handshakes with the Redis server.")
         .complexity("O(1)")
         .history(&[(
@@ -56,7 +56,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .secrets(&[Secret::From(1)])
         .reply(Reply::Simple)
-        .docs(Group::Connection, "1.0.0")
+        .about(Group::Connection, "1.0.0")
         .summary("Authenticates the connection.")
         .complexity("O(N) where N is the number of passwords defined for the user")
         .history(&[("6.0.0", "Added ACL style (username and password).")])
@@ -65,7 +65,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("password", ArgType::String),
         ]),
     Spec::server(Id::Client, "client", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Connection, "2.4.0")
+        .about(Group::Connection, "2.4.0")
         .summary("A container for client connection commands.")
         .complexity("Depends on subcommand.")
         .help(help::CLIENT),
@@ -74,7 +74,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
         .reply(Reply::Integer)
-        .docs(Group::Connection, "5.0.0")
+        .about(Group::Connection, "5.0.0")
         .summary("Returns the unique client ID of the connection.")
         .complexity("O(1)"),
     Spec::server(Id::ClientInfo, "client|info", 2, Timing::InTurn, Shards::Node)
@@ -83,7 +83,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .tips(&["nondeterministic_output"])
         .reply(Reply::Verbatim)
-        .docs(Group::Connection, "6.2.0")
+        .about(Group::Connection, "6.2.0")
         .summary("Returns information about the connection.")
         .complexity("O(1)"),
     Spec::server(Id::ClientList, "client|list", -2, Timing::InTurn, Shards::Node)
@@ -92,7 +92,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .tips(&["nondeterministic_output"])
         .reply(Reply::Verbatim)
-        .docs(Group::Connection, "2.4.0")
+        .about(Group::Connection, "2.4.0")
         .summary("Lists open connections.")
         .complexity("O(N) where N is the number of client connections")
         .history(&[
@@ -130,7 +130,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
         .reply(Reply::Bulk)
-        .docs(Group::Connection, "2.6.9")
+        .about(Group::Connection, "2.6.9")
         .summary("Returns the name of the connection.")
         .complexity("O(1)"),
     Spec::server(Id::ClientSetName, "client|setname", 3, Timing::InTurn, Shards::Node)
@@ -138,7 +138,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Connection, "2.6.9")
+        .about(Group::Connection, "2.6.9")
         .summary("Sets the connection name.")
         .complexity("O(1)")
         .args(&[Arg::value("connection-name", ArgType::String)]),
@@ -147,7 +147,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Connection, "7.2.0")
+        .about(Group::Connection, "7.2.0")
         .summary("Sets information specific to the client or connection.")
         .complexity("O(1)")
         .args(&[Arg::one_of(
@@ -161,7 +161,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Client)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
-        .docs(Group::Connection, "2.4.0")
+        .about(Group::Connection, "2.4.0")
         .summary("Terminates open connections.")
         .complexity("O(N) where N is the number of client connections")
         .history(&[
@@ -216,7 +216,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY))
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Connection, "8.0.0")
+        .about(Group::Connection, "8.0.0")
         .summary("A client claims its capability.")
         .complexity("O(1)")
         .args(&[Arg::value("capability", ArgType::String).multiple()]),
@@ -225,7 +225,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Connection, "7.0.0")
+        .about(Group::Connection, "7.0.0")
         .summary("Sets the client eviction mode of the connection.")
         .complexity("O(1)")
         .args(&[Arg::one_of("enabled", &[Arg::flag("on", "ON"), Arg::flag("off", "OFF")])]),
@@ -234,7 +234,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Connection, "7.2.0")
+        .about(Group::Connection, "7.2.0")
         .summary(
             "Controls whether commands sent by the client affect the LRU/LFU of \
             accessed keys.",
@@ -245,7 +245,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Client)
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
-        .docs(Group::Connection, "3.2.0")
+        .about(Group::Connection, "3.2.0")
         .summary("Instructs the server whether to reply to commands.")
         .complexity("O(1)")
         .args(&[Arg::one_of(
@@ -257,7 +257,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
         .reply(Reply::Integer)
-        .docs(Group::Connection, "5.0.0")
+        .about(Group::Connection, "5.0.0")
         .summary("Unblocks a client blocked by a blocking command from a different connection.")
         .complexity("O(log N) where N is the number of client connections")
         .args(&[
@@ -273,14 +273,14 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::CONNECTION)
         .reply(Reply::Array)
-        .docs(Group::Connection, "5.0.0")
+        .about(Group::Connection, "5.0.0")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Ping, "ping", -1, Timing::AtOnce, Shards::Node)
         .flags(Flags::FAST)
         .acl(Categories::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .docs(Group::Connection, "1.0.0")
+        .about(Group::Connection, "1.0.0")
         .summary("Returns the server's liveliness response.")
         .complexity("O(1)")
         .args(&[Arg::value("message", ArgType::String).optional()]),
@@ -288,7 +288,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE).or(Flags::FAST))
         .acl(Categories::CONNECTION)
         .reply(Reply::Bulk)
-        .docs(Group::Connection, "1.0.0")
+        .about(Group::Connection, "1.0.0")
         .summary("Returns the given string.")
         .complexity("O(1)")
         .args(&[Arg::value("message", ArgType::String)]),
@@ -303,7 +303,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Connection, "1.0.0")
+        .about(Group::Connection, "1.0.0")
         .summary("Closes the connection.")
         .complexity("O(1)")
         .deprecated("7.2.0", "just closing the connection"),
@@ -318,7 +318,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Connection, "6.2.0")
+        .about(Group::Connection, "6.2.0")
         .summary("Resets the connection.")
         .complexity("O(1)"),
 ];

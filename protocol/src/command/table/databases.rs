@@ -23,7 +23,7 @@ const OF_RELATIVES: &str =
 
 const fn of_container(row: Spec) -> Spec {
     let row = row.within(Id::Db).engine_version(ENGINE_VERSION).acl(Categories::KEYSPACE);
-    row.docs(Group::Cairn, SINCE).complexity(OF_RELATIVES)
+    row.about(Group::Cairn, SINCE).complexity(OF_RELATIVES)
 }
 
 const fn read(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
@@ -41,7 +41,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::NOSCRIPT)
         .acl(Categories::CONNECTION)
         .secrets(&[Secret::OfCommand(2)])
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Executes one command in another database, or reads one of its snapshots.")
         .complexity("That of the command")
         .args(&[
@@ -51,7 +51,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("argument", ArgType::String).optional().multiple(),
         ]),
     Spec::server(Id::Db, "cairn.db", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("A container for commands about the selected database as a whole.")
         .complexity("Depends on subcommand.")
         .help(help::DB),
@@ -122,7 +122,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Db)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
-        .docs(Group::Cairn, SINCE)
+        .about(Group::Cairn, SINCE)
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
 ];

@@ -8,7 +8,7 @@ use crate::command::spec::{
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Latency, "latency", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Server, "2.8.13")
+        .about(Group::Server, "2.8.13")
         .summary("A container for latency diagnostics commands.")
         .complexity("Depends on subcommand.")
         .help(help::LATENCY),
@@ -16,28 +16,28 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Latency)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .docs(Group::Server, "2.8.13")
+        .about(Group::Server, "2.8.13")
         .summary("Returns a human-readable latency analysis report.")
         .complexity("O(1)"),
     Spec::server(Id::LatencyGraph, "latency|graph", 3, Timing::InTurn, Shards::Node)
         .within(Id::Latency)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .docs(Group::Server, "2.8.13")
+        .about(Group::Server, "2.8.13")
         .summary("Returns a latency graph for an event.")
         .complexity("O(1)")
         .args(&[Arg::value("event", ArgType::String)]),
     Spec::server(Id::LatencyHelp, "latency|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Latency)
         .flags(Flags::LOADING.or(Flags::STALE))
-        .docs(Group::Server, "2.8.13")
+        .about(Group::Server, "2.8.13")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::LatencyHistogram, "latency|histogram", -2, Timing::InTurn, Shards::Node)
         .within(Id::Latency)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .docs(Group::Server, "7.0.0")
+        .about(Group::Server, "7.0.0")
         .summary(
             "Returns the cumulative distribution of latencies of a subset or all \
 commands.",
@@ -51,7 +51,7 @@ retrieved.",
         .within(Id::Latency)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .docs(Group::Server, "2.8.13")
+        .about(Group::Server, "2.8.13")
         .summary("Returns timestamp-latency samples for an event.")
         .complexity("O(1)")
         .args(&[Arg::value("event", ArgType::String)]),
@@ -59,19 +59,19 @@ retrieved.",
         .within(Id::Latency)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .docs(Group::Server, "2.8.13")
+        .about(Group::Server, "2.8.13")
         .summary("Returns the latest latency samples for all events.")
         .complexity("O(1)"),
     Spec::server(Id::LatencyReset, "latency|reset", -2, Timing::InTurn, Shards::Node)
         .within(Id::Latency)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .docs(Group::Server, "2.8.13")
+        .about(Group::Server, "2.8.13")
         .summary("Resets the latency data for one or more events.")
         .complexity("O(1)")
         .args(&[Arg::value("event", ArgType::String).optional().multiple()]),
     Spec::server(Id::Memory, "memory", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Server, "4.0.0")
+        .about(Group::Server, "4.0.0")
         .summary("A container for memory diagnostics commands.")
         .complexity("Depends on subcommand.")
         .help(help::MEMORY),
@@ -79,7 +79,7 @@ retrieved.",
         .within(Id::Memory)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
-        .docs(Group::Server, "4.0.0")
+        .about(Group::Server, "4.0.0")
         .summary("Estimates the memory usage of a key.")
         .complexity("O(N) where N is the number of samples.")
         .args(&[
@@ -90,55 +90,55 @@ retrieved.",
         .within(Id::Memory)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
-        .docs(Group::Server, "4.0.0")
+        .about(Group::Server, "4.0.0")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::MemoryDoctor, "memory|doctor", 2, Timing::InTurn, Shards::Node)
         .within(Id::Memory)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .docs(Group::Server, "4.0.0")
+        .about(Group::Server, "4.0.0")
         .summary("Outputs a memory problems report.")
         .complexity("O(1)"),
     Spec::server(Id::MemoryMallocStats, "memory|malloc-stats", 2, Timing::InTurn, Shards::Node)
         .within(Id::Memory)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .docs(Group::Server, "4.0.0")
+        .about(Group::Server, "4.0.0")
         .summary("Returns the allocator statistics.")
         .complexity("Depends on how much memory is allocated, could be slow"),
     Spec::server(Id::MemoryPurge, "memory|purge", 2, Timing::InTurn, Shards::Node)
         .within(Id::Memory)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .docs(Group::Server, "4.0.0")
+        .about(Group::Server, "4.0.0")
         .summary("Asks the allocator to release memory.")
         .complexity("Depends on how much memory is allocated, could be slow"),
     Spec::server(Id::MemoryStats, "memory|stats", 2, Timing::InTurn, Shards::Node)
         .within(Id::Memory)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .docs(Group::Server, "4.0.0")
+        .about(Group::Server, "4.0.0")
         .summary("Returns details about memory usage.")
         .complexity("O(1)"),
     Spec::server(Id::Module, "module", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Server, "4.0.0")
+        .about(Group::Server, "4.0.0")
         .summary("A container for module commands.")
         .complexity("Depends on subcommand.")
         .help(help::MODULE),
     Spec::server(Id::ModuleHelp, "module|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Module)
         .flags(Flags::LOADING.or(Flags::STALE))
-        .docs(Group::Server, "5.0.0")
+        .about(Group::Server, "5.0.0")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::ModuleList, "module|list", 2, Timing::InTurn, Shards::Node)
         .within(Id::Module)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
         .tips(&["nondeterministic_output_order"])
-        .docs(Group::Server, "4.0.0")
+        .about(Group::Server, "4.0.0")
         .summary("Returns all loaded modules.")
         .complexity("O(N) where N is the number of loaded modules."),
     Spec::server(Id::ModuleLoad, "module|load", -3, Timing::InTurn, Shards::Node)
         .within(Id::Module)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING))
-        .docs(Group::Server, "4.0.0")
+        .about(Group::Server, "4.0.0")
         .summary("Loads a module.")
         .complexity("O(1)")
         .args(&[
@@ -148,7 +148,7 @@ retrieved.",
     Spec::server(Id::ModuleLoadEx, "module|loadex", -3, Timing::InTurn, Shards::Node)
         .within(Id::Module)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING))
-        .docs(Group::Server, "7.0.0")
+        .about(Group::Server, "7.0.0")
         .summary("Loads a module using extended parameters.")
         .complexity("O(1)")
         .args(&[
@@ -169,13 +169,13 @@ retrieved.",
     Spec::server(Id::ModuleUnload, "module|unload", 3, Timing::InTurn, Shards::Node)
         .within(Id::Module)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING))
-        .docs(Group::Server, "4.0.0")
+        .about(Group::Server, "4.0.0")
         .summary("Unloads a module.")
         .complexity("O(1)")
         .args(&[Arg::value("name", ArgType::String)]),
     Spec::server(Id::LolWut, "lolwut", -1, Timing::InTurn, Shards::Node)
         .flags(Flags::READONLY.or(Flags::FAST))
-        .docs(Group::Server, "5.0.0")
+        .about(Group::Server, "5.0.0")
         .summary("Displays computer art and the Redis version")
         .args(&[Arg::value("version", ArgType::Integer).token("VERSION").optional()]),
 ];

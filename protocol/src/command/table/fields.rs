@@ -39,7 +39,7 @@ const fn expire(
         .keys(UPDATES)
         .reply(Reply::Array)
         .engine_version(2)
-        .docs(Group::Hash, "7.4.0")
+        .about(Group::Hash, "7.4.0")
         .summary(summary)
         .complexity(COMPLEXITY)
         .args(args)
@@ -54,7 +54,7 @@ const fn remaining(id: Id, name: &'static str, summary: &'static str) -> Spec {
         .reply(Reply::Array)
         // Between MULTI and EXEC it goes through the log.
         .engine_version(2)
-        .docs(Group::Hash, "7.4.0")
+        .about(Group::Hash, "7.4.0")
         .summary(summary)
         .complexity(COMPLEXITY)
         .args(HASH_AND_FIELDS)
@@ -113,7 +113,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(UPDATES)
         .reply(Reply::Array)
         .engine_version(2)
-        .docs(Group::Hash, "7.4.0")
+        .about(Group::Hash, "7.4.0")
         .summary("Removes the expiration time for each specified field")
         .complexity(COMPLEXITY)
         .args(HASH_AND_FIELDS),
@@ -124,7 +124,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Array)
         .engine_version(2)
-        .docs(Group::Hash, "8.0.0")
+        .about(Group::Hash, "8.0.0")
         .summary(
             "Get the value of one or more fields of a given hash key, and optionally set their \
              expiration.",
@@ -152,7 +152,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(UPDATES)
         .reply(Reply::Integer)
         .engine_version(2)
-        .docs(Group::Hash, "8.0.0")
+        .about(Group::Hash, "8.0.0")
         .summary(
             "Set the value of one or more fields of a given hash key, and optionally set their \
              expiration.",
@@ -198,7 +198,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .reply(Reply::Array)
         .engine_version(2)
-        .docs(Group::Hash, "8.0.0")
+        .about(Group::Hash, "8.0.0")
         .summary("Returns the value of a field and deletes it from the hash.")
         .complexity(COMPLEXITY)
         .args(HASH_AND_FIELDS),

@@ -85,7 +85,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .engine_version(2)
-        .docs(Group::Geo, "3.2.0")
+        .about(Group::Geo, "3.2.0")
         .summary(
             "Adds one or more members to a geospatial index. The key is created if it doesn't \
              exist.",
@@ -106,7 +106,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::GEO)
         .keys(&[READ])
         .engine_version(2)
-        .docs(Group::Geo, "3.2.0")
+        .about(Group::Geo, "3.2.0")
         .summary("Returns the distance between two members of a geospatial index.")
         .complexity("O(log(N))")
         .args(&[
@@ -120,7 +120,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[READ])
         .reply(Reply::Array)
         .engine_version(2)
-        .docs(Group::Geo, "3.2.0")
+        .about(Group::Geo, "3.2.0")
         .summary("Returns members from a geospatial index as geohash strings.")
         .complexity(
             "O(log(N)) for each member requested, where N is the number of elements in the \
@@ -132,7 +132,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[READ])
         .reply(Reply::Array)
         .engine_version(2)
-        .docs(Group::Geo, "3.2.0")
+        .about(Group::Geo, "3.2.0")
         .summary("Returns the longitude and latitude of members from a geospatial index.")
         .complexity("O(N) where N is the number of members requested.")
         .args(&[Arg::key("key", 0), MEMBER.multiple()]),
@@ -145,7 +145,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::geo_store("STOREDIST", 6, STORED),
         ])
         .engine_version(2)
-        .docs(Group::Geo, "3.2.0")
+        .about(Group::Geo, "3.2.0")
         .summary(
             "Queries a geospatial index for members within a distance from a coordinate, \
              optionally stores the result.",
@@ -183,7 +183,7 @@ pub(super) const ROWS: &[Spec] = &[
         KeySpec::geo_store("STOREDIST", 5, STORED),
     ])
     .engine_version(2)
-    .docs(Group::Geo, "3.2.0")
+    .about(Group::Geo, "3.2.0")
     .summary(
         "Queries a geospatial index for members within a distance from a member, optionally \
          stores the result.",
@@ -212,7 +212,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[READ])
         .reply(Reply::Array)
         .engine_version(2)
-        .docs(Group::Geo, "3.2.10")
+        .about(Group::Geo, "3.2.10")
         .summary(
             "Returns members from a geospatial index that are within a distance from a member.",
         )
@@ -234,7 +234,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[READ])
         .reply(Reply::Array)
         .engine_version(2)
-        .docs(Group::Geo, "3.2.10")
+        .about(Group::Geo, "3.2.10")
         .summary(
             "Returns members from a geospatial index that are within a distance from a \
              coordinate.",
@@ -259,7 +259,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[READ])
         .reply(Reply::Array)
         .engine_version(2)
-        .docs(Group::Geo, "6.2.0")
+        .about(Group::Geo, "6.2.0")
         .summary(
             "Queries a geospatial index for members inside an area of a box, a circle, or a polygon.",
         )
@@ -275,7 +275,7 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .reply(Reply::Integer)
         .engine_version(2)
-        .docs(Group::Geo, "6.2.0")
+        .about(Group::Geo, "6.2.0")
         .summary(
             "Queries a geospatial index for members inside an area of a box, a circle, or a \
              polygon, optionally stores the result.",

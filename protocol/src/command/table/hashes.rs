@@ -13,7 +13,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .member(2)
         .reply(Reply::Integer)
-        .docs(Group::Hash, "2.0.0")
+        .about(Group::Hash, "2.0.0")
         .summary("Creates or modifies the value of a field in a hash.")
         .complexity(
             "O(1) for each field/value pair added, so O(N) to add N field/value pairs when \
@@ -35,7 +35,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .member(2)
         .reply(Reply::Integer)
-        .docs(Group::Hash, "2.0.0")
+        .about(Group::Hash, "2.0.0")
         .summary("Sets the value of a field in a hash only when the field doesn't exist.")
         .complexity("O(1)")
         .args(&[
@@ -49,7 +49,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .member(2)
         .reply(Reply::Bulk)
-        .docs(Group::Hash, "2.0.0")
+        .about(Group::Hash, "2.0.0")
         .summary("Returns the value of a field in a hash.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String)]),
@@ -58,7 +58,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
-        .docs(Group::Hash, "2.0.0")
+        .about(Group::Hash, "2.0.0")
         .summary("Returns the values of all fields in a hash.")
         .complexity("O(N) where N is the number of fields being requested.")
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String).multiple()]),
@@ -68,7 +68,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
-        .docs(Group::Hash, "2.0.0")
+        .about(Group::Hash, "2.0.0")
         .summary("Sets the values of multiple fields.")
         .complexity("O(N) where N is the number of fields being set.")
         .deprecated("4.0.0", "`HSET` with multiple field-value pairs")
@@ -85,7 +85,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Map)
-        .docs(Group::Hash, "2.0.0")
+        .about(Group::Hash, "2.0.0")
         .summary("Returns all fields and values in a hash.")
         .complexity("O(N) where N is the size of the hash.")
         .args(&[Arg::key("key", 0)]),
@@ -95,7 +95,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .member(2)
         .reply(Reply::Integer)
-        .docs(Group::Hash, "2.0.0")
+        .about(Group::Hash, "2.0.0")
         .summary(
             "Deletes one or more fields and their values from a hash. Deletes the hash if \
              no fields remain.",
@@ -108,7 +108,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
-        .docs(Group::Hash, "2.0.0")
+        .about(Group::Hash, "2.0.0")
         .summary("Returns the number of fields in a hash.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -118,7 +118,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .member(2)
         .reply(Reply::Integer)
-        .docs(Group::Hash, "2.0.0")
+        .about(Group::Hash, "2.0.0")
         .summary("Determines whether a field exists in a hash.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String)]),
@@ -127,7 +127,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
-        .docs(Group::Hash, "2.0.0")
+        .about(Group::Hash, "2.0.0")
         .summary("Returns all fields in a hash.")
         .complexity("O(N) where N is the size of the hash.")
         .args(&[Arg::key("key", 0)]),
@@ -136,7 +136,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
-        .docs(Group::Hash, "2.0.0")
+        .about(Group::Hash, "2.0.0")
         .summary("Returns all values in a hash.")
         .complexity("O(N) where N is the size of the hash.")
         .args(&[Arg::key("key", 0)]),
@@ -147,7 +147,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .member(2)
         .reply(Reply::Integer)
-        .docs(Group::Hash, "2.0.0")
+        .about(Group::Hash, "2.0.0")
         .summary(
             "Increments the integer value of a field in a hash by a number. Uses 0 as \
              initial value if the field doesn't exist.",
@@ -164,7 +164,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Bulk)
-        .docs(Group::Hash, "2.6.0")
+        .about(Group::Hash, "2.6.0")
         .summary(
             "Increments the floating point value of a field by a number. Uses 0 as initial \
              value if the field doesn't exist.",
@@ -181,7 +181,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .member(2)
         .reply(Reply::Integer)
-        .docs(Group::Hash, "3.2.0")
+        .about(Group::Hash, "3.2.0")
         .summary("Returns the length of the value of a field.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String)]),
@@ -190,7 +190,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Array)
-        .docs(Group::Hash, "2.8.0")
+        .about(Group::Hash, "2.8.0")
         .summary("Iterates over fields and values of a hash.")
         .complexity(
             "O(1) for every call. O(N) for a complete iteration, including enough command \
@@ -208,7 +208,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
-        .docs(Group::Hash, "6.2.0")
+        .about(Group::Hash, "6.2.0")
         .summary("Returns one or more random fields from a hash.")
         .complexity("O(N) where N is the number of fields returned")
         .args(&[

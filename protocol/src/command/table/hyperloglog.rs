@@ -13,7 +13,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::HYPERLOGLOG)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
-        .docs(Group::HyperLogLog, "2.8.9")
+        .about(Group::HyperLogLog, "2.8.9")
         .summary("Adds elements to a HyperLogLog key. Creates the key if it doesn't exist.")
         .complexity("O(1) to add every element.")
         .args(&[Arg::key("key", 0), Arg::value("element", ArgType::String).optional().multiple()])
@@ -28,7 +28,7 @@ pub(super) const ROWS: &[Spec] = &[
             replicas",
         )])
         .reply(Reply::Integer)
-        .docs(Group::HyperLogLog, "2.8.9")
+        .about(Group::HyperLogLog, "2.8.9")
         .summary(
             "Returns the approximated cardinality of the set(s) observed by the \
             HyperLogLog key(s).",
@@ -48,7 +48,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(2, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS)),
         ])
         .reply(Reply::Simple)
-        .docs(Group::HyperLogLog, "2.8.9")
+        .about(Group::HyperLogLog, "2.8.9")
         .summary("Merges one or more HyperLogLog values into a single key.")
         .complexity("O(N) to merge N HyperLogLogs, but with high constant times.")
         .args(&[Arg::key("destkey", 0), Arg::key("sourcekey", 1).optional().multiple()])
@@ -57,7 +57,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::DENYOOM.or(Flags::ADMIN))
         .acl(Categories::HYPERLOGLOG)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS))])
-        .docs(Group::HyperLogLog, "2.8.9")
+        .about(Group::HyperLogLog, "2.8.9")
         .summary("Internal commands for debugging HyperLogLog values.")
         .complexity("N/A")
         .syscmd()
@@ -67,7 +67,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::MAY_REPLICATE))
         .acl(Categories::HYPERLOGLOG)
         .reply(Reply::Simple)
-        .docs(Group::HyperLogLog, "2.8.9")
+        .about(Group::HyperLogLog, "2.8.9")
         .summary("An internal command for testing HyperLogLog values.")
         .complexity("N/A")
         .syscmd()

@@ -28,7 +28,7 @@ const fn read(id: Id, name: &'static str, arity: i16, since: &'static str) -> Sp
         .acl(Categories::JSON)
         .keys(READ_KEY)
         .engine_version(3)
-        .docs(Group::Json, since)
+        .about(Group::Json, since)
         .complexity(BY_PATH)
 }
 
@@ -38,7 +38,7 @@ const fn shrink(id: Id, name: &'static str, arity: i16, since: &'static str) -> 
         .acl(Categories::JSON)
         .keys(UPDATED_KEY)
         .engine_version(3)
-        .docs(Group::Json, since)
+        .about(Group::Json, since)
         .complexity(BY_PATH)
 }
 
@@ -157,7 +157,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Returns the values that a path names, as nested replies.")
         .args(KEY_AND_PATH),
     Spec::server(Id::JsonDebug, "json.debug", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Json, "1.0.0")
+        .about(Group::Json, "1.0.0")
         .summary("A container for commands that look into documents.")
         .complexity("Depends on subcommand.")
         .help(help::JSON_DEBUG),
@@ -166,7 +166,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::JSON)
         .reply(Reply::Array)
-        .docs(Group::Json, "1.0.0")
+        .about(Group::Json, "1.0.0")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     read(Id::JsonDebugMemory, "json.debug|memory", -3, "1.0.0")

@@ -19,7 +19,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RM.or(KeyFlags::DELETE))])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "1.0.0")
+        .about(Group::Generic, "1.0.0")
         .summary("Deletes one or more keys.")
         .complexity(
             "O(N) where N is the number of keys that will be removed. When a \
@@ -35,7 +35,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RM.or(KeyFlags::DELETE))])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "4.0.0")
+        .about(Group::Generic, "4.0.0")
         .summary("Asynchronously deletes one or more keys.")
         .complexity(
             "O(1) for each key removed regardless of its size. Then the command \
@@ -50,7 +50,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO)])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "1.0.0")
+        .about(Group::Generic, "1.0.0")
         .summary("Determines whether one or more keys exist.")
         .complexity("O(N) where N is the number of keys to check.")
         .history(&[("3.0.3", "Accepts multiple `key` arguments.")])
@@ -60,7 +60,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Simple)
-        .docs(Group::Generic, "1.0.0")
+        .about(Group::Generic, "1.0.0")
         .summary("Determines the type of value stored at a key.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -70,7 +70,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "1.0.0")
+        .about(Group::Generic, "1.0.0")
         .summary("Returns the expiration time in seconds of a key.")
         .complexity("O(1)")
         .history(&[("2.8.0", "Added the -2 reply.")])
@@ -81,7 +81,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "2.6.0")
+        .about(Group::Generic, "2.6.0")
         .summary("Returns the expiration time in milliseconds of a key.")
         .complexity("O(1)")
         .history(&[("2.8.0", "Added the -2 reply.")])
@@ -91,7 +91,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "1.0.0")
+        .about(Group::Generic, "1.0.0")
         .summary("Sets the expiration time of a key in seconds.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
@@ -115,7 +115,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "2.6.0")
+        .about(Group::Generic, "2.6.0")
         .summary("Sets the expiration time of a key in milliseconds.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
@@ -139,7 +139,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "1.2.0")
+        .about(Group::Generic, "1.2.0")
         .summary("Sets the expiration time of a key to a Unix timestamp.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
@@ -163,7 +163,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "2.6.0")
+        .about(Group::Generic, "2.6.0")
         .summary("Sets the expiration time of a key to a Unix milliseconds timestamp.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
@@ -187,7 +187,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "7.0.0")
+        .about(Group::Generic, "7.0.0")
         .summary("Returns the expiration time of a key as a Unix timestamp.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -196,7 +196,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "7.0.0")
+        .about(Group::Generic, "7.0.0")
         .summary("Returns the expiration time of a key as a Unix milliseconds timestamp.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -205,7 +205,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "2.2.0")
+        .about(Group::Generic, "2.2.0")
         .summary("Removes the expiration time of a key.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -216,7 +216,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(2, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE)),
         ])
         .reply(Reply::Simple)
-        .docs(Group::Generic, "1.0.0")
+        .about(Group::Generic, "1.0.0")
         .summary("Renames a key and overwrites the destination.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::key("newkey", 1)]),
@@ -228,7 +228,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(2, 0, 1, KeyFlags::OW.or(KeyFlags::INSERT)),
         ])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "1.0.0")
+        .about(Group::Generic, "1.0.0")
         .summary("Renames a key only when the target key name doesn't exist.")
         .complexity("O(1)")
         .history(&[(
@@ -246,7 +246,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(2, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE)),
         ])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "6.2.0")
+        .about(Group::Generic, "6.2.0")
         .summary("Copies the value of a key to a new key.")
         .complexity(
             "O(N) worst case for collections, where N is the number of nested \
@@ -264,7 +264,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO)])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "3.2.1")
+        .about(Group::Generic, "3.2.1")
         .summary(
             "Returns the number of existing keys out of those specified after \
             updating the time they were last accessed.",
@@ -275,7 +275,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .reply(Reply::Array)
-        .docs(Group::Generic, "1.0.0")
+        .about(Group::Generic, "1.0.0")
         .summary("Returns all key names that match a pattern.")
         .complexity(
             "O(N) with N being the number of keys in the database, under the \
@@ -287,7 +287,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE)
         .tips(&["nondeterministic_output", "request_policy:special"])
         .reply(Reply::Array)
-        .docs(Group::Generic, "2.8.0")
+        .about(Group::Generic, "2.8.0")
         .summary("Iterates over the key names in the database.")
         .complexity(
             "O(1) for every call. O(N) for a complete iteration, including \
@@ -307,7 +307,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::NOT_KEY)])
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .reply(Reply::Array)
-        .docs(Group::Cluster, "9.1.0")
+        .about(Group::Cluster, "9.1.0")
         .summary("Iterates over the keys in the cluster.")
         .complexity("O(N) where N is the number of elements returned.")
         .args(&[
@@ -321,7 +321,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE)
         .tips(&["request_policy:all_shards", "nondeterministic_output"])
         .reply(Reply::Bulk)
-        .docs(Group::Generic, "1.0.0")
+        .about(Group::Generic, "1.0.0")
         .summary("Returns a random key name from the database.")
         .complexity("O(1)"),
     Spec::read(Id::DbSize, "dbsize", 1, Effort::Short, Shards::All(Merge::Sum))
@@ -329,7 +329,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE)
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .reply(Reply::Integer)
-        .docs(Group::Server, "1.0.0")
+        .about(Group::Server, "1.0.0")
         .summary("Returns the number of keys in the database.")
         .complexity("O(1)"),
     Spec::write(Id::FlushDb, "flushdb", -1, Space::Database, Effort::Short, Shards::All(Merge::Ok))
@@ -337,7 +337,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
-        .docs(Group::Server, "1.0.0")
+        .about(Group::Server, "1.0.0")
         .summary("Remove all keys from the current database.")
         .complexity("O(N) where N is the number of keys in the selected database")
         .history(&[
@@ -354,7 +354,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
-        .docs(Group::Server, "1.0.0")
+        .about(Group::Server, "1.0.0")
         .summary("Removes all keys from all databases.")
         .complexity("O(N) where N is the total number of keys in all databases")
         .history(&[
@@ -370,7 +370,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE).or(Flags::FAST))
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Connection, "1.0.0")
+        .about(Group::Connection, "1.0.0")
         .summary("Changes the selected database.")
         .complexity("O(1)")
         .args(&[Arg::value("index", ArgType::Integer)]),
@@ -380,7 +380,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
         .reply(Reply::Simple)
-        .docs(Group::Server, "4.0.0")
+        .about(Group::Server, "4.0.0")
         .summary("Swaps two Redis databases.")
         .complexity(
             "O(N) where N is the count of clients watching or blocking on keys \
@@ -393,12 +393,12 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "1.0.0")
+        .about(Group::Generic, "1.0.0")
         .summary("Moves a key to another database.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("db", ArgType::Integer)]),
     Spec::server(Id::Object, "object", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Generic, "2.2.3")
+        .about(Group::Generic, "2.2.3")
         .summary("A container for object introspection commands.")
         .complexity("Depends on subcommand.")
         .help(help::OBJECT),
@@ -408,7 +408,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO)])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Bulk)
-        .docs(Group::Generic, "2.2.3")
+        .about(Group::Generic, "2.2.3")
         .summary("Returns the internal encoding of a Redis object.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -418,7 +418,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO)])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "4.0.0")
+        .about(Group::Generic, "4.0.0")
         .summary("Returns the logarithmic access frequency counter of a Redis object.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -427,7 +427,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::KEYSPACE)
         .reply(Reply::Array)
-        .docs(Group::Generic, "6.2.0")
+        .about(Group::Generic, "6.2.0")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::read(Id::ObjectIdleTime, "object|idletime", 3, Effort::Short, Shards::One)
@@ -436,7 +436,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO)])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "2.2.3")
+        .about(Group::Generic, "2.2.3")
         .summary("Returns the time since the last access to a Redis object.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -446,7 +446,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO)])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "2.2.3")
+        .about(Group::Generic, "2.2.3")
         .summary("Returns the reference count of a value of a key.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -455,7 +455,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .reply(Reply::Integer)
-        .docs(Group::Generic, "3.0.0")
+        .about(Group::Generic, "3.0.0")
         .summary(
             "Blocks until the asynchronous replication of all preceding write \
             commands sent by the connection is completed.",
@@ -470,7 +470,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .reply(Reply::Array)
-        .docs(Group::Generic, "7.2.0")
+        .about(Group::Generic, "7.2.0")
         .summary(
             "Blocks until all of the preceding write commands sent by the connection are \
             written to the append-only file of the master and/or replicas.",
@@ -488,7 +488,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Bulk)
         // Between MULTI and EXEC it goes through the log.
         .engine_version(2)
-        .docs(Group::Generic, "2.6.0")
+        .about(Group::Generic, "2.6.0")
         .summary("Returns a serialized representation of the value stored at a key.")
         .complexity(
             "O(1) to access the key and additional O(N*M) to serialize it, where N is the \
@@ -505,7 +505,7 @@ pub(super) const ROWS: &[Spec] = &[
         .engine_version(2)
         .newer_form(3, newer::restore)
         .better_with(3)
-        .docs(Group::Generic, "2.6.0")
+        .about(Group::Generic, "2.6.0")
         .summary("Creates a key from the serialized representation of a value.")
         .complexity(
             "O(1) to create the new key and additional O(N*M) to reconstruct the serialized \
@@ -543,7 +543,7 @@ pub(super) const ROWS: &[Spec] = &[
     .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
     .reply(Reply::Simple)
     .engine_version(2)
-    .docs(Group::Server, "3.0.0")
+    .about(Group::Server, "3.0.0")
     .syscmd()
     .summary("An internal command for migrating keys in a cluster.")
     .complexity(
@@ -587,7 +587,7 @@ pub(super) const ROWS: &[Spec] = &[
         .secrets(&[Secret::After("AUTH", 1), Secret::After("AUTH2", 2)])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Simple)
-        .docs(Group::Generic, "2.6.0")
+        .about(Group::Generic, "2.6.0")
         .summary("Atomically transfers a key from one Redis instance to another.")
         .complexity(
             "This command actually executes a DUMP+DEL in the source instance, and a RESTORE in \
@@ -645,7 +645,7 @@ pub(super) const ROWS: &[Spec] = &[
             SORT_NAMED_KEYS,
             SORT_DESTINATION,
         ])
-        .docs(Group::Generic, "1.0.0")
+        .about(Group::Generic, "1.0.0")
         .summary(
             "Sorts the elements in a list, a set, or a sorted set, optionally storing the \
              result.",
@@ -670,7 +670,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS)), SORT_NAMED_KEYS])
         .reply(Reply::Array)
-        .docs(Group::Generic, "7.0.0")
+        .about(Group::Generic, "7.0.0")
         .summary("Returns the sorted elements of a list, a set, or a sorted set.")
         .complexity(SORT_COMPLEXITY)
         .args(&[Arg::key("key", 0), SORT_BY, SORT_LIMIT, SORT_GET, SORT_ORDER, SORT_ALPHA]),

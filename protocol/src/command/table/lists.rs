@@ -11,7 +11,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
-        .docs(Group::List, "1.0.0")
+        .about(Group::List, "1.0.0")
         .summary(
             "Prepends one or more elements to a list. Creates the key if it doesn't \
              exist.",
@@ -27,7 +27,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
-        .docs(Group::List, "1.0.0")
+        .about(Group::List, "1.0.0")
         .summary(
             "Appends one or more elements to a list. Creates the key if it doesn't \
              exist.",
@@ -43,7 +43,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
-        .docs(Group::List, "2.2.0")
+        .about(Group::List, "2.2.0")
         .summary("Prepends one or more elements to a list only when the list exists.")
         .complexity(
             "O(1) for each element added, so O(N) to add N elements when the command \
@@ -56,7 +56,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
-        .docs(Group::List, "2.2.0")
+        .about(Group::List, "2.2.0")
         .summary("Appends an element to a list only when the list exists.")
         .complexity(
             "O(1) for each element added, so O(N) to add N elements when the command \
@@ -68,7 +68,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::FAST)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
-        .docs(Group::List, "1.0.0")
+        .about(Group::List, "1.0.0")
         .summary(
             "Returns the first elements in a list after removing it. Deletes the list \
              if the last element was popped.",
@@ -83,7 +83,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::FAST)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
-        .docs(Group::List, "1.0.0")
+        .about(Group::List, "1.0.0")
         .summary(
             "Returns and removes the last elements of a list. Deletes the list if the \
              last element was popped.",
@@ -99,7 +99,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::counted(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .reply(Reply::Array)
-        .docs(Group::List, "7.0.0")
+        .about(Group::List, "7.0.0")
         .summary(
             "Returns multiple elements from a list after removing them. Deletes the \
              list if the last element was popped.",
@@ -119,7 +119,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
-        .docs(Group::List, "1.0.0")
+        .about(Group::List, "1.0.0")
         .summary("Returns the length of a list.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -127,7 +127,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
-        .docs(Group::List, "1.0.0")
+        .about(Group::List, "1.0.0")
         .summary("Returns an element from a list by its index.")
         .complexity(
             "O(N) where N is the number of elements to traverse to get to the element \
@@ -140,7 +140,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
-        .docs(Group::List, "1.0.0")
+        .about(Group::List, "1.0.0")
         .summary("Sets the value of an element in a list by its index.")
         .complexity(
             "O(N) where N is the length of the list. Setting either the first or the \
@@ -155,7 +155,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
-        .docs(Group::List, "1.0.0")
+        .about(Group::List, "1.0.0")
         .summary("Returns a range of elements from a list.")
         .complexity(
             "O(S+N) where S is the distance of start offset from HEAD for small \
@@ -171,7 +171,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Simple)
-        .docs(Group::List, "1.0.0")
+        .about(Group::List, "1.0.0")
         .summary(
             "Removes elements from both ends a list. Deletes the list if all elements \
              were trimmed.",
@@ -187,7 +187,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
-        .docs(Group::List, "2.2.0")
+        .about(Group::List, "2.2.0")
         .summary("Inserts an element before or after another element in a list.")
         .complexity(
             "O(N) where N is the number of elements to traverse before seeing the \
@@ -205,7 +205,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Integer)
-        .docs(Group::List, "1.0.0")
+        .about(Group::List, "1.0.0")
         .summary(
             "Removes elements from a list. Deletes the list if the last element was \
              removed.",
@@ -222,7 +222,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(Id::LPos, "lpos", -3, Effort::Keys, Shards::One)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
-        .docs(Group::List, "6.0.6")
+        .about(Group::List, "6.0.6")
         .summary("Returns the index of matching elements in a list.")
         .complexity(
             "O(N) where N is the number of elements in the list, for the average \
@@ -245,7 +245,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT)),
         ])
         .reply(Reply::Bulk)
-        .docs(Group::List, "6.2.0")
+        .about(Group::List, "6.2.0")
         .summary(
             "Returns an element after popping it from one list and pushing it to \
              another. Deletes the list if the last element was moved.",
@@ -265,7 +265,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT)),
         ])
         .reply(Reply::Bulk)
-        .docs(Group::List, "1.2.0")
+        .about(Group::List, "1.2.0")
         .summary(
             "Returns the last element of a list after removing and pushing it to \
              another list. Deletes the list if the last element was popped.",
@@ -277,7 +277,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, -2, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .reply(Reply::Array)
-        .docs(Group::List, "2.0.0")
+        .about(Group::List, "2.0.0")
         .summary(
             "Removes and returns the first element in a list. Blocks until an element \
              is available otherwise. Deletes the list if the last element was popped.",
@@ -289,7 +289,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, -2, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .reply(Reply::Array)
-        .docs(Group::List, "2.0.0")
+        .about(Group::List, "2.0.0")
         .summary(
             "Removes and returns the last element in a list. Blocks until an element \
              is available otherwise. Deletes the list if the last element was popped.",
@@ -305,7 +305,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT)),
         ])
         .reply(Reply::Bulk)
-        .docs(Group::List, "6.2.0")
+        .about(Group::List, "6.2.0")
         .summary(
             "Pops an element from a list, pushes it to another list and returns it. \
              Blocks until an element is available otherwise. Deletes the list if the \
@@ -327,7 +327,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT)),
         ])
         .reply(Reply::Bulk)
-        .docs(Group::List, "2.2.0")
+        .about(Group::List, "2.2.0")
         .summary(
             "Pops an element from a list, pushes it to another list and returns it. \
              Block until an element is available otherwise. Deletes the list if the \
@@ -346,7 +346,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::counted(2, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .reply(Reply::Array)
-        .docs(Group::List, "7.0.0")
+        .about(Group::List, "7.0.0")
         .summary(
             "Pops the first element from one of multiple lists. Blocks until an \
              element is available otherwise. Deletes the list if the last element was \

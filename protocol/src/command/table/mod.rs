@@ -245,6 +245,7 @@ mod tests {
                 | Merge::Cursor
                 | Merge::First
                 | Merge::Documents
+                | Merge::Catalogue
                 | Merge::Definitions => None,
             };
             // What changes a setting or the members is for all nodes.

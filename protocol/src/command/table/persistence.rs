@@ -6,31 +6,31 @@ use crate::command::spec::{Arg, ArgType, Categories, Flags, Group, Shards, Spec,
 pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Save, "save", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI))
-        .docs(Group::Server, "1.0.0")
+        .about(Group::Server, "1.0.0")
         .summary("Synchronously saves the database(s) to disk.")
         .complexity("O(N) where N is the total number of keys in all databases"),
     Spec::server(Id::BgSave, "bgsave", -1, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING))
-        .docs(Group::Server, "1.0.0")
+        .about(Group::Server, "1.0.0")
         .summary("Asynchronously saves the database(s) to disk.")
         .complexity("O(1)")
         .history(&[("3.2.2", "Added the `SCHEDULE` option.")])
         .args(&[Arg::flag("schedule", "SCHEDULE").since("3.2.2").optional()]),
     Spec::server(Id::BgRewriteAof, "bgrewriteaof", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING))
-        .docs(Group::Server, "1.0.0")
+        .about(Group::Server, "1.0.0")
         .summary("Asynchronously rewrites the append-only file to disk.")
         .complexity("O(1)"),
     Spec::server(Id::LastSave, "lastsave", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::LOADING.or(Flags::STALE).or(Flags::FAST))
         .acl(Categories::ADMIN.or(Categories::DANGEROUS))
         .tips(&["nondeterministic_output"])
-        .docs(Group::Server, "1.0.0")
+        .about(Group::Server, "1.0.0")
         .summary("Returns the Unix timestamp of the last successful save to disk.")
         .complexity("O(1)"),
     Spec::server(Id::ReplicaOf, "replicaof", 3, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
-        .docs(Group::Server, "5.0.0")
+        .about(Group::Server, "5.0.0")
         .summary("Configures a server as replica of another, or promotes it to a master.")
         .complexity("O(1)")
         .args(&[Arg::one_of(
@@ -45,7 +45,7 @@ pub(super) const ROWS: &[Spec] = &[
         )]),
     Spec::server(Id::SlaveOf, "slaveof", 3, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
-        .docs(Group::Server, "1.0.0")
+        .about(Group::Server, "1.0.0")
         .summary(
             "Sets a Redis server as a replica of another, or promotes it to being a \
 master.",
@@ -64,7 +64,7 @@ master.",
         )]),
     Spec::server(Id::Failover, "failover", -1, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE))
-        .docs(Group::Server, "6.2.0")
+        .about(Group::Server, "6.2.0")
         .summary("Starts a coordinated failover from a server to one of its replicas.")
         .complexity("O(1)")
         .args(&[
@@ -83,11 +83,11 @@ master.",
         ]),
     Spec::server(Id::Sync, "sync", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI))
-        .docs(Group::Server, "1.0.0")
+        .about(Group::Server, "1.0.0")
         .summary("An internal command used in replication."),
     Spec::server(Id::PSync, "psync", -3, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI))
-        .docs(Group::Server, "2.8.0")
+        .about(Group::Server, "2.8.0")
         .summary("An internal command used in replication.")
         .args(&[
             Arg::value("replicationid", ArgType::String),
@@ -101,7 +101,7 @@ master.",
                 .or(Flags::STALE)
                 .or(Flags::ALLOW_BUSY),
         )
-        .docs(Group::Server, "3.0.0")
+        .about(Group::Server, "3.0.0")
         .summary("An internal command for configuring the replication stream.")
         .complexity("O(1)")
         .syscmd(),

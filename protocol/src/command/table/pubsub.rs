@@ -22,19 +22,19 @@ const SHARD_CHANNELS: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)
 pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Subscribe, "subscribe", -2, Timing::InTurn, Shards::Node)
         .flags(SUBSCRIPTION)
-        .docs(Group::PubSub, "2.0.0")
+        .about(Group::PubSub, "2.0.0")
         .summary("Listens for messages published to channels.")
         .complexity("O(N) where N is the number of channels to subscribe to.")
         .args(&[Arg::value("channel", ArgType::String).multiple()]),
     Spec::server(Id::Unsubscribe, "unsubscribe", -1, Timing::InTurn, Shards::Node)
         .flags(SUBSCRIPTION)
-        .docs(Group::PubSub, "2.0.0")
+        .about(Group::PubSub, "2.0.0")
         .summary("Stops listening to messages posted to channels.")
         .complexity("O(N) where N is the number of clients already subscribed to a channel.")
         .args(&[Arg::value("channel", ArgType::String).optional().multiple()]),
     Spec::server(Id::PSubscribe, "psubscribe", -2, Timing::InTurn, Shards::Node)
         .flags(SUBSCRIPTION)
-        .docs(Group::PubSub, "2.0.0")
+        .about(Group::PubSub, "2.0.0")
         .summary("Listens for messages published to channels that match one or more patterns.")
         .complexity(
             "O(N) where N is the number of patterns the client is already subscribed to.",
@@ -44,7 +44,7 @@ pub(super) const ROWS: &[Spec] = &[
         ]),
     Spec::server(Id::PUnsubscribe, "punsubscribe", -1, Timing::InTurn, Shards::Node)
         .flags(SUBSCRIPTION)
-        .docs(Group::PubSub, "2.0.0")
+        .about(Group::PubSub, "2.0.0")
         .summary(
             "Stops listening to messages published to channels that match one or more patterns.",
         )
@@ -56,7 +56,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Publish, "publish", 3, Timing::InTurn, Shards::Node)
         .flags(PUBLICATION)
         .reply(Reply::Integer)
-        .docs(Group::PubSub, "2.0.0")
+        .about(Group::PubSub, "2.0.0")
         .summary("Posts a message to a channel.")
         .complexity(
             "O(N+M) where N is the number of clients subscribed to the receiving channel and M is the \
@@ -64,7 +64,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .args(&[Arg::value("channel", ArgType::String), Arg::value("message", ArgType::String)]),
     Spec::server(Id::PubSub, "pubsub", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::PubSub, "2.8.0")
+        .about(Group::PubSub, "2.8.0")
         .summary("A container for Pub/Sub commands.")
         .complexity("Depends on subcommand.")
         .help(help::PUBSUB),
@@ -72,7 +72,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::PubSub)
         .flags(QUESTION)
         .reply(Reply::Array)
-        .docs(Group::PubSub, "2.8.0")
+        .about(Group::PubSub, "2.8.0")
         .summary("Returns the active channels.")
         .complexity(
             "O(N) where N is the number of active channels, and assuming constant time pattern matching \
@@ -83,7 +83,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::PubSub)
         .flags(QUESTION)
         .reply(Reply::Array)
-        .docs(Group::PubSub, "2.8.0")
+        .about(Group::PubSub, "2.8.0")
         .summary("Returns a count of subscribers to channels.")
         .complexity(
             "O(N) for the NUMSUB subcommand, where N is the number of requested channels",
@@ -93,7 +93,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::PubSub)
         .flags(QUESTION)
         .reply(Reply::Integer)
-        .docs(Group::PubSub, "2.8.0")
+        .about(Group::PubSub, "2.8.0")
         .summary("Returns a count of unique pattern subscriptions.")
         .complexity("O(1)"),
     Spec::server(
@@ -106,7 +106,7 @@ pub(super) const ROWS: &[Spec] = &[
     .within(Id::PubSub)
     .flags(QUESTION)
     .reply(Reply::Array)
-    .docs(Group::PubSub, "7.0.0")
+    .about(Group::PubSub, "7.0.0")
     .summary("Returns the active shard channels.")
     .complexity(
         "O(N) where N is the number of active shard channels, and assuming constant time pattern \
@@ -117,7 +117,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::PubSub)
         .flags(QUESTION)
         .reply(Reply::Array)
-        .docs(Group::PubSub, "7.0.0")
+        .about(Group::PubSub, "7.0.0")
         .summary("Returns the count of subscribers of shard channels.")
         .complexity(
             "O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels",
@@ -127,20 +127,20 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::PubSub)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
-        .docs(Group::PubSub, "6.2.0")
+        .about(Group::PubSub, "6.2.0")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::SSubscribe, "ssubscribe", -2, Timing::InTurn, Shards::Node)
         .flags(SUBSCRIPTION)
         .keys(SHARD_CHANNELS)
-        .docs(Group::PubSub, "7.0.0")
+        .about(Group::PubSub, "7.0.0")
         .summary("Listens for messages published to shard channels.")
         .complexity("O(N) where N is the number of shard channels to subscribe to.")
         .args(&[Arg::value("shardchannel", ArgType::String).multiple()]),
     Spec::server(Id::SUnsubscribe, "sunsubscribe", -1, Timing::InTurn, Shards::Node)
         .flags(SUBSCRIPTION)
         .keys(SHARD_CHANNELS)
-        .docs(Group::PubSub, "7.0.0")
+        .about(Group::PubSub, "7.0.0")
         .summary("Stops listening to messages posted to shard channels.")
         .complexity(
             "O(N) where N is the number of clients already subscribed to a shard channel.",
@@ -150,7 +150,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(PUBLICATION)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::NOT_KEY)])
         .reply(Reply::Integer)
-        .docs(Group::PubSub, "7.0.0")
+        .about(Group::PubSub, "7.0.0")
         .summary("Post a message to a shard channel")
         .complexity(
             "O(N) where N is the number of clients subscribed to the receiving shard channel.",

@@ -45,7 +45,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(RUNS.or(Flags::MAY_REPLICATE))
         .acl(Categories::SCRIPTING)
         .keys(&[CHANGED.notes(WORST)])
-        .docs(Group::Scripting, "2.6.0")
+        .about(Group::Scripting, "2.6.0")
         .summary("Executes a server-side Lua script.")
         .complexity(DEPENDS)
         .args(&arguments("script")),
@@ -53,7 +53,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(RUNS.or(Flags::MAY_REPLICATE))
         .acl(Categories::SCRIPTING)
         .keys(&[CHANGED])
-        .docs(Group::Scripting, "2.6.0")
+        .about(Group::Scripting, "2.6.0")
         .summary("Executes a server-side Lua script by SHA1 digest.")
         .complexity(DEPENDS)
         .args(&arguments("sha1")),
@@ -61,7 +61,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(RUNS.or(Flags::READONLY))
         .acl(Categories::SCRIPTING)
         .keys(&[LOOKED_AT.notes(WORST_READ)])
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("Executes a read-only server-side Lua script.")
         .complexity(DEPENDS)
         .args(&arguments("script")),
@@ -69,7 +69,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(RUNS.or(Flags::READONLY))
         .acl(Categories::SCRIPTING)
         .keys(&[LOOKED_AT])
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("Executes a read-only server-side Lua script by SHA1 digest.")
         .complexity(DEPENDS)
         .args(&arguments("sha1")),
@@ -77,7 +77,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(RUNS.or(Flags::MAY_REPLICATE))
         .acl(Categories::SCRIPTING)
         .keys(&[CHANGED.notes(WORST)])
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("Invokes a function.")
         .complexity(FUNCTION_DEPENDS)
         .args(&arguments("function")),
@@ -85,12 +85,12 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(RUNS.or(Flags::READONLY))
         .acl(Categories::SCRIPTING)
         .keys(&[LOOKED_AT.notes(WORST_READ)])
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("Invokes a read-only function.")
         .complexity(FUNCTION_DEPENDS)
         .args(&arguments("function")),
     Spec::server(Id::Script, "script", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Scripting, "2.6.0")
+        .about(Group::Scripting, "2.6.0")
         .summary("A container for Lua scripts management commands.")
         .complexity("Depends on subcommand.")
         .help(help::SCRIPT),
@@ -99,7 +99,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::NOSCRIPT)
         .acl(Categories::SCRIPTING)
         .reply(Reply::Simple)
-        .docs(Group::Scripting, "3.2.0")
+        .about(Group::Scripting, "3.2.0")
         .summary("Sets the debug mode of server-side Lua scripts.")
         .complexity("O(1)")
         .args(&[Arg::one_of(
@@ -112,7 +112,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
         .reply(Reply::Array)
-        .docs(Group::Scripting, "2.6.0")
+        .about(Group::Scripting, "2.6.0")
         .summary("Determines whether server-side Lua scripts exist in the script cache.")
         .complexity(
             "O(N) with N being the number of scripts to check (so checking a single script is an \
@@ -125,7 +125,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .tips(ALL_NODES)
         .reply(Reply::Simple)
-        .docs(Group::Scripting, "2.6.0")
+        .about(Group::Scripting, "2.6.0")
         .summary("Removes all server-side Lua scripts from the script cache.")
         .complexity("O(N) with N being the number of scripts in cache")
         .history(&[("6.2.0", "Added the `ASYNC` and `SYNC` flushing mode modifiers.")])
@@ -135,7 +135,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::SCRIPTING)
         .reply(Reply::Array)
-        .docs(Group::Scripting, "5.0.0")
+        .about(Group::Scripting, "5.0.0")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::about_scripts(Id::ScriptKill, "script|kill", 2)
@@ -144,7 +144,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .tips(ONE_IS_ENOUGH)
         .reply(Reply::Simple)
-        .docs(Group::Scripting, "2.6.0")
+        .about(Group::Scripting, "2.6.0")
         .summary("Terminates a server-side Lua script during execution.")
         .complexity("O(1)"),
     Spec::script(Id::ScriptLoad, "script|load", 3)
@@ -153,12 +153,12 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .tips(ALL_NODES)
         .reply(Reply::Bulk)
-        .docs(Group::Scripting, "2.6.0")
+        .about(Group::Scripting, "2.6.0")
         .summary("Loads a server-side Lua script to the script cache.")
         .complexity("O(N) with N being the length in bytes of the script body.")
         .args(&[Arg::value("script", ArgType::String)]),
     Spec::server(Id::Function, "function", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("A container for function commands.")
         .complexity("Depends on subcommand.")
         .help(help::FUNCTION),
@@ -168,7 +168,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .tips(ALL_SHARDS)
         .reply(Reply::Simple)
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("Deletes a library and its functions.")
         .complexity("O(1)")
         .args(&[Arg::value("library-name", ArgType::String)]),
@@ -177,7 +177,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::NOSCRIPT)
         .acl(Categories::SCRIPTING)
         .reply(Reply::Bulk)
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("Dumps all libraries into a serialized binary payload.")
         .complexity("O(N) where N is the number of functions"),
     Spec::script(Id::FunctionFlush, "function|flush", -2)
@@ -186,7 +186,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .tips(ALL_SHARDS)
         .reply(Reply::Simple)
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("Deletes all libraries and functions.")
         .complexity("O(N) where N is the number of functions deleted")
         .args(&[ASYNC_OR_SYNC]),
@@ -195,7 +195,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::SCRIPTING)
         .reply(Reply::Array)
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::about_scripts(Id::FunctionKill, "function|kill", 2)
@@ -204,7 +204,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .tips(ONE_IS_ENOUGH)
         .reply(Reply::Simple)
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("Terminates a function during execution.")
         .complexity("O(1)"),
     Spec::script(Id::FunctionList, "function|list", -2)
@@ -213,7 +213,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("Returns information about all libraries.")
         .complexity("O(N) where N is the number of functions")
         .args(&[
@@ -226,7 +226,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .tips(ALL_SHARDS)
         .reply(Reply::Bulk)
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("Creates a library.")
         .complexity("O(1) (considering compilation time is redundant)")
         .args(&[
@@ -239,7 +239,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .tips(ALL_SHARDS)
         .reply(Reply::Simple)
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("Restores all libraries from a payload.")
         .complexity("O(N) where N is the number of functions on the payload")
         .args(&[
@@ -260,7 +260,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .reply(Reply::Map)
-        .docs(Group::Scripting, "7.0.0")
+        .about(Group::Scripting, "7.0.0")
         .summary("Returns information about a function during execution.")
         .complexity("O(1)"),
 ];

@@ -50,7 +50,7 @@ const fn ask(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
 
 /// A command that any shard can answer, since it concerns no document.
 const fn look_up(id: Id, name: &'static str, arity: i16) -> Spec {
-    Spec::read(id, name, arity, Effort::Short, Shards::All(Merge::First))
+    Spec::read(id, name, arity, Effort::Short, Shards::All(Merge::Catalogue))
         .acl(Categories::SEARCH)
         .engine_version(3)
 }
@@ -58,7 +58,7 @@ const fn look_up(id: Id, name: &'static str, arity: i16) -> Spec {
 pub(super) const ROWS: &[Spec] = &[
     define(Id::FtCreate, "ft.create", -5, Space::Definition, Effort::Short)
         .flags(Flags::DENYOOM)
-        .docs(Group::Search, "1.0.0")
+        .about(Group::Search, "1.0.0")
         .summary("Creates an index over hashes or documents.")
         .complexity("O(1); the keys that are there are indexed afterwards, piece by piece.")
         .args(&[
@@ -71,64 +71,64 @@ pub(super) const ROWS: &[Spec] = &[
         ]),
     define(Id::FtAlter, "ft.alter", -5, Space::Definition, Effort::Short)
         .flags(Flags::DENYOOM)
-        .docs(Group::Search, "1.0.0")
+        .about(Group::Search, "1.0.0")
         .summary("Adds fields to an index.")
         .complexity("O(1); the keys that are there are indexed afterwards, piece by piece.")
         .args(&[INDEX, Arg::flag("schema", "SCHEMA"), Arg::flag("add", "ADD"), FIELD]),
     define(Id::FtDropIndex, "ft.dropindex", -2, Space::Index, Effort::Documents)
         .changes(ChangedKeys::Any)
-        .docs(Group::Search, "2.0.0")
+        .about(Group::Search, "2.0.0")
         .summary("Deletes an index, and its keys as well with DD.")
         .complexity("O(1), or O(N) with DD where N is the number of its keys.")
         .args(&[INDEX, Arg::flag("dd", "DD").optional()]),
     look_up(Id::FtList, "ft._list", 1)
-        .docs(Group::Search, "2.0.0")
+        .about(Group::Search, "2.0.0")
         .reply(Reply::Array)
         .summary("Returns the names of all indexes.")
         .complexity("O(1)"),
     ask(Id::FtInfo, "ft.info", 2, Effort::Short)
-        .docs(Group::Search, "1.0.0")
+        .about(Group::Search, "1.0.0")
         .reply(Reply::Map)
         .summary("Returns how an index is defined, and how far its keys are indexed.")
         .complexity("O(1)")
         .args(&[INDEX]),
     define(Id::FtAliasAdd, "ft.aliasadd", 3, Space::Definition, Effort::Short)
         .flags(Flags::DENYOOM)
-        .docs(Group::Search, "1.0.0")
+        .about(Group::Search, "1.0.0")
         .summary("Gives an index another name.")
         .complexity("O(1)")
         .args(&[ALIAS, INDEX]),
     define(Id::FtAliasUpdate, "ft.aliasupdate", 3, Space::Definition, Effort::Short)
         .flags(Flags::DENYOOM)
-        .docs(Group::Search, "1.0.0")
+        .about(Group::Search, "1.0.0")
         .summary("Gives an index another name, which may be one of another index.")
         .complexity("O(1)")
         .args(&[ALIAS, INDEX]),
     define(Id::FtAliasDel, "ft.aliasdel", 2, Space::Definition, Effort::Short)
-        .docs(Group::Search, "1.0.0")
+        .about(Group::Search, "1.0.0")
         .summary("Takes another name from an index.")
         .complexity("O(1)")
         .args(&[ALIAS]),
     ask(Id::FtTagVals, "ft.tagvals", 3, Effort::Documents)
-        .docs(Group::Search, "1.0.0")
+        .about(Group::Search, "1.0.0")
         .reply(Reply::Array)
         .summary("Returns the different tags of a field.")
         .complexity("O(N) where N is the number of tags.")
         .args(&[INDEX, Arg::value("field_name", ArgType::String)]),
     look_up(Id::FtExplain, "ft.explain", -3)
-        .docs(Group::Search, "1.0.0")
+        .about(Group::Search, "1.0.0")
         .reply(Reply::Bulk)
         .summary("Returns what a query is taken for.")
         .complexity("O(1)")
         .args(&[INDEX, QUERY, DIALECT]),
     look_up(Id::FtExplainCli, "ft.explaincli", -3)
-        .docs(Group::Search, "1.0.0")
+        .about(Group::Search, "1.0.0")
         .reply(Reply::Array)
         .summary("Returns what a query is taken for, line by line.")
         .complexity("O(1)")
         .args(&[INDEX, QUERY, DIALECT]),
     look_up(Id::FtConfig, "ft.config", -3)
-        .docs(Group::Search, "1.0.0")
+        .about(Group::Search, "1.0.0")
         .reply(Reply::Array)
         .summary("Returns the bounds of searches, which cannot be changed.")
         .complexity("O(1)")
@@ -138,7 +138,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("value", ArgType::String).optional(),
         ]),
     ask(Id::FtSearch, "ft.search", -3, Effort::Documents)
-        .docs(Group::Search, "1.0.0")
+        .about(Group::Search, "1.0.0")
         .reply(Reply::Any)
         .summary("Returns the keys that a query matches.")
         .complexity("O(N) where N is the number of documents that the parts of the query match.")
@@ -166,7 +166,7 @@ pub(super) const ROWS: &[Spec] = &[
             DIALECT,
         ]),
     ask(Id::FtAggregate, "ft.aggregate", -3, Effort::Documents)
-        .docs(Group::Search, "1.1.0")
+        .about(Group::Search, "1.1.0")
         .reply(Reply::Any)
         .summary("Computes, groups and sorts what a query matches.")
         .complexity(
@@ -186,7 +186,7 @@ pub(super) const ROWS: &[Spec] = &[
             DIALECT,
         ]),
     ask(Id::FtHybrid, "ft.hybrid", -7, Effort::Documents)
-        .docs(Group::Search, "8.4.0")
+        .about(Group::Search, "8.4.0")
         .reply(Reply::Map)
         .summary("Fuses a search by text and a search by vector into one list.")
         .complexity("O(N) where N is the number of documents that match, or have a vector.")
@@ -197,7 +197,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("vector", ArgType::String),
         ]),
     ask(Id::FtProfile, "ft.profile", -5, Effort::Documents)
-        .docs(Group::Search, "2.2.0")
+        .about(Group::Search, "2.2.0")
         .reply(Reply::Any)
         .summary("Answers a search or an aggregation, and says what it took.")
         .complexity("That of the query.")
@@ -213,7 +213,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::FtCursor, "ft.cursor", -4, Timing::InTurn, Shards::Node)
         .flags(Flags::READONLY.or(Flags::NOSCRIPT))
         .acl(Categories::SEARCH)
-        .docs(Group::Search, "1.1.0")
+        .about(Group::Search, "1.1.0")
         .reply(Reply::Any)
         .summary("Returns the next rows of an aggregation, or drops the rest.")
         .complexity("O(N) where N is the number of rows.")

@@ -34,7 +34,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
-        .docs(Group::Server, "2.8.13")
+        .about(Group::Server, "2.8.13")
         .summary("Returns detailed information about all commands.")
         .complexity("O(N) where N is the total number of Redis commands")
         .help(help::COMMAND),
@@ -43,7 +43,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::CONNECTION)
         .reply(Reply::Integer)
-        .docs(Group::Server, "2.8.13")
+        .about(Group::Server, "2.8.13")
         .summary("Returns a count of commands.")
         .complexity("O(1)"),
     Spec::server(Id::CommandDocs, "command|docs", -2, Timing::InTurn, Shards::Node)
@@ -52,7 +52,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Map)
-        .docs(Group::Server, "7.0.0")
+        .about(Group::Server, "7.0.0")
         .summary("Returns documentary information about one, multiple or all commands.")
         .complexity("O(N) where N is the number of commands to look up")
         .args(&[Arg::value("command-name", ArgType::String).optional().multiple()]),
@@ -62,7 +62,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::CONNECTION)
         .reply(Reply::Array)
-        .docs(Group::Server, "2.8.13")
+        .about(Group::Server, "2.8.13")
         .summary("Extracts the key names from an arbitrary command.")
         .complexity("O(N) where N is the number of arguments to the command"),
     Spec::server(
@@ -77,7 +77,7 @@ pub(super) const ROWS: &[Spec] = &[
     .flags(Flags::LOADING.or(Flags::STALE))
     .acl(Categories::CONNECTION)
     .reply(Reply::Array)
-    .docs(Group::Server, "7.0.0")
+    .about(Group::Server, "7.0.0")
     .summary("Extracts the key names and access flags for an arbitrary command.")
     .complexity("O(N) where N is the number of arguments to the command"),
     Spec::server(Id::CommandInfo, "command|info", -2, Timing::InTurn, Shards::Node)
@@ -86,7 +86,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
-        .docs(Group::Server, "2.8.13")
+        .about(Group::Server, "2.8.13")
         .summary("Returns information about one, multiple or all commands.")
         .complexity("O(N) where N is the number of commands to look up")
         .history(&[(
@@ -101,7 +101,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
-        .docs(Group::Server, "7.0.0")
+        .about(Group::Server, "7.0.0")
         .summary("Returns a list of command names.")
         .complexity("O(N) where N is the total number of Redis commands")
         .args(&[Arg::one_of(
@@ -119,11 +119,11 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::CONNECTION)
         .reply(Reply::Array)
-        .docs(Group::Server, "5.0.0")
+        .about(Group::Server, "5.0.0")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Config, "config", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Server, "2.0.0")
+        .about(Group::Server, "2.0.0")
         .summary("A container for server configuration commands.")
         .complexity("Depends on subcommand.")
         .help(help::CONFIG),
@@ -131,7 +131,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Config)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .reply(Reply::Map)
-        .docs(Group::Server, "2.0.0")
+        .about(Group::Server, "2.0.0")
         .summary("Returns the effective values of configuration parameters.")
         .complexity("O(N) when N is the number of configuration parameters provided")
         .history(&[(
@@ -146,7 +146,7 @@ pub(super) const ROWS: &[Spec] = &[
         .secrets(SECRET_PARAMETERS)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
-        .docs(Group::Server, "2.0.0")
+        .about(Group::Server, "2.0.0")
         .summary("Sets configuration parameters in-flight.")
         .complexity("O(N) when N is the number of configuration parameters provided")
         .history(&[("7.0.0", "Added the ability to set multiple parameters in one call.")])
@@ -159,21 +159,21 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::Config)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .reply(Reply::Simple)
-        .docs(Group::Server, "2.0.0")
+        .about(Group::Server, "2.0.0")
         .summary("Resets the server's statistics.")
         .complexity("O(1)"),
     Spec::server(Id::ConfigRewrite, "config|rewrite", 2, Timing::InTurn, Shards::Node)
         .within(Id::Config)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .reply(Reply::Simple)
-        .docs(Group::Server, "2.8.0")
+        .about(Group::Server, "2.8.0")
         .summary("Persists the effective configuration to file.")
         .complexity("O(1)"),
     Spec::server(Id::ConfigHelp, "config|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Config)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
-        .docs(Group::Server, "5.0.0")
+        .about(Group::Server, "5.0.0")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Info, "info", -1, Timing::InTurn, Shards::Node)
@@ -181,7 +181,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::DANGEROUS)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .reply(Reply::Verbatim)
-        .docs(Group::Server, "1.0.0")
+        .about(Group::Server, "1.0.0")
         .summary("Returns information and statistics about the server.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added support for taking multiple section arguments.")])
@@ -190,28 +190,28 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST))
         .acl(Categories::ADMIN.or(Categories::DANGEROUS))
         .reply(Reply::Array)
-        .docs(Group::Server, "2.8.12")
+        .about(Group::Server, "2.8.12")
         .summary("Returns the replication role.")
         .complexity("O(1)"),
     Spec::server(Id::ReadOnly, "readonly", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::LOADING.or(Flags::STALE).or(Flags::FAST))
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Cluster, "3.0.0")
+        .about(Group::Cluster, "3.0.0")
         .summary("Enables read-only queries for a connection to a Redis Cluster replica node.")
         .complexity("O(1)"),
     Spec::server(Id::ReadWrite, "readwrite", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::LOADING.or(Flags::STALE).or(Flags::FAST))
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
-        .docs(Group::Cluster, "3.0.0")
+        .about(Group::Cluster, "3.0.0")
         .summary("Enables read-write queries for a connection to a Reids Cluster replica node.")
         .complexity("O(1)"),
     Spec::server(Id::Time, "time", 1, Timing::AtOnce, Shards::Node)
         .flags(Flags::LOADING.or(Flags::STALE).or(Flags::FAST))
         .tips(&["nondeterministic_output"])
         .reply(Reply::Array)
-        .docs(Group::Server, "2.6.0")
+        .about(Group::Server, "2.6.0")
         .summary("Returns the server time.")
         .complexity("O(1)"),
     Spec::server(Id::Shutdown, "shutdown", -1, Timing::InTurn, Shards::Node)
@@ -223,7 +223,7 @@ pub(super) const ROWS: &[Spec] = &[
                 .or(Flags::NO_MULTI)
                 .or(Flags::ALLOW_BUSY),
         )
-        .docs(Group::Server, "1.0.0")
+        .about(Group::Server, "1.0.0")
         .summary("Synchronously saves the database(s) to disk and shuts down the Redis server.")
         .complexity(
             "O(N) when saving, where N is the total number of keys in all \
@@ -238,7 +238,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::flag("abort", "ABORT").since("7.0.0").optional(),
         ]),
     Spec::server(Id::SlowLog, "slowlog", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Server, "2.2.12")
+        .about(Group::Server, "2.2.12")
         .summary("A container for slow log commands.")
         .complexity("Depends on subcommand.")
         .help(help::SLOWLOG),
@@ -247,7 +247,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE))
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .reply(Reply::Array)
-        .docs(Group::Server, "2.2.12")
+        .about(Group::Server, "2.2.12")
         .summary("Returns the slow log's entries.")
         .complexity("O(N) where N is the number of entries returned")
         .history(&[("4.0.0", "Added client IP address, port and name to the reply.")])
@@ -257,7 +257,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE))
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
         .reply(Reply::Integer)
-        .docs(Group::Server, "2.2.12")
+        .about(Group::Server, "2.2.12")
         .summary("Returns the number of entries in the slow log.")
         .complexity("O(1)"),
     Spec::server(Id::SlowLogReset, "slowlog|reset", 2, Timing::InTurn, Shards::Node)
@@ -265,18 +265,18 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE))
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
-        .docs(Group::Server, "2.2.12")
+        .about(Group::Server, "2.2.12")
         .summary("Clears all entries from the slow log.")
         .complexity("O(N) where N is the number of entries in the slowlog"),
     Spec::server(Id::SlowLogHelp, "slowlog|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::SlowLog)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
-        .docs(Group::Server, "6.2.0")
+        .about(Group::Server, "6.2.0")
         .summary("Show helpful text about the different subcommands")
         .complexity("O(1)"),
     Spec::server(Id::CommandLog, "commandlog", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Server, "8.1.0")
+        .about(Group::Server, "8.1.0")
         .summary("A container for command log commands.")
         .complexity("Depends on subcommand.")
         .help(help::COMMANDLOG),
@@ -285,7 +285,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE))
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .reply(Reply::Array)
-        .docs(Group::Server, "8.1.0")
+        .about(Group::Server, "8.1.0")
         .summary("Returns the specified command log's entries.")
         .complexity("O(N) where N is the number of entries returned")
         .args(&[Arg::value("count", ArgType::Integer), LOG_TYPE]),
@@ -294,7 +294,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE))
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
         .reply(Reply::Integer)
-        .docs(Group::Server, "8.1.0")
+        .about(Group::Server, "8.1.0")
         .summary("Returns the number of entries in the specified type of command log.")
         .complexity("O(1)")
         .args(&[LOG_TYPE]),
@@ -303,7 +303,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE))
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
-        .docs(Group::Server, "8.1.0")
+        .about(Group::Server, "8.1.0")
         .summary("Clears all entries from the specified type of command log.")
         .complexity("O(N) where N is the number of entries in the commandlog")
         .args(&[LOG_TYPE]),
@@ -311,11 +311,11 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::CommandLog)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
-        .docs(Group::Server, "8.1.0")
+        .about(Group::Server, "8.1.0")
         .summary("Shows helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::HotKeys, "hotkeys", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Server, "8.6.0")
+        .about(Group::Server, "8.6.0")
         .summary("A container for hotkeys tracking commands.")
         .complexity("Depends on subcommand.")
         .help(help::HOTKEYS),
@@ -323,7 +323,7 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::HotKeys)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
         .tips(&["request_policy:special"])
-        .docs(Group::Server, "8.6.0")
+        .about(Group::Server, "8.6.0")
         .summary("Starts hotkeys tracking.")
         .complexity("O(1)")
         .args(&[
@@ -353,21 +353,21 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::HotKeys)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
         .tips(&["request_policy:special"])
-        .docs(Group::Server, "8.6.0")
+        .about(Group::Server, "8.6.0")
         .summary("Stops hotkeys tracking.")
         .complexity("O(1)"),
     Spec::server(Id::HotKeysReset, "hotkeys|reset", 2, Timing::InTurn, Shards::Node)
         .within(Id::HotKeys)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
         .tips(&["request_policy:special"])
-        .docs(Group::Server, "8.6.0")
+        .about(Group::Server, "8.6.0")
         .summary("Release the resources used for hotkey tracking.")
         .complexity("O(1)"),
     Spec::server(Id::HotKeysGet, "hotkeys|get", 2, Timing::InTurn, Shards::Node)
         .within(Id::HotKeys)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
-        .docs(Group::Server, "8.6.0")
+        .about(Group::Server, "8.6.0")
         .summary(
             "Returns lists of top K hotkeys depending on metrics chosen in HOTKEYS START \
              command.",
@@ -377,12 +377,12 @@ pub(super) const ROWS: &[Spec] = &[
         .within(Id::HotKeys)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
-        .docs(Group::Server, "8.6.1")
+        .about(Group::Server, "8.6.1")
         .summary("Return helpful text about HOTKEYS command parameters.")
         .complexity("O(1)"),
     Spec::server(Id::Debug, "debug", -2, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
-        .docs(Group::Server, "1.0.0")
+        .about(Group::Server, "1.0.0")
         .summary("A container for debugging commands.")
         .complexity("Depends on subcommand.")
         .help(help::DEBUG)

@@ -12,7 +12,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .member(2)
         .reply(Reply::Integer)
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary("Adds one or more members to a set. Creates the key if it doesn't exist.")
         .complexity(
             "O(1) for each element added, so O(N) to add N elements when the command is \
@@ -26,7 +26,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .member(2)
         .reply(Reply::Integer)
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary(
             "Removes one or more members from a set. Deletes the set if the last member was \
              removed.",
@@ -40,7 +40,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .member(2)
         .reply(Reply::Integer)
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary("Determines whether a member belongs to a set.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String)]),
@@ -49,7 +49,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
-        .docs(Group::Set, "6.2.0")
+        .about(Group::Set, "6.2.0")
         .summary("Determines whether multiple members belong to a set.")
         .complexity("O(N) where N is the number of elements being checked for membership")
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String).multiple()]),
@@ -58,7 +58,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary("Returns the number of members in a set.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -67,7 +67,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary("Returns all members of a set.")
         .complexity("O(N) where N is the set cardinality.")
         .args(&[Arg::key("key", 0)]),
@@ -76,7 +76,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .tips(&["nondeterministic_output"])
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary(
             "Returns one or more random members from a set after removing them. Deletes the \
              set if the last member was popped.",
@@ -94,7 +94,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary("Gets one or multiple random members from a set.")
         .complexity(
             "Without the count argument O(1), otherwise O(N) where N is the absolute value \
@@ -113,7 +113,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT)),
         ])
         .reply(Reply::Integer)
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary("Moves a member from one set to another.")
         .complexity("O(1)")
         .args(&[
@@ -126,7 +126,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary("Returns the intersect of multiple sets.")
         .complexity(
             "O(N*M) worst case where N is the cardinality of the smallest set and M is the \
@@ -138,7 +138,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SET)
         .keys(&[KeySpec::counted(1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
-        .docs(Group::Set, "7.0.0")
+        .about(Group::Set, "7.0.0")
         .summary("Returns the number of members of the intersect of multiple sets.")
         .complexity(
             "O(N*M) worst case where N is the cardinality of the smallest set and M is the \
@@ -157,7 +157,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(2, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS)),
         ])
         .reply(Reply::Integer)
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary("Stores the intersect of multiple sets in a key.")
         .complexity(
             "O(N*M) worst case where N is the cardinality of the smallest set and M is the \
@@ -169,7 +169,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary("Returns the union of multiple sets.")
         .complexity("O(N) where N is the total number of elements in all given sets.")
         .args(&[Arg::key("key", 0).multiple()]),
@@ -181,7 +181,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(2, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS)),
         ])
         .reply(Reply::Integer)
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary("Stores the union of multiple sets in a key.")
         .complexity("O(N) where N is the total number of elements in all given sets.")
         .args(&[Arg::key("destination", 0), Arg::key("key", 1).multiple()]),
@@ -190,7 +190,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary("Returns the difference of multiple sets.")
         .complexity("O(N) where N is the total number of elements in all given sets.")
         .args(&[Arg::key("key", 0).multiple()]),
@@ -202,7 +202,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(2, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS)),
         ])
         .reply(Reply::Integer)
-        .docs(Group::Set, "1.0.0")
+        .about(Group::Set, "1.0.0")
         .summary("Stores the difference of multiple sets in a key.")
         .complexity("O(N) where N is the total number of elements in all given sets.")
         .args(&[Arg::key("destination", 0), Arg::key("key", 1).multiple()]),
@@ -211,7 +211,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Array)
-        .docs(Group::Set, "2.8.0")
+        .about(Group::Set, "2.8.0")
         .summary("Iterates over members of a set.")
         .complexity(
             "O(1) for every call. O(N) for a complete iteration, including enough command \

@@ -86,7 +86,7 @@ pub(super) const ROWS: &[Spec] = &[
 .notes("UPDATE instead of INSERT because of the optional trimming feature")])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Bulk)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Appends a new message to a stream. Creates the key if it doesn't exist.")
         .complexity(
             "O(1) when adding a new entry, O(N) when trimming where N being the \
@@ -102,7 +102,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Return the number of messages in a stream.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -111,7 +111,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Returns the messages from a stream within a range of IDs.")
         .complexity(
             "O(N) with N being the number of elements being returned. If N is \
@@ -125,7 +125,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Returns the messages from a stream within a range of IDs in reverse order.")
         .complexity(
             "O(N) with N being the number of elements returned. If N is constant \
@@ -139,7 +139,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Integer)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Returns the number of messages after removing them from a stream.")
         .complexity(
             "O(1) for each single item to delete in the stream, regardless of the \
@@ -152,7 +152,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Integer)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Deletes messages from the beginning of a stream.")
         .complexity(
             "O(N), with N being the number of evicted entries. Constant times are \
@@ -171,7 +171,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::BLOCKING.or(Flags::MOVABLEKEYS))
         .acl(Categories::STREAM)
         .keys(&[behind_streams(1)])
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary(
             "Returns messages from multiple streams with IDs greater than the ones \
              requested. Blocks until a message is available otherwise.",
@@ -190,7 +190,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::BLOCKING.or(Flags::MOVABLEKEYS))
         .acl(Categories::STREAM)
         .keys(&[behind_streams(4)])
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary(
             "Returns new or historical messages from a stream for a consumer in a \
              group. Blocks until a message is available otherwise.",
@@ -211,7 +211,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary(
             "Returns the number of messages that were successfully acknowledged by \
              the consumer group member of a stream.",
@@ -224,7 +224,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE).or(KeyFlags::DELETE))])
         .reply(Reply::Array)
-        .docs(Group::Stream, "8.2.0")
+        .about(Group::Stream, "8.2.0")
         .summary("Acknowledges and deletes one or multiple messages for a stream consumer group.")
         .complexity("O(1) for each message ID processed.")
         .args(&[Arg::key("key", 0), GROUP, REFERENCES, IDS])
@@ -234,7 +234,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
-        .docs(Group::Stream, "8.6.0")
+        .about(Group::Stream, "8.6.0")
         .summary("Sets the IDMP configuration parameters for a stream.")
         .complexity("O(1)")
         .args(&[
@@ -248,7 +248,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Array)
-        .docs(Group::Stream, "8.2.0")
+        .about(Group::Stream, "8.2.0")
         .summary("Deletes one or multiple entries from the stream.")
         .complexity(
             "O(1) for each single item to delete in the stream, regardless of the \
@@ -261,7 +261,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::Stream, "8.8.0")
+        .about(Group::Stream, "8.8.0")
         .summary(
             "Releases claimed messages back to the group's PEL without acknowledging \
              them, making them available for re-delivery.",
@@ -289,7 +289,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Array)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary(
             "Returns the information and entries from a stream consumer group's \
              pending entries list.",
@@ -311,7 +311,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Array)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary(
             "Changes, or acquires, ownership of a message in a consumer group, as if \
              the message was delivered a consumer group member.",
@@ -326,7 +326,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Array)
-        .docs(Group::Stream, "6.2.0")
+        .about(Group::Stream, "6.2.0")
         .summary(
             "Changes, or acquires, ownership of messages in a consumer group, as if \
              the messages were delivered to as consumer group member.",
@@ -340,14 +340,14 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("An internal command for replicating stream values.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added the `entries_added` and `max_deleted_entry_id` arguments.")])
         .args(&[Arg::key("key", 0), Arg::value("last-id", ArgType::String), Arg::value("entries_added", ArgType::Integer).token("ENTRIESADDED").since("7.0.0").optional(), Arg::value("max_deleted_entry_id", ArgType::String).token("MAXDELETEDID").since("7.0.0").optional()])
         .engine_version(2),
     Spec::server(Id::XGroup, "xgroup", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("A container for consumer groups commands.")
         .complexity("Depends on subcommand.")
         .help(help::XGROUP),
@@ -358,7 +358,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Simple)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Creates a consumer group.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added the `entries_read` named argument.")])
@@ -371,7 +371,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
-        .docs(Group::Stream, "6.2.0")
+        .about(Group::Stream, "6.2.0")
         .summary("Creates a consumer in a consumer group.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), GROUP_NAME, CONSUMER_NAME])
@@ -381,7 +381,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Integer)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Deletes a consumer from a consumer group.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), GROUP_NAME, CONSUMER_NAME])
@@ -391,7 +391,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Integer)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Destroys a consumer group.")
         .complexity(
             "O(N) where N is the number of entries in the group's pending entries \
@@ -404,7 +404,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::STREAM)
         .reply(Reply::Array)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::write(Id::XGroupSetId, "xgroup|setid", -5, Space::Groups, Effort::Short, Shards::One)
@@ -413,14 +413,14 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Sets the last-delivered ID of a consumer group.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added the optional `entries_read` argument.")])
         .args(&[Arg::key("key", 0), GROUP_NAME, ID_OR_LAST, ENTRIES_READ])
         .engine_version(2),
     Spec::server(Id::XInfo, "xinfo", -2, Timing::InTurn, Shards::Node)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("A container for stream introspection commands.")
         .complexity("Depends on subcommand.")
         .help(help::XINFO),
@@ -431,7 +431,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Array)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Returns a list of the consumers in a consumer group.")
         .complexity("O(1)")
         .history(&[("7.2.0", "Added the `inactive` field.")])
@@ -442,7 +442,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Returns a list of the consumer groups of a stream.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added the `entries-read` and `lag` fields")])
@@ -452,7 +452,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::STREAM)
         .reply(Reply::Array)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::read(Id::XInfoStream, "xinfo|stream", -3, Effort::Keys, Shards::One)
@@ -461,7 +461,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Map)
-        .docs(Group::Stream, "5.0.0")
+        .about(Group::Stream, "5.0.0")
         .summary("Returns information about a stream.")
         .complexity("O(1)")
         .history(&[("6.0.0", "Added the `FULL` modifier."), ("7.0.0", "Added the `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, `entries-read` and `lag` fields"), ("7.2.0", "Added the `active-time` field, and changed the meaning of `seen-time`.")])

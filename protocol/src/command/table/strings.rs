@@ -30,7 +30,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
-        .docs(Group::String, "1.0.0")
+        .about(Group::String, "1.0.0")
         .summary("Returns the string value of a key.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -54,7 +54,7 @@ pub(super) const ROWS: &[Spec] = &[
             otherwise: KeyFlags::OW.or(KeyFlags::UPDATE),
         })
         .notes("RW and ACCESS due to the optional `GET` argument")])
-        .docs(Group::String, "1.0.0")
+        .about(Group::String, "1.0.0")
         .summary(
             "Sets the string value of a key, ignoring its type. The key is created \
             if it doesn't exist.",
@@ -104,7 +104,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .reply(Reply::Bulk)
-        .docs(Group::String, "6.2.0")
+        .about(Group::String, "6.2.0")
         .summary("Returns the string value of a key after deleting the key.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -124,7 +124,7 @@ pub(super) const ROWS: &[Spec] = &[
         })])
         .reply(Reply::Integer)
         .engine_version(3)
-        .docs(Group::String, "8.4.0")
+        .about(Group::String, "8.4.0")
         .summary("Conditionally removes the specified key based on value or digest comparison.")
         .complexity(
             "O(1) for IFEQ/IFNE, O(N) for IFDEQ/IFDNE where N is the length of the string value.",
@@ -139,7 +139,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RM.or(KeyFlags::DELETE))])
         .reply(Reply::Integer)
         .engine_version(3)
-        .docs(Group::String, "9.0.0")
+        .about(Group::String, "9.0.0")
         .summary("Delete key if value matches string.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("value", ArgType::String)]),
@@ -149,7 +149,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))
             .notes("RW and UPDATE because it changes the TTL")])
         .reply(Reply::Bulk)
-        .docs(Group::String, "6.2.0")
+        .about(Group::String, "6.2.0")
         .summary("Returns the string value of a key after setting its expiration time.")
         .complexity("O(1)")
         .args(&[
@@ -171,7 +171,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Bulk)
-        .docs(Group::String, "1.0.0")
+        .about(Group::String, "1.0.0")
         .summary("Returns the previous string value of a key after setting it to a new value.")
         .complexity("O(1)")
         .deprecated("6.2.0", "`SET` with the `!GET` argument")
@@ -181,7 +181,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
-        .docs(Group::String, "1.0.0")
+        .about(Group::String, "1.0.0")
         .summary("Set the string value of a key only when the key doesn't exist.")
         .complexity("O(1)")
         .deprecated("2.6.12", "`SET` with the `NX` argument")
@@ -191,7 +191,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
-        .docs(Group::String, "2.0.0")
+        .about(Group::String, "2.0.0")
         .summary(
             "Sets the string value and expiration time of a key. Creates the key if \
             it doesn't exist.",
@@ -208,7 +208,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
-        .docs(Group::String, "2.6.0")
+        .about(Group::String, "2.6.0")
         .summary(
             "Sets both string value and expiration time in milliseconds of a key. \
             The key is created if it doesn't exist.",
@@ -226,7 +226,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["request_policy:multi_shard"])
         .reply(Reply::Array)
-        .docs(Group::String, "1.0.0")
+        .about(Group::String, "1.0.0")
         .summary("Atomically returns the string values of one or more keys.")
         .complexity("O(N) where N is the number of keys to retrieve.")
         .args(&[Arg::key("key", 0).multiple()]),
@@ -236,7 +236,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, -1, 2, KeyFlags::OW.or(KeyFlags::UPDATE))])
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
-        .docs(Group::String, "1.0.1")
+        .about(Group::String, "1.0.1")
         .summary("Atomically creates or modifies the string values of one or more keys.")
         .complexity("O(N) where N is the number of keys to set.")
         .args(&[Arg::block(
@@ -249,7 +249,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, -1, 2, KeyFlags::OW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
-        .docs(Group::String, "1.0.1")
+        .about(Group::String, "1.0.1")
         .summary(
             "Atomically modifies the string values of one or more keys only when \
             all keys don't exist.",
@@ -266,7 +266,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::counted_pairs(1, KeyFlags::OW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .engine_version(3)
-        .docs(Group::String, "8.4.0")
+        .about(Group::String, "8.4.0")
         .summary(
             "Atomically sets multiple string keys with a shared expiration in a single \
             operation. Supports flexible argument parsing where condition and expiration \
@@ -295,7 +295,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
-        .docs(Group::String, "2.0.0")
+        .about(Group::String, "2.0.0")
         .summary("Appends a string to the value of a key. Creates the key if it doesn't exist.")
         .complexity(
             "O(1). The amortized time complexity is O(1) assuming the appended \
@@ -309,7 +309,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
-        .docs(Group::String, "2.2.0")
+        .about(Group::String, "2.2.0")
         .summary("Returns the length of a string value.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -320,7 +320,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Bulk)
         // Between MULTI and EXEC it goes through the log.
         .engine_version(3)
-        .docs(Group::String, "8.4.0")
+        .about(Group::String, "8.4.0")
         .summary("Returns the XXH3 hash of a string value.")
         .complexity("O(N) where N is the length of the string value.")
         .args(&[Arg::key("key", 0)]),
@@ -329,7 +329,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::String, "1.0.0")
+        .about(Group::String, "1.0.0")
         .summary(
             "Increments the integer value of a key by one. Uses 0 as initial value \
             if the key doesn't exist.",
@@ -341,7 +341,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::String, "1.0.0")
+        .about(Group::String, "1.0.0")
         .summary(
             "Decrements the integer value of a key by one. Uses 0 as initial value \
             if the key doesn't exist.",
@@ -353,7 +353,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::String, "1.0.0")
+        .about(Group::String, "1.0.0")
         .summary(
             "Increments the integer value of a key by a number. Uses 0 as initial \
             value if the key doesn't exist.",
@@ -365,7 +365,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::String, "1.0.0")
+        .about(Group::String, "1.0.0")
         .summary(
             "Decrements a number from the integer value of a key. Uses 0 as initial \
             value if the key doesn't exist.",
@@ -377,7 +377,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Bulk)
-        .docs(Group::String, "2.6.0")
+        .about(Group::String, "2.6.0")
         .summary(
             "Increment the floating point value of a key by a number. Uses 0 as \
             initial value if the key doesn't exist.",
@@ -390,7 +390,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Array)
         .engine_version(3)
-        .docs(Group::String, "8.8.0")
+        .about(Group::String, "8.8.0")
         .summary(
             "Increments the numeric value of a key by a number and sets its expiration \
             time. Uses 0 as initial value if the key doesn't exist.",
@@ -427,7 +427,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .docs(Group::String, "2.2.0")
+        .about(Group::String, "2.2.0")
         .summary(
             "Overwrites a part of a string value with another by an offset. Creates \
             the key if it doesn't exist.",
@@ -447,7 +447,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
-        .docs(Group::String, "2.4.0")
+        .about(Group::String, "2.4.0")
         .summary("Returns a substring of the string stored at a key.")
         .complexity(
             "O(N) where N is the length of the returned string. The complexity \
@@ -464,7 +464,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
-        .docs(Group::String, "1.0.0")
+        .about(Group::String, "1.0.0")
         .summary("Returns a substring from a string value.")
         .complexity(
             "O(N) where N is the length of the returned string. The complexity \
@@ -481,7 +481,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(Id::Lcs, "lcs", -3, Effort::Long, Shards::One)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
-        .docs(Group::String, "7.0.0")
+        .about(Group::String, "7.0.0")
         .summary("Finds the longest common substring.")
         .complexity("O(N*M) where N and M are the lengths of s1 and s2, respectively")
         .args(&[

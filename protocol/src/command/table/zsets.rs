@@ -57,7 +57,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .member(3)
-        .docs(Group::SortedSet, "1.2.0")
+        .about(Group::SortedSet, "1.2.0")
         .summary(
             "Adds one or more members to a sorted set, or updates their scores. Creates the \
             key if it doesn't exist.",
@@ -92,7 +92,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .member(3)
-        .docs(Group::SortedSet, "1.2.0")
+        .about(Group::SortedSet, "1.2.0")
         .summary("Increments the score of a member in a sorted set.")
         .complexity("O(log(N)) where N is the number of elements in the sorted set.")
         .args(&[
@@ -106,7 +106,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(REMOVES)
         .member(2)
         .reply(Reply::Integer)
-        .docs(Group::SortedSet, "1.2.0")
+        .about(Group::SortedSet, "1.2.0")
         .summary(
             "Removes one or more members from a sorted set. Deletes the sorted set if all \
             members were removed.",
@@ -122,7 +122,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS)
         .member(2)
-        .docs(Group::SortedSet, "1.2.0")
+        .about(Group::SortedSet, "1.2.0")
         .summary("Returns the score of a member in a sorted set.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String)]),
@@ -131,7 +131,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "6.2.0")
+        .about(Group::SortedSet, "6.2.0")
         .summary("Returns the score of one or more members in a sorted set.")
         .complexity("O(N) where N is the number of members being requested.")
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String).multiple()]),
@@ -140,7 +140,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
-        .docs(Group::SortedSet, "1.2.0")
+        .about(Group::SortedSet, "1.2.0")
         .summary("Returns the number of members in a sorted set.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
@@ -149,7 +149,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS)
         .reply(Reply::Integer)
-        .docs(Group::SortedSet, "2.0.0")
+        .about(Group::SortedSet, "2.0.0")
         .summary("Returns the count of members in a sorted set that have scores within a range.")
         .complexity("O(log(N)) with N being the number of elements in the sorted set.")
         .args(&[
@@ -162,7 +162,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS)
         .reply(Reply::Integer)
-        .docs(Group::SortedSet, "2.8.9")
+        .about(Group::SortedSet, "2.8.9")
         .summary("Returns the number of members in a sorted set within a lexicographical range.")
         .complexity("O(log(N)) with N being the number of elements in the sorted set.")
         .args(&[
@@ -175,7 +175,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS)
         .member(2)
-        .docs(Group::SortedSet, "2.0.0")
+        .about(Group::SortedSet, "2.0.0")
         .summary("Returns the index of a member in a sorted set ordered by ascending scores.")
         .complexity("O(log(N))")
         .history(&[("7.2.0", "Added the optional `WITHSCORE` argument.")])
@@ -188,7 +188,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::FAST)
         .acl(Categories::SORTEDSET)
         .keys(READS)
-        .docs(Group::SortedSet, "2.0.0")
+        .about(Group::SortedSet, "2.0.0")
         .summary("Returns the index of a member in a sorted set ordered by descending scores.")
         .complexity("O(log(N))")
         .history(&[("7.2.0", "Added the optional `WITHSCORE` argument.")])
@@ -201,7 +201,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "1.2.0")
+        .about(Group::SortedSet, "1.2.0")
         .summary("Returns members in a sorted set within a range of indexes.")
         .complexity(
             "O(log(N)+M) with N being the number of elements in the sorted set and M the \
@@ -225,7 +225,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS)),
         ])
         .reply(Reply::Integer)
-        .docs(Group::SortedSet, "6.2.0")
+        .about(Group::SortedSet, "6.2.0")
         .summary("Stores a range of members from sorted set in a key.")
         .complexity(
             "O(log(N)+M) with N being the number of elements in the sorted set and M the \
@@ -244,7 +244,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "1.2.0")
+        .about(Group::SortedSet, "1.2.0")
         .summary("Returns members in a sorted set within a range of indexes in reverse order.")
         .complexity(
             "O(log(N)+M) with N being the number of elements in the sorted set and M the \
@@ -261,7 +261,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "1.0.5")
+        .about(Group::SortedSet, "1.0.5")
         .summary("Returns members in a sorted set within a range of scores.")
         .complexity(RANGE_COST)
         .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument")
@@ -277,7 +277,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "2.2.0")
+        .about(Group::SortedSet, "2.2.0")
         .summary("Returns members in a sorted set within a range of scores in reverse order.")
         .complexity(RANGE_COST)
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")
@@ -293,7 +293,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "2.8.9")
+        .about(Group::SortedSet, "2.8.9")
         .summary("Returns members in a sorted set within a lexicographical range.")
         .complexity(RANGE_COST)
         .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument")
@@ -307,7 +307,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "2.8.9")
+        .about(Group::SortedSet, "2.8.9")
         .summary(
             "Returns members in a sorted set within a lexicographical range in reverse \
             order.",
@@ -324,7 +324,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(REMOVES)
         .reply(Reply::Integer)
-        .docs(Group::SortedSet, "2.0.0")
+        .about(Group::SortedSet, "2.0.0")
         .summary(
             "Removes members in a sorted set within a range of indexes. Deletes the sorted \
             set if all members were removed.",
@@ -346,7 +346,7 @@ pub(super) const ROWS: &[Spec] = &[
     .acl(Categories::SORTEDSET)
     .keys(REMOVES)
     .reply(Reply::Integer)
-    .docs(Group::SortedSet, "1.2.0")
+    .about(Group::SortedSet, "1.2.0")
     .summary(
         "Removes members in a sorted set within a range of scores. Deletes the sorted \
             set if all members were removed.",
@@ -361,7 +361,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(REMOVES)
         .reply(Reply::Integer)
-        .docs(Group::SortedSet, "2.8.9")
+        .about(Group::SortedSet, "2.8.9")
         .summary(
             "Removes members in a sorted set within a lexicographical range. Deletes the \
             sorted set if all members were removed.",
@@ -377,7 +377,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(POPS)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "5.0.0")
+        .about(Group::SortedSet, "5.0.0")
         .summary(
             "Returns the lowest-scoring members from a sorted set after removing them. \
             Deletes the sorted set if the last member was popped.",
@@ -389,7 +389,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(POPS)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "5.0.0")
+        .about(Group::SortedSet, "5.0.0")
         .summary(
             "Returns the highest-scoring members from a sorted set after removing them. \
             Deletes the sorted set if the last member was popped.",
@@ -400,7 +400,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::MOVABLEKEYS)
         .acl(Categories::SORTEDSET)
         .keys(&[KeySpec::counted(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
-        .docs(Group::SortedSet, "7.0.0")
+        .about(Group::SortedSet, "7.0.0")
         .summary(
             "Returns the highest- or lowest-scoring members from one or more sorted sets \
             after removing them. Deletes the sorted set if the last member was popped.",
@@ -420,7 +420,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS_COUNTED)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "6.2.0")
+        .about(Group::SortedSet, "6.2.0")
         .summary("Returns the union of multiple sorted sets.")
         .complexity(
             "O(N)+O(M*log(M)) with N being the sum of the sizes of the input sorted sets, \
@@ -439,7 +439,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS_COUNTED)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "6.2.0")
+        .about(Group::SortedSet, "6.2.0")
         .summary("Returns the intersect of multiple sorted sets.")
         .complexity(INTER_COST)
         .history(&[COUNT_CAME])
@@ -455,7 +455,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS_COUNTED)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "6.2.0")
+        .about(Group::SortedSet, "6.2.0")
         .summary("Returns the difference between multiple sorted sets.")
         .complexity(DIFF_COST)
         .args(&[
@@ -468,7 +468,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(STORES_COUNTED)
         .reply(Reply::Integer)
-        .docs(Group::SortedSet, "2.0.0")
+        .about(Group::SortedSet, "2.0.0")
         .summary("Stores the union of multiple sorted sets in a key.")
         .complexity(
             "O(N)+O(M log(M)) with N being the sum of the sizes of the input sorted sets, \
@@ -488,7 +488,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(STORES_COUNTED)
         .reply(Reply::Integer)
-        .docs(Group::SortedSet, "2.0.0")
+        .about(Group::SortedSet, "2.0.0")
         .summary("Stores the intersect of multiple sorted sets in a key.")
         .complexity(INTER_COST)
         .history(&[COUNT_CAME])
@@ -505,7 +505,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(STORES_COUNTED)
         .reply(Reply::Integer)
-        .docs(Group::SortedSet, "6.2.0")
+        .about(Group::SortedSet, "6.2.0")
         .summary("Stores the difference of multiple sorted sets in a key.")
         .complexity(DIFF_COST)
         .args(&[
@@ -518,7 +518,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS_COUNTED)
         .reply(Reply::Integer)
-        .docs(Group::SortedSet, "7.0.0")
+        .about(Group::SortedSet, "7.0.0")
         .summary("Returns the number of members of the intersect of multiple sorted sets.")
         .complexity(
             "O(N*K) worst case with N being the smallest input sorted set, K being the \
@@ -533,7 +533,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS)
         .tips(&["nondeterministic_output"])
-        .docs(Group::SortedSet, "6.2.0")
+        .about(Group::SortedSet, "6.2.0")
         .summary("Returns one or more random members from a sorted set.")
         .complexity("O(N) where N is the number of elements returned")
         .args(&[
@@ -545,7 +545,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS)
         .tips(&["nondeterministic_output"])
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "2.8.0")
+        .about(Group::SortedSet, "2.8.0")
         .summary("Iterates over members and scores of a sorted set.")
         .complexity(
             "O(1) for every call. O(N) for a complete iteration, including enough command \
@@ -565,7 +565,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(BLOCKING_POPS)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "5.0.0")
+        .about(Group::SortedSet, "5.0.0")
         .summary(
             "Removes and returns the member with the lowest score from one or more sorted \
              sets. Blocks until a member is available otherwise. Deletes the sorted set if \
@@ -579,7 +579,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(BLOCKING_POPS)
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "5.0.0")
+        .about(Group::SortedSet, "5.0.0")
         .summary(
             "Removes and returns the member with the highest score from one or more sorted \
              sets. Blocks until a member available otherwise.  Deletes the sorted set if the \
@@ -593,7 +593,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(&[KeySpec::counted(2, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .reply(Reply::Array)
-        .docs(Group::SortedSet, "7.0.0")
+        .about(Group::SortedSet, "7.0.0")
         .summary(
             "Removes and returns a member by score from one or more sorted sets. Blocks \
              until a member is available otherwise. Deletes the sorted set if the last \

@@ -1,5 +1,6 @@
 //! Creating, changing and dropping indexes, and their other names.
 
+use cairn_protocol::Cause;
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Store, Tree};
@@ -48,7 +49,7 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     if catalogue::has_index(&view, cx.db, name)?
         || catalogue::of_alias(&view, cx.db, name)?.is_some()
     {
-        return Err(Failure::reply("ERR Index already exists"));
+        return Err(Cause::NameTaken.error("Index").into());
     }
     let kept = encode(arguments);
     let bytes = Store::cost(name.len() + 1, kept.len() as u64) + Store::cost(name.len() + 1, 0);
@@ -120,11 +121,8 @@ pub(crate) fn drop_index(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
         cx.remove(&key)?;
     }
     if !is_done {
-        return Err(Failure::text(format!(
-            "ERR {} keys of the index are deleted, and {left} are left: {}",
-            keys.len(),
-            catalogue::UNFINISHED
-        )));
+        let message = format!("{} keys of the index are deleted, and {left} are left", keys.len());
+        return Err(Cause::KeysLeft.error(message).into());
     }
     w.ok();
     Ok(())
@@ -144,7 +142,7 @@ pub(crate) fn keys_of_index(tree: &Tree<'_>) -> cairn_store::Result<Vec<Vec<u8>>
 /// FT.ALIASADD alias index
 pub(crate) fn alias_add(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     if catalogue::of_alias(&cx.store.view(), cx.db, &argv[1])?.is_some() {
-        return Err(Failure::reply("ERR Alias already exists"));
+        return Err(Cause::NameTaken.error("Alias").into());
     }
     alias_update(cx, argv, w)
 }

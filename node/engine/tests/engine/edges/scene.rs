@@ -134,7 +134,7 @@ impl Scene {
             let Some(mut held) = scene.held.take() else { return };
             held.replica.assert_sound();
             // FLUSHALL leaves snapshots and branches.
-            if scene.spec.docs.group != Group::Cairn {
+            if scene.spec.group != Group::Cairn {
                 EMPTIED.with_borrow_mut(|emptied| emptied.push(held.emptied()));
             }
         });
@@ -295,7 +295,7 @@ impl Held {
             }
             held.prepare(&split("FT.ALIASADD name:2 name:0"));
         }
-        if spec.docs.group == Group::Cairn && form != Form::Missing {
+        if spec.group == Group::Cairn && form != Form::Missing {
             for command in [
                 "CAIRN.SNAPSHOT CREATE name:0",
                 "CAIRN.DB SNAPSHOT name:0",
@@ -378,7 +378,7 @@ impl Held {
             assert!(!reply.starts_with(b"-"), "indexing: {}", reply.escape_ascii());
         }
         // Snapshots and branches may pile up, and scripts change only their keys here.
-        spec.docs.group != Group::Cairn
+        spec.group != Group::Cairn
             && (spec.answered_by != AnsweredBy::Script || spec.keys.is_empty())
     }
 
