@@ -66,7 +66,10 @@ impl Redis {
             if taken > 0 {
                 continue;
             }
-            let len = self.server.stream.read(&mut piece).unwrap();
+            let len = match self.server.stream.read(&mut piece) {
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
+                read => read.unwrap(),
+            };
             assert_ne!(len, 0, "redis-server closed the connection");
             buf.extend_from_slice(&piece[..len]);
         }

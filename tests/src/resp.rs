@@ -245,6 +245,8 @@ impl<S: Read + Write> Conn<S> {
         match read {
             Ok(0) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed")),
             Ok(_) => Ok(()),
+            // The end of another test's process may interrupt a read that has a timeout. Each caller asks again.
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -34,7 +34,10 @@ impl Redis {
         self.server.stream.write_all(&request).unwrap();
         let (mut reply, mut piece) = (Vec::new(), [0; 65536]);
         while !is_whole(&reply) {
-            let len = self.server.stream.read(&mut piece).unwrap();
+            let len = match self.server.stream.read(&mut piece) {
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
+                read => read.unwrap(),
+            };
             assert_ne!(len, 0, "redis-server closed the connection");
             reply.extend_from_slice(&piece[..len]);
         }
