@@ -2,31 +2,25 @@
 //! the connection's batch.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::blocking::may_wait;
 use cairn_protocol::command::spec::{Merge, Shards};
-use cairn_protocol::command::{
-    AnsweredBy, CommandId, Flags, Spec, databases, is_http, keys, lookup_full, resolve,
-};
+use cairn_protocol::command::{AnsweredBy, CommandId, Spec, keys};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Db;
 use parking_lot::MutexGuard;
 
-use super::newer::has_newer_value;
 use super::run::{Ahead, Answered, Run};
-use super::spread::Next as Place;
 use super::tally::{note_call, note_failure};
 use super::{Connection, FLUSH_BYTES, Requests};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::routing::staging;
 use crate::routing::target::Target;
-use crate::server::acl::log::{self, Entry};
-use crate::server::acl::selector::{Denied, denied_text, is_search};
-use crate::server::acl::user::User;
+use crate::server::acl::selector::is_search;
+use crate::server::connection::classify::{Detour, Next};
 use crate::server::connection::many_deletes;
 use crate::server::connection::thread::Scratch;
 use crate::server::{commands, row};
@@ -38,43 +32,15 @@ pub(super) const SUBMIT_BYTES: usize = 1 << 20;
 /// deletes must fit in what evacuation leaves, so a few.
 const SCARCE_WRITES: u32 = 8;
 const SCARCE_BYTES: usize = 8 << 10;
-/// Between two warnings that clients send HTTP: whoever does could fill the log with them.
-const HTTP_WARNING_MS: u64 = 60_000;
 
-/// What [`Connection::advance`] stopped for.
-pub(super) enum Next {
-    /// All requests of the batch have run or are pending.
-    Done,
-    /// The pending batch is to be submitted, then go on.
-    Submit,
-    /// Go on: the request at hand is another shard's than the one before.
-    Turn,
-    /// A command of several shards.
-    FanOut(&'static Spec, Target),
-    /// Replies are to be sent, then go on.
-    Flush,
-    /// A command of the server's that needs everything before it answered.
-    Server(&'static Spec),
-    /// A command that may wait until there is something for it.
-    Block(&'static Spec),
-    /// A write whose arguments are too long for one log record.
-    Stage(&'static Spec),
-    /// A delete that has no room as one operation.
-    Part(&'static Spec),
-    /// A read that may take long and must not hold the lock meanwhile.
-    PinnedRead(&'static Spec),
-    /// A command that CLIENT PAUSE has wait.
-    Pause(&'static Spec),
-    /// The log is to learn that the request at hand uses its database; then go on.
-    LogUses,
-    /// RESTORE with a value of a newer server: it is to be had in an older form first.
-    Newer,
-    /// The request at hand is to read a snapshot, which has to be found by its name.
-    Snapshot,
-    /// These words are to be run in the place of the request at hand.
-    Instead(Vec<Vec<u8>>),
-    /// A line of HTTP: nothing behind it is to be executed.
-    Http,
+/// What holds for all requests of one [`Connection::advance`].
+struct Pass<'g, 'r> {
+    run: Run<'g>,
+    ahead: Ahead<'r>,
+    requests: Requests<'r>,
+    /// Each command is timed by itself.
+    is_exact: bool,
+    reply_larger_than: u64,
 }
 
 impl Connection {
@@ -92,263 +58,177 @@ impl Connection {
             None => Some(thread.shared.first_replica()),
             Some(current) => current.replica(),
         };
-        let mut run = Run { thread: &thread, replica, reading: None };
-        let (mut ahead, mut checked_db) = (Ahead::default(), 0);
-        let exact = self.times_each_command();
-        let reply_larger_than = thread.settings().reply_larger_than;
-        let is_attended = self.is_attended();
+        let mut pass = Pass {
+            run: Run { thread: &thread, replica, reading: None },
+            ahead: Ahead::default(),
+            requests,
+            is_exact: self.times_each_command(),
+            reply_larger_than: thread.settings().reply_larger_than,
+        };
+        let (is_attended, mut checked_db, mut next) = (self.is_attended(), 0, None);
         self.session.follow(&thread.shared.acl, &thread.settings());
-        while *at < requests.len() {
-            let mut entered = Ok(());
-            if requests.has_prefix(*at) && self.session.selected.is_none() {
-                entered = self.enter_database(requests.whole(*at), requests.argv(*at));
-                if entered.is_ok() && requests.frames.hidden(*at) > 2 {
-                    self.close(&mut run, scratch, requests);
-                    return Next::Snapshot;
-                }
-            }
-            let admit = || entered.and_then(|()| self.admit(requests.argv(*at)));
-            let spec = match ahead.spec(*at).map_or_else(admit, Ok) {
-                Ok(spec) => spec,
-                Err(_) if is_http(requests.argv(*at)) => {
-                    self.close(&mut run, scratch, requests);
-                    return Next::Http;
-                }
-                Err(refusal) => {
-                    let spec = asked_for(&refusal, requests.argv(*at));
-                    let refusal = self.spoil(refusal);
-                    self.refuse(scratch, spec, &refusal);
-                    self.session.end_command();
-                    *at += 1;
-                    continue;
-                }
-            };
-            if is_attended && self.is_paused(spec, requests.argv(*at)) {
-                self.close(&mut run, scratch, requests);
-                return Next::Pause(spec);
-            }
-            if self.session.is_restricted
-                && let Some(home) = self.session.user.home()
-                && let Some(words) = databases::from_home(home, spec.id, requests.argv(*at))
-            {
-                self.close(&mut run, scratch, requests);
-                return Next::Instead(words);
-            }
-            if has_newer_value(spec, requests.argv(*at)) {
-                self.close(&mut run, scratch, requests);
-                return Next::Newer;
-            }
-            // A client of Redis Cluster cannot know where the database of CAIRN.IN lies.
-            if self.session.is_direct
-                && self.session.selected.is_none()
-                && let Some(elsewhere) = self.redirect(spec, requests.argv(*at))
-            {
-                self.close(&mut run, scratch, requests);
-                if spec.id == CommandId::Exec {
-                    self.session.queue = None;
-                    self.session.watching = None;
-                }
-                let elsewhere = self.spoil(elsewhere);
-                self.refuse(scratch, Some(spec), &elsewhere);
-                self.session.end_command();
-                *at += 1;
-                continue;
-            }
-            if self.session.queue.is_some() && spec.timing.is_queued() {
-                self.close(&mut run, scratch, requests);
-                self.enqueue(scratch, spec, requests.argv(*at));
-                self.session.end_command();
-                *at += 1;
-                continue;
-            }
-            if self.table.is_some() {
-                match self.locate(scratch, spec, requests.argv(*at)) {
-                    Ok(Place::Here) => {}
-                    Ok(Place::There(way)) => {
-                        self.close(&mut run, scratch, requests);
+        while next.is_none() && *at < requests.len() {
+            let known = pass.ahead.spec(*at);
+            let taken =
+                self.classify(scratch, (requests, *at), known, is_attended).and_then(|spec| {
+                    if self.lacks_use(&pass.run, spec, &mut checked_db) {
+                        return Err(Next::LogUses.into());
+                    }
+                    if is_attended {
+                        self.remember_keys(spec, requests.argv(*at));
+                    }
+                    next = self.act(&mut pass, scratch, spec, *at)?;
+                    if is_attended {
+                        self.show(spec, requests.argv(*at));
+                    }
+                    self.last_command = spec.id;
+                    Ok(())
+                });
+            if let Err(detour) = taken {
+                self.close(&mut pass.run, scratch, requests);
+                match detour {
+                    Detour::Stop(next) => return next,
+                    Detour::Turn(way) => {
                         self.turn_to(scratch, way);
                         return Next::Turn;
                     }
-                    Ok(Place::Several(target)) => {
-                        self.close(&mut run, scratch, requests);
-                        if is_attended {
-                            self.remember_keys(spec, requests.argv(*at));
-                        }
-                        return Next::FanOut(spec, target);
-                    }
-                    Err(refusal) => {
-                        self.close(&mut run, scratch, requests);
-                        if spec.id == CommandId::Exec {
-                            self.session.queue = None;
-                            self.session.watching = None;
-                        }
-                        self.refuse(scratch, Some(spec), &refusal);
-                        self.session.end_command();
-                        *at += 1;
-                        continue;
-                    }
+                    Detour::Queue(spec) => self.enqueue(scratch, spec, requests.argv(*at)),
+                    Detour::Refuse(spec, refusal) => self.refuse(scratch, spec, &refusal),
                 }
             }
-            if self.lacks_use(&run, spec, &mut checked_db) {
-                self.close(&mut run, scratch, requests);
-                return Next::LogUses;
-            }
-            if is_attended {
-                self.remember_keys(spec, requests.argv(*at));
-            }
-            let answered_by = match may_wait(spec, requests.argv(*at)) {
-                true => AnsweredBy::Attempt,
-                false => spec.answered_by,
-            };
-            let step = match answered_by {
-                AnsweredBy::Read
-                    if is_search(spec) && self.needs_node(spec, requests.argv(*at)) =>
-                {
-                    self.close(&mut run, scratch, requests);
-                    return Next::FanOut(spec, Target::Database(Merge::Documents));
-                }
-                AnsweredBy::Read if is_long(spec) && self.reads_here() => {
-                    self.close(&mut run, scratch, requests);
-                    return Next::PinnedRead(spec);
-                }
-                AnsweredBy::Read
-                    if !scratch.is_busy() && run.open(&self.session, scratch.out.len()) =>
-                {
-                    // The next key of database 0 is mostly another shard's.
-                    let is_alike = self.table.is_none() || self.session.db > 0;
-                    let looks_ahead = !self.session.is_restricted
-                        && is_alike
-                        && self.session.selected.is_none()
-                        && *at + 1 < requests.len();
-                    if ahead.spec(*at).is_none() && looks_ahead {
-                        ahead = run.look_ahead(&self.session, requests, *at);
-                    }
-                    let argv = requests.argv(*at);
-                    let from = scratch.out.len();
-                    if !run.read(&self.session, spec, argv, ahead.key(*at), &mut scratch.out) {
-                        self.close(&mut run, scratch, requests);
-                        return Next::PinnedRead(spec);
-                    }
-                    let reply = from..scratch.out.len();
-                    scratch.run.push(Answered { spec, db: self.session.db, at: *at, reply });
-                    let slow = exact || !is_brief(spec, requests.argv(*at));
-                    // Beyond that under a new hold, so that writers get their turn, and so that a
-                    // command that may be slow is timed alone.
-                    if slow || scratch.run.len() >= HOLD_READS {
-                        self.close(&mut run, scratch, requests);
-                    }
-                    (scratch.out.len() >= FLUSH_BYTES).then_some(Next::Flush)
-                }
-                // It may be too long to be sent on: then it is refused alone.
-                AnsweredBy::Read if scratch.is_busy() && staging::is_needed(requests.argv(*at)) => {
-                    return Next::Submit;
-                }
-                AnsweredBy::Read => {
-                    let silent = self.drops_reply(scratch);
-                    let mut batch = self.open_batch(scratch);
-                    batch.push_read(spec, self.session.db, requests.argv(*at), silent);
-                    (batch.held_bytes() >= SUBMIT_BYTES || exact).then_some(Next::Submit)
-                }
-                AnsweredBy::Write if spec.shards == Shards::All(Merge::Definitions) => {
-                    self.close(&mut run, scratch, requests);
-                    return Next::FanOut(spec, Target::Database(Merge::Definitions));
-                }
-                AnsweredBy::Script if staging::is_too_long(requests.argv(*at)) => {
-                    self.close(&mut run, scratch, requests);
-                    return Next::Stage(spec);
-                }
-                AnsweredBy::Write | AnsweredBy::Script
-                    if scratch.pending && scratch.submission.is_closed_to(&[spec]) =>
-                {
-                    return Next::Submit;
-                }
-                AnsweredBy::Write | AnsweredBy::Script => {
-                    self.close(&mut run, scratch, requests);
-                    let db = self.session.db;
-                    if let Some(damage) = self.damage_below(spec, db, requests.argv(*at)) {
-                        self.refuse(scratch, Some(spec), &damage);
-                        self.session.end_command();
-                        *at += 1;
-                        continue;
-                    }
-                    let argv = requests.argv(*at);
-                    if many_deletes::is_needed(self.replica(), spec, argv) {
-                        return Next::Part(spec);
-                    }
-                    if staging::is_needed(argv) && spec.is_write() {
-                        return Next::Stage(spec);
-                    }
-                    let held = self.queue_write(scratch, requests, spec, *at);
-                    let enough = held >= SUBMIT_BYTES
-                        || self.is_wide_for_room(scratch, held)
-                        || self.may_serve_others(spec, requests.argv(*at));
-                    // Of the next one the client may say something else.
-                    let is_noted =
-                        self.session.tracked.is_some() && spec.answered_by == AnsweredBy::Script;
-                    if is_noted {
-                        scratch.submission.batch().set_note_read(self.note_read());
-                    }
-                    (enough || exact || is_noted).then_some(Next::Submit)
-                }
-                AnsweredBy::Server if spec.id == CommandId::Exec && self.exec_is_plain() => {
-                    self.close(&mut run, scratch, requests);
-                    let queued =
-                        self.session.queue.as_ref().map_or(&[][..], |queue| queue.commands());
-                    if scratch.pending && scratch.submission.is_closed_to(queued) {
-                        return Next::Submit;
-                    }
-                    self.attend_queue();
-                    let enough = self.queue_exec(scratch) >= SUBMIT_BYTES;
-                    (enough || exact).then_some(Next::Submit)
-                }
-                AnsweredBy::Server if spec.timing.is_at_once() => {
-                    let (start, from) = (exact.then(clock::now), scratch.out.len());
-                    self.run_in_place(scratch, requests, spec, *at);
-                    // Behind a write its reply lies elsewhere.
-                    let reply_bytes = scratch.out.len() - from;
-                    if start.is_some() || reply_bytes as u64 >= reply_larger_than {
-                        let nanos = start.map_or(0, clock::nanos_since);
-                        let argv = requests.argv(*at);
-                        self.note_ran(nanos, reply_bytes, || [Ran { spec, argv, reply_bytes }]);
-                    }
-                    None
-                }
-                AnsweredBy::Server => {
-                    self.close(&mut run, scratch, requests);
-                    return Next::Server(spec);
-                }
-                AnsweredBy::Attempt => {
-                    self.close(&mut run, scratch, requests);
-                    return Next::Block(spec);
-                }
-            };
-            if is_attended {
-                self.show(spec, requests.argv(*at));
-            }
-            self.last_command = spec.id;
             self.session.end_command();
             *at += 1;
-            if let Some(next) = step {
-                self.close(&mut run, scratch, requests);
-                return next;
-            }
         }
-        self.close(&mut run, scratch, requests);
-        Next::Done
+        self.close(&mut pass.run, scratch, requests);
+        next.unwrap_or(Next::Done)
     }
 
-    /// Says, once a minute at most, that somebody has sent HTTP.
-    pub(super) fn warn_of_http(&self) {
-        let told = &self.thread.shared.http_told_ms;
-        let (now_ms, last_ms) = (clock::wall_ms(), told.load(Ordering::Relaxed));
-        if now_ms.abs_diff(last_ms) < HTTP_WARNING_MS {
-            return;
+    /// Answers a request, or adds it to the pending batch. Returns what has to happen before the next one.
+    #[inline]
+    fn act(
+        &mut self,
+        pass: &mut Pass<'_, '_>,
+        scratch: &mut Scratch,
+        spec: &'static Spec,
+        at: usize,
+    ) -> Result<Option<Next>, Detour> {
+        let argv = pass.requests.argv(at);
+        match if may_wait(spec, argv) { AnsweredBy::Attempt } else { spec.answered_by } {
+            AnsweredBy::Read => self.take_read(pass, scratch, spec, at),
+            AnsweredBy::Write | AnsweredBy::Script => self.take_write(pass, scratch, spec, at),
+            AnsweredBy::Server if spec.id == CommandId::Exec && self.exec_is_plain() => {
+                self.close(&mut pass.run, scratch, pass.requests);
+                let queued = self.session.queue.as_ref().map_or(&[][..], |queue| queue.commands());
+                if scratch.pending && scratch.submission.is_closed_to(queued) {
+                    return Err(Next::Submit.into());
+                }
+                self.attend_queue();
+                let enough = self.queue_exec(scratch) >= SUBMIT_BYTES;
+                Ok((enough || pass.is_exact).then_some(Next::Submit))
+            }
+            AnsweredBy::Server if spec.timing.is_at_once() => {
+                let (start, from) = (pass.is_exact.then(clock::now), scratch.out.len());
+                self.run_in_place(scratch, pass.requests, spec, at);
+                // Behind a write its reply lies elsewhere.
+                let reply_bytes = scratch.out.len() - from;
+                if start.is_some() || reply_bytes as u64 >= pass.reply_larger_than {
+                    let nanos = start.map_or(0, clock::nanos_since);
+                    self.note_ran(nanos, reply_bytes, || [Ran { spec, argv, reply_bytes }]);
+                }
+                Ok(None)
+            }
+            AnsweredBy::Server => Err(Next::Server(spec).into()),
+            AnsweredBy::Attempt => Err(Next::Block(spec).into()),
         }
-        told.store(now_ms, Ordering::Relaxed);
-        tracing::warn!(
-            "closing client {}: it sends HTTP, perhaps for a web page that wants commands executed",
-            self.client.address
-        );
+    }
+
+    #[inline]
+    fn take_read(
+        &mut self,
+        pass: &mut Pass<'_, '_>,
+        scratch: &mut Scratch,
+        spec: &'static Spec,
+        at: usize,
+    ) -> Result<Option<Next>, Detour> {
+        let (requests, argv) = (pass.requests, pass.requests.argv(at));
+        if is_search(spec) && self.needs_node(spec, argv) {
+            return Err(Next::FanOut(spec, Target::Database(Merge::Documents)).into());
+        }
+        if is_long(spec) && self.reads_here() {
+            return Err(Next::PinnedRead(spec).into());
+        }
+        if scratch.is_busy() || !pass.run.open(&self.session, scratch.out.len()) {
+            // It may be too long to be sent on: then it is refused alone.
+            if scratch.is_busy() && staging::is_needed(argv) {
+                return Err(Next::Submit.into());
+            }
+            let silent = self.drops_reply(scratch);
+            let mut batch = self.open_batch(scratch);
+            batch.push_read(spec, self.session.db, argv, silent);
+            return Ok(
+                (batch.held_bytes() >= SUBMIT_BYTES || pass.is_exact).then_some(Next::Submit)
+            );
+        }
+        // The next key of database 0 is mostly another shard's.
+        let is_alike = self.table.is_none() || self.session.db > 0;
+        let looks_ahead = !self.session.is_restricted
+            && is_alike
+            && self.session.selected.is_none()
+            && at + 1 < requests.len();
+        if pass.ahead.spec(at).is_none() && looks_ahead {
+            pass.ahead = pass.run.look_ahead(&self.session, requests, at);
+        }
+        let from = scratch.out.len();
+        if !pass.run.read(&self.session, spec, argv, pass.ahead.key(at), &mut scratch.out) {
+            return Err(Next::PinnedRead(spec).into());
+        }
+        let reply = from..scratch.out.len();
+        scratch.run.push(Answered { spec, db: self.session.db, at, reply });
+        // Further reads take the lock anew, so that writers get their turn, and a slow command is timed alone.
+        if pass.is_exact || !is_brief(spec, argv) || scratch.run.len() >= HOLD_READS {
+            self.close(&mut pass.run, scratch, requests);
+        }
+        Ok((scratch.out.len() >= FLUSH_BYTES).then_some(Next::Flush))
+    }
+
+    #[inline]
+    fn take_write(
+        &mut self,
+        pass: &mut Pass<'_, '_>,
+        scratch: &mut Scratch,
+        spec: &'static Spec,
+        at: usize,
+    ) -> Result<Option<Next>, Detour> {
+        let (argv, is_script) = (pass.requests.argv(at), spec.answered_by == AnsweredBy::Script);
+        if spec.shards == Shards::All(Merge::Definitions) {
+            return Err(Next::FanOut(spec, Target::Database(Merge::Definitions)).into());
+        }
+        if is_script && staging::is_too_long(argv) {
+            return Err(Next::Stage(spec).into());
+        }
+        if scratch.pending && scratch.submission.is_closed_to(&[spec]) {
+            return Err(Next::Submit.into());
+        }
+        self.close(&mut pass.run, scratch, pass.requests);
+        if let Some(damage) = self.damage_below(spec, self.session.db, argv) {
+            return Err(Detour::Refuse(Some(spec), damage));
+        }
+        if many_deletes::is_needed(self.replica(), spec, argv) {
+            return Err(Next::Part(spec).into());
+        }
+        if staging::is_needed(argv) && spec.is_write() {
+            return Err(Next::Stage(spec).into());
+        }
+        let held = self.queue_write(scratch, pass.requests, spec, at);
+        let enough = held >= SUBMIT_BYTES
+            || self.is_wide_for_room(scratch, held)
+            || self.may_serve_others(spec, argv);
+        // The client may say something else of its next script.
+        let is_noted = is_script && self.session.tracked.is_some();
+        if is_noted {
+            scratch.submission.batch().set_note_read(self.note_read());
+        }
+        Ok((enough || pass.is_exact || is_noted).then_some(Next::Submit))
     }
 
     /// Damage that a write would meet on the way to its keys. While the pool has not been found
@@ -369,102 +249,6 @@ impl Connection {
             engine.store().get(Db(db), &key).err()
         });
         found.map(|damage| WireError::Corrupt(damage.to_string()))
-    }
-
-    /// The row that answers a request, if this session may ask for it.
-    fn admit(&self, argv: Argv<'_>) -> Result<&'static Spec, WireError> {
-        let spec = resolve(argv)?;
-        if !self.session.authenticated && !spec.flags.contains(Flags::NO_AUTH) {
-            return Err(WireError::NoAuth);
-        }
-        let db = self.session.db_of_command();
-        self.check_version(spec, db, argv)?;
-        if self.session.monitoring.is_some() && spec.answered_by != AnsweredBy::Server {
-            return Err(WireError::Static("ERR Replica can't interact with the keyspace"));
-        }
-        if self.session.only_listens() && !commands::is_for_subscribers(spec.id) {
-            return Err(WireError::Custom(format!(
-                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
-                 are allowed in this context",
-                spec.name
-            )));
-        }
-        if self.session.is_restricted && !self.leaves_keys_to_shards(spec, argv) {
-            self.check_permission(&self.session.user, spec, db, argv)?;
-        }
-        Ok(spec)
-    }
-
-    /// Whether all members of the cluster know a command, and its database.
-    #[inline]
-    pub(super) fn check_version(
-        &self,
-        spec: &'static Spec,
-        db: u64,
-        argv: Argv<'_>,
-    ) -> Result<(), WireError> {
-        let needed = match spec.answered_by {
-            AnsweredBy::Server if spec.keys.is_empty() => spec.engine_version_of(argv),
-            _ => spec.engine_version_in(db, argv),
-        };
-        match needed <= 1 || self.thread.shared.first_replica().takes_version(needed) {
-            true => Ok(()),
-            false => Err(WireError::NotUpgraded(spec.name)),
-        }
-    }
-
-    /// Whether a user may execute a command of this session's client; a denial is noted.
-    pub(super) fn check_permission(
-        &self,
-        user: &User,
-        spec: &'static Spec,
-        db: u64,
-        argv: Argv<'_>,
-    ) -> Result<(), WireError> {
-        user.check(spec, db, argv).map_err(|denied| self.deny(user, denied, spec, argv))
-    }
-
-    /// Notes a denial, and returns the error that tells of it.
-    pub(super) fn deny(
-        &self,
-        user: &User,
-        denied: Denied,
-        spec: &'static Spec,
-        argv: Argv<'_>,
-    ) -> WireError {
-        self.thread.stats.count(
-            match denied {
-                Denied::Command => Counter::acl_access_denied_cmd,
-                Denied::Key(_) | Denied::Database(_) => Counter::acl_access_denied_key,
-                Denied::Channel(_) => Counter::acl_access_denied_channel,
-            },
-            1,
-        );
-        let (reason, object) = log::reason(denied, spec, argv);
-        let context = if self.session.queue.is_some() { "multi" } else { "toplevel" };
-        let now = clock::now();
-        self.note_activity_of(spec.id, now);
-        let entry = Entry::new(reason, context, &object, user.name(), self.client.line(now));
-        let max_len = self.thread.settings().acllog_max_len;
-        self.thread.shared.acl.log.push(entry, clock::wall_ms(), max_len);
-        WireError::NoPerm(denied_text(denied, user.name(), spec, argv, false))
-    }
-
-    /// Whether the client may still wait for what it waits for, by what its user may do now.
-    pub(super) fn judge_again(&self) -> Result<(), WireError> {
-        let (name, settings) = (self.session.user.name(), self.thread.settings());
-        // The connection of one who is gone is about to be closed.
-        let gone = || Arc::new(User::new(name));
-        let user = self.thread.shared.acl.user(name, &settings).unwrap_or_else(gone);
-        let words: Vec<&[u8]> = self.waits_for.iter().map(Vec::as_slice).collect();
-        self.check_permission(
-            &user,
-            self.last_command.spec(),
-            self.waits_in,
-            Argv::from(&words[..]),
-        )?;
-        self.client.end_judging();
-        Ok(())
     }
 
     /// Adds a write to the pending batch; returns the bytes that this now holds.
@@ -586,13 +370,5 @@ impl Connection {
         if let Some(spec) = spec {
             thread.stats.command_rejected(row(spec));
         }
-    }
-}
-
-/// The command that a refused request asks for.
-fn asked_for(refusal: &WireError, argv: Argv<'_>) -> Option<&'static Spec> {
-    match refusal {
-        WireError::WrongArity(name) => lookup_full(name.as_bytes()),
-        _ => resolve(argv).ok(),
     }
 }

@@ -82,10 +82,7 @@ impl Connection {
             Some(Box::new(OwnDraft { db: self.session.db, key: key.to_vec(), draft }));
         self.writer(&mut scratch.out).ok();
         if let Some(file) = file {
-            self.socket
-                .flush_with(&mut scratch.out, file.as_fd())
-                .await
-                .map_err(|Gone| Refusal::Gone)?;
+            self.socket.flush_with(&mut scratch.out, file.as_fd()).await?;
         }
         Ok(())
     }
@@ -170,10 +167,7 @@ impl Connection {
         for _ in 0..SEAL_ATTEMPTS {
             self.ask_about(spec, key, push(ArtifactStep::Stage)).await?;
             let way = self.current();
-            self.socket
-                .attend(artifacts.replicate(artifact, &way))
-                .await
-                .map_err(|Gone| Refusal::Gone)??;
+            self.socket.attend(artifacts.replicate(artifact, &way)).await??;
             match self.ask_about(spec, key, push(last)).await {
                 Err(Refusal::Told(text)) if Cause::of(&text) == Some(Cause::ArtifactLost) => {
                     lost = text
@@ -210,7 +204,7 @@ impl Connection {
             if operation.is_write() && self.replica().is_some_and(is_too_new) {
                 return Err(WireError::NotUpgraded(self.last_command.spec().name).into());
             }
-            let asked = self.ask(&self.current(), &fill).await.map_err(|Gone| Refusal::Gone)?;
+            let asked = self.ask(&self.current(), &fill).await?;
             if !asked.is_elsewhere {
                 return match ValueDecoder::new(Limits::AUTHENTICATED).decode(&asked.reply) {
                     Ok((_, Some(Value::Error(text)))) => Err(text.into()),

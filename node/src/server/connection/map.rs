@@ -102,7 +102,7 @@ impl Connection {
 
     async fn open_artifact(&self, artifact: Artifact) -> Result<Option<(File, u64)>, Refusal> {
         let opened = self.socket.attend(self.thread.shared.artifacts.open(artifact)).await;
-        Ok(Some((opened.map_err(|Gone| Refusal::Gone)??, artifact.len_bytes)))
+        Ok(Some((opened??, artifact.len_bytes)))
     }
 
     /// Finds the value in this node's replica, once that has all that was acknowledged.

@@ -29,7 +29,7 @@ pub(super) fn on_the_move() -> WireError {
 }
 
 /// Where a request is to be executed, seen from the connection's current shard.
-pub(super) enum Next {
+pub(super) enum Located {
     /// Here, or it is about no key.
     Here,
     /// By another shard.
@@ -97,7 +97,7 @@ impl Connection {
         scratch: &Scratch,
         spec: &'static Spec,
         argv: Argv<'_>,
-    ) -> Result<Next, WireError> {
+    ) -> Result<Located, WireError> {
         let target = match (&self.session.queue, spec.id) {
             (Some(queue), CommandId::Exec) => {
                 target::of_transaction(queue.ops())?.map_or(Target::Node, Target::Unit)
@@ -105,7 +105,7 @@ impl Connection {
             _ => target::of(spec, self.session.db, argv)?,
         };
         Ok(match target {
-            Target::Node => Next::Here,
+            Target::Node => Located::Here,
             Target::Unit(unit) => match self.way_in_order(scratch, unit) {
                 Some(way)
                     if self
@@ -113,12 +113,12 @@ impl Connection {
                         .as_ref()
                         .is_some_and(|current| current.shard() == way.shard()) =>
                 {
-                    Next::Here
+                    Located::Here
                 }
-                Some(way) => Next::There(way),
-                None => Next::Here,
+                Some(way) => Located::There(way),
+                None => Located::Here,
             },
-            several => Next::Several(several),
+            several => Located::Several(several),
         })
     }
 

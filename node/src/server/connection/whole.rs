@@ -3,8 +3,8 @@
 use cairn_protocol::command::Spec;
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
 
-use super::Connection;
 use super::tally::take_replies;
+use super::{Connection, Gone};
 use crate::server::connection::thread::Scratch;
 
 /// The reason why such a command stops.
@@ -18,6 +18,12 @@ pub(super) enum Refusal {
 impl From<String> for Refusal {
     fn from(text: String) -> Refusal {
         Refusal::Told(text)
+    }
+}
+
+impl From<Gone> for Refusal {
+    fn from(Gone: Gone) -> Refusal {
+        Refusal::Gone
     }
 }
 
