@@ -13,6 +13,8 @@ use super::runtime::Instant;
 const SILENT: Duration = Duration::from_secs(1);
 /// For so long after that a leader's word may be an old one, which was on its way when the member stood still.
 const OLD_WORDS: Duration = Duration::from_millis(300);
+/// The wait for one word counts as so much of that at most: a member that gets no processor reads old words slowly.
+const WORD_GAP_MAX: Duration = Duration::from_millis(100);
 
 /// A leader's right to answer reads by itself, of one term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,9 +41,12 @@ impl Told {
     /// At `now` the leader said that all up to `agreed` is; applied is all up to `applied`.
     fn note(&mut self, now: Instant, agreed: u64, applied: u64) {
         self.apply(applied);
-        if self.last.replace(now).is_none_or(|last| now - last > SILENT) {
-            self.back = Some(now);
-        }
+        let heard = self.last.replace(now).filter(|last| now - *last <= SILENT);
+        self.back = Some(match heard.zip(self.back) {
+            Some((last, back)) if last >= back + OLD_WORDS => back,
+            Some((last, back)) => back + (now - last).saturating_sub(WORD_GAP_MAX),
+            None => now,
+        });
         if self.next.is_none() {
             self.next = Some((now, agreed));
         }
@@ -286,12 +291,14 @@ mod tests {
         let (view, at) = (LeaderView::default(), |ms: u64| Instant::from_nanos(ms * 1_000_000));
         view.hear(at(100), 7, true, 7);
         assert!(!view.is_in_step(at(100), 7), "it may have been on its way for long");
-        view.hear(at(400), 7, true, 7);
+        [200, 300, 400].into_iter().for_each(|ms| view.hear(at(ms), 7, true, 7));
         assert!(view.is_in_step(at(400), 7) && view.is_in_step(at(1400), 7));
         assert!(!view.is_in_step(at(1401), 7), "nothing is heard");
         view.hear(at(9000), 8, true, 8);
         assert!(!view.is_in_step(at(9000), 8), "an old word");
-        view.hear(at(9100), 50, true, 8);
+        view.hear(at(9400), 8, true, 8);
+        assert!(!view.is_in_step(at(9400), 8), "another, which a starved member reads late");
+        view.hear(at(9450), 50, true, 8);
         view.hear(at(9500), 60, true, 8);
         assert!(!view.is_in_step(at(9600), 49));
         assert!(!view.is_in_step(at(9600), 50), "that was agreed soon after it came back");
