@@ -1016,6 +1016,14 @@ impl Spec {
         matches!(self.group, Group::Internal)
     }
 
+    /// Whether a write only takes parts out of a value, or changes them without asking for room.
+    #[must_use]
+    pub const fn shrinks_in_place(&self) -> bool {
+        let has_parts =
+            matches!(self.space, Space::Less) || matches!(self.group, Group::Hash | Group::Json);
+        has_parts && !self.flags.contains(Flags::DENYOOM)
+    }
+
     /// Whether it is a node's own work on the shard that it is proposed to. Any other command is refused where its
     /// keys or its database are not.
     #[must_use]

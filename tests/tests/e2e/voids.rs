@@ -19,7 +19,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 const PATIENCE: Duration = Duration::from_secs(60);
 const FAILED: &str = "ERR the command failed inside the server";
 
-pub(crate) fn trapped(options: NodeOptions) -> NodeOptions {
+fn trapped(options: NodeOptions) -> NodeOptions {
     options.env("TEST_CAIRN_PANIC_AT", "poison")
 }
 
@@ -181,17 +181,16 @@ fn only_an_operator_gives_up_what_a_lone_node_has_applied_before() {
 }
 
 /// Has a transaction write a hundred times what its bytes tell.
-fn outgrow_the_pool(address: SocketAddr) {
+fn outgrow_the_pool(address: SocketAddr, (db, limit): (u32, &str), tags: Vec<String>, oom: &str) {
     let mut conn = open(address, PATIENCE).expect("it listens");
     let fields = (0..100).map(|n| format!(" t AS t{n} TAG")).collect::<String>();
     let create = format!("FT.CREATE i PREFIX 1 d: SCHEMA{fields}");
-    check(&mut conn, &[("SELECT 20", "OK"), ("CAIRN.DB SET MAXMEMORY 2mb", "OK"), (&create, "OK")]);
-    let tags: Vec<String> = (0..100_000).map(|n| format!("{n:05}")).collect();
+    let (select, limit) = (format!("SELECT {db}"), format!("CAIRN.DB SET MAXMEMORY {limit}"));
+    check(&mut conn, &[(&select, "OK"), (&limit, "OK"), (&create, "OK")]);
     let set = format!("HSET tmp t {}", tags.join(","));
     let replies = conn.call_all(&["MULTI", &set, "RENAME tmp d:1", "EXEC"].map(words));
     let replies = replies.expect("answered");
-    // The database's limit ends the trial, long before the pool is full.
-    let is_oom = |reply: &Reply| reply.is_error() && reply.text().starts_with("OOM this database");
+    let is_oom = |reply: &Reply| reply.is_error() && reply.text().starts_with(oom);
     assert!(
         matches!(replies[3].items(), [set, rename] if is_oom(set) && is_oom(rename)),
         "{replies:?}"
@@ -212,7 +211,12 @@ fn a_transaction_that_outgrows_the_pool_is_refused_whole() {
     let mut plan = Cluster::plan(scratch.path());
     plan.set("memory", "16mb");
     let cluster = plan.started();
-    outgrow_the_pool(cluster.node(cluster.leader()).address());
+    let address = cluster.node(cluster.leader()).address();
+    // The database's limit ends the trial, long before the pool is full.
+    let short = (0..100_000).map(|n| format!("{n:05}")).collect();
+    outgrow_the_pool(address, (20, "2mb"), short, "OOM this database");
+    let long = (0..2400).map(|n| format!("{n:0250}")).collect();
+    outgrow_the_pool(address, (21, "0"), long, "OOM command not allowed");
     cluster.assert_equal();
 }
 

@@ -8,8 +8,6 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use cairn_protocol::command::spec::Categories;
-use cairn_protocol::command::{CommandId, Flags};
 use cairn_protocol::slot::SlotId;
 use cairn_store::{Change, Db, Key, StoreError};
 
@@ -68,11 +66,14 @@ impl WriteContext<'_> {
         self.room.forget();
         let mut added_bytes = 0;
         for ((db, name), all) in std::mem::take(&mut self.store.followed) {
-            let (most_bytes, limit) = self.bound_of_derived(db)?;
             for (derived, before) in all {
                 let view = self.store.inner.view();
                 let now = derived.of(&view, view.get(db, &view.key(&name))?.as_ref())?;
                 if now != before {
+                    let (most_bytes, limit) = match now.is_empty() {
+                        true => (u64::MAX, None),
+                        false => self.bound_of_derived(db)?,
+                    };
                     let left_bytes = most_bytes.saturating_sub(added_bytes).max(TAKEN_BYTES);
                     let bytes = derived.change(
                         self.store.inner,
@@ -93,10 +94,8 @@ impl WriteContext<'_> {
     /// The most that the operation may add to a database's derived data, and the limit that refuses it beyond that.
     /// Without such a limit the key is left out.
     fn bound_of_derived(&self, db: Db) -> cairn_store::Result<(u64, Option<Gauge>)> {
-        let (spec, may_leave_out) = (self.command.spec(), self.store.has_fourth_engine());
-        let only_deletes = self.command == CommandId::InternalExpireFields
-            || spec.categories.contains(Categories::HASH) && !spec.flags.contains(Flags::DENYOOM);
-        if may_leave_out && only_deletes {
+        let may_leave_out = self.store.has_fourth_engine();
+        if may_leave_out && self.command.spec().shrinks_in_place() {
             // A field that goes may bring in a key that was left out so far.
             return Ok((document_bytes_max(&self.store, db)?, None));
         }

@@ -348,6 +348,19 @@ fn an_existing_key_that_outgrows_a_limit_is_left_out_and_named() {
     }
 }
 
+#[test]
+fn a_document_that_was_left_out_stays_out_when_a_part_of_it_goes() {
+    let mut bench = with_keys(true, Db(0), 0);
+    set_limit(&mut bench, 8 << 20);
+    let tags: String = (0..1000).map(|tag| format!(",\"{tag:040}\"")).collect();
+    assert_eq!(say(&mut bench, &format!(r#"JSON.SET k $ {{"n":1,"t":["red"{tags}]}}"#)), "+OK");
+    let fields: String = (0..50).map(|n| format!(" $.t[*] AS t{n} TAG")).collect();
+    assert_eq!(say(&mut bench, &format!("FT.CREATE i ON JSON SCHEMA $.n NUMERIC{fields}")), "+OK");
+    fill_all(&mut bench);
+    assert_eq!(say(&mut bench, "JSON.DEL k $.n"), ":1");
+    assert_eq!(count(&mut bench, "@t49:{red}"), "*1|:0");
+}
+
 // Promise: search.md#when-something-is-missing
 #[test]
 fn an_index_waits_at_a_limit_and_goes_on_when_there_is_room() {
