@@ -14,14 +14,13 @@ use std::os::fd::AsRawFd;
 /// # Errors
 /// The file is empty, or cannot be mapped.
 pub fn hold_in_cache(file: &File) -> io::Result<()> {
-    const MADV_POPULATE_READ: libc::c_int = 22;
     if uninterrupted(|| file.metadata())?.len() == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     let map = Map::reserve(PAGE as usize, PAGE as usize)?;
     map.map(file, 0, PAGE, Sharing::ReadOnly)?;
     // Unlike a load it ends nobody whose disk fails.
-    map.advise(0, PAGE, MADV_POPULATE_READ);
+    map.advise(0, PAGE, super::page_cache::MADV_POPULATE_READ);
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use std::os::fd::AsRawFd;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-const MADV_POPULATE_READ: libc::c_int = 22;
+pub(super) const MADV_POPULATE_READ: libc::c_int = 22;
 /// The kernel reads no more for one piece of advice than it would read ahead: 128 KiB on most disks.
 const RUN_PAGES_MAX: usize = 32;
 
