@@ -1,5 +1,5 @@
 //! The walls of the house: which crate may import which, what must not stand in the core, and the
-//! order of the modules inside the node.
+//! floors of the engine, the node and its server.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -65,7 +65,9 @@ fn crates_import_downwards() {
 
 #[test]
 fn unsafe_stands_in_the_store_alone() {
-    for dir in ["protocol/src", "client/src", "node/src", "node/engine/src", "tests/src"] {
+    for dir in
+        ["protocol/src", "client/src", "node/src", "node/engine/src", "tests/src", "tests/sim/src"]
+    {
         let lib = fs::read_to_string(root().join(dir).join("lib.rs")).expect("lib.rs");
         assert!(lib.contains("#![forbid(unsafe_code)]"), "{dir}/lib.rs must forbid unsafe code");
         assert_eq!(uses_of(&sources(dir), "unsafe {"), Vec::<String>::new());
@@ -122,33 +124,73 @@ fn clocks_are_read_in_one_place_of_the_node() {
     }
 }
 
-/// Inside the node: ops < transport < raft < shard < routing < artifacts < cluster < background < server < node.rs.
-#[test]
-fn modules_of_the_node_import_downwards() {
-    let order = [
-        "ops",
-        "transport",
-        "raft",
-        "shard",
-        "routing",
-        "artifacts",
-        "cluster",
-        "background",
-        "server",
-        "node",
-    ];
-    for (index, module) in order.iter().enumerate() {
-        let dir = format!("node/src/{module}");
-        if !root().join(&dir).is_dir() {
+/// The paths that a file's own code names, from its crate's root. Tests may use any floor.
+fn paths_in(module: &[&str], text: &str) -> Vec<String> {
+    let own = text.split("\nmod tests {").next().unwrap_or("");
+    let code: String = code_lines(own).flat_map(|(_, line)| [line, " "]).collect();
+    let is_in_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
+    let mut paths = Vec::new();
+    for (at, _) in code.match_indices("crate::").chain(code.match_indices("super::")) {
+        if code[..at].ends_with(is_in_path) {
             continue;
         }
-        for above in &order[index + 1..] {
-            let word = format!("crate::{above}");
-            for found in uses_of(&sources(&dir), &word) {
-                let next = found.split(&word).nth(1).and_then(|rest| rest.chars().next());
-                let is_module = next.is_none_or(|c| !c.is_alphanumeric() && c != '_');
-                assert!(!is_module, "{module} imports {above}: {found}");
+        let rest = code[at..].trim_start_matches(is_in_path);
+        let path = &code[at..code.len() - rest.len()];
+        let from = match path.matches("super::").count() {
+            0 => &[][..],
+            ups => &module[..module.len().saturating_sub(ups)],
+        };
+        let path = path.trim_start_matches("crate::").trim_start_matches("super::");
+        let path = [from, &[path]].concat().join("::");
+        let group = rest.strip_prefix('{').and_then(|rest| rest.split(';').next());
+        let names = group.unwrap_or("").split(',');
+        paths.extend(names.map(|name| format!("{path}{}", name.trim_matches([' ', '}']))));
+    }
+    paths
+}
+
+/// Each module of `house` is one of these floors, bottom up, and imports none above it.
+fn assert_floors(src: &str, house: &str, floors: &str) {
+    let floor_of = |path: &str| {
+        let name = path.strip_prefix(house)?.split("::").next()?;
+        floors.split(' ').position(|floor| floor == name)
+    };
+    let mut upwards = Vec::new();
+    for (file, text) in sources(src) {
+        let name = file.strip_prefix(root().join(src)).expect("below it").with_extension("");
+        let module: Vec<&str> =
+            name.iter().filter_map(|it| it.to_str()).filter(|it| *it != "mod").collect();
+        let is_exempt = module.iter().any(|it| ["lib", "main", "test", "tests"].contains(it));
+        let own = module.join("::");
+        if is_exempt || !own.starts_with(house) {
+            continue;
+        }
+        let floor = floor_of(&own).unwrap_or_else(|| panic!("{own} lies on no floor"));
+        for path in paths_in(&module, &text) {
+            // The root of a crate exports from all floors.
+            if floor_of(&path).map_or(house.is_empty(), |other| other > floor) {
+                upwards.push(format!("{own} imports {path}"));
             }
         }
     }
+    assert_eq!(upwards, [""; 0]);
+}
+
+#[test]
+fn the_engine_imports_downwards() {
+    let floors = "recordings base script values observe query index keyspace search commands entry room chores \
+                  rehearsal transfer";
+    assert_floors("node/engine/src", "", floors);
+}
+
+#[test]
+fn the_node_imports_downwards() {
+    let floors = "ops transport raft shard routing artifacts cluster background server node tools";
+    assert_floors("node/src", "", floors);
+}
+
+#[test]
+fn the_server_imports_downwards() {
+    let floors = "stop net acl clients messages stats http commands connection tasks";
+    assert_floors("node/src", "server::", floors);
 }

@@ -64,13 +64,13 @@ pub(crate) fn deadline_ms(used_ms: u64, ttl_ms: u64) -> Option<u64> {
 
 /// Before a read: its refusal, or None. Notes the use of the database for the leader.
 pub(crate) fn before_read(
-    cx: &crate::keyspace::ReadContext<'_>,
+    cx: &super::ReadContext<'_>,
     spec: &Spec,
 ) -> Result<Option<WireError>, StoreError> {
     if !is_about_selected(spec) {
         return Ok(None);
     }
-    if cx.touch == crate::Touch::Use && spec.parent != Some(CommandId::Db) {
+    if cx.touch == super::Touch::Use && spec.parent != Some(CommandId::Db) {
         for db in with_family(cx.db) {
             let Some((used_ms, ttl_ms)) = cx.view.used_and_ttl_ms(db)? else { continue };
             let every_ms = if ttl_ms > 0 { ttl_ms / TTL_PARTS / 2 } else { NOTED_EVERY_MS };

@@ -8,8 +8,8 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Key;
 
 use super::{MATCHED_BYTES_MAX, outermost};
-use crate::FOURTH_ENGINE;
 use crate::base::failure::{Failure, Outcome};
+use crate::base::version::FOURTH_ENGINE;
 use crate::keyspace::{Planned, WriteContext};
 use crate::values::json::{
     self, Change, Document, Edits, Kind, Parsed, Path, Precision, Turn, parse,

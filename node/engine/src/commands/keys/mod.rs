@@ -2,8 +2,6 @@
 
 mod dump;
 mod flush;
-#[cfg(test)]
-mod long_names;
 mod moving;
 mod restore;
 mod scan;
@@ -126,6 +124,8 @@ pub(super) fn dbsize(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) 
 
 #[cfg(test)]
 mod tests {
+    mod long_names;
+
     use std::collections::BTreeSet;
 
     use crate::commands::test::Bench;

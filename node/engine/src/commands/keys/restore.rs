@@ -7,9 +7,9 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::list::listpack_len;
 use cairn_store::{Edit, Encoding, Key, Meta, Store, Type};
 
-use crate::FOURTH_ENGINE;
 use crate::base::expiry::{Time, has_passed};
 use crate::base::failure::{Failure, Outcome};
+use crate::base::version::FOURTH_ENGINE;
 use crate::commands::streams::cost_of_name;
 use crate::keyspace::WriteContext;
 use crate::values::hash::check_name;

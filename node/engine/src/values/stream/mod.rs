@@ -21,8 +21,8 @@ use self::id::StreamId;
 pub(crate) use self::progress::Progress;
 use super::members::{Stop, require};
 use super::packed::{Damage, Packed, PackedBuf};
-use crate::FOURTH_ENGINE;
 use crate::base::failure::Outcome;
+use crate::base::version::FOURTH_ENGINE;
 
 /// Bytes that a packed stream keeps beside its entries, at most.
 pub(crate) const TOTALS_BYTES: u64 = 50;
