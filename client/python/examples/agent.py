@@ -1,6 +1,6 @@
 """An agent that goes on where it was, even after `kill -9`.
 
-After `pip install 'cairn-kv[langgraph,server]' langgraph` start it, kill it, and start it again.
+Install the package as its README says. Then start this, kill it, and start it again.
 """
 
 import operator

@@ -1,6 +1,7 @@
 """An agent that remembers what it is told, and finds it again by its meaning.
 
-    pip install 'cairn-kv[langgraph,server]' langgraph onnxruntime 'tokenizers>=1' huggingface_hub
+    pip install ./client/python/server './client/python[langgraph,server]' langgraph
+    pip install onnxruntime 'tokenizers>=1' huggingface_hub
     python remember.py "I am allergic to peanuts." "My sister lives in Lisbon."
     python remember.py "Which food should I avoid?"
 

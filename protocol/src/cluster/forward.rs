@@ -181,7 +181,7 @@ pub enum Ask {
     /// answer counts which it is, and its payload is the last entry applied.
     Stuck(Bytes),
     /// Tell which keys were used, and when: one piece of the leader's record. The answer's payload is the leader's
-    /// time (u64), the place to go on from or 0 (u64), and the marks of `node/engine/src/recency/table.rs`.
+    /// time (u64), the place to go on from or 0 (u64), and the marks of `node/engine/src/observe/recency/table.rs`.
     Recency {
         /// Earlier uses are known.
         since_ms: u64,

@@ -112,7 +112,8 @@ def _program() -> str:
         return str(program())
     if found is None:
         raise RuntimeError(
-            "There is no Cairn server on this machine: pip install 'cairn-kv[server]', or set "
+            "There is no Cairn server on this machine: pip install ./client/python/server in a "
+            "clone of Cairn, or set "
             "CAIRN_BIN to the path of a `cairn` binary."
         )
     return found
