@@ -4,9 +4,8 @@
 //! dies takes nothing along: its successor says what was found for whom, and whoever got nothing stands in line
 //! there.
 
-use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -46,7 +45,7 @@ pub struct Asked<'a> {
     /// What it speaks.
     pub proto: Proto,
     /// It wants to wait no longer. Who sets this has the wait polled.
-    pub leaves: &'a Cell<bool>,
+    pub leaves: &'a AtomicBool,
     /// The calling thread's.
     pub stats: &'a Stats,
 }
@@ -90,7 +89,7 @@ impl RemoteShard {
     ) -> Result<Waited, Lost> {
         let (line, mut pause) = (self.line(), PAUSE);
         let mut start = line.now();
-        while !asked.leaves.get() {
+        while !asked.leaves.load(Ordering::Relaxed) {
             let here = self.here();
             let wait = self.waits.begin(asked.session, self.applied_here());
             let tried = match &here {
@@ -350,7 +349,7 @@ impl RemoteShard {
         }
         on_wait();
         let end = self.line().now() + PAUSE_MAX / 2;
-        while self.line().now() < end && !asked.leaves.get() {
+        while self.line().now() < end && !asked.leaves.load(Ordering::Relaxed) {
             self.line().rest(PAUSE).await;
         }
         Ok(Tried::Dismissed)

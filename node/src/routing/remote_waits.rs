@@ -3,9 +3,9 @@
 //!
 //! A client has a new name each time that it stands in line, so that nothing old is ever taken for its own.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 
 use cairn_protocol::cluster::deliveries::{Found, LineId, Page, PlaceInLine, Received};
@@ -114,13 +114,13 @@ impl Wait {
     }
 
     /// Waits for the end, or until its client `leaves`: None then. Who changes that has this polled.
-    pub async fn wait(&self, leaves: &Cell<bool>) -> Option<Heard> {
+    pub async fn wait(&self, leaves: &AtomicBool) -> Option<Heard> {
         std::future::poll_fn(|cx| {
             let mut state = self.state.lock();
             if let Some(end) = state.end.take() {
                 return Poll::Ready(Some(end));
             }
-            if leaves.get() {
+            if leaves.load(Ordering::Relaxed) {
                 return Poll::Ready(None);
             }
             match &mut state.waker {

@@ -223,6 +223,7 @@ impl Router {
             }
             let pause = if line.is_some() { until - self.now() } else { PAUSE };
             tokio::select! {
+                biased;
                 () = news => {}
                 () = self.rest(pause) => {}
             }

@@ -25,7 +25,6 @@ pub mod hand_over;
 pub mod queues;
 pub mod undelivered;
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -213,9 +212,9 @@ impl Waiter {
     }
 
     /// The same, or until its client `leaves`: None then. Who changes that has this polled.
-    pub async fn end_or_leave(&self, leaves: &Cell<bool>) -> Option<WaitEnd> {
+    pub async fn end_or_leave(&self, leaves: &AtomicBool) -> Option<WaitEnd> {
         std::future::poll_fn(|cx| match self.poll_end(cx) {
-            Poll::Pending if leaves.get() => Poll::Ready(None),
+            Poll::Pending if leaves.load(Ordering::Relaxed) => Poll::Ready(None),
             polled => polled.map(Some),
         })
         .await

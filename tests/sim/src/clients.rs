@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_node::routing::client::ShardClient;
-use cairn_node::shard::batch::Submission;
+use cairn_node::shard::batch::{Batch, Submission};
 use cairn_protocol::command::{AnsweredBy, resolve};
 use cairn_protocol::resp::Argv;
 use cairn_tests::history::{Operation, State, Value};
@@ -15,10 +15,15 @@ use parking_lot::Mutex;
 use super::invariants::Violation;
 use super::member::Member;
 use super::trace::Event;
+use super::workloads::Workload;
 use super::world::{World, mortal, on_behalf_of};
 
 /// For so long a client waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(3);
+
+/// Its read is rehearsed, and only its write is logged. No other write may come between the two.
+const SWAP: &str =
+    "local\twas=redis.call('GET',KEYS[1])redis.call('SET',KEYS[1],ARGV[1])return(was)";
 
 /// What clients did and saw.
 #[derive(Clone, Default)]
@@ -39,7 +44,7 @@ impl History {
         operations.all.iter().chain(operations.open.values()).copied().collect()
     }
 
-    fn next_value(&self) -> Value {
+    pub(crate) fn next_value(&self) -> Value {
         let mut operations = self.0.lock();
         operations.last_value += 1;
         operations.last_value
@@ -74,7 +79,7 @@ enum Does {
 }
 
 /// What came of a command.
-enum Answer {
+pub(crate) enum Answer {
     Reply(String),
     /// Nobody knows.
     Unknown,
@@ -104,37 +109,6 @@ pub async fn run(world: Arc<World>, history: History, client: u64, until: u64) {
     }
 }
 
-/// A client that changes documents and their index. The replicas judge it: their states must stay equal.
-pub async fn change_documents(world: Arc<World>, history: History, until: u64) {
-    const CREATE: &str = "FT.CREATE i ON JSON PREFIX 1 d SCHEMA $.n AS n NUMERIC $.text AS text TEXT $.tags AS tags \
-                          TAG $.v AS v VECTOR FLAT 6 TYPE FLOAT16 DIM 3 DISTANCE_METRIC COSINE";
-    while world.now() < until && !world.is_over() {
-        world.sleep_us(1 + world.draw(world.plan().think_us / 4)).await;
-        let members = world.members();
-        let Some(member) = members.get(world.draw(members.len().max(1) as u64) as usize) else {
-            continue;
-        };
-        let (key, other, n) = (world.draw(8), world.draw(8), world.draw(100));
-        let command = match world.draw(12) {
-            _ if world.is_quiet() => continue,
-            0 if n < 10 => "FT.DROPINDEX i".to_owned(),
-            0 | 1 => CREATE.to_owned(),
-            2 => format!("DEL d{key}"),
-            3 => format!("COPY d{key} d{other} REPLACE"),
-            4 => format!("PEXPIRE d{key} {n}"),
-            5 => format!(r#"JSON.MERGE d{key} $ {{"n":{n},"text":null}}"#),
-            6 => format!(r#"JSON.ARRAPPEND d{key} $.tags "t{n}""#),
-            _ => format!(
-                r#"JSON.SET d{key} $ {{"n":{n},"text":"running,w{n}","tags":[],"v":[0.{n},1,-{other}]}}"#
-            ),
-        };
-        let answer = call(&world, member, history.next_value(), &command).await;
-        if matches!(answer, Answer::Reply(reply) if !reply.starts_with('-')) {
-            world.count("documents and indexes changed");
-        }
-    }
-}
-
 /// Writes each key once, and reads it; says whether that worked.
 pub async fn settle(world: Arc<World>, history: History, client: u64) -> bool {
     let Some(leader) = world.leader() else { return false };
@@ -161,6 +135,9 @@ async fn operate(
     let command = match does {
         Does::Read => format!("GET k{key}"),
         Does::Write => format!("SET k{key} {}{}", text(value), tail(world)),
+        Does::Swap if world.plan().workload == Some(Workload::Scripts) => {
+            format!("EVAL {SWAP} 1 k{key} {}{}", text(value), tail(world))
+        }
         Does::Swap => format!("SET k{key} {}{} GET", text(value), tail(world)),
     };
     world.note(Event::Asked(client, format!("{command} of {}", member.machine.id)));
@@ -241,15 +218,31 @@ fn state(reply: &str) -> Option<State> {
 
 /// Has a member execute a command; `session` is this operation's alone, so that whoever executes it
 /// elsewhere knows for whom.
-async fn call(world: &Arc<World>, member: &Arc<Member>, session: u64, command: &str) -> Answer {
+pub(crate) async fn call(
+    world: &Arc<World>,
+    member: &Arc<Member>,
+    session: u64,
+    command: &str,
+) -> Answer {
     let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
     let argv = Argv::from(&words[..]);
     let spec = resolve(argv).expect("a command");
+    let fill = |batch: &mut Batch| match spec.answered_by {
+        AnsweredBy::Read => batch.push_read(spec, 0, argv, false),
+        _ => batch.push_write(spec, 0, argv, false),
+    };
+    submit(world, member, session, fill).await
+}
+
+/// The same for any batch.
+pub(crate) async fn submit(
+    world: &Arc<World>,
+    member: &Arc<Member>,
+    session: u64,
+    fill: impl FnOnce(&mut Batch),
+) -> Answer {
     let mut submission = Submission::new();
-    match spec.answered_by {
-        AnsweredBy::Write => submission.batch().push_write(spec, 0, argv, false),
-        _ => submission.batch().push_read(spec, 0, argv, false),
-    }
+    fill(&mut submission.batch());
     let mut way = ShardClient::new(&member.router, session, &member.stats, &mut submission);
     let ran = mortal(world, member, PATIENCE, on_behalf_of(world, session, way.run())).await;
     if ran.is_none() || way.is_lost() {

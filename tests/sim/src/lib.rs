@@ -21,6 +21,7 @@ pub mod network;
 pub mod plan;
 pub mod scenes;
 pub mod trace;
+pub mod workloads;
 pub mod world;
 
 use std::collections::BTreeMap;
@@ -120,9 +121,7 @@ fn live(world: &Arc<World>, history: &History) {
     for client in 0..plan.clients {
         world.spawn(clients::run(Arc::clone(world), history.clone(), client, until));
     }
-    if plan.has_documents {
-        world.spawn(clients::change_documents(Arc::clone(world), history.clone(), until));
-    }
+    let jobs = workloads::start(world, history, until);
     world.spawn(nemesis::run(Arc::clone(world), until));
     world.spawn(nemesis::tend(Arc::clone(world), until));
     if let Some(scene) = plan.scene {
@@ -144,6 +143,9 @@ fn live(world: &Arc<World>, history: &History) {
     }
     recover(world, history);
     judge(world, history);
+    if let Some(Err(violation)) = world.leader().map(|leader| jobs.lock().judge(&leader)) {
+        world.violated(violation);
+    }
 }
 
 /// Waits until all is well.

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use cairn_engine::{Eviction, EvictionPolicy};
 use cairn_node::ops::config::Durability;
 use cairn_node::ops::metrics::{Metrics, Shard as Stats};
 use cairn_node::raft::runtime;
 use cairn_node::raft::runtime::{Executor, PausePoint};
 use cairn_node::raft::timeouts::Timeouts;
+use cairn_node::routing::remote::RemoteShard;
 use cairn_node::routing::router::Router;
 use cairn_node::shard::commits::Commits;
 use cairn_node::shard::recovery;
@@ -26,13 +28,14 @@ use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 use cairn_store::PoolOptions;
 use cairn_store::log::Log;
 use cairn_store::media::Medium;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 
 use super::bugs::Bug;
 use super::invariants::Reading;
 use super::machine::{CAPACITY_BYTES, Machine};
-use super::world::{Trap, World, on_behalf_of};
+use super::workloads::Workload;
+use super::world::{Trap, World, mortal, on_behalf_of};
 
 /// The cluster's.
 const HASH_KEY: [u64; 2] = [3, 5];
@@ -50,6 +53,8 @@ pub struct Member {
     pub group: Arc<Replica>,
     /// The way of its clients to whoever leads.
     pub router: Arc<Router>,
+    /// The way of those that wait for keys.
+    pub shard: Arc<RemoteShard>,
     /// What runs the replica's openraft.
     pub executor: Arc<Executor>,
     /// Counts what its clients do.
@@ -123,6 +128,11 @@ impl Member {
             machine.leap(LEAP_NANOS);
         }
         let router = Router::new(Arc::clone(&group));
+        let shard = Arc::new(RemoteShard::new(ShardId::FIRST, Arc::clone(&group)));
+        shard.place(&[machine.id], Some(&router));
+        if world.plan().workload == Some(Workload::FullCache) {
+            group.set_eviction(Eviction { policy: EvictionPolicy::VolatileLru, samples: 5 });
+        }
         let answers = Answers {
             world: Arc::clone(world),
             machine: Arc::clone(machine),
@@ -137,6 +147,7 @@ impl Member {
             commits: Mutex::new(Commits::new(Arc::clone(&group), committer)),
             group,
             router,
+            shard,
             executor,
             stats: metrics.shard(),
             committed: AtomicU64::new(0),
@@ -183,6 +194,12 @@ impl Member {
                 member.group.log().write_next();
             }
         });
+    }
+
+    /// Looks after the clients that wait for keys, until the machine fails.
+    pub async fn tend_waits(self: Arc<Self>, world: Arc<World>) {
+        let tasks = join(Arc::clone(&self.shard).hear_of_waits(), self.router.keep_line());
+        mortal(&world, &self, Duration::from_secs(3600), tasks).await;
     }
 
     /// Commits the pool again and again, until the machine fails.

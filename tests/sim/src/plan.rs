@@ -8,6 +8,7 @@ use cairn_tests::rng::Rng;
 
 use super::bugs::Bug;
 use super::scenes::Scene;
+use super::workloads::Workload;
 use super::world::World;
 
 /// What is to happen in a run.
@@ -31,8 +32,8 @@ pub struct Plan {
     pub keys: u64,
     /// By how many bytes the values that they write differ in length, at the most.
     pub tail_bytes: u64,
-    /// One more client changes JSON documents and an index on them.
-    pub has_documents: bool,
+    /// What clients do besides.
+    pub workload: Option<Workload>,
     /// How long clients think between two operations, in microseconds at the most.
     pub think_us: u64,
     /// How disks behave.
@@ -115,7 +116,7 @@ impl Plan {
             clients: 2 + rng.below(4),
             keys: 1 + rng.below(3),
             tail_bytes: *rng.pick(&[0, 0, 100, 2000]),
-            has_documents: false,
+            workload: None,
             think_us: *rng.pick(&[5_000, 50_000, 200_000]),
             disk: Disk::draw(rng),
             pause_once_in: *rng.pick(&[1 << 40, 200, 20]),

@@ -20,6 +20,7 @@ use super::member::Member;
 use super::network::Links;
 use super::plan::Plan;
 use super::trace::{Event, Trace};
+use super::workloads::Workload;
 
 /// Everything there is.
 pub struct World {
@@ -281,6 +282,9 @@ impl World {
         match Member::start(self, machine, first) {
             Ok(member) => {
                 self.spawn(Arc::clone(&member).commit_for_ever(Arc::clone(self)));
+                if self.plan.workload == Some(Workload::Jobs) {
+                    self.spawn(Arc::clone(&member).tend_waits(Arc::clone(self)));
+                }
                 self.members.lock().insert(machine.id, member);
                 self.tell(format!("{} starts", machine.id));
             }

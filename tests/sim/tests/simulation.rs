@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use cairn_sim::bugs::Bug;
 use cairn_sim::plan::Plan;
 use cairn_sim::scenes::Scene;
+use cairn_sim::workloads::Workload;
 use cairn_sim::{Outcome, run};
 use cairn_tests::rng::seeds;
 
@@ -99,7 +100,33 @@ fn nothing_is_lost_where_one_promise_counts() {
 // Promise: search.md#the-index-is-part-of-the-data
 #[test]
 fn replicas_have_the_same_documents_and_indexes_whatever_goes_wrong() {
-    run_all(USUAL, USUAL_TIME / 2, |seed| Plan { has_documents: true, ..Plan::draw(seed) });
+    run_with(Workload::Documents, "documents and indexes changed");
+}
+
+// Promise: consistency.md#scripts
+#[test]
+fn no_write_comes_between_the_commands_of_a_script_whatever_goes_wrong() {
+    run_with(Workload::Scripts, "writes acknowledged");
+}
+
+// Promise: consistency.md#memory-limit-and-eviction
+#[test]
+fn replicas_evict_the_same_keys_whatever_goes_wrong() {
+    run_with(Workload::FullCache, "writes into a full cache");
+}
+
+#[test]
+fn each_job_goes_to_one_waiting_worker_whatever_goes_wrong() {
+    run_with(Workload::Jobs, "waits in line");
+}
+
+/// A calm run shows first that the workload gets its work `done`, and does the same each time.
+fn run_with(workload: Workload, done: &str) {
+    let workload = Some(workload);
+    let [one, other] = [(); 2].map(|()| run(Plan { workload, think_us: 50_000, ..Plan::calm(1) }));
+    assert_eq!((one.failure, one.digest), (None, other.digest));
+    assert!(one.counts.get(done).is_some_and(|count| *count > 5), "{:?}", one.counts);
+    run_all(USUAL, USUAL_TIME / 2, |seed| Plan { workload, ..Plan::draw(seed) });
 }
 
 /// Puts a bug in and says by what it is caught in the run of a seed.

@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -173,7 +174,7 @@ impl Connection {
         let Some(shard) = self.thread.shared.shards.remote(shard) else {
             return (Ok(Waited::Elsewhere(op)), None);
         };
-        let leaves = Cell::new(false);
+        let leaves = AtomicBool::new(false);
         let (session, proto) = (self.number(), self.session.proto);
         let asked = Asked { session, proto, leaves: &leaves, stats: &self.thread.stats };
         let mut waiting = pin!(shard.wait_for_key(op, &asked, || self.begin_wait(waits_from)));
@@ -194,7 +195,7 @@ impl Connection {
             Err(Interrupt::Cut) if is_over.get() => (Ok(Waited::Left), Some(Interrupt::Cut)),
             // Something may be on its way to it: then it gets that.
             Err(interrupt) => {
-                leaves.set(true);
+                leaves.store(true, Ordering::Relaxed);
                 (waiting.await, Some(interrupt))
             }
         }

@@ -6,7 +6,7 @@
 
 use std::iter;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_engine::{Applying, At, Engine, Fatal, PANICKED, Rehearsal, Scripts, Shortage, Stage};
 use cairn_protocol::WireError;
@@ -19,7 +19,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLockWriteGuard};
 
 use super::long_script::LongScript;
 use super::propose::{Driver, ENTRY_BYTES, ENTRY_OPS, InFlight};
-use crate::ops::clock;
+use crate::raft::runtime::Instant;
 use crate::shard::batch::rehearsed::{Ending, Rehearsing};
 use crate::shard::batch::{Done, Submission};
 use crate::shard::eviction;
@@ -124,7 +124,7 @@ impl Stage for Held<'_> {
         (spec, db, argv): (&'static Spec, Db, Argv<'_>),
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
-        if clock::now() >= self.until {
+        if self.replica.executor.now() >= self.until {
             return Err(self.stop(Stopped::Late));
         }
         if spec.answered_by == AnsweredBy::Read {
@@ -167,7 +167,7 @@ impl Stage for Held<'_> {
     }
 
     fn check(&mut self) -> Result<(), String> {
-        match clock::now() < self.until {
+        match self.replica.executor.now() < self.until {
             true => Ok(()),
             false => Err(self.stop(Stopped::Late).to_string()),
         }
@@ -374,7 +374,7 @@ impl Replica {
         let (mut submissions, mut plain) = (Vec::new(), Vec::new());
         let (mut bytes, mut work, mut written, mut fatal) = (0, 0, 0u64, None);
         let evicts = self.may_evict_for_script(driver);
-        let until = clock::now() + HOLD;
+        let until = self.executor.now() + HOLD;
         let mut held = Held { replica: self, engine: &mut *engine, until, evicts, stopped: None };
         while bytes < ENTRY_BYTES
             && work < ENTRY_OPS
@@ -428,7 +428,7 @@ impl Replica {
                 break;
             }
             // A batch that is cut off is executed again, so each one that begins has all of the time.
-            held.until = clock::now() + HOLD;
+            held.until = self.executor.now() + HOLD;
         }
         let stopped = held.stopped;
         // They come next, in the order in which they came.

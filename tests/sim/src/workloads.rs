@@ -1,0 +1,204 @@
+//! What a run's clients do beside reading and writing their few keys.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use cairn_engine::{At, encode_memory};
+use cairn_node::routing::blocking::{Asked, Waited};
+use cairn_node::shard::batch::Batch;
+use cairn_protocol::command::{CommandId, blocking};
+use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_store::Db;
+use futures_util::future::{Either, select};
+use parking_lot::Mutex;
+
+use super::clients::{Answer, History, call, submit};
+use super::invariants::Violation;
+use super::member::Member;
+use super::world::{World, mortal};
+
+const CACHE_BYTES: u64 = 64 << 10;
+const WORKERS: usize = 3;
+/// A worker gives its node up after so long.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// One kind of work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Workload {
+    /// JSON documents and an index on them change.
+    Documents,
+    /// The clients swap their values by a script.
+    Scripts,
+    /// Keys with deadlines overflow the memory. The clients' own have none, and must stay.
+    FullCache,
+    /// Workers wait for the jobs in a list.
+    Jobs,
+}
+
+/// What became of the jobs.
+#[derive(Default)]
+pub struct Jobs {
+    acknowledged: BTreeSet<String>,
+    delivered: Vec<String>,
+    /// Waits whose end no worker has learnt. Each may have taken a job.
+    doubted: usize,
+}
+
+/// Starts the clients of the run's workload.
+pub fn start(world: &Arc<World>, history: &History, until: u64) -> Arc<Mutex<Jobs>> {
+    let (own, jobs) = (|| Arc::clone(world), Arc::default());
+    match world.plan().workload {
+        None | Some(Workload::Scripts) => {}
+        Some(Workload::Documents) => world.spawn(change_documents(own(), history.clone(), until)),
+        Some(Workload::FullCache) => world.spawn(overflow(own(), history.clone(), until)),
+        Some(Workload::Jobs) => {
+            world.spawn(push_jobs(own(), history.clone(), Arc::clone(&jobs), until));
+            for _ in 0..WORKERS {
+                world.spawn(work(own(), history.clone(), Arc::clone(&jobs), until));
+            }
+        }
+    }
+    jobs
+}
+
+/// Thinks for a moment, and draws the node for the next write. None when the time is over.
+async fn next_member(world: &World, until: u64) -> Option<Arc<Member>> {
+    while world.now() < until && !world.is_over() {
+        world.sleep_us(1 + world.draw(world.plan().think_us / 4)).await;
+        let members = world.members();
+        if !members.is_empty() && !world.is_quiet() {
+            return Some(Arc::clone(&members[world.draw(members.len() as u64) as usize]));
+        }
+    }
+    None
+}
+
+/// A client that changes documents and their index. The replicas judge it: their states must stay equal.
+async fn change_documents(world: Arc<World>, history: History, until: u64) {
+    const CREATE: &str = "FT.CREATE i ON JSON PREFIX 1 d SCHEMA $.n AS n NUMERIC $.text AS text TEXT $.tags AS tags \
+                          TAG $.v AS v VECTOR FLAT 6 TYPE FLOAT16 DIM 3 DISTANCE_METRIC COSINE";
+    while let Some(member) = next_member(&world, until).await {
+        let (key, other, n) = (world.draw(8), world.draw(8), world.draw(100));
+        let command = match world.draw(12) {
+            0 if n < 10 => "FT.DROPINDEX i".to_owned(),
+            0 | 1 => CREATE.to_owned(),
+            2 => format!("DEL d{key}"),
+            3 => format!("COPY d{key} d{other} REPLACE"),
+            4 => format!("PEXPIRE d{key} {n}"),
+            5 => format!(r#"JSON.MERGE d{key} $ {{"n":{n},"text":null}}"#),
+            6 => format!(r#"JSON.ARRAPPEND d{key} $.tags "t{n}""#),
+            _ => format!(
+                r#"JSON.SET d{key} $ {{"n":{n},"text":"running,w{n}","tags":[],"v":[0.{n},1,-{other}]}}"#
+            ),
+        };
+        let answer = call(&world, &member, history.next_value(), &command).await;
+        if matches!(answer, Answer::Reply(reply) if !reply.starts_with('-')) {
+            world.count("documents and indexes changed");
+        }
+    }
+}
+
+async fn overflow(world: Arc<World>, history: History, until: u64) {
+    let is_ok = |answer| matches!(answer, Answer::Reply(reply) if reply == "+OK\r\n");
+    let (mut has_limit, mut written_bytes) = (false, 0);
+    while let Some(member) = next_member(&world, until).await {
+        let number = history.next_value();
+        if !has_limit {
+            let spec = CommandId::InternalMemory.spec();
+            let fill =
+                |batch: &mut Batch| batch.push_encoded(spec, |out| encode_memory(out, CACHE_BYTES));
+            has_limit = is_ok(submit(&world, &member, number, fill).await);
+            continue;
+        }
+        let bytes = 1 + world.draw(8000);
+        let command = format!("SET c{number} {} EX 1000", ".".repeat(bytes as usize));
+        if is_ok(call(&world, &member, number, &command).await) {
+            written_bytes += bytes;
+            if written_bytes > 2 * CACHE_BYTES {
+                world.count("writes into a full cache");
+            }
+        }
+        let held_bytes = member.group.read().store().content_bytes();
+        if held_bytes > 2 * CACHE_BYTES {
+            let what = format!("{} holds {held_bytes} bytes", member.machine.id);
+            world.violated(Violation { invariant: "a cache stays near its limit", what });
+        }
+    }
+}
+
+async fn push_jobs(world: Arc<World>, history: History, jobs: Arc<Mutex<Jobs>>, until: u64) {
+    while let Some(member) = next_member(&world, until).await {
+        let number = history.next_value();
+        let answer = call(&world, &member, number, &format!("RPUSH queue job{number}")).await;
+        if matches!(answer, Answer::Reply(reply) if reply.starts_with(':')) {
+            jobs.lock().acknowledged.insert(format!("job{number}"));
+        }
+    }
+}
+
+async fn work(world: Arc<World>, history: History, jobs: Arc<Mutex<Jobs>>, until: u64) {
+    let words = [&b"BLPOP"[..], b"queue", b"0"];
+    let attempt = blocking::read(CommandId::BLPop.spec(), 0, Argv::from(&words));
+    let op = attempt.expect("it may wait").expect("its arguments are right").op;
+    while let Some(member) = next_member(&world, until).await {
+        let (session, leaves) = (history.next_value(), &AtomicBool::new(false));
+        let asked = Asked { session, proto: Proto::Resp2, leaves, stats: &member.stats };
+        let wait = async {
+            let waiting = pin!(
+                member.shard.wait_for_key(op.clone(), &asked, || world.count("waits in line"))
+            );
+            match select(waiting, pin!(world.sleep_us(1 + world.draw(2_000_000)))).await {
+                Either::Left((waited, _)) => waited,
+                Either::Right(((), waiting)) => {
+                    leaves.store(true, Ordering::Relaxed);
+                    waiting.await
+                }
+            }
+        };
+        jobs.lock().doubted += 1;
+        let Some(Ok(waited)) = mortal(&world, &member, PATIENCE, wait).await else { continue };
+        jobs.lock().doubted -= 1;
+        if let Waited::Served(reply) = waited {
+            jobs.lock().delivered.extend(jobs_in(&reply));
+            world.count("jobs delivered");
+        }
+    }
+}
+
+fn jobs_in(reply: &[u8]) -> Vec<String> {
+    String::from_utf8_lossy(reply)
+        .lines()
+        .filter(|line| line.starts_with("job"))
+        .map(str::to_owned)
+        .collect()
+}
+
+impl Jobs {
+    /// Each job is with one worker or still in the list. `member` has applied all entries.
+    ///
+    /// # Errors
+    /// The jobs of which that is not true.
+    pub fn judge(&self, member: &Member) -> Result<(), Violation> {
+        let (words, mut reply) = ([&b"LRANGE"[..], b"queue", b"0", b"-1"], Vec::new());
+        let (spec, at) = (CommandId::LRange.spec(), At { now_ms: 0, seed: 0 });
+        let mut w = Writer::new(&mut reply, Proto::Resp2);
+        member
+            .group
+            .read()
+            .read(spec, Db(0), Argv::from(&words), &at, &mut w)
+            .expect("a sound pool");
+        let (waiting, mut seen) = (jobs_in(&reply), BTreeSet::new());
+        let twice: Vec<_> =
+            self.delivered.iter().chain(&waiting).filter(|job| !seen.insert(*job)).collect();
+        let lost: Vec<_> = self.acknowledged.iter().filter(|job| !seen.contains(job)).collect();
+        if twice.is_empty() && lost.len() <= self.doubted {
+            return Ok(());
+        }
+        let what =
+            format!("twice: {twice:?}; lost: {lost:?}, with {} waits in doubt", self.doubted);
+        Err(Violation { invariant: "each job is taken once", what })
+    }
+}
