@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use cairn_protocol::cluster::message::{Refused, RefusedCode};
+use cairn_protocol::cluster::message::{Hello, Refused, RefusedCode};
 use cairn_protocol::cluster::wire::{self, Stamp, WireError};
 use cairn_protocol::cluster::{Envelope, EnvelopeError, Kind, Reply, Request, envelope};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
@@ -450,11 +450,21 @@ impl Transport for MemTransport {
     }
 
     fn peers(&self) -> Vec<PeerStatus> {
+        let cluster = *self.node.cluster.lock();
         let peers = self.node.peers.lock();
         let status = |(node, peer): (&NodeId, &Peer)| PeerStatus {
             node: *node,
             address: peer.address.clone(),
-            hello: None,
+            // All nodes have this build. A node knows that of those that it has heard.
+            hello: peer.links.iter().any(|link| link.received_bytes > 0).then(|| Hello {
+                node: *node,
+                cluster,
+                versions: (envelope::VERSION, envelope::VERSION),
+                features: envelope::FEATURES,
+                boot_id: [0; 16],
+                class: 0,
+                address: peer.address.clone(),
+            }),
             links: peer.links.clone(),
         };
         peers.iter().map(status).collect()

@@ -20,7 +20,7 @@ use super::invariants::Violation;
 use super::member::Member;
 use super::world::{World, mortal};
 
-const CACHE_BYTES: u64 = 64 << 10;
+const CACHE_BYTES: u64 = 32 << 10;
 const WORKERS: usize = 3;
 /// A worker gives its node up after so long.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -113,7 +113,8 @@ async fn overflow(world: Arc<World>, history: History, until: u64) {
             has_limit = is_ok(submit(&world, &member, number, fill).await);
             continue;
         }
-        let bytes = 1 + world.draw(8000);
+        // An entry has to fit in the short segments of a simulated log.
+        let bytes = 1 + world.draw(1500);
         let command = format!("SET c{number} {} EX 1000", ".".repeat(bytes as usize));
         if is_ok(call(&world, &member, number, &command).await) {
             written_bytes += bytes;

@@ -126,7 +126,7 @@ fn run_with(workload: Workload, done: &str) {
     let [one, other] = [(); 2].map(|()| run(Plan { workload, think_us: 50_000, ..Plan::calm(1) }));
     assert_eq!((one.failure, one.digest), (None, other.digest));
     assert!(one.counts.get(done).is_some_and(|count| *count > 5), "{:?}", one.counts);
-    run_all(USUAL, USUAL_TIME / 2, |seed| Plan { workload, ..Plan::draw(seed) });
+    run_all(USUAL, USUAL_TIME / 2, |seed| Plan { workload, tail_bytes: 0, ..Plan::draw(seed) });
 }
 
 /// Puts a bug in and says by what it is caught in the run of a seed.
