@@ -64,6 +64,7 @@ impl WriteContext<'_> {
     fn look_behind(&mut self) -> cairn_store::Result<()> {
         // Derived data grow without asking for room.
         self.room.forget();
+        let only_shrinks = self.store.has_fourth_engine() && self.command.spec().shrinks_in_place();
         let mut added_bytes = 0;
         for ((db, name), all) in std::mem::take(&mut self.store.followed) {
             for (derived, before) in all {
@@ -72,6 +73,10 @@ impl WriteContext<'_> {
                 if now != before {
                     let (most_bytes, limit) = match now.is_empty() {
                         true => (u64::MAX, None),
+                        // A part that goes may bring in a key that was left out so far.
+                        false if only_shrinks && derived.lacks(&view, &name) => {
+                            (document_bytes_max(&self.store, db)?, None)
+                        }
                         false => self.bound_of_derived(db)?,
                     };
                     let left_bytes = most_bytes.saturating_sub(added_bytes).max(TAKEN_BYTES);
@@ -95,10 +100,6 @@ impl WriteContext<'_> {
     /// Without such a limit the key is left out.
     fn bound_of_derived(&self, db: Db) -> cairn_store::Result<(u64, Option<Gauge>)> {
         let may_leave_out = self.store.has_fourth_engine();
-        if may_leave_out && self.command.spec().shrinks_in_place() {
-            // A field that goes may bring in a key that was left out so far.
-            return Ok((document_bytes_max(&self.store, db)?, None));
-        }
         let is_on_trial = self.store.is_on_trial();
         let limit = Gauge::lowest(&self.store, Some(db).filter(|_| !self.is_arriving))?;
         let bound = limit.filter(|_| may_leave_out || is_on_trial);

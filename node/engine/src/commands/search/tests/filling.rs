@@ -348,6 +348,19 @@ fn an_existing_key_that_outgrows_a_limit_is_left_out_and_named() {
     }
 }
 
+/// Each word moves, so all entries are made anew.
+#[test]
+fn a_large_document_stays_in_its_index_when_its_first_word_goes() {
+    let mut bench = with_keys(true, Db(0), 0);
+    set_limit(&mut bench, 16 << 20);
+    let fields: String = (0..50).map(|n| format!(" $.t[*] AS t{n} TEXT")).collect();
+    assert_eq!(say(&mut bench, &format!("FT.CREATE i ON JSON SCHEMA{fields}")), "+OK");
+    let words: String = (0..1800).map(|word| format!(",\"w{word:039}\"")).collect();
+    assert_eq!(say(&mut bench, &format!(r#"JSON.SET k $ {{"t":["red"{words}]}}"#)), "+OK");
+    assert_eq!(say(&mut bench, "JSON.DEL k $.t[0]"), ":1");
+    assert_eq!(count(&mut bench, "*"), "*1|:1");
+}
+
 #[test]
 fn a_document_that_was_left_out_stays_out_when_a_part_of_it_goes() {
     let mut bench = with_keys(true, Db(0), 0);
