@@ -4,7 +4,8 @@
 //! reads shares one hold of the shard's read lock, the writes of a batch are encoded straight into
 //! one submission, and all replies leave in one write.
 //!
-//! [`socket`] receives and sends. [`advance`] runs requests as far as nothing must be waited for; what it
+//! [`socket`] receives and sends. [`classify`] says what becomes of a request.
+//! [`advance`] runs requests as far as nothing must be waited for; what it
 //! returns tells the loop here what to wait for: [`settle`] for writes, [`server_command`] for what the
 //! server answers in its turn, [`long`] and [`lent`] for long reads. Before all that, [`cold`] fetches pages
 //! of a pool that is larger than memory.

@@ -1,12 +1,12 @@
 //! The server: listeners, connections and the commands about them.
 //!
-//! One acceptor deals connections to the [`io_threads`], single-threaded runtimes all. A
+//! One acceptor deals connections to the [`tasks::io_threads`], single-threaded runtimes all. A
 //! connection's task reads what is there, decodes all complete requests without copying, runs reads
 //! itself under the shard's read lock, hands its writes to the shard as one batch, and writes
 //! all replies at once, in order ([`connection`]). Everything is bounded: request bytes, requests a
 //! batch, time under a lock, reply bytes, clients.
 //!
-//! Imports every room below; the composition root builds [`Shared`] and runs [`listener`].
+//! Imports every room below; the composition root builds [`Shared`] and runs [`tasks::listener`].
 
 pub mod acl;
 pub mod clients;

@@ -101,7 +101,7 @@ pub enum CommandLineError {
 }
 
 const ABOUT: &str = "Cairn: a Redis-compatible key-value server whose data lives in persistent \
-memory.\nA node restarts in milliseconds whatever it holds, and answers a write when it is durable.";
+memory.\nA node restarts with all that it holds, and answers a write when it is durable.";
 
 const AFTER: &str = "\
 Bytes take units: k, m, g, t (powers of 1000) and kb, mb, gb, tb or Ki, Mi, Gi, Ti (powers of 1024).

@@ -83,7 +83,7 @@ pub struct Shape {
     pub databases: Vec<DatabaseShape>,
     /// Sums over the databases from 16 on, and over all branches.
     pub totals: crate::TableSums,
-    /// Keys by type and encoding, as bytes of the format.
+    /// Keys by type and encoding.
     pub types: BTreeMap<(Type, Encoding), TypeShape>,
     /// Live blocks by kind.
     pub kinds: [Tally; 20],
