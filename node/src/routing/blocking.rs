@@ -120,6 +120,11 @@ impl RemoteShard {
                 Tried::Over(waited) => return Ok(waited),
                 Tried::Found(Found::Reply(reply)) => return Ok(Waited::Served(reply)),
                 Tried::Found(Found::Elsewhere) => return Ok(Waited::Elsewhere(op)),
+                Tried::Dismissed if !asked.leaves.load(Ordering::Relaxed) => {
+                    // A leader that is handing over dismisses at once, and its thread has other clients.
+                    line.rest(PAUSE).await;
+                    (start, pause) = (line.now(), PAUSE);
+                }
                 Tried::Found(Found::Ids(_)) | Tried::Dismissed => {
                     (start, pause) = (line.now(), PAUSE);
                 }
