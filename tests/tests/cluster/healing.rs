@@ -52,6 +52,25 @@ fn await_whole(cluster: &Cluster, through: usize) {
     assert!(eventually(PATIENCE, is_told));
 }
 
+/// It replays the first shard's log from before the keys were spread, and must not take that shard for the only one.
+#[test]
+fn a_new_node_counts_all_keys_from_its_first_reply_on() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start(scratch.path());
+    let leader = cluster.leader();
+    let (address, victim) = (cluster.node(leader).address(), (leader + 1) % 3);
+    write_keys(address);
+    for _ in 0..50 {
+        insist(address, &["EVAL", "for n = 1, 2000 do redis.call('SET', 'key:0', n) end", "0"]);
+    }
+    assert!(!insist(address, &["CAIRN.CLUSTER", "SHARDS", "3"]).is_error());
+    await_spread(address, 3, PATIENCE);
+    cluster.kill9(victim);
+    cluster.wipe(victim);
+    cluster.up(victim);
+    assert_eq!(insist(cluster.node(victim).address(), &["DBSIZE"]).text(), KEYS.to_string());
+}
+
 // Promise: failures.md#a-node-that-dies-in-a-change-of-shards
 #[test]
 fn a_node_loses_its_disk_while_a_replica_moves_to_it() {

@@ -25,7 +25,7 @@ pub const SCRIPTS: &[u8] = b"{script}";
 /// The same of the numbers that snapshots and branches have had.
 pub(crate) const NUMBERS: &[u8] = b"{numbers}";
 /// Under which name the map of the shards lies.
-pub(crate) const SHARD_MAP: &[u8] = b"{cluster}shards";
+pub const SHARD_MAP: &[u8] = b"{cluster}shards";
 /// Under which name lies which keys the shard has.
 pub(crate) const UNITS: &[u8] = b"{units}";
 /// Under which name a value grows that becomes a key's.

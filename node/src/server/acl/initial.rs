@@ -3,13 +3,17 @@
 //! Its pool says who they were when it stopped, or nothing at all if it joins. So it asks the leader before it lets
 //! anybody in. A member that finds no leader goes by what it has: whoever came in by that is closed as soon as it
 //! turns out to be outdated.
+//!
+//! Clients also wait until it has the leader's map of the shards. Else KEYS and FLUSHDB would go to too few shards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairn_engine::system::SHARD_MAP;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
+use cairn_protocol::slot_map::ShardMap;
 use cairn_store::Db;
 use tokio::time::{sleep, timeout};
 
@@ -60,7 +64,8 @@ pub async fn learn(shared: &Shared, stats: &Stats) {
                 }
                 Ok(Told::NothingNew) => true,
                 Ok(Told::Nothing) | Err(_) => false,
-            };
+            }
+            && timeout(PATIENCE, has_map(shared, stats)).await == Ok(true);
         follow(shared);
         let before = shared.acl.knows();
         let knows = match is_in_touch || is_told {
@@ -77,12 +82,22 @@ pub async fn learn(shared: &Shared, stats: &Stats) {
                 "no leader says who may do what: clients are let in by the rules of when this node stopped"
             );
         }
+        shared.keeper.follow_map();
         shared.acl.set_knows(knows);
         if is_in_touch && knows == Knows::Current {
             return;
         }
         sleep(if knows == Knows::Nothing { PAUSE } else { PAUSE_OPEN }).await;
     }
+}
+
+/// Whether this node's map of the shards is as new as the leader's.
+async fn has_map(shared: &Shared, stats: &Stats) -> bool {
+    let mut submission = Submission::new();
+    let mut way = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);
+    let Some(told) = read(&mut way, CommandId::Get, &[&[SHARD_MAP]]).await else { return false };
+    let map = told[0].as_bytes().and_then(|text| ShardMap::decode(str::from_utf8(text).ok()?).ok());
+    map.is_none_or(|map| map.revision <= shared.shards.table().map.revision)
 }
 
 /// What the leader says of the users.
