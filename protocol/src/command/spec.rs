@@ -354,7 +354,7 @@ pub enum Reply {
     Verbatim,
 }
 
-/// What a command works on. The node goes by it, and COMMAND DOCS reports it.
+/// The kind of data that a command works on. The node goes by it, and COMMAND DOCS reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
     /// Strings.
@@ -645,7 +645,7 @@ pub struct Spec {
     pub tips: &'static [&'static str],
     /// The usual shape of the reply.
     pub reply: Reply,
-    /// What it works on.
+    /// The kind of data that it works on.
     pub group: Group,
     /// Who answers it.
     pub answered_by: AnsweredBy,
@@ -903,7 +903,7 @@ impl Spec {
         self
     }
 
-    /// What it works on, and the Redis version that brought it.
+    /// Its group, and the Redis version that brought it.
     #[must_use]
     pub const fn about(mut self, group: Group, since: &'static str) -> Self {
         self.group = group;

@@ -32,7 +32,7 @@ pub struct Plan {
     pub keys: u64,
     /// By how many bytes the values that they write differ in length, at the most.
     pub tail_bytes: u64,
-    /// What clients do besides.
+    /// The clients' further work.
     pub workload: Option<Workload>,
     /// How long clients think between two operations, in microseconds at the most.
     pub think_us: u64,

@@ -1,4 +1,4 @@
-//! What a run's clients do beside reading and writing their few keys.
+//! The work of a run's clients, beside reading and writing their few keys.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -38,7 +38,7 @@ pub enum Workload {
     Jobs,
 }
 
-/// What became of the jobs.
+/// The fate of the jobs.
 #[derive(Default)]
 pub struct Jobs {
     acknowledged: BTreeSet<String>,

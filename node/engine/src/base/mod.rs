@@ -1,4 +1,4 @@
-//! What every floor needs: failures, versions, and the time and seed of an operation.
+//! The basics of every floor: failures, versions, and the time and seed of an operation.
 
 pub(crate) mod effects;
 pub(crate) mod expiry;

@@ -1,4 +1,4 @@
-//! Who learns of a key's use or change: watches, waiting clients, events, the record of use. None of it is replicated.
+//! The observers of keys: watches, waiting clients, events, the record of use. None of it is replicated.
 
 pub(crate) mod awaited;
 pub(crate) mod events;

@@ -1,4 +1,4 @@
-//! What a leader wants to know before it proposes: the room and the time that operations take, and which keys to evict.
+//! A leader's checks before it proposes: the room and the time that operations take, and which keys to evict.
 
 pub(crate) mod effort;
 pub(crate) mod estimate;

@@ -1,4 +1,4 @@
-//! Who is connected, and what the node holds for each.
+//! The connected clients, and their state at this node.
 
 pub mod cursors;
 pub mod mapped;

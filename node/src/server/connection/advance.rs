@@ -33,7 +33,7 @@ pub(super) const SUBMIT_BYTES: usize = 1 << 20;
 const SCARCE_WRITES: u32 = 8;
 const SCARCE_BYTES: usize = 8 << 10;
 
-/// What holds for all requests of one [`Connection::advance`].
+/// The state shared by all requests of one [`Connection::advance`].
 struct Pass<'g, 'r> {
     run: Run<'g>,
     ahead: Ahead<'r>,

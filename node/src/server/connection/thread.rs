@@ -1,4 +1,4 @@
-//! What the connections of one io thread share: buffers, options and counters.
+//! The connections of one io thread share buffers, options and counters.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

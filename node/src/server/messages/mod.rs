@@ -1,4 +1,4 @@
-//! What clients are sent without having asked: published messages, events, invalidations and MONITOR.
+//! Pushes to clients: published messages, events, invalidations and MONITOR.
 
 pub mod feeds;
 pub mod messenger;

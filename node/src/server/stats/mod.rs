@@ -1,4 +1,4 @@
-//! What the node reports of itself.
+//! The node's reports about itself.
 
 pub mod command_log;
 pub mod hot_keys;

@@ -1,4 +1,4 @@
-//! What runs by itself: listeners, io threads, and the work of every second.
+//! The server's own tasks: listeners, io threads, and the work of every second.
 
 pub mod cron;
 pub mod derived_port;
