@@ -104,7 +104,7 @@ impl Router {
                 let (count, payload) = (piece.is_some().into(), piece.unwrap_or_default().into());
                 Ok(Forwarded::Done { count, flags: BACKUP, payload })
             }
-            Ask::Stuck(at) => Ok(self.replica.tell_of_stuck(&at)),
+            Ask::Stuck(at) => Ok(self.replica.failures.tell_of_stuck(&self.replica, &at)),
             _ if !self.replica.leads() => Ok(nobody()),
             // It was down at that time, and nobody else tells it.
             // Who has no replica of another shard may ask for its keys all the same.

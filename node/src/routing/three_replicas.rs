@@ -40,7 +40,7 @@ use crate::shard::batch::Guard;
 use crate::shard::batch::Submission;
 use crate::shard::recovery;
 use crate::shard::recovery::Options;
-use crate::shard::replica::propose::{ASKED, UNHEARD};
+use crate::shard::replica::proposing::switches::{ASKED, UNHEARD};
 use crate::shard::replica::tests::begun_entry;
 use crate::shard::replica::{Replica, ReplicaConfig};
 use crate::shard::start;

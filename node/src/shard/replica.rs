@@ -9,45 +9,34 @@
 //! for all. What wakes openraft when nobody waits for a reply, its timers first of all, is driven
 //! by a thread of the replica's own.
 //!
-//! [`start`] starts a replica, [`propose`] makes entries of what is submitted, [`admission`] sees to it
-//! that they find room, [`rehearse`] executes scripts before that, and [`long_script`] those that take
-//! long, [`piece`] stages long arguments without a submission, [`apply`] does what was agreed on,
-//! [`stuck`] gets past an operation that fails, [`leadership`] knows who leads,
-//! [`peer_requests`] answers the other members, [`members`] knows who they are, [`change`] changes that,
-//! [`upkeep`] is about the pool, [`full_disk`] about a medium without room. What these keep has types of
-//! its own: [`epoch_pace`] for commits, [`pool_room`] for room, [`log_retention`] for old entries.
+//! A write passes three parts, each with state that the others cannot see: [`scripting`] runs a script on trial,
+//! [`proposing`] makes the entry, and [`applying`] gives it effect. `Replica` holds what they share, and its own
+//! files are about the group and the pool.
 //!
 //! Lock order: driver, then engine, then a submission's batch, then what is in flight, then the
 //! queue (held for a push or a swap only). Readers take the engine's lock alone.
 
-mod admission;
-mod apply;
+mod applying;
 mod change;
 mod engine_lock;
 mod epoch_pace;
 mod feed;
 mod filling;
 mod full_disk;
-mod keep;
+mod in_flight;
 mod leadership;
 mod log_retention;
-pub mod long_entry;
-mod long_script;
 mod members;
 mod peer_requests;
-mod piece;
 mod pool_room;
 mod progress;
-pub(crate) mod propose;
-mod pull;
-mod rehearse;
-mod run;
+pub(crate) mod proposing;
+mod scripting;
 mod start;
-mod stuck;
 #[cfg(test)]
 pub(crate) mod tests;
 mod upkeep;
-mod verdict;
+mod versions;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -63,6 +52,7 @@ use cairn_store::persist::Mem;
 use cairn_store::{Committer, PoolOptions, Store};
 use parking_lot::{Mutex, RwLockReadGuard};
 
+use self::applying::Failures;
 use self::engine_lock::EngineLock;
 use self::epoch_pace::EpochPace;
 pub(crate) use self::epoch_pace::EpochSize;
@@ -71,6 +61,7 @@ pub(crate) use self::feed::Reading;
 pub use self::feed::decode as decode_happening;
 use self::filling::Filling;
 pub use self::full_disk::BEHIND;
+use self::in_flight::InFlight;
 use self::leadership::Leadership;
 pub use self::leadership::Role;
 use self::log_retention::LogRetention;
@@ -78,10 +69,9 @@ use self::members::Membership;
 pub use self::members::{GroupMember, GroupStatus};
 use self::pool_room::PoolRoom;
 use self::progress::Progress;
-use self::propose::{Driver, InFlight};
-use self::rehearse::Scripting;
+use self::proposing::Proposer;
+use self::scripting::Scripting;
 pub use self::start::{ReplicaConfig, ReplicaParts};
-use self::stuck::Failures;
 use super::backup::Backups;
 use super::batch::{Outcome, Submission};
 use super::message_throttle::MessageThrottle;
@@ -111,12 +101,12 @@ pub struct Replica {
     progress: Progress,
     engine: EngineLock,
     /// Operations that could not be applied.
-    failures: Failures,
+    pub(crate) failures: Failures,
     location: Arc<dyn PoolLocation>,
     filling: Filling,
     log: Arc<Log>,
     queue: Mutex<VecDeque<Arc<Submission>>>,
-    driver: Mutex<Driver>,
+    driver: Mutex<Proposer>,
     /// The newest engine that every member has, as far as they have said which they have.
     common_version: AtomicU16,
     /// What was proposed here, in order.
@@ -162,8 +152,8 @@ pub struct Replica {
     eviction: Mutex<Eviction>,
     /// Clients that wait for keys.
     pub(crate) waiters: Arc<Waiters>,
-    /// Who executes scripts, and what they ask others.
-    scripting: Scripting,
+    /// Runs scripts.
+    pub scripting: Scripting,
     /// Counted into by whoever applies.
     stats: Arc<Stats>,
     /// Counted into by the thread that commits.
@@ -412,7 +402,12 @@ impl Replica {
             return submission.end(Outcome::NotLeader);
         }
         let reason = self.reason.get().map_or("the shard has stopped", |error| &error.reason);
-        submission.batch().fail(&format!("MISCONF {reason}"));
-        submission.finish();
+        refuse(submission, &format!("MISCONF {reason}"));
     }
+}
+
+/// Answers all commands of a batch with an error.
+fn refuse(submission: &Arc<Submission>, text: &str) {
+    submission.batch().fail(text);
+    submission.finish();
 }

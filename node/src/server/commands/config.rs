@@ -85,7 +85,7 @@ pub(super) fn set(
     notifications::listen(cx.shared);
     for router in cx.shared.shards.here() {
         router.replica().set_eviction(changed.eviction());
-        router.replica().set_busy_after_ms(changed.busy_reply_threshold_ms);
+        router.replica().scripting.set_busy_after_ms(changed.busy_reply_threshold_ms);
     }
     if own.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass")) {
         shared.users = cx.shared.acl.with_password(&changed.requirepass);

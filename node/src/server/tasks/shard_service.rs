@@ -15,19 +15,19 @@ use crate::shard::replica::Replica;
 pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     let settings = shared.config.get();
     replica.set_eviction(settings.eviction());
-    replica.set_busy_after_ms(settings.busy_reply_threshold_ms);
+    replica.scripting.set_busy_after_ms(settings.busy_reply_threshold_ms);
     let counting = Arc::downgrade(shared);
-    replica.count_receivers_by(Box::new(move |is_sharded, channel| {
+    replica.scripting.count_receivers_by(Box::new(move |is_sharded, channel| {
         counting.upgrade().map_or(0, |shared| shared.pubsub.receivers(is_sharded, channel))
     }));
     let asked = Arc::downgrade(shared);
-    replica.permit_by(Box::new(move |view, user, command, is_tried| {
+    replica.scripting.permit_by(Box::new(move |view, user, command, is_tried| {
         asked
             .upgrade()
             .map_or(Ok(None), |shared| acl::permit(&shared, view, user, command, is_tried))
     }));
     let asked = Arc::downgrade(shared);
-    replica.ask_server_by(Box::new(move |replica, spec, argv, proto| {
+    replica.scripting.ask_server_by(Box::new(move |replica, spec, argv, proto| {
         let shared = asked.upgrade()?;
         commands::answer_script(&shared, replica, (spec, argv), proto)
     }));

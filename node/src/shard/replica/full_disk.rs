@@ -4,11 +4,6 @@
 
 use std::time::Duration;
 
-use cairn_store::Demand;
-use cairn_store::log::LogError;
-
-use super::propose::Driver;
-use crate::shard::batch::Outcome;
 use crate::shard::replica::Replica;
 
 /// For how long whoever was asked to lead is waited for, and for how long nobody else is asked.
@@ -67,26 +62,6 @@ impl Replica {
             if self.is_medium_full() || self.log.is_short() { self.full_medium() } else { None };
         let missed = || self.is_missed().then(|| "it leads, and no majority answers it".to_owned());
         full.or_else(missed).or_else(|| self.is_behind().then(|| BEHIND.to_owned()))
-    }
-
-    /// What becomes of what is about to be proposed while the log has no segment to go on in: a commit
-    /// may free one; else another member takes it, or nobody.
-    pub(super) fn await_segment(&self, driver: &mut Driver, refusal: &LogError) {
-        let usage = self.read().store().usage();
-        if self.pace.has_begun() && driver.patience.waits(&usage) {
-            // One commit lets go of the entries that the one before it has.
-            self.pool_room.want(Demand::default());
-            return self.wait_for_room(driver);
-        }
-        let is_elsewhere = self.make_way();
-        for submission in driver.taken.drain(..) {
-            if is_elsewhere {
-                submission.end(Outcome::NotLeader);
-                continue;
-            }
-            submission.batch().fail(&format!("MISCONF {refusal}"));
-            submission.finish();
-        }
     }
 
     /// Has another voter lead, if one has all that is applied here: its disk may have room. False when

@@ -6,7 +6,8 @@ use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::Demand;
 use parking_lot::Mutex;
 
-use crate::shard::replica::Replica;
+use super::Replica;
+use super::scripting::HOLD;
 
 /// What is known of the entry that was applied last, and of the one that is being applied.
 #[derive(Debug)]
@@ -45,5 +46,29 @@ impl Replica {
     /// Whether something waits for the next entry to be applied. It never waits for the engine.
     pub(crate) fn has_waiting(&self) -> bool {
         self.is_aside() || self.owes_answers()
+    }
+
+    /// Takes note of the last entry applied, for those who do not want to wait for the engine.
+    pub(crate) fn note_applied(&self, term: Term, index: LogIndex) {
+        let before = self.progress.term.swap(term.0, Ordering::AcqRel);
+        // Who reads that an entry is applied finds there what it has found for clients that wait.
+        let has_found = self.waiters.note_applied(index);
+        self.progress.index.store(index.0, Ordering::Release);
+        if has_found {
+            self.waiters.tell();
+        }
+        if before != term.0 {
+            self.waiters.begin_term(term);
+        }
+    }
+
+    /// Whether a reader would wait for long: an entry is applied aside, or a trial is in one long command.
+    pub(crate) fn is_engine_taken(&self) -> bool {
+        self.is_aside() || self.scripting.is_running() && !self.engine.is_free_within(4 * HOLD)
+    }
+
+    /// Ends the script that takes long, if there is one, as SCRIPT KILL does.
+    pub fn end_script(&self) {
+        self.read().running().kill();
     }
 }

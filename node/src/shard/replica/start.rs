@@ -1,6 +1,5 @@
 //! With whom a replica agrees, and how it starts.
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -9,6 +8,7 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_store::log::{Log, LogError};
 use parking_lot::Mutex;
 
+use super::applying::Failures;
 use super::engine_lock::EngineLock;
 use super::epoch_pace::EpochPace;
 use super::leadership::Leadership;
@@ -16,9 +16,8 @@ use super::log_retention::LogRetention;
 use super::members::Membership;
 use super::pool_room::PoolRoom;
 use super::progress::Progress;
-use super::propose::Driver;
-use super::rehearse::Scripting;
-use super::stuck::Failures;
+use super::proposing::Proposer;
+use super::scripting::Scripting;
 use crate::ops::config::Reads;
 use crate::ops::metrics::Shard as Stats;
 use crate::raft::alone::Alone;
@@ -33,13 +32,11 @@ use crate::raft::state_machine::StateMachine;
 use crate::raft::timeouts::Timeouts;
 use crate::raft::vote;
 use crate::raft::vote::Vote;
-use crate::shard::eviction::Reserve;
 use crate::shard::message_throttle::MessageThrottle;
 use crate::shard::pool_file::PoolLocation;
 use crate::shard::replay::Entries;
 use crate::shard::replica::Replica;
 use crate::shard::replica::filling::Filling;
-use crate::shard::room::Patience;
 use crate::shard::waiters::Waiters;
 use crate::transport::SharedTransport;
 
@@ -205,21 +202,6 @@ impl Replica {
         on_stop: Box<dyn Fn(&GroupError) + Send + Sync>,
     ) -> Arc<Replica> {
         let ReplicaParts { shard, node, engine, location, log, executor, .. } = parts;
-        let (taken, patience) = (VecDeque::new(), Patience::default());
-        let (now_ms, ahead_since) = (0, None);
-        let (upgrade_due, seeds) = (Some(executor.now()), executor.seeds());
-        let driver = Driver {
-            now_ms,
-            ahead_since,
-            upgrade_due,
-            seeds,
-            taken,
-            patience,
-            reserve: Reserve::default(),
-            evicts_behind: false,
-            script_evictions: 0,
-            long: None,
-        };
         let (term, index) = engine.store().applied();
         let waiters = Arc::new(Waiters::new(node, Arc::clone(engine.watches()), (term, index)));
         Arc::new_cyclic(|itself| Replica {
@@ -232,7 +214,7 @@ impl Replica {
             location,
             log,
             queue: Mutex::default(),
-            driver: Mutex::new(driver),
+            driver: Mutex::new(Proposer::new(&executor)),
             common_version: AtomicU16::new(ENGINE_VERSION_USUAL),
             in_flight: Mutex::default(),
             retention: LogRetention::new(&executor),

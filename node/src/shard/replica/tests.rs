@@ -125,11 +125,9 @@ fn an_entry_that_fails_half_way_leaves_nobody_waiting() {
         evicts_behind: false,
     };
     let id = LogId::new(Term(1), LogIndex(group.applied().0 + 1));
-    let applying = group.begin_entry(id, &entry.header(3)).expect("of this build");
-    let mut run = run::Run::new(applying, run::Source::own(entry));
-    group
-        .apply_or_go_back(group.engine.write(), &mut run)
-        .expect_err("what it holds cannot be read");
+    let applying = applying::begin_entry(&group, id, &entry.header(3)).expect("of this build");
+    let mut run = applying::Run::new(applying, applying::Source::own(entry));
+    run.apply_or_go_back(&group, group.engine.write()).expect_err("what it holds cannot be read");
     let reply = |submission: &Arc<Submission>| {
         assert!(submission.is_done(), "its client waits for ever");
         reply_to(submission)

@@ -4,13 +4,16 @@
 
 use std::sync::atomic::Ordering;
 
+use cairn_engine::Engine;
 use cairn_protocol::ids::LogIndex;
 use cairn_store::log::LogId;
 use cairn_store::{
-    Committer, Evacuation, PoolOptions, Progress, Published, Sealed, Store, StoreError, pool_bytes,
+    Committer, Demand, Evacuation, PoolOptions, Progress, Published, Sealed, Spare, Store,
+    StoreError, pool_bytes,
 };
 use parking_lot::RwLockWriteGuard;
 
+use crate::ops::config::MEMORY_MIN;
 use crate::ops::metrics::{Counter, Hold, Shard as Stats};
 use crate::ops::{clock, entropy};
 use crate::shard::eviction;
@@ -112,7 +115,7 @@ impl Replica {
     pub(crate) fn begin_behind(&self, upto: LogId) -> Result<(), String> {
         self.retention.begin_behind(upto);
         if self.failures.is_held() {
-            self.end_hold(upto.index);
+            self.failures.end_hold(self, upto.index);
         }
         self.log.purge(self.shard, upto).map_err(|error| error.to_string())
     }
@@ -237,5 +240,48 @@ impl Replica {
     /// Changes how much an epoch may hold.
     pub(crate) fn set_epoch_size(&self, size: EpochSize) {
         self.pace.set_epoch_size(size);
+    }
+
+    /// Whether there was little room after the last entry or commit: a batch had better be small.
+    pub fn is_room_scarce(&self) -> bool {
+        self.pool_room.is_scarce()
+    }
+
+    /// What writers wait for the pool to have room for, if they do. Until they do not, commits free
+    /// what has died as soon as they can.
+    pub(crate) fn room_wanted(&self) -> Option<Demand> {
+        let wanted = self.pool_room.take_wanted();
+        let mut engine = self.engine.write();
+        engine.store_mut().want_room(wanted.is_some());
+        if wanted.is_some() {
+            // A node that has just started has applied no entry yet.
+            Replica::follow_limit(&mut engine);
+        }
+        wanted
+    }
+
+    /// Whether the pool has that room now.
+    pub(crate) fn look_for_room(&self, wanted: &Demand) -> Result<bool, StoreError> {
+        self.engine.write().store_mut().look_for_room(wanted, Spare::Deletes)
+    }
+
+    /// Has what the pool may take follow the limit, up and down. Not while replaying: what was
+    /// acknowledged found room under whatever was the limit then.
+    pub(super) fn follow_limit(engine: &mut Engine) {
+        let (limit_bytes, usage) = (engine.store().limit_bytes(), engine.store().usage());
+        // A lower limit admits less content, but a pool needs room to work in.
+        let capacity_bytes = engine.store().capacity_under(limit_bytes.max(MEMORY_MIN))
+            + eviction::borrowed_bytes(engine);
+        if limit_bytes != 0 && capacity_bytes != usage.capacity_bytes {
+            let most_bytes = engine.store().capacity_bytes_max();
+            if limit_bytes > most_bytes {
+                tracing::warn!(
+                    "the shard's memory limit is {limit_bytes} bytes now, and this process can map \
+                     {most_bytes} of its pool: restart it with a larger --memory, or its pool is full \
+                     while others have room"
+                );
+            }
+            engine.store_mut().set_capacity_bytes(capacity_bytes);
+        }
     }
 }

@@ -19,12 +19,12 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, StoreError, View};
 use parking_lot::{Mutex, RwLockWriteGuard};
 
-use super::propose::{Driver, InFlight};
-use super::rehearse::{HOLD, Taken, lacks_room, log, refuse, why_not};
+use super::{HOLD, Scripting, Taken, lacks_room, log, why_not};
 use crate::ops::clock;
+use crate::shard::batch::Submission;
 use crate::shard::batch::rehearsed::{Ending, Rehearsing};
-use crate::shard::batch::{Outcome, Submission};
 use crate::shard::replica::Replica;
+use crate::shard::replica::refuse;
 
 /// After so long others are told that the shard is busy, unless the operator says otherwise.
 const BUSY_AFTER: Duration = Duration::from_secs(5);
@@ -54,16 +54,16 @@ impl Default for LongScript {
 }
 
 #[derive(Debug)]
-struct Ended {
-    submission: Arc<Submission>,
-    at: At,
-    term: Term,
-    how: How,
+pub(crate) struct Ended {
+    pub(crate) submission: Arc<Submission>,
+    pub(crate) at: At,
+    pub(crate) term: Term,
+    pub(crate) how: How,
 }
 
 /// How it ended.
 #[derive(Debug)]
-enum How {
+pub(crate) enum How {
     /// What it wrote can be agreed on.
     Rehearsed(Taken),
     /// It found memory full, and keys may be evicted for it.
@@ -182,7 +182,7 @@ impl Stage for InSlices<'_> {
         }
         if self.busy_after.is_some_and(|after| self.began.elapsed() >= after) {
             self.let_go();
-            self.replica.tell_busy();
+            tell_busy(self.replica);
         }
         Ok(())
     }
@@ -197,11 +197,11 @@ impl Stage for InSlices<'_> {
         w: &mut Writer<'_>,
     ) -> Result<bool, Fatal> {
         self.let_go();
-        Ok(self.replica.ask_server(command, w))
+        Ok(self.replica.scripting.ask_server(self.replica, command, w))
     }
 
     fn receivers(&mut self, is_sharded: bool, channel: &[u8]) -> usize {
-        self.replica.receivers(is_sharded, channel)
+        self.replica.scripting.receivers(is_sharded, channel)
     }
 
     fn permit(
@@ -212,7 +212,7 @@ impl Stage for InSlices<'_> {
     ) -> Result<Option<u64>, WireError> {
         let replica = self.replica;
         match self.hold() {
-            Ok(engine) => replica.permit(engine.store().view(), user, command, is_tried),
+            Ok(engine) => replica.scripting.permit(engine.store().view(), user, command, is_tried),
             Err(fatal) => Err(WireError::Custom(format!("ERR {fatal}"))),
         }
     }
@@ -222,52 +222,52 @@ impl Stage for InSlices<'_> {
     }
 }
 
-impl Replica {
+impl Scripting {
     /// Sets after how long writers are told that a script keeps the shard busy; 0: never.
     pub fn set_busy_after_ms(&self, ms: u64) {
-        self.scripting.long.busy_after_ms.store(ms, Ordering::Relaxed);
+        self.long.busy_after_ms.store(ms, Ordering::Relaxed);
     }
 
     /// Whether a script is being executed that takes long.
-    pub(super) fn is_running_script(&self) -> bool {
-        self.scripting.long.runs.load(Ordering::SeqCst)
-    }
-
-    /// Whether a reader would wait for long: an entry is applied aside, or a trial is in one long command.
-    pub(crate) fn is_engine_taken(&self) -> bool {
-        self.is_aside() || self.is_running_script() && !self.engine.is_free_within(4 * HOLD)
+    pub(crate) fn is_running(&self) -> bool {
+        self.long.runs.load(Ordering::SeqCst)
     }
 
     /// Whether a script has ended and is to be proposed.
-    pub(super) fn has_script(&self) -> bool {
-        self.scripting.long.has_ended.load(Ordering::SeqCst)
+    pub(crate) fn has_ended(&self) -> bool {
+        self.long.has_ended.load(Ordering::SeqCst)
     }
 
-    /// Ends the script that takes long, if there is one, as SCRIPT KILL does.
-    pub fn end_script(&self) {
-        self.read().running().kill();
+    /// Takes that script.
+    pub(crate) fn take_ended(&self) -> Option<Ended> {
+        self.long.has_ended.swap(false, Ordering::SeqCst).then(|| self.long.ended.lock().take())?
     }
 
     /// Forgets what a script did so far: its data are about to be changed by others.
-    pub(super) fn overtake_script(&self) {
-        if self.is_running_script()
-            && let Err(damage) = self.engine.write().end_trial()
+    pub(crate) fn overtake(&self, replica: &Replica) {
+        if self.is_running()
+            && let Err(damage) = replica.engine.write().end_trial()
         {
-            self.halt(format!("{damage}; this shard serves no more writes"));
+            replica.halt(format!("{damage}; this shard serves no more writes"));
         }
     }
 
-    /// Has the first submission that waits rehearsed where it holds nobody up.
-    pub(super) fn run_aside(&self, driver: &mut Driver, at: At) {
-        let Some(submission) = driver.taken.pop_front() else { return };
-        let (replica, term) = (self.itself(), self.view.term());
-        let evicts = (self.may_evict_for_script(driver), driver.evicts_behind);
-        self.scripting.long.runs.store(true, Ordering::SeqCst);
-        drop(self.executor.spawn(async move {
+    /// Has a submission rehearsed where it holds nobody up.
+    pub(crate) fn run_aside(
+        &self,
+        replica: &Replica,
+        submission: Arc<Submission>,
+        at: At,
+        evicts: (bool, bool),
+    ) {
+        let executor = &replica.executor;
+        let (replica, term) = (replica.itself(), replica.view.term());
+        self.long.runs.store(true, Ordering::SeqCst);
+        drop(executor.spawn(async move {
             let (executing, script) = (Arc::clone(&replica), Arc::clone(&submission));
-            let run = move || executing.run_long(&script, at, evicts);
+            let run = move || executing.scripting.run_long(&executing, &script, at, evicts);
             let how = replica.executor.aside(run).await.unwrap_or_else(|| {
-                replica.overtake_script();
+                replica.scripting.overtake(&replica);
                 How::Refused("ERR the script failed inside; see the node's log".to_owned())
             });
             *replica.scripting.long.ended.lock() = Some(Ended { submission, at, term, how });
@@ -278,19 +278,20 @@ impl Replica {
 
     fn run_long(
         &self,
+        replica: &Replica,
         submission: &Submission,
         at: At,
         (evicts, evicts_behind): (bool, bool),
     ) -> How {
         let may_exceed = submission.batch().may_exceed();
         let (running, mut scripts, before) = {
-            let mut engine = self.engine.write();
+            let mut engine = replica.engine.write();
             engine.set_evicts_behind(evicts_behind);
             engine.begin_trial(true);
             engine.set_trial_may_exceed(may_exceed);
             let before = Taken::of(&engine);
             engine.pause_trial();
-            (Arc::clone(engine.running()), self.scripts(&engine), before)
+            (Arc::clone(engine.running()), self.scripts(replica, &engine), before)
         };
         let mut batch = submission.batch();
         let asked = batch.ran();
@@ -299,10 +300,10 @@ impl Replica {
             running.begin(script.spec, script.argv, at.now_ms);
         }
         drop(asked);
-        let busy_after_ms = self.scripting.long.busy_after_ms.load(Ordering::Relaxed);
+        let busy_after_ms = self.long.busy_after_ms.load(Ordering::Relaxed);
         let began = clock::now();
         let mut stage = InSlices {
-            replica: self,
+            replica,
             running: &running,
             engine: None,
             since: began,
@@ -312,7 +313,7 @@ impl Replica {
             evicts,
             is_full: false,
         };
-        let (databases, engine_version) = (Db::CLASSIC, self.engine_version());
+        let (databases, engine_version) = (Db::CLASSIC, replica.engine_version());
         let mut with =
             Rehearsing { scripts: &mut scripts, stage: &mut stage, databases, engine_version };
         let rehearsed = batch.rehearse(&mut with, &at);
@@ -322,11 +323,11 @@ impl Replica {
         let is_killed = running.is_killed();
         running.end();
         {
-            let mut engine = self.engine.write();
+            let mut engine = replica.engine.write();
             is_overtaken |= !engine.is_on_trial();
             if let Err(damage) = engine.end_trial() {
                 drop(engine);
-                self.halt(format!("{damage}; this shard serves no more writes"));
+                replica.halt(format!("{damage}; this shard serves no more writes"));
             }
         }
         let how = match rehearsed {
@@ -346,51 +347,10 @@ impl Replica {
         }
         how
     }
+}
 
-    /// Proposes what a script came to that took long.
-    pub(super) fn propose_script(self: &Arc<Self>, driver: &mut Driver) {
-        if !self.scripting.long.has_ended.swap(false, Ordering::SeqCst) {
-            return;
-        }
-        let ended = self.scripting.long.ended.lock().take();
-        let Some(Ended { submission, at, term, how }) = ended else { return };
-        let leads = self.is_alone() || term == self.view.term() && self.leads();
-        let taken = match how {
-            How::Refused(text) => return refuse(&submission, &text),
-            How::Full(_) | How::NoRoom(_) | How::Again => {
-                return self.run_again(driver, submission, &how);
-            }
-            How::Rehearsed(taken) if leads => taken,
-            _ => return submission.end(Outcome::NotLeader),
-        };
-        driver.script_evictions = 0;
-        let engine = self.engine.write();
-        let (entry, count) = self.conclude(driver, engine, vec![submission], at, taken);
-        if !entry.submissions.is_empty() {
-            self.send(driver, InFlight { may_take_long: true, ..entry }, count);
-        }
-    }
-
-    /// Has a script executed again, when there is the room that it has lacked.
-    fn run_again(self: &Arc<Self>, driver: &mut Driver, script: Arc<Submission>, how: &How) {
-        driver.taken.push_front(script);
-        let evicting = match *how {
-            How::Full(taken) => {
-                self.evict_for_script(driver, &self.engine.read(), taken.content_bytes)
-            }
-            How::NoRoom(taken) => self.find_room_for_trial(driver, &self.engine.read(), taken),
-            _ => return,
-        };
-        match evicting {
-            Some((entry, count)) if !entry.submissions.is_empty() => self.propose(entry, count),
-            Some(_) => {}
-            None => self.wait_for_room(driver),
-        }
-    }
-
-    /// Answers those who wait to write while a script goes on and on.
-    fn tell_busy(&self) {
-        let waiting = std::mem::take(&mut *self.queue.lock());
-        waiting.iter().for_each(|submission| refuse(submission, &WireError::Busy.text()));
-    }
+/// Answers those who wait to write while a script goes on and on.
+fn tell_busy(replica: &Replica) {
+    let waiting = std::mem::take(&mut *replica.queue.lock());
+    waiting.iter().for_each(|submission| refuse(submission, &WireError::Busy.text()));
 }

@@ -24,7 +24,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use super::Replica;
+use super::pull::take_pool_of;
 use super::verdict::{Leaders, Verdict, Witness, Word, judge};
 use crate::ops::metrics::Counter;
 use crate::raft::alone::Alone;
@@ -33,6 +33,8 @@ use crate::raft::runtime::{self, Instant};
 use crate::raft::state_machine::GroupError;
 use crate::shard::batch::Outcome;
 use crate::shard::replay::{Ahead, Entries, Replayed, cause_of, widen};
+use crate::shard::replica::GroupMember;
+use crate::shard::replica::Replica;
 use crate::shard::stuck_note::StuckNote;
 use crate::transport::{Call, Class};
 
@@ -49,7 +51,7 @@ const EXIT_BROKEN: i32 = 70;
 
 /// An operation that has failed.
 #[derive(Clone, Debug)]
-pub(super) struct Failure {
+pub(crate) struct Failure {
     pub(super) at: Position,
     /// The term of its entry.
     term: Term,
@@ -73,13 +75,13 @@ pub(super) enum Way {
 
 /// What a replica knows of operations that fail.
 #[derive(Debug)]
-pub(super) struct Failures {
+pub(crate) struct Failures {
     /// Nothing may be proposed, and no epoch may end.
     is_held: AtomicBool,
     /// Where it stands, and what it tells the others of that.
     stands: Mutex<Option<(Failure, Word)>>,
     /// The pool is a peer's, and has the entries up to here, which openraft has yet to hand over.
-    pub(super) pulled_upto: AtomicU64,
+    pub(crate) pulled_upto: AtomicU64,
     /// An earlier run may have applied the entries before this one.
     new_from: LogIndex,
     /// The last operation that was given more room, and whether that was all that it can ever have had.
@@ -90,7 +92,7 @@ pub(super) struct Failures {
 }
 
 impl Failures {
-    pub(super) fn new(new_from: LogIndex) -> Failures {
+    pub(crate) fn new(new_from: LogIndex) -> Failures {
         Failures {
             is_held: AtomicBool::new(false),
             stands: Mutex::default(),
@@ -103,11 +105,11 @@ impl Failures {
     }
 
     #[inline]
-    pub(super) fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.is_held.load(Ordering::SeqCst)
     }
 
-    pub(super) fn note_leader(&self, term: Term, leader: NodeId) {
+    pub(crate) fn note_leader(&self, term: Term, leader: NodeId) {
         let mut leaders = self.leaders.lock();
         leaders.truncate(TERMS);
         leaders.push_front((term, leader));
@@ -123,85 +125,50 @@ impl Failures {
             None => Leaders::AmongVoters,
         }
     }
-}
-
-impl Replica {
-    pub(super) fn entries(&self) -> Entries<'_> {
-        Entries { log: &self.log, shard: self.shard }
-    }
 
     /// Locks the engine against all others until [`go_back`](Self::go_back) is done, if that can help. The caller
     /// holds the write lock.
-    pub(super) fn begin_failure(
+    pub(super) fn begin(
         &self,
+        replica: &Replica,
         engine: &Engine,
         (at, term): (Position, Term),
         why: &Unapplied,
         may_have_scripts: bool,
     ) -> Option<Failure> {
-        let is_replay = at.entry < self.failures.new_from;
+        let is_replay = at.entry < self.new_from;
         let (mut cause, executed) = match why {
             Unapplied::Failed(fatal) if !engine.is_void(at) => {
                 (Some(cause_of(fatal, engine.store(), is_replay)?), None)
             }
-            Unapplied::Executed(void) if !self.is_alone() => (None, Some(*void)),
+            Unapplied::Executed(void) if !replica.is_alone() => (None, Some(*void)),
             _ => return None,
         };
-        let had_all_room = *self.failures.widened.lock() == Some((at, true));
+        let had_all_room = *self.widened.lock() == Some((at, true));
         cause = cause.filter(|cause| *cause != VoidCause::NoRoom || !is_replay || had_all_room);
         let reason = why.to_string();
-        tracing::error!("{at}{} could not be applied: {reason}", self.among_shards());
+        tracing::error!("{at}{} could not be applied: {reason}", replica.among_shards());
         let failure = Failure { at, term, cause, executed, may_have_scripts, reason };
         let word = if cause.is_some() { Word::Fails } else { Word::Stuck };
-        *self.failures.stands.lock() = Some((failure.clone(), word));
-        self.failures.is_held.store(true, Ordering::SeqCst);
-        self.engine.tear();
+        *self.stands.lock() = Some((failure.clone(), word));
+        self.is_held.store(true, Ordering::SeqCst);
+        replica.engine.tear();
         Some(failure)
-    }
-
-    /// Makes the engine what it was right before the operation that has failed. It takes as long as a replay.
-    pub(super) fn go_back(&self, failure: &Failure) {
-        self.engine.mend(|engine| {
-            if let Some(void) = failure.executed {
-                if engine.store().sealed_applied().1 >= void.at.entry {
-                    // An epoch has its writes, so only another pool helps.
-                    return;
-                }
-                engine.learn_void(void, failure.at.entry);
-            }
-            let store = engine.store();
-            let (capacity_bytes, most_bytes) = (store.usage().capacity_bytes, store.capacity_bytes_max());
-            let replay = |engine: &mut Engine| {
-                // Readers may still hold the blocks that these entries took the first time.
-                engine.store_mut().set_capacity_bytes(most_bytes);
-                let replayed = self.entries().replay(engine, Some(failure.at), &mut Replayed::default());
-                engine.store_mut().set_capacity_bytes(capacity_bytes);
-                replayed.map_err(|stopped| stopped.to_string())
-            };
-            let gone_back = unless_panic(|| engine.rewind(replay)).and_then(|rewound| rewound);
-            if let Err(why) = gone_back.unwrap_or_else(|error| Err(error.to_string())) {
-                // The data in memory are older than what was acknowledged, and nobody must see them.
-                eprintln!(
-                    "cairn: shard {} cannot go back to {}: {why}; nothing is lost: start the node again",
-                    self.shard, failure.at
-                );
-                std::process::exit(EXIT_BROKEN);
-            }
-        });
     }
 
     /// Has a lone node's log say that the operation is void.
     pub(super) fn void_alone(
         &self,
+        replica: &Replica,
         alone: &Arc<Alone>,
         failure: &Failure,
     ) -> Result<(), GroupError> {
         let void = failure.void(failure.cause.unwrap_or(VoidCause::Panic));
-        if self.log.refusal().is_none() {
+        if replica.log.refusal().is_none() {
             alone.propose(Bytes::from(void.entry(0)));
-            let is_durable = self.log.wait_durable(self.shard, alone.last()).is_ok();
-            if is_durable && self.stop_reason().is_none() {
-                self.learn_voids(failure, &[(void, alone.last())]);
+            let is_durable = replica.log.wait_durable(replica.shard, alone.last()).is_ok();
+            if is_durable && replica.stop_reason().is_none() {
+                self.learn_voids(replica, failure, &[(void, alone.last())]);
                 return Ok(());
             }
         }
@@ -210,96 +177,100 @@ impl Replica {
             "{at} could not be applied ({reason}), and the log has no room to say so: free space there and \
              start the node again"
         );
-        self.stop(reason.clone());
+        replica.stop(reason.clone());
         Err(GroupError { reason })
     }
 
-    fn learn_voids(&self, failure: &Failure, voids: &[(Void, LogIndex)]) {
-        let mut engine = self.engine.write();
+    fn learn_voids(&self, replica: &Replica, failure: &Failure, voids: &[(Void, LogIndex)]) {
+        let mut engine = replica.engine.write();
         for (void, logged_at) in voids {
             // The void of an earlier operation finds this replica out when its entry is applied.
             if void.at >= failure.at && !engine.is_void(void.at) {
                 engine.learn_void(*void, *logged_at);
-                self.stats.count(Counter::voided_operations, 1);
+                replica.stats.count(Counter::voided_operations, 1);
             }
         }
         drop(engine);
-        let text = format!("{}{} is void: {}", failure.at, self.among_shards(), failure.reason);
+        let text = format!("{}{} is void: {}", failure.at, replica.among_shards(), failure.reason);
         tracing::warn!("{text}");
-        *self.failures.last_void.lock() = Some(text);
-        *self.failures.stands.lock() = None;
+        *self.last_void.lock() = Some(text);
+        *self.stands.lock() = None;
     }
 
     /// Waits until a member can get on. Within the executor.
     ///
     /// # Errors
     /// The replica has stopped.
-    pub(super) async fn stand(self: &Arc<Self>, failure: &Failure) -> Result<Way, GroupError> {
-        let mut stand = Stand::new(failure, self.executor.now());
+    pub(super) async fn stand(
+        &self,
+        replica: &Arc<Replica>,
+        failure: &Failure,
+    ) -> Result<Way, GroupError> {
+        let mut stand = Stand::new(failure, replica.executor.now());
         let mut is_told = false;
         loop {
-            if let Some(stopped) = self.stop_reason() {
+            if let Some(stopped) = replica.stop_reason() {
                 return Err(stopped.clone());
             }
-            if let Some(consensus) = self.consensus.get()
-                && let Some(way) = stand.try_to_end(self, consensus).await
+            if let Some(consensus) = replica.consensus.get()
+                && let Some(way) = stand.try_to_end(replica, consensus).await
             {
-                *self.failures.stands.lock() = None;
-                self.location.note_stuck(None);
+                *self.stands.lock() = None;
+                replica.location.note_stuck(None);
                 return Ok(way);
             }
-            if !self.leads() {
-                let queued = std::mem::take(&mut *self.queue.lock());
+            if !replica.leads() {
+                let queued = std::mem::take(&mut *replica.queue.lock());
                 queued.iter().for_each(|submission| submission.end(Outcome::NotLeader));
             }
-            let stood = self.executor.now() - stand.since;
+            let stood = replica.executor.now() - stand.since;
             if stood >= LONG && failure.executed.is_none() {
-                self.keep_note(failure, !std::mem::replace(&mut is_told, true));
+                self.keep_note(replica, failure, !std::mem::replace(&mut is_told, true));
             }
             runtime::sleep((stood / 16).clamp(LOOK.0, LOOK.1)).await;
         }
     }
 
     /// Leaves the note for `cairn repair`, and hears by it whether an operator gives the operation up.
-    fn keep_note(&self, failure: &Failure, is_first: bool) {
+    fn keep_note(&self, replica: &Replica, failure: &Failure, is_first: bool) {
         if is_first {
-            tracing::error!("{}", self.stuck().unwrap_or_default());
+            tracing::error!("{}", replica.stuck().unwrap_or_default());
         }
-        match self.location.stuck().filter(|note| note.at == failure.at) {
+        match replica.location.stuck().filter(|note| note.at == failure.at) {
             Some(note) if note.is_given_up => {
-                self.failures.stands.lock().iter_mut().for_each(|(_, word)| *word = Word::GivenUp);
+                self.stands.lock().iter_mut().for_each(|(_, word)| *word = Word::GivenUp);
             }
             None if is_first => {
-                self.location.note_stuck(Some(&StuckNote::new(failure.at, &failure.reason)))
+                replica.location.note_stuck(Some(&StuckNote::new(failure.at, &failure.reason)))
             }
             _ => {}
         }
     }
 
     /// Has an operation tried once more with more room, if it has lacked room and an earlier run may have applied it.
-    fn try_with_more_room(&self, failure: &Failure) -> bool {
-        let mut widened = self.failures.widened.lock();
+    fn try_with_more_room(&self, replica: &Replica, failure: &Failure) -> bool {
+        let mut widened = self.widened.lock();
         let is_tried = widened.is_some_and(|(at, _)| at == failure.at);
         if is_tried || failure.cause.is_some() || failure.executed.is_some() {
             return false;
         }
-        *widened = Some((failure.at, widen(self.engine.write().store_mut())));
+        *widened = Some((failure.at, widen(replica.engine.write().store_mut())));
         true
     }
 
     /// Asks all members, until their answers settle something.
-    async fn ask_members(&self, at: Position, leaders: &Leaders) -> Verdict {
-        let Some(transport) = self.transport.get() else { return Verdict::Wait };
+    async fn ask_members(&self, replica: &Replica, at: Position, leaders: &Leaders) -> Verdict {
+        let Some(transport) = replica.transport.get() else { return Verdict::Wait };
         let own = transport.node();
-        let witness = |member: &super::GroupMember| {
-            let word = if member.node == own { self.word_on(at) } else { Word::Nothing };
+        let witness = |member: &GroupMember| {
+            let word = if member.node == own { self.word_on(replica, at) } else { Word::Nothing };
             Witness { node: member.node, is_voter: member.is_voter, word }
         };
-        let mut members: Vec<Witness> = self.members().iter().map(witness).collect();
+        let mut members: Vec<Witness> = replica.members().iter().map(witness).collect();
         let ask = |(number, member): (usize, &Witness)| {
             let request = Request::Forward(Ask::Stuck(at.encode().into()).into());
-            let (to, deadline) = (member.node, self.timeouts.allow(ANSWERED_WITHIN, 2));
-            let call = Call { to, class: Class::Snapshot, shard: self.shard, request, deadline };
+            let (to, deadline) = (member.node, replica.timeouts.allow(ANSWERED_WITHIN, 2));
+            let call = Call { to, class: Class::Snapshot, shard: replica.shard, request, deadline };
             let reply = transport.call(call);
             async move { (number, reply.await) }
         };
@@ -317,12 +288,11 @@ impl Replica {
         judge(&members, leaders)
     }
 
-    fn word_on(&self, at: Position) -> Word {
+    fn word_on(&self, replica: &Replica, at: Position) -> Word {
         // The applied entry is read first: the replica is held before it skips anything.
-        let applied = self.applied();
-        let is_past =
-            applied >= at.entry && !self.failures.is_held() && self.stop_reason().is_none();
-        match &*self.failures.stands.lock() {
+        let applied = replica.applied();
+        let is_past = applied >= at.entry && !self.is_held() && replica.stop_reason().is_none();
+        match &*self.stands.lock() {
             Some((failure, word)) if failure.at == at => *word,
             _ if is_past => Word::Past(applied),
             _ => Word::Nothing,
@@ -330,32 +300,32 @@ impl Replica {
     }
 
     /// Answers a member that is stuck at the operation in this place.
-    pub(crate) fn tell_of_stuck(&self, at: &[u8]) -> Forwarded {
-        let word = Position::decode(at).map_or(Word::Nothing, |at| self.word_on(at));
+    pub(crate) fn tell_of_stuck(&self, replica: &Replica, at: &[u8]) -> Forwarded {
+        let word = Position::decode(at).map_or(Word::Nothing, |at| self.word_on(replica, at));
         let applied = if let Word::Past(applied) = word { applied } else { LogIndex(0) };
         let payload = applied.0.to_le_bytes().to_vec().into();
         Forwarded::Done { count: word.number(), flags: STUCK, payload }
     }
 
     /// Lets epochs end and entries be proposed again, if nothing is left to wait for after entry `index`.
-    pub(super) fn end_hold(&self, index: LogIndex) {
-        let is_ahead = index.0 < self.failures.pulled_upto.load(Ordering::Relaxed);
-        if is_ahead || self.read().awaits_void() {
+    pub(crate) fn end_hold(&self, replica: &Replica, index: LogIndex) {
+        let is_ahead = index.0 < self.pulled_upto.load(Ordering::Relaxed);
+        if is_ahead || replica.read().awaits_void() {
             return;
         }
         // A void operation may have been about scripts. A script that still runs is overtaken, and forgets them itself.
-        if let Some(Some((_, scripts))) = self.scripting.machine.try_lock().as_deref_mut() {
-            scripts.forget();
-        }
+        replica.scripting.forget_unless_running();
         // Writers wait for a commit, so that the next failure need not go so far back.
-        let waits = self.pace.has_begun();
+        let waits = replica.pace.has_begun();
         if waits {
-            self.pace.pause();
+            replica.pace.pause();
         }
-        self.failures.is_held.store(false, Ordering::SeqCst);
-        if waits { self.pace.hurry() } else { self.hurry() }
+        self.is_held.store(false, Ordering::SeqCst);
+        if waits { replica.pace.hurry() } else { replica.hurry() }
     }
+}
 
+impl Replica {
     /// The operation at which the replica stands, and what it waits for.
     pub fn stuck(&self) -> Option<String> {
         let stands = self.failures.stands.lock();
@@ -371,6 +341,41 @@ impl Replica {
     pub fn last_void(&self) -> Option<String> {
         self.failures.last_void.lock().clone()
     }
+}
+
+fn entries(replica: &Replica) -> Entries<'_> {
+    Entries { log: &replica.log, shard: replica.shard }
+}
+
+/// Makes the engine what it was right before the operation that has failed. It takes as long as a replay.
+pub(super) fn go_back(replica: &Replica, failure: &Failure) {
+    replica.engine.mend(|engine| {
+        if let Some(void) = failure.executed {
+            if engine.store().sealed_applied().1 >= void.at.entry {
+                // An epoch has its writes, so only another pool helps.
+                return;
+            }
+            engine.learn_void(void, failure.at.entry);
+        }
+        let store = engine.store();
+        let (capacity_bytes, most_bytes) = (store.usage().capacity_bytes, store.capacity_bytes_max());
+        let replay = |engine: &mut Engine| {
+            // Readers may still hold the blocks that these entries took the first time.
+            engine.store_mut().set_capacity_bytes(most_bytes);
+            let replayed = entries(replica, ).replay(engine, Some(failure.at), &mut Replayed::default());
+            engine.store_mut().set_capacity_bytes(capacity_bytes);
+            replayed.map_err(|stopped| stopped.to_string())
+        };
+        let gone_back = unless_panic(|| engine.rewind(replay)).and_then(|rewound| rewound);
+        if let Err(why) = gone_back.unwrap_or_else(|error| Err(error.to_string())) {
+            // The data in memory are older than what was acknowledged, and nobody must see them.
+            eprintln!(
+                "cairn: shard {} cannot go back to {}: {why}; nothing is lost: start the node again",
+                replica.shard, failure.at
+            );
+            std::process::exit(EXIT_BROKEN);
+        }
+    });
 }
 
 impl Failure {
@@ -398,7 +403,7 @@ impl<'f> Stand<'f> {
     /// What all entries behind it say, agreed or not.
     fn look(&mut self, replica: &Replica, consensus: &Consensus) -> Ahead {
         let committed = consensus.look().committed().unwrap_or_default();
-        let entries = replica.entries();
+        let entries = entries(replica);
         let mut agreed = self.agreed.clone();
         if entries.look_ahead(self.seen_upto.next()..committed.next(), &mut agreed).is_ok() {
             (self.agreed, self.seen_upto) = (agreed, self.seen_upto.max(committed));
@@ -421,18 +426,18 @@ impl<'f> Stand<'f> {
         }
         let (term, ahead) = (replica.view.term(), self.look(replica, consensus));
         if self.has_void(&self.agreed) {
-            replica.learn_voids(failure, &self.agreed.voids);
+            replica.failures.learn_voids(replica, failure, &self.agreed.voids);
             return Some(Way::Again);
         }
         let is_due = replica.leads() || now - self.since >= ANSWERED_WITHIN;
         if self.has_void(&ahead) || !is_due || self.tried.is_some_and(|at| now - at < LONG) {
             return None;
         }
-        if replica.try_with_more_room(failure) {
+        if replica.failures.try_with_more_room(replica, failure) {
             return Some(Way::Again);
         }
         let leaders = replica.failures.leaders(failure.term, &ahead);
-        let verdict = replica.ask_members(failure.at, &leaders).await;
+        let verdict = replica.failures.ask_members(replica, failure.at, &leaders).await;
         // The answers have taken time.
         let later = self.look(replica, consensus);
         if self.has_void(&later) {
@@ -449,7 +454,7 @@ impl<'f> Stand<'f> {
                 return None;
             }
             Verdict::TakePool(from, _) => {
-                let is_taken = replica.take_pool_of(from, failure.at.entry).await;
+                let is_taken = take_pool_of(replica, from, failure.at.entry).await;
                 self.tried = Some(replica.executor.now());
                 return is_taken.then_some(Way::Replaced);
             }

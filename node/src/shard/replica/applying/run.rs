@@ -10,26 +10,26 @@ use cairn_engine::{
 use cairn_protocol::op::{EntryRef as Operations, OpRef};
 use cairn_protocol::resp::{Proto, Writer};
 
-use super::Replica;
-use super::propose::InFlight;
 use crate::ops::metrics::Counter;
 use crate::shard::batch::{Done, Submission};
+use crate::shard::replica::Replica;
+use crate::shard::replica::in_flight::InFlight;
 use crate::shard::waiters::Waiters;
 use crate::shard::waiters::hand_over::{self, Address};
 use crate::shard::write_guard::WriteGuard;
 
 /// An entry that is being applied.
-pub(super) struct Run<'p> {
-    pub(super) applying: Applying,
-    pub(super) source: Source<'p>,
+pub(crate) struct Run<'p> {
+    pub(crate) applying: Applying,
+    pub(crate) source: Source<'p>,
     /// Operations and bytes so far, for the pace of epochs.
-    pub(super) size: (u64, u64),
+    pub(crate) size: (u64, u64),
     /// What had died in the epoch when the entry began, if that was before its first operation.
-    pub(super) dead_before: Option<u64>,
+    pub(crate) dead_before: Option<u64>,
 }
 
 /// Where an entry's operations are at hand.
-pub(super) enum Source<'p> {
+pub(crate) enum Source<'p> {
     /// In the batches that were proposed here, and that wait for their replies.
     Own(Own),
     /// In the bytes of another node's entry, or of an earlier run's.
@@ -39,7 +39,7 @@ pub(super) enum Source<'p> {
 }
 
 /// The batches of an entry.
-pub(super) struct Own {
+pub(crate) struct Own {
     pub(super) entry: InFlight,
     /// So many are applied, and so much of the next one.
     done: (usize, Done),
@@ -48,13 +48,13 @@ pub(super) struct Own {
 }
 
 impl Source<'_> {
-    pub(super) fn own(entry: InFlight) -> Source<'static> {
+    pub(crate) fn own(entry: InFlight) -> Source<'static> {
         Source::Own(Own { entry, done: Default::default(), has_staged: None })
     }
 }
 
 impl<'p> Run<'p> {
-    pub(super) fn new(applying: Applying, source: Source<'p>) -> Run<'p> {
+    pub(crate) fn new(applying: Applying, source: Source<'p>) -> Run<'p> {
         Run { applying, source, size: (0, 0), dead_before: None }
     }
 

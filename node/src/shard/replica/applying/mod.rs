@@ -1,0 +1,409 @@
+//! What openraft has agreed on is done to the engine, whoever proposed it, and answered if that was
+//! this node.
+
+mod pull;
+mod run;
+mod stuck;
+mod verdict;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_engine::{Applying, Engine, Fatal, Unapplied, staged_for, unless_panic};
+use cairn_protocol::op::{EntryHeader, EntryRef as Operations};
+use cairn_store::log::LogId;
+use cairn_store::{Demand, Imported, StoreError};
+use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
+
+pub(super) use self::run::{Run, Source};
+pub(super) use self::stuck::Failures;
+use self::stuck::{Failure, Way, go_back};
+use crate::raft::responder::End;
+use crate::raft::snapshot::offer::Offer;
+use crate::raft::state_machine::GroupError;
+use crate::raft::state_machine::{Agreed, Applier, Aside};
+use crate::shard::batch::Outcome;
+use crate::shard::replica::EpochSize;
+use crate::shard::replica::Replica;
+use crate::shard::replica::in_flight::InFlight;
+use crate::shard::room;
+use crate::shard::stuck_note::StuckNote;
+use crate::shard::write_guard::WriteGuard;
+
+/// How often an entry of another node's waits for room, and how long each time at most.
+const ROOM_ROUNDS: u32 = 2;
+const ROOM_WAIT: Duration = Duration::from_millis(500);
+
+/// What is done aside with an entry.
+enum Work {
+    /// All of it; these are its bytes in the log.
+    Begin(Bytes),
+    /// The operation that has failed is taken back.
+    GoBack(Failure),
+    /// The rest of it.
+    GoOn,
+}
+
+fn apply_agreed(replica: &Replica, id: LogId, entry: Agreed) -> Result<Option<Aside>, GroupError> {
+    if replica.failures.is_held()
+        && id.index.0 <= replica.failures.pulled_upto.load(Ordering::Relaxed)
+    {
+        // A peer's pool has brought it.
+        replica.failures.end_hold(replica, id.index);
+        return Ok(None);
+    }
+    match entry {
+        Agreed::Operations(payload) => return apply_operations(replica, id, payload),
+        Agreed::Members(members) => {
+            let set = replica.engine.write().store_mut().set_membership(&members);
+            set.map_err(|error| halted_at(replica, id.index.0, &error))?;
+        }
+        Agreed::Nothing => {}
+    }
+    replica.engine.write().finish_entry(id.term, id.index, 0);
+    replica.note_applied(id.term, id.index);
+    Ok(None)
+}
+
+fn apply_operations(
+    replica: &Replica,
+    id: LogId,
+    payload: Bytes,
+) -> Result<Option<Aside>, GroupError> {
+    let operations = read_entry(replica, id, &payload)?;
+    let applying = begin_entry(replica, id, operations.header())?;
+    replica.scripting.overtake(replica);
+    let own = replica.begin_applying(operations.header().seed);
+    let goes_aside = goes_aside(replica, own.as_ref(), &operations, payload.len() as u64);
+    let source = own.map_or_else(|| Source::Foreign(payload.clone(), None), Source::own);
+    let mut run = Run::new(applying, source);
+    if goes_aside {
+        return Ok(Some(run.apply_aside(replica, Work::Begin(payload))));
+    }
+    run.unfold(replica, id)?;
+    let failure = match replica.is_alone() {
+        true => run.apply_or_go_back(replica, replica.engine.write())?,
+        false => run.attempt(replica, replica.engine.write())?,
+    };
+    // A replay may take so long that heartbeats must not wait for it.
+    Ok(failure.map(|failure| run.apply_aside(replica, Work::GoBack(failure))))
+}
+
+/// Stands before the first operation of an entry.
+pub(super) fn begin_entry(
+    replica: &Replica,
+    id: LogId,
+    header: &EntryHeader,
+) -> Result<Applying, GroupError> {
+    Applying::new(id.term, id.index, header).map_err(|why| halted_at(replica, id.index.0, &why))
+}
+
+fn read_entry<'p>(
+    replica: &Replica,
+    id: LogId,
+    payload: &'p [u8],
+) -> Result<Operations<'p>, GroupError> {
+    Operations::decode(payload).map_err(|error| halted_at(replica, id.index.0, &error))
+}
+
+/// An entry of another node's with all its operations in it.
+fn unfolded(replica: &Replica, id: LogId, payload: Bytes) -> Result<Bytes, GroupError> {
+    if !read_entry(replica, id, &payload).is_ok_and(|entry| staged_for(&entry).is_some()) {
+        return Ok(payload);
+    }
+    let whole = replica.read().unfold(&payload);
+    let whole = whole.map_err(|damage| halted_at(replica, id.index.0, &damage))?;
+    Ok(whole.map_or(payload, Bytes::from))
+}
+
+/// Whether an entry takes so long, or may have to wait so long for room, that this group's
+/// heartbeats must not wait for it. A lone node has none.
+fn goes_aside(
+    replica: &Replica,
+    own: Option<&InFlight>,
+    operations: &Operations<'_>,
+    bytes: u64,
+) -> bool {
+    if replica.is_medium_full() && !has_room(replica, operations) {
+        return true;
+    }
+    if replica.is_alone() {
+        return false;
+    }
+    if own.map_or_else(|| staged_for(operations), |own| own.staged).is_some() {
+        return true;
+    }
+    let is_quick = match own {
+        // An entry that was proposed here has found room before.
+        Some(own) => !own.may_take_long,
+        None if !has_room(replica, operations) => return true,
+        None => room::is_quick(&replica.engine.read(), operations, bytes),
+    };
+    match is_quick {
+        true => replica.executor.sets_aside_at_will(),
+        false => room::takes_long(&replica.engine.read(), operations),
+    }
+}
+
+fn has_room(replica: &Replica, operations: &Operations<'_>) -> bool {
+    room::fit(&replica.engine.read(), operations).is_ok()
+}
+
+/// Has the pool committed and evacuated before an entry that another node proposed is applied and
+/// finds no room: what the leader's pool had room for may not fit in this one as it is. Where the
+/// medium has none, waits until it has. To be called aside: it blocks its thread.
+fn await_room(replica: &Replica, operations: &Operations<'_>) {
+    let mut round = 0;
+    while round < ROOM_ROUNDS || replica.is_medium_full() && replica.stop_reason().is_none() {
+        round += 1;
+        let lacks_room = || {
+            let Err(wanted) = room::fit(&replica.engine.read(), operations) else { return false };
+            replica.pool_room.want(wanted);
+            // What finds none in the end makes the pool larger than it should be.
+            replica.pace.hurry();
+            replica.pace.has_begun()
+        };
+        if !replica.pool_room.await_commit(ROOM_WAIT, lacks_room) {
+            return;
+        }
+    }
+}
+
+/// Halts, because an operation of entry `index` failed; ends the node if all that it lacked was room
+/// on a disk: whatever starts it again finds the entry in the log.
+fn failed_at(replica: &Replica, index: u64, fatal: &Fatal) -> GroupError {
+    if !fatal.source.is_no_room() {
+        return halted_at(replica, index, fatal);
+    }
+    let reason = format!(
+        "log entry {index} found the disk full when it was half applied: {fatal}; free space \
+         there and start the node again"
+    );
+    replica.stop(reason.clone());
+    GroupError { reason }
+}
+
+/// Halts, because entry `index` cannot be applied; returns why.
+fn halted_at(replica: &Replica, index: u64, why: &dyn std::fmt::Display) -> GroupError {
+    let reason =
+        format!("log entry {index} could not be applied: {why}; this shard serves no more writes");
+    replica.halt(reason.clone());
+    GroupError { reason }
+}
+
+impl Run<'static> {
+    /// Applies an entry where it holds up nobody but those who want the engine. Nothing is proposed
+    /// meanwhile: that takes a look at the engine.
+    fn apply_aside(mut self, replica: &Replica, mut work: Work) -> Aside {
+        let replica = replica.itself();
+        replica.progress.is_aside.store(true, Ordering::SeqCst);
+        Box::pin(async move {
+            loop {
+                let (applying, is_urgent) = (Arc::clone(&replica), matches!(work, Work::GoBack(_)));
+                let job = move || (self.work_on(&applying, work), self);
+                let done = match is_urgent {
+                    true => replica.executor.aside_at_once(job).await,
+                    false => replica.executor.aside(job).await,
+                };
+                replica.progress.is_aside.store(false, Ordering::SeqCst);
+                let failure;
+                (failure, self) =
+                    done.ok_or_else(|| halted_at(&replica, 0, &"its thread has ended"))?;
+                let Some(failure) = failure.inspect_err(|_| self.abandon(&replica))? else {
+                    return Ok(());
+                };
+                let way = replica.failures.stand(&replica, &failure).await;
+                if way.inspect_err(|_| self.abandon(&replica))? == Way::Replaced {
+                    // Not sooner: if no pool comes, the rest of the entry is still executed from its batches.
+                    self.abandon(&replica);
+                    *replica.progress.demand.lock() = Demand::default();
+                    replica.failures.end_hold(&replica, failure.at.entry);
+                    return Ok(());
+                }
+                replica.progress.is_aside.store(true, Ordering::SeqCst);
+                work = Work::GoOn;
+            }
+        })
+    }
+}
+
+impl Run<'_> {
+    /// Gives another node's entry the operations that it only names. All that were proposed here are at hand.
+    fn unfold(&mut self, replica: &Replica, id: LogId) -> Result<(), GroupError> {
+        if let Source::Foreign(payload, _) = &mut self.source {
+            *payload = unfolded(replica, id, std::mem::take(payload))?;
+        }
+        Ok(())
+    }
+
+    /// Does its part of an entry on a thread that may wait.
+    fn work_on(&mut self, replica: &Replica, work: Work) -> Result<Option<Failure>, GroupError> {
+        let id = LogId::new(self.applying.term(), self.applying.position().entry);
+        match work {
+            Work::GoBack(failure) => {
+                go_back(replica, &failure);
+                return Ok(Some(failure));
+            }
+            Work::Begin(payload) => {
+                self.unfold(replica, id)?;
+                match &self.source {
+                    Source::Foreign(whole, _) => {
+                        await_room(replica, &read_entry(replica, id, whole)?)
+                    }
+                    _ if replica.is_medium_full() => {
+                        await_room(replica, &read_entry(replica, id, &payload)?)
+                    }
+                    _ => {}
+                }
+            }
+            Work::GoOn => {}
+        }
+        self.apply_or_go_back(replica, replica.engine.write())
+    }
+
+    /// Applies what is left of an entry. If an operation fails, a lone node declares it void and goes on. A member
+    /// goes back to right before it, and returns the failure.
+    pub(super) fn apply_or_go_back(
+        &mut self,
+        replica: &Replica,
+        engine: RwLockWriteGuard<'_, Engine>,
+    ) -> Result<Option<Failure>, GroupError> {
+        let mut failed = self.attempt(replica, engine)?;
+        while let Some(failure) = failed {
+            go_back(replica, &failure);
+            let Some(alone) = replica.alone.get() else { return Ok(Some(failure)) };
+            replica
+                .failures
+                .void_alone(replica, alone, &failure)
+                .inspect_err(|_| self.abandon(replica))?;
+            failed = self.attempt(replica, replica.engine.write())?;
+        }
+        Ok(None)
+    }
+
+    /// Executes what is left of an entry, ends it and answers it: every entry takes effect here. After a failure
+    /// the engine is closed to all until the replica [has gone back](Self::go_back).
+    fn attempt(
+        &mut self,
+        replica: &Replica,
+        engine: RwLockWriteGuard<'_, Engine>,
+    ) -> Result<Option<Failure>, GroupError> {
+        let dead_before =
+            self.dead_before.take().unwrap_or_else(|| engine.store().epoch_dead_bytes());
+        let mut turn = WriteGuard::begin(engine, &replica.progress.is_halfway, &replica.stats);
+        let executed = unless_panic(|| self.execute(replica, &mut turn));
+        let (at, term) = (self.applying.position(), self.applying.term());
+        let halted = match executed {
+            Ok(Ok(())) => {
+                self.finish(replica, turn, dead_before);
+                return Ok(None);
+            }
+            Ok(Err(why)) => {
+                let failure = replica.failures.begin(
+                    replica,
+                    turn.engine(),
+                    (at, term),
+                    &why,
+                    self.may_have_scripts(),
+                );
+                if failure.is_some() {
+                    return Ok(failure);
+                }
+                drop(turn);
+                match why {
+                    Unapplied::Failed(fatal) if replica.is_alone() => {
+                        replica.location.note_stuck(Some(&StuckNote::new(at, &fatal)));
+                        failed_at(replica, at.entry.0, &fatal)
+                    }
+                    Unapplied::Failed(fatal) => failed_at(replica, at.entry.0, &fatal),
+                    why => halted_at(replica, at.entry.0, &why),
+                }
+            }
+            // No operation is to blame for a panic between two of them.
+            Err(panic) => {
+                drop(turn);
+                halted_at(replica, at.entry.0, &panic)
+            }
+        };
+        self.abandon(replica);
+        Err(halted)
+    }
+
+    /// Ends an entry whose operations were all executed. `dead_before` had died in the epoch when it began.
+    fn finish(&self, replica: &Replica, mut turn: WriteGuard<'_>, dead_before: u64) {
+        let ((ops, bytes), now_ms) = (self.size, self.applying.at().now_ms);
+        // Reading generations begin anew meanwhile, and evacuation leaves dead blocks too: neither counts.
+        let dead_bytes = turn.engine().store().epoch_dead_bytes().saturating_sub(dead_before);
+        self.applying.finish(turn.engine());
+        Replica::follow_limit(turn.engine());
+        let tight = turn.engine().store().is_tight();
+        replica.pool_room.note(turn.engine());
+        let has_waiters = !replica.waiters.is_idle();
+        if has_waiters {
+            replica.waiters.note_changed(turn.engine(), now_ms);
+        }
+        let work_nanos = turn.end();
+        if has_waiters {
+            replica.waiters.wake();
+        }
+        replica.pace.note_applied(EpochSize { ops, bytes, dead_bytes, work_nanos }, tight);
+        self.answer();
+        *replica.progress.demand.lock() = Demand::default();
+        let index = self.applying.position().entry;
+        replica.note_applied(self.applying.term(), index);
+        if replica.failures.is_held() {
+            replica.failures.end_hold(replica, index);
+        }
+    }
+}
+
+impl Applier for Replica {
+    fn engine(&self) -> RwLockReadGuard<'_, Engine> {
+        self.read()
+    }
+
+    fn apply(&self, id: LogId, entry: Agreed) -> Result<Option<Aside>, GroupError> {
+        if let Some(stopped) = self.stop_reason() {
+            return Err(stopped.clone());
+        }
+        apply_agreed(self, id, entry)
+    }
+
+    fn leads(&self) -> bool {
+        Replica::leads(self)
+    }
+
+    fn is_set_aside(&self) -> bool {
+        self.progress.is_aside.load(Ordering::SeqCst)
+    }
+
+    fn purge_upto(&self) -> Option<LogId> {
+        self.retention.purge_upto().or_else(|| self.log.purged(self.shard))
+    }
+
+    fn offer(&self) -> Arc<Offer> {
+        self.retention.offer(self.pace.applied_bytes(), || self.read().store().export())
+    }
+
+    fn cannot_send(&self, damage: &StoreError) {
+        self.give_way(damage);
+    }
+
+    fn install(&self, imported: Imported) -> Result<(), String> {
+        Replica::install(self, imported)
+    }
+
+    fn give_up(&self, proposal: u64, end: End) {
+        let Some(entry) = self.take_in_flight(proposal) else { return };
+        let outcome = match end {
+            _ if self.is_alone() => {
+                return entry.submissions.iter().for_each(|submission| self.refuse(submission));
+            }
+            End::NotExecuted => Outcome::NotLeader,
+            End::Unknown => Outcome::Unknown,
+        };
+        entry.submissions.iter().for_each(|submission| submission.end(outcome));
+    }
+}

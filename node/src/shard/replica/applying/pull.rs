@@ -1,0 +1,114 @@
+//! A member that cannot apply an entry takes the pool of one that has. The pool comes as a backup does.
+//!
+//! openraft knows nothing of this. It goes on handing over entries, and those that the pool has are passed over.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use cairn_protocol::cluster::forward::{Ask, BACKUP, BackupStep};
+use cairn_protocol::cluster::message::Forwarded;
+use cairn_protocol::cluster::{Reply, Request};
+use cairn_protocol::ids::{LogIndex, NodeId};
+use cairn_store::{BackupReader, Imported};
+
+use crate::ops::entropy;
+use crate::shard::replica::Replica;
+use crate::shard::start::block_on;
+use crate::transport::{Call, Class};
+
+/// The time for one step. The first waits for a commit.
+const STEP_WITHIN: Duration = Duration::from_secs(70);
+
+/// The bytes of a peer's pool, piece by piece.
+struct Pieces<'r> {
+    replica: &'r Replica,
+    from: NodeId,
+    id: [u8; 16],
+    piece: Bytes,
+}
+
+impl Pieces<'_> {
+    fn ask(&self, step: BackupStep) -> Result<Bytes, String> {
+        let transport = self.replica.transport().ok_or("this node is alone")?;
+        let request = Request::Forward(Ask::Backup { id: self.id, step }.into());
+        let (to, shard) = (self.from, self.replica.shard);
+        let call = Call { to, class: Class::Snapshot, shard, request, deadline: STEP_WITHIN };
+        match block_on(transport.call(call)).map_err(|error| error.to_string())? {
+            Reply::Forward(Forwarded::Done { flags, payload, .. }) if flags & BACKUP != 0 => {
+                Ok(payload)
+            }
+            other => Err(format!("{:?} came back", other.kind())),
+        }
+    }
+}
+
+impl Read for Pieces<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.piece.is_empty() {
+            self.piece = self.ask(BackupStep::Next).map_err(io::Error::other)?;
+        }
+        let len = into.len().min(self.piece.len());
+        self.piece.copy_to_slice(&mut into[..len]);
+        Ok(len)
+    }
+}
+
+/// Puts the pool of `from`, with at least the entries up to `upto`, in the place of this one. False when that
+/// has failed, and the log says why. Within the executor.
+pub(super) async fn take_pool_of(replica: &Arc<Replica>, from: NodeId, upto: LogIndex) -> bool {
+    if replica.leads() {
+        replica.hand_to(from);
+    }
+    let in_flight = std::mem::take(&mut *replica.in_flight.lock());
+    replica.pool_room.set_promised(false);
+    in_flight.iter().flat_map(|entry| &entry.submissions).for_each(|left| replica.leave(left));
+    let what = replica.among_shards();
+    tracing::warn!("node {from} has applied log entry {upto}{what}: its pool is taken");
+    let (executor, replica) = (&replica.executor, Arc::clone(replica));
+    let take = move || {
+        let imported = fetch_pool(&replica, from, upto)?;
+        replica.failures.pulled_upto.store(imported.head().applied().1.0, Ordering::Relaxed);
+        replica.progress.is_halfway.store(false, Ordering::Relaxed);
+        replica.put_in_place(imported)
+    };
+    let taken = executor.aside(take).await;
+    let taken = taken.unwrap_or_else(|| Err("it failed inside".to_owned()));
+    taken.inspect_err(|why| tracing::error!("the pool of node {from} was not taken: {why}")).is_ok()
+}
+
+fn fetch_pool(replica: &Replica, from: NodeId, upto: LogIndex) -> Result<Imported, String> {
+    replica.location.check_replaceable()?;
+    // A pool that the leader has begun to send lies in the same file.
+    *replica.arriving.lock() = None;
+    let mut id = entropy::random_16();
+    id[..8].copy_from_slice(&upto.0.to_le_bytes());
+    let mut pieces = Pieces { replica, from, id, piece: Bytes::new() };
+    pieces.ask(BackupStep::BeginBehind)?;
+    let imported = import(replica, &mut pieces);
+    // The other node lets go of it by itself after a minute.
+    let _ = pieces.ask(BackupStep::End);
+    imported.map_err(|error| error.to_string())
+}
+
+fn import(
+    replica: &Replica,
+    pieces: &mut Pieces<'_>,
+) -> Result<Imported, Box<dyn std::error::Error>> {
+    let mut backup = BackupReader::open(pieces)?;
+    let (head, mut options) = (backup.head().clone(), replica.pool_options());
+    // The operation may have made the other pool larger than the limit allows.
+    options.capacity_bytes = options.capacity_bytes.max(head.pool_bytes());
+    let mut import = replica.location.arrive(head, &options)?;
+    // The end mark is not read: finishing checks all of the pool.
+    while import.wanted() < import.head().chunks()
+        && let Some((number, chunk)) = backup.next_chunk()?
+    {
+        if number >= import.wanted() {
+            import.put(number, chunk)?;
+        }
+    }
+    Ok(import.finish(&mut |_, _| {})?)
+}

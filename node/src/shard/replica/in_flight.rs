@@ -1,0 +1,86 @@
+//! Entries between proposing and applying.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use cairn_engine::{ENGINE_VERSION_USUAL, Staged};
+use cairn_protocol::op::EntryHeader;
+use cairn_store::Demand;
+
+use crate::shard::batch::Submission;
+use crate::shard::eviction::Foreseen;
+use crate::shard::replica::Replica;
+
+/// An entry that was proposed here and is not applied yet.
+#[derive(Debug)]
+pub(super) struct InFlight {
+    pub(super) now_ms: u64,
+    /// The engine that it needs.
+    pub(super) engine_version: u16,
+    /// What its operations draw from; no other entry of this node's has it.
+    pub(super) seed: u64,
+    /// Those whose operations it holds, in order.
+    pub(super) submissions: Vec<Arc<Submission>>,
+    pub(super) foreseen: Foreseen,
+    /// Some of its operations may, or they are many.
+    pub(super) may_take_long: bool,
+    /// Where the operations of its last submission lie staged, if they do.
+    pub(super) staged: Option<Staged>,
+    /// Keys are evicted for what it adds, so the shard's limit refuses nothing of it.
+    pub(super) evicts_behind: bool,
+}
+
+impl InFlight {
+    /// One of these submissions, of which nothing else is known.
+    pub(super) fn new(now_ms: u64, seed: u64, submissions: Vec<Arc<Submission>>) -> InFlight {
+        let needed = submissions.iter().map(|submission| submission.batch().engine_version());
+        let engine_version = needed.fold(ENGINE_VERSION_USUAL, u16::max);
+        let foreseen = Foreseen::default();
+        let (may_take_long, staged, evicts_behind) = (false, None, false);
+        InFlight {
+            now_ms,
+            engine_version,
+            seed,
+            submissions,
+            foreseen,
+            may_take_long,
+            staged,
+            evicts_behind,
+        }
+    }
+
+    /// Its header, with `count` operations.
+    pub(super) fn header(&self, count: u32) -> EntryHeader {
+        let InFlight { now_ms, engine_version, seed, evicts_behind, .. } = *self;
+        EntryHeader { engine_version, count, now_ms, seed, evicts_behind, room_kib: 0 }
+    }
+}
+
+impl Replica {
+    /// Takes an entry that will not be applied here.
+    pub(super) fn take_in_flight(&self, seed: u64) -> Option<InFlight> {
+        self.take_from(&mut self.in_flight.lock(), seed)
+    }
+
+    /// The same for an entry that is about to be applied: what it may take of the pool stays promised
+    /// until it was.
+    pub(super) fn begin_applying(&self, seed: u64) -> Option<InFlight> {
+        let mut in_flight = self.in_flight.lock();
+        let own = self.take_from(&mut in_flight, seed)?;
+        *self.progress.demand.lock() = own.foreseen.demand;
+        Some(own)
+    }
+
+    fn take_from(&self, in_flight: &mut VecDeque<InFlight>, seed: u64) -> Option<InFlight> {
+        let at = in_flight.iter().position(|entry| entry.seed == seed)?;
+        self.pool_room.set_promised(false);
+        in_flight.remove(at)
+    }
+
+    /// What is agreed on here, or about to be, and not applied yet, may take of the pool.
+    pub(super) fn in_flight_demand(&self) -> Demand {
+        let in_flight = self.in_flight.lock();
+        let demands = in_flight.iter().map(|entry| entry.foreseen.demand);
+        demands.fold(*self.progress.demand.lock(), Demand::and)
+    }
+}

@@ -1,0 +1,253 @@
+//! Fills one entry from the queue, behind the evictions that it needs.
+
+use std::sync::Arc;
+
+use cairn_engine::{ENGINE_VERSION_USUAL, Engine, Eviction};
+use cairn_store::Spare;
+
+use super::admission::{Admission, Doubt, doubt};
+use super::{ENTRY_BYTES, ENTRY_OPS, Proposer, content_bytes};
+use crate::shard::batch::{Guard, Outcome, Submission};
+use crate::shard::eviction;
+use crate::shard::eviction::{Foreseen, Wanted};
+use crate::shard::replica::Replica;
+use crate::shard::replica::in_flight::InFlight;
+use crate::shard::replica::refuse;
+use crate::shard::room;
+
+/// What is done for the room of an entry, before its writes.
+#[derive(Debug, Default)]
+struct MadeRoom {
+    evicting: Option<Arc<Submission>>,
+    foreseen: Foreseen,
+    /// More must go before there is room for the writes.
+    goes_alone: bool,
+}
+
+impl Proposer {
+    /// Takes submissions for one entry and gives it time and seed; returns it with the number of its
+    /// operations. One without submissions is none: all that there were have been answered here.
+    /// None when nothing can be proposed until the pool has room.
+    pub(super) fn stamp(&mut self, replica: &Replica) -> Option<(InFlight, u32)> {
+        let mut submissions = Vec::new();
+        let (mut bytes, mut count, mut work, mut wide) = (0, 0u32, 0u32, false);
+        let mut engine_version = ENGINE_VERSION_USUAL;
+        let evicts = replica.eviction().is_on();
+        let MadeRoom { evicting, mut foreseen, goes_alone } = self.make_room(replica)?;
+        if let Some(evicting) = evicting {
+            count += evicting.batch().write_count();
+            submissions.push(evicting);
+        }
+        // Held for all of them: whoever applies meanwhile would have it waited for once each. But not
+        // beyond one that must be weighed, which takes long.
+        let mut held = None;
+        while !goes_alone
+            && bytes < ENTRY_BYTES
+            && work < ENTRY_OPS
+            && let Some(submission) = self.taken.pop_front()
+        {
+            let mut batch = submission.batch();
+            if batch.needs_trial() {
+                drop(batch);
+                drop(held.take());
+                self.taken.push_front(submission);
+                if submissions.is_empty() {
+                    return self.rehearse(replica);
+                }
+                // What stands before them goes first.
+                break;
+            }
+            if let Some(guard) = batch.guard() {
+                // What is applied now may have a batch locked and want the engine.
+                drop(held.take());
+                if self.is_broken(replica, guard, &submissions) {
+                    batch.abort();
+                    drop(batch);
+                    submission.finish();
+                    continue;
+                }
+            }
+            let engine = held.get_or_insert_with(|| replica.engine.read());
+            let wide_bytes = if wide { foreseen.demand.bytes } else { 0 };
+            let ahead_bytes = content_bytes(bytes, work).max(wide_bytes);
+            let doubt =
+                doubt(replica, engine, &batch, &foreseen, (ahead_bytes, self.evicts_behind));
+            if doubt == Some(Doubt::NeedsTrial) {
+                batch.ask_for_trial();
+                drop(batch);
+                self.taken.push_front(submission);
+                continue;
+            }
+            if !replica.waiters.is_idle() {
+                let is_up_to_date = submissions.is_empty() && replica.in_flight.lock().is_empty();
+                let may_settle = is_up_to_date && replica.is_alone() && batch.has_hand_overs();
+                if may_settle && batch.settle_unfound(engine, self.now_ms) {
+                    drop(held.take());
+                    drop(batch);
+                    submission.finish();
+                    continue;
+                }
+                // Behind staged operations nothing has a place: who waits is called when they were applied.
+                if batch.staged().is_none() {
+                    replica.waiters.feed(engine, &mut batch, is_up_to_date);
+                }
+            }
+            let is_full = doubt == Some(Doubt::IsFull);
+            let glance =
+                if is_full { None } else { self.glance(replica, engine, &batch, &foreseen) };
+            let admission = glance.unwrap_or_else(|| {
+                let engine = held.take().unwrap_or_else(|| replica.engine.read());
+                self.weigh(replica, &engine, &batch, !submissions.is_empty(), is_full)
+            });
+            match admission {
+                Admission::Fits(demand) => foreseen.demand = foreseen.demand.and(demand),
+                Admission::NeedsTrial => {
+                    batch.ask_for_trial();
+                    drop(batch);
+                    self.taken.push_front(submission);
+                    continue;
+                }
+                Admission::Denied(..) if replica.is_medium_full() && replica.make_way() => {
+                    drop(batch);
+                    submission.end(Outcome::NotLeader);
+                    continue;
+                }
+                Admission::Denied(..) if batch.staged().is_some() => {
+                    let text = replica.read().no_room().text().into_owned();
+                    drop(batch);
+                    refuse(&submission, &text);
+                    continue;
+                }
+                Admission::Denied(denied, demand) => {
+                    foreseen.demand = foreseen.demand.and(demand);
+                    let denying = room::denying(&denied);
+                    count += denying.batch().write_count();
+                    submissions.push(denying);
+                }
+                later => {
+                    batch.take_back_hand_overs();
+                    drop(batch);
+                    self.taken.push_front(submission);
+                    match later {
+                        Admission::Waits => return None,
+                        Admission::Evicts(evicting, evicted) => {
+                            foreseen = evicted;
+                            count += evicting.batch().write_count();
+                            submissions.push(evicting);
+                        }
+                        _ => {}
+                    }
+                    break;
+                }
+            }
+            bytes += batch.write_bytes();
+            count += batch.write_count();
+            work += batch.work();
+            wide |= batch.is_wide();
+            engine_version = engine_version.max(batch.engine_version());
+            drop(batch);
+            submissions.push(submission);
+        }
+        let (now_ms, seed) = (self.now_ms, self.seeds.next_seed());
+        let sum_bytes = bytes as u64 + u64::from(work) * room::SHORT_BYTES;
+        let may_take_long = wide || sum_bytes >= room::SLOW_BYTES;
+        if !evicts || bytes == 0 {
+            // Under an evicting policy it is known better, unless none of the writes came along.
+            foreseen.need = content_bytes(bytes, work);
+        }
+        let (staged, evicts_behind) = (None, self.evicts_behind);
+        let entry = InFlight {
+            now_ms,
+            engine_version,
+            seed,
+            submissions,
+            foreseen,
+            may_take_long,
+            staged,
+            evicts_behind,
+        };
+        Some((entry, count))
+    }
+
+    /// Room for the next entry, where keys may be given up for it. None when that has to wait until
+    /// the pool has room for deleting them.
+    fn make_room(&mut self, replica: &Replica) -> Option<MadeRoom> {
+        let rules = replica.eviction();
+        let engine = replica.engine.read();
+        self.evicts_behind = engine.store().has_fourth_engine() && engine.has_victims(rules.policy);
+        if !rules.is_on() && !engine.is_crowded() {
+            return Some(MadeRoom::default());
+        }
+        let Wanted { need, short, victims } = self.choose_victims(replica, &engine, rules);
+        let foreseen = Foreseen { need, ..Foreseen::default() };
+        let nothing = MadeRoom { foreseen, ..MadeRoom::default() };
+        if victims.is_empty() {
+            // The keys that are left cannot be read, or are on their way out.
+            self.evicts_behind &= short == 0;
+            return Some(nothing);
+        }
+        let in_flight = replica.in_flight_demand();
+        // The last room is what evacuation begins with: without it much would stay dead, and writers
+        // would wait for some keys to go at a time.
+        let evicted = match eviction::evict(&engine, victims, in_flight, Spare::AChange) {
+            Err(wanted) if self.is_worth_waiting(replica, &engine, wanted) => return None,
+            Err(_) => {
+                let victims = self.choose_victims(replica, &engine, rules).victims;
+                if victims.is_empty() {
+                    return Some(nothing);
+                }
+                eviction::evict(&engine, victims, in_flight, Spare::Snapshots)
+            }
+            evicted => evicted,
+        };
+        // The writes are weighed like all others where none can go.
+        let Ok((evicting, mut foreseen)) = evicted else { return Some(nothing) };
+        self.patience.renew();
+        // The writes come when the rest is gone too.
+        let goes_alone = foreseen.freed < short;
+        foreseen.need = if goes_alone { 0 } else { need };
+        Some(MadeRoom { evicting: Some(evicting), foreseen, goes_alone })
+    }
+
+    /// What must go for the next entry, as `stamp` will take it.
+    fn choose_victims(&mut self, replica: &Replica, engine: &Engine, rules: Eviction) -> Wanted {
+        let draw = (self.now_ms, self.seeds.next_seed());
+        let (mut bytes, mut work) = (0, 0);
+        let entry = self.taken.iter().map_while(|submission| {
+            let batch = submission.batch();
+            let is_full = bytes >= ENTRY_BYTES || work >= ENTRY_OPS;
+            (bytes, work) = (bytes + batch.write_bytes(), work + batch.work());
+            (!is_full).then(|| eviction::need(engine, &batch, self.evicts_behind))
+        });
+        let in_flight = replica.in_flight.lock();
+        let in_flight = in_flight.iter().map(|entry| &entry.foreseen);
+        let mut wanted = match rules.is_on() {
+            true => {
+                eviction::choose(engine, rules, &mut self.reserve, draw, entry, in_flight.clone())
+            }
+            false => Wanted::default(),
+        };
+        if engine.is_crowded() {
+            let going = in_flight.flat_map(|entry| entry.victims.iter().copied()).collect();
+            wanted.victims.join(engine.victims_of_crowded(rules.samples, draw, &going));
+        }
+        wanted
+    }
+
+    /// Whether what a transaction watched was changed, or may be by what is on its way before it. Of
+    /// what other leaders did, or left to be applied, nothing is known here.
+    pub(super) fn is_broken(
+        &self,
+        replica: &Replica,
+        guard: &Guard,
+        ahead: &[Arc<Submission>],
+    ) -> bool {
+        let in_flight = replica.in_flight.lock();
+        let in_flight = in_flight.iter().flat_map(|entry| &entry.submissions);
+        let mut before = in_flight.chain(ahead);
+        guard.term != replica.term()
+            || !replica.is_alone() && guard.term != replica.view.term()
+            || guard.watch.is_broken(self.now_ms)
+            || before.any(|submission| submission.batch().may_touch(&guard.watch))
+    }
+}

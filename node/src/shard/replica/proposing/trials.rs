@@ -1,0 +1,368 @@
+//! Scripts, before they are proposed: the leader executes them on trial, and what they wrote is what the group agrees
+//! on (`cairn_engine::Rehearsal`).
+//!
+//! A trial begins at what is applied, so scripts wait until nothing is in flight. All that wait then are rehearsed one
+//! after the other in one trial, and become one entry. The trial is taken back, unless it is [kept](super::keep).
+
+use std::iter;
+use std::sync::Arc;
+
+use cairn_engine::{Applying, At, Engine, Fatal};
+use cairn_store::{Db, Demand, Spare};
+use parking_lot::RwLockWriteGuard;
+
+use super::keep::{keep, log_to_keep};
+use super::{ENTRY_BYTES, ENTRY_OPS, Proposer, propose};
+use crate::shard::batch::Outcome;
+use crate::shard::batch::rehearsed::{Ending, Rehearsing};
+use crate::shard::batch::{Done, Submission};
+use crate::shard::eviction;
+use crate::shard::eviction::Foreseen;
+use crate::shard::replica::Replica;
+use crate::shard::replica::in_flight::InFlight;
+use crate::shard::replica::refuse;
+use crate::shard::replica::scripting::long::{Ended, How};
+use crate::shard::replica::scripting::short::{Held, Stopped};
+use crate::shard::replica::scripting::{HOLD, Taken, lacks_room, why_not};
+use crate::shard::write_guard::WriteGuard;
+
+/// How often keys are evicted for the scripts at the head of the queue before they are told that memory
+/// is full.
+const EVICTIONS: u32 = 8;
+
+/// What is evicted for them first, beyond what they have added on trial; each time it is twice as much.
+const SCRIPT_BYTES: u64 = 64 << 10;
+
+/// A trial that finds no room after so many bytes lacks more than a commit gives.
+const LARGE_BYTES: u64 = 1 << 20;
+
+/// What came of the scripts that were rehearsed together.
+struct TriedOut {
+    /// Those that came to their end.
+    submissions: Vec<Arc<Submission>>,
+    /// Why the next one did not.
+    stopped: Option<Stopped>,
+    /// What kept it from it, if that is no reason to try again.
+    fatal: Option<Fatal>,
+}
+
+impl Proposer {
+    /// Executes the scripts that wait, and makes an entry of what they wrote. One without submissions is
+    /// none. None when they have to wait for what is on its way, or for room.
+    pub(super) fn rehearse(&mut self, replica: &Replica) -> Option<(InFlight, u32)> {
+        if !replica.in_flight.lock().is_empty() || !replica.is_alone() && !replica.leads() {
+            return None;
+        }
+        let at = At { now_ms: self.now_ms, seed: self.seeds.next_seed() };
+        let entry = |submissions| InFlight::new(at.now_ms, at.seed, submissions);
+        let mut engine = replica.engine.write();
+        let dead_bytes = engine.store().epoch_dead_bytes();
+        engine.set_evicts_behind(self.evicts_behind);
+        engine.begin_trial(false);
+        let (before, is_in_place) = (Taken::of(&engine), engine.store().is_on_trial_in_place());
+        let TriedOut { submissions, stopped, fatal } = self.try_out(replica, &mut engine, at);
+        let mut tried = InFlight { evicts_behind: self.evicts_behind, ..entry(submissions) };
+        // A script that was cut off has left some of its writes in the trial.
+        let is_whole = stopped.is_none() && fatal.is_none();
+        if is_whole && let Some(applying) = log_to_keep(replica, &engine, &mut tried) {
+            self.script_evictions = 0;
+            self.patience.renew();
+            keep(replica, engine, applying, tried, dead_bytes);
+            return Some((entry(Vec::new()), 0));
+        }
+        let taken = before.since(&engine);
+        if let Err(damage) = engine.end_trial() {
+            replica.halt(format!("{damage}; this shard serves no more writes"));
+        }
+        let submissions = tried.submissions;
+        if submissions.is_empty() {
+            let is_short = stopped.is_none() && fatal.as_ref().is_some_and(lacks_room);
+            // A branch uses again what it frees, so it may find room after all.
+            let stopped = if is_short && is_in_place { Some(Stopped::Late) } else { stopped };
+            return match (stopped, fatal) {
+                (Some(Stopped::Late), _) => {
+                    drop(engine);
+                    let evicts = (self.may_evict_for_script(replica), self.evicts_behind);
+                    if let Some(first) = self.taken.pop_front() {
+                        replica.scripting.run_aside(replica, first, at, evicts);
+                    }
+                    Some((entry(submissions), 0))
+                }
+                (Some(Stopped::Full), _) => {
+                    self.evict_for_script(replica, &engine, taken.content_bytes)
+                }
+                _ if is_short => self.find_room_for_trial(replica, &engine, taken),
+                (None, Some(fatal)) => {
+                    if let Some(failed) = self.taken.pop_front() {
+                        refuse(&failed, &why_not(&fatal));
+                    }
+                    Some((entry(submissions), 0))
+                }
+                (Some(Stopped::Again), _) | (None, None) => Some((entry(submissions), 0)),
+            };
+        }
+        self.script_evictions = 0;
+        Some(self.conclude(replica, engine, submissions, at, taken))
+    }
+
+    /// Makes an entry of what was rehearsed, while nothing has changed since. What wrote nothing needs
+    /// none, if this node still leads.
+    fn conclude(
+        &mut self,
+        replica: &Replica,
+        engine: RwLockWriteGuard<'_, Engine>,
+        submissions: Vec<Arc<Submission>>,
+        at: At,
+        taken: Taken,
+    ) -> (InFlight, u32) {
+        let entry = |submissions| InFlight::new(at.now_ms, at.seed, submissions);
+        let count = submissions.iter().map(|submission| submission.batch().write_count()).sum();
+        if count > 0 {
+            self.patience.renew();
+            let stages = submissions.iter().map(|submission| submission.batch().demand_of_stage());
+            let demand = stages.fold(Demand::of_nodes(taken.pool_bytes), Demand::and);
+            let foreseen = Foreseen { need: taken.content_bytes, demand, ..Foreseen::default() };
+            return (InFlight { foreseen, ..entry(submissions) }, count);
+        }
+        drop(engine);
+        let lease = replica.lease();
+        answer_at_once(replica, &submissions, at);
+        if lease.is_some_and(|lease| replica.still_holds(lease)) {
+            submissions.iter().for_each(|submission| submission.finish());
+            return (entry(Vec::new()), 0);
+        }
+        // An entry with nothing in it proves as well that nobody else leads.
+        submissions.iter().for_each(|submission| submission.batch().unanswer());
+        (entry(submissions), 0)
+    }
+
+    /// Executes scripts one after the other, in a trial that the caller ends.
+    fn try_out(&mut self, replica: &Replica, engine: &mut Engine, at: At) -> TriedOut {
+        let mut scripts = replica.scripting.scripts(replica, engine);
+        let (mut submissions, mut plain) = (Vec::new(), Vec::new());
+        let (mut bytes, mut work, mut written, mut fatal) = (0, 0, 0u64, None);
+        let evicts = self.may_evict_for_script(replica);
+        let until = replica.executor.now() + HOLD;
+        let mut held = Held { replica, engine: &mut *engine, until, evicts, stopped: None };
+        while bytes < ENTRY_BYTES
+            && work < ENTRY_OPS
+            && held.until < until + HOLD
+            && let Some(submission) = self.taken.pop_front()
+        {
+            let mut batch = submission.batch();
+            if !batch.needs_trial() {
+                drop(batch);
+                plain.push(submission);
+                continue;
+            }
+            if batch.guard().is_some_and(|guard| self.is_broken(replica, guard, &submissions)) {
+                batch.abort();
+                drop(batch);
+                submission.finish();
+                continue;
+            }
+            if batch.may_exceed() {
+                held.stopped = Some(Stopped::Late);
+                drop(batch);
+                self.taken.push_front(submission);
+                break;
+            }
+            let is_last = !batch.has_scripts() && batch.has_forks();
+            batch.fetch_keys(held.engine);
+            let at = At { seed: at.seed.wrapping_add(written), ..at };
+            let (databases, engine_version) = (Db::CLASSIC, replica.engine_version());
+            let mut with =
+                Rehearsing { scripts: &mut scripts, stage: &mut held, databases, engine_version };
+            let rehearsed = batch.rehearse(&mut with, &at);
+            if matches!(rehearsed, Ok(Ending::Again)) {
+                held.stopped.get_or_insert(Stopped::Again);
+            }
+            if rehearsed.is_err() || held.stopped.is_some() {
+                batch.unrehearse();
+                drop(batch);
+                scripts.give_up();
+                self.taken.push_front(submission);
+                fatal = rehearsed.err();
+                break;
+            }
+            scripts.settle();
+            bytes += batch.write_bytes();
+            work += batch.work();
+            written += u64::from(batch.write_count());
+            drop(batch);
+            submissions.push(submission);
+            if is_last {
+                // Later scripts would not see what the trial has left out.
+                break;
+            }
+            // A batch that is cut off is executed again, so each one that begins has all of the time.
+            held.until = replica.executor.now() + HOLD;
+        }
+        let stopped = held.stopped;
+        // They come next, in the order in which they came.
+        plain.into_iter().rev().for_each(|submission| self.taken.push_front(submission));
+        TriedOut { submissions, stopped, fatal }
+    }
+
+    /// Puts back what was rehearsed behind something that is not proposed.
+    pub(super) fn rehearse_again(
+        &mut self,
+        replica: &Replica,
+        submissions: impl DoubleEndedIterator<Item = Arc<Submission>>,
+    ) {
+        for submission in submissions.rev() {
+            submission.batch().unrehearse();
+            self.taken.push_front(submission);
+        }
+        replica.scripting.forget();
+    }
+
+    /// Proposes what a script came to that took long.
+    pub(super) fn propose_script(&mut self, replica: &Arc<Replica>) {
+        let Some(Ended { submission, at, term, how }) = replica.scripting.take_ended() else {
+            return;
+        };
+        let leads = replica.is_alone() || term == replica.view.term() && replica.leads();
+        let taken = match how {
+            How::Refused(text) => return refuse(&submission, &text),
+            How::Full(_) | How::NoRoom(_) | How::Again => {
+                return self.run_again(replica, submission, &how);
+            }
+            How::Rehearsed(taken) if leads => taken,
+            _ => return submission.end(Outcome::NotLeader),
+        };
+        self.script_evictions = 0;
+        let engine = replica.engine.write();
+        let (entry, count) = self.conclude(replica, engine, vec![submission], at, taken);
+        if !entry.submissions.is_empty() {
+            self.send(replica, InFlight { may_take_long: true, ..entry }, count);
+        }
+    }
+
+    /// Has a script executed again, when there is the room that it has lacked.
+    fn run_again(&mut self, replica: &Arc<Replica>, script: Arc<Submission>, how: &How) {
+        self.taken.push_front(script);
+        let evicting = match *how {
+            How::Full(taken) => {
+                self.evict_for_script(replica, &replica.engine.read(), taken.content_bytes)
+            }
+            How::NoRoom(taken) => self.find_room_for_trial(replica, &replica.engine.read(), taken),
+            _ => return,
+        };
+        match evicting {
+            Some((entry, count)) if !entry.submissions.is_empty() => propose(replica, entry, count),
+            Some(_) => {}
+            None => self.wait_for_room(replica),
+        }
+    }
+
+    /// Whether keys may be evicted (once more) for the script that comes next.
+    fn may_evict_for_script(&self, replica: &Replica) -> bool {
+        replica.eviction().is_on() && self.script_evictions < EVICTIONS
+    }
+
+    /// Has keys evicted for a script that found memory full, more each time; once that has not helped for
+    /// long, or none are left, the script is told. Its batch has added `grown_bytes` on trial.
+    fn evict_for_script(
+        &mut self,
+        replica: &Replica,
+        engine: &Engine,
+        grown_bytes: u64,
+    ) -> Option<(InFlight, u32)> {
+        let draw = (self.now_ms, self.seeds.next_seed());
+        let rules = replica.eviction();
+        let wanted = loop {
+            let need = grown_bytes + (SCRIPT_BYTES << self.script_evictions);
+            self.script_evictions += 1;
+            let reserve = &mut self.reserve;
+            let wanted =
+                eviction::choose(engine, rules, reserve, draw, iter::once(need), iter::empty());
+            // There may be room for so much, and the script wanted more.
+            if !wanted.victims.is_empty() || self.script_evictions >= EVICTIONS {
+                break wanted;
+            }
+        };
+        let evicted = match wanted.victims.is_empty() {
+            true => None,
+            false => {
+                match eviction::evict(engine, wanted.victims, Demand::default(), Spare::Snapshots) {
+                    // What was evicted before is free again after a commit.
+                    Err(short) if self.is_worth_waiting(replica, engine, short) => {
+                        self.script_evictions -= 1;
+                        return None;
+                    }
+                    evicted => evicted.ok(),
+                }
+            }
+        };
+        let (now_ms, seed) = draw;
+        let Some((evicting, foreseen)) = evicted else {
+            self.script_evictions = EVICTIONS;
+            return Some((InFlight::new(now_ms, seed, Vec::new()), 0));
+        };
+        let count = evicting.batch().write_count();
+        Some((InFlight { foreseen, ..InFlight::new(now_ms, seed, vec![evicting]) }, count))
+    }
+
+    /// The first batch that waits has filled the pool on trial. If it has taken much, the pool may grow for its next
+    /// trial: no key must go for a write that is refused in the end. Else it waits for a commit (None), and then has
+    /// keys evicted. At last the step is refused that found no room.
+    fn find_room_for_trial(
+        &mut self,
+        replica: &Replica,
+        engine: &Engine,
+        taken: Taken,
+    ) -> Option<(InFlight, u32)> {
+        let (first, store) = (Arc::clone(self.taken.front()?), engine.store());
+        let is_admitted = self.evicts_behind
+            || store.room_for(taken.content_bytes) && store.usage().kept_bytes == 0;
+        let may_exceed = first.batch().may_exceed();
+        let is_large = taken.pool_bytes > LARGE_BYTES && store.free_bytes() > 4 * LARGE_BYTES;
+        if !may_exceed && is_admitted && is_large && replica.pace.has_begun() {
+            first.batch().allow_excess();
+            // The blocks that have died come back first.
+            replica.pool_room.want(Demand::default());
+            return None;
+        }
+        if !may_exceed || taken.pool_bytes < store.usage().capacity_bytes / 2 {
+            // Nobody knows how much more it takes. Each further trial gets half as much again.
+            let more_bytes = taken.pool_bytes / 2 + SCRIPT_BYTES;
+            if self.is_worth_waiting(
+                replica,
+                engine,
+                Demand::of_nodes(taken.pool_bytes + more_bytes),
+            ) {
+                return None;
+            }
+            if let Some((evicting, foreseen)) = self.evict_for_space(replica, engine, more_bytes) {
+                let count = evicting.batch().write_count();
+                let entry = InFlight::new(self.now_ms, self.seeds.next_seed(), vec![evicting]);
+                return Some((InFlight { foreseen, ..entry }, count));
+            }
+        }
+        let is_new = first.batch().refuse_last_step(engine.no_room());
+        if !is_new {
+            // Not even its refusal finds room.
+            self.taken.pop_front();
+            refuse(&first, &engine.no_room().text());
+        }
+        Some((InFlight::new(self.now_ms, 0, Vec::new()), 0))
+    }
+}
+
+/// Answers what wrote nothing.
+fn answer_at_once(replica: &Replica, submissions: &[Arc<Submission>], at: At) {
+    let mut turn =
+        WriteGuard::begin(replica.engine.write(), &replica.progress.is_halfway, &replica.stats);
+    for submission in submissions {
+        let mut batch = submission.batch();
+        if let Err(fatal) =
+            batch.apply(&mut turn, &mut Applying::without_entry(at), &mut Done::default())
+        {
+            batch.fail(&format!("CORRUPT {fatal}"));
+        }
+        batch.set_apply_nanos(turn.lap());
+    }
+    turn.lap();
+    turn.end();
+}

@@ -1,0 +1,131 @@
+//! Scripts that end within a millisecond hold the engine throughout.
+
+use std::time::Duration;
+
+use cairn_engine::{At, Engine, Fatal, Rehearsal, Shortage, Stage};
+use cairn_protocol::WireError;
+use cairn_protocol::command::{AnsweredBy, Spec};
+use cairn_protocol::op::OpRef;
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_store::{Db, StoreError, View};
+
+use super::log;
+use crate::raft::runtime::Instant;
+use crate::shard::replica::Replica;
+use crate::shard::room::SLOW_BYTES;
+
+/// Why scripts could not be rehearsed to their end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stopped {
+    /// They take long.
+    Late,
+    /// Memory is full, and keys may be evicted for them.
+    Full,
+    /// One of them has overshot a limit, and is refused the next time.
+    Again,
+}
+
+/// The engine, held from the first script to the last.
+pub(crate) struct Held<'e> {
+    pub(crate) replica: &'e Replica,
+    pub(crate) engine: &'e mut Engine,
+    pub(crate) until: Instant,
+    pub(crate) evicts: bool,
+    pub(crate) stopped: Option<Stopped>,
+}
+
+const STOPPED: &str = "ERR the script is executed again";
+
+impl Held<'_> {
+    fn stop(&mut self, why: Stopped) -> Fatal {
+        self.stopped = Some(why);
+        Fatal { command: "script", source: StoreError::Stopped(STOPPED.to_owned()) }
+    }
+}
+
+impl Stage for Held<'_> {
+    fn execute(
+        &mut self,
+        rehearsal: &mut Rehearsal,
+        (spec, db, argv): (&'static Spec, Db, Argv<'_>),
+        w: &mut Writer<'_>,
+    ) -> Result<(), Fatal> {
+        if self.replica.executor.now() >= self.until {
+            return Err(self.stop(Stopped::Late));
+        }
+        if spec.answered_by == AnsweredBy::Read {
+            return match rehearsal.read_or_defer(self.engine, spec, db, argv, w)? {
+                true => Ok(()),
+                false => Err(self.stop(Stopped::Late)),
+            };
+        }
+        if self.engine.effort(&OpRef::new(spec.id, db.0, argv)) >= SLOW_BYTES {
+            return Err(self.stop(Stopped::Late));
+        }
+        rehearsal.execute(self.engine, spec, db, argv, w)
+    }
+
+    fn try_out(&mut self, op: &OpRef<'_>, at: &At) -> Result<Option<Shortage>, Fatal> {
+        if self.engine.effort(op) >= SLOW_BYTES {
+            return Err(self.stop(Stopped::Late));
+        }
+        self.engine.try_out(op, at)
+    }
+
+    fn lacks(&mut self, (spec, db, argv): (&'static Spec, Db, Argv<'_>)) -> bool {
+        Engine::lacks(self.engine, spec, db, argv)
+    }
+
+    fn has_all(&mut self) -> bool {
+        self.engine.units().has_all()
+    }
+
+    fn look(&mut self, look: &mut dyn FnMut(View<'_>)) {
+        look(self.engine.store().view());
+    }
+
+    fn engine(&mut self) -> Result<&Engine, Fatal> {
+        Ok(self.engine)
+    }
+
+    fn make_room(&mut self) -> Result<(), Fatal> {
+        if self.evicts { Err(self.stop(Stopped::Full)) } else { Ok(()) }
+    }
+
+    fn check(&mut self) -> Result<(), String> {
+        match self.replica.executor.now() < self.until {
+            true => Ok(()),
+            false => Err(self.stop(Stopped::Late).to_string()),
+        }
+    }
+
+    fn elapsed(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn ask_server(
+        &mut self,
+        _command: (&'static Spec, Argv<'_>),
+        _w: &mut Writer<'_>,
+    ) -> Result<bool, Fatal> {
+        // The server looks at the engine, which is held here.
+        Err(self.stop(Stopped::Late))
+    }
+
+    fn receivers(&mut self, is_sharded: bool, channel: &[u8]) -> usize {
+        self.replica.scripting.receivers(is_sharded, channel)
+    }
+
+    fn permit(
+        &mut self,
+        user: &[u8],
+        command: (&'static Spec, Db, Argv<'_>),
+        is_tried: bool,
+    ) -> Result<Option<u64>, WireError> {
+        self.replica.scripting.permit(self.engine.store().view(), user, command, is_tried)
+    }
+
+    fn log(&mut self, level: i64, text: &[u8]) {
+        log(level, text);
+    }
+}

@@ -1,0 +1,81 @@
+//! The newest engine that every member of the group has.
+
+use std::sync::atomic::Ordering;
+
+use cairn_engine::{ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine, FOURTH_ENGINE};
+use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3};
+
+use crate::shard::replica::Replica;
+
+impl Replica {
+    /// The newest engine that every member is known to have.
+    pub(crate) fn engine_version(&self) -> u16 {
+        match self.is_alone() {
+            true => ENGINE_VERSION,
+            false => self.common_version.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Whether this node need not refuse what needs an engine of that version: a member that has an older one
+    /// would stop at it. Whoever follows leaves that to the leader.
+    pub fn takes_version(&self, engine_version: u16) -> bool {
+        !self.leads() || self.have_all(engine_version)
+    }
+
+    /// Whether every member is known to have that engine.
+    pub(super) fn have_all(&self, engine_version: u16) -> bool {
+        engine_version <= self.engine_version() || engine_version <= self.note_upgraded()
+    }
+
+    /// Takes note of the newest engine that every member has. The pool shows what each of them had once, so that one
+    /// which is down now need not say it again.
+    pub(super) fn note_upgraded(&self) -> u16 {
+        // The caller may be in a run of reads.
+        let engine = self.engine.read_recursive();
+        let store = engine.store();
+        let (has_fourth, had_third, is_filled) =
+            (store.has_fourth_engine(), store.needs_third_engine(), store.fills_limit());
+        drop(engine);
+        // The fourth counts only from its switch on.
+        let found = if has_fourth {
+            FOURTH_ENGINE
+        } else if had_third || self.is_cluster_upgraded() || self.others_know(ENGINE_3, || false) {
+            3
+        } else if is_filled || self.others_know(ENGINE_2, || false) {
+            2
+        } else {
+            ENGINE_VERSION_USUAL
+        };
+        self.common_version.fetch_max(found, Ordering::Relaxed).max(found)
+    }
+
+    /// Whether the switch to the fourth engine is applied here. It never waits for the engine.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        let has_switched = |engine: &Engine| engine.store().has_fourth_engine();
+        self.common_version.load(Ordering::Relaxed) >= FOURTH_ENGINE
+            || self.engine.try_read_recursive().is_some_and(|engine| has_switched(&engine))
+    }
+
+    /// Takes note that the first shard has switched: every node of the cluster has the fourth engine, also one that
+    /// is down, and no other is let in.
+    pub(crate) fn note_cluster_upgraded(&self) {
+        self.membership.is_cluster_upgraded.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_cluster_upgraded(&self) -> bool {
+        self.membership.is_cluster_upgraded.load(Ordering::Relaxed)
+    }
+
+    /// Whether all other members know `feature`; `unheard` answers for one that has not said what it knows.
+    pub(super) fn others_know(&self, feature: u64, unheard: impl Fn() -> bool) -> bool {
+        let Some(transport) = self.transport.get().filter(|_| !self.is_alone()) else {
+            return true;
+        };
+        let (peers, own) = (transport.peers(), transport.node());
+        self.members().into_iter().filter(|member| member.node != own).all(|member| {
+            let peer = peers.iter().find(|peer| peer.node == member.node);
+            let hello = peer.and_then(|peer| peer.hello.as_ref());
+            hello.map_or_else(&unheard, |hello| hello.features & feature != 0)
+        })
+    }
+}
