@@ -66,16 +66,23 @@ pub(crate) struct Reserve {
     newest_snapshot: Epoch,
     /// The most that was free since that was taken.
     free_bytes_max: u64,
+    /// Keys have gone for the writes that come next. These may wait for several entries, and must not pay in each.
+    is_paid: bool,
 }
 
 impl Reserve {
+    /// Takes note that writes have got their turn.
+    pub(crate) fn note_written(&mut self) {
+        self.is_paid = false;
+    }
+
     /// What is missing of it behind entries that add `coming` bytes and free `going`.
     fn short_bytes(&mut self, store: &Store, coming: u64, going: u64) -> u64 {
         let newest = store.newest_snapshot();
         let torn = TORN_BYTES + store.usage().capacity_bytes / TORN_PART;
         let free = store.free_bytes().saturating_add(going).saturating_sub(coming + torn);
         if newest == Epoch(0) || newest != self.newest_snapshot {
-            *self = Reserve { newest_snapshot: newest, free_bytes_max: free };
+            *self = Reserve { newest_snapshot: newest, free_bytes_max: free, is_paid: false };
             return 0;
         }
         self.free_bytes_max = self.free_bytes_max.max(free);
@@ -115,6 +122,7 @@ pub(crate) fn choose<'a>(
     wanted.short = store.overflow_bytes(store.limit_bytes(), more).saturating_sub(going);
     let space_bytes = match reserve.short_bytes(store, coming, going) {
         0 => 0,
+        _ if std::mem::replace(&mut reserve.is_paid, true) => 0,
         // The trees of evicted keys count as live until they are taken apart, so less may be missing.
         short_bytes if store.has_dropped() => short_bytes.min(wanted.need),
         short_bytes => short_bytes + AHEAD_BYTES,

@@ -396,16 +396,19 @@ fn a_full_cache_keeps_new_keys_beside_a_snapshot() {
 /// Long values are freed in the background, and no further key must go for their room meanwhile.
 #[test]
 fn a_cache_of_long_values_stays_full_beside_a_snapshot() {
-    let (_scratch, node) = node_with(Medium::Memory, "64mb", "allkeys-lru");
-    let (mut conn, value) = (node.connect(), "x".repeat(30_000));
-    for n in 0..4500 {
-        if n == 2500 {
-            assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "full"]), "OK");
+    let value = "x".repeat(30_000);
+    for set in [&["SET"][..], &["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "1"]] {
+        let (_scratch, node) = node_with(Medium::Memory, "64mb", "allkeys-lru");
+        let mut conn = node.connect();
+        for n in 0..5500 {
+            if n == 2500 {
+                assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "full"]), "OK");
+            }
+            assert_eq!(text(&mut conn, &[set, &[&n.to_string(), &value]].concat()), "OK");
+            let keys = int(&mut conn, &["DBSIZE"]);
+            assert!(n < 2500 || keys > 1450, "{keys} keys of 2,000 after {} {n}", set[0]);
         }
-        assert_eq!(text(&mut conn, &["SET", &n.to_string(), &value]), "OK");
     }
-    let keys = int(&mut conn, &["DBSIZE"]);
-    assert!(keys > 1500, "{keys} keys of 2,100");
 }
 
 /// Where no key may go that would give room, the error names what does, and so does MEMORY DOCTOR.
@@ -439,7 +442,7 @@ fn who_is_refused_for_snapshots_is_told() {
 /// Where blocks of all sizes lie, what is free behind a snapshot is torn.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
-fn a_small_cache_says_that_a_snapshot_holds_its_room() {
+fn a_small_cache_says_that_snapshots_hold_its_room() {
     let (_scratch, node) = node_with(Medium::Memory, "32mb", "allkeys-lru");
     let mut conn = node.connect();
     let set = |conn: &mut Conn, number: usize| {
@@ -449,10 +452,14 @@ fn a_small_cache_says_that_a_snapshot_holds_its_room() {
     for number in 0..20_000 {
         assert_eq!(set(&mut conn, number), "OK");
     }
-    assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "before"]), "OK");
-    let refusal = (20_000..60_000).map(|n| set(&mut conn, n)).find(|reply| reply != "OK");
-    // How much is refused, if anything, depends on how soon commits give back what has gone.
-    let Some(refusal) = refusal else { return println!("there was room for all") };
+    // Each snapshot sees the keys that could have gone for new ones.
+    let mut replies = (20_000..100_000).map(|number| {
+        if number % 500 == 0 {
+            text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", &number.to_string()]);
+        }
+        set(&mut conn, number)
+    });
+    let refusal = replies.find(|reply| reply != "OK").expect("a refusal");
     assert!(refusal.contains("snapshot") && refusal.contains("CAIRN.SNAPSHOT DROP"), "{refusal}");
     let doctor = text(&mut conn, &["MEMORY", "DOCTOR"]);
     assert!(doctor.contains("CAIRN.SNAPSHOT DROP"), "{doctor}");

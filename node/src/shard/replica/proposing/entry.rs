@@ -140,6 +140,7 @@ impl Proposer {
                     break;
                 }
             }
+            self.reserve.note_written();
             bytes += batch.write_bytes();
             count += batch.write_count();
             work += batch.work();
