@@ -22,7 +22,9 @@ pub enum Cause {
     NoSnapshot,
     /// A rollback would lose later snapshots.
     LaterSnapshots,
-    /// A limit, the pool or the medium has no room.
+    /// The shard's memory limit has no room. Eviction may make some.
+    ShardFull,
+    /// Another limit, the pool or the medium has no room.
     NoRoom,
     /// Another shard has the keys.
     Elsewhere,
@@ -33,13 +35,14 @@ pub enum Cause {
 }
 
 /// The code of each, and the end of its text where others share the code. The first row that fits counts.
-const WORDS: [(Cause, &str, &str); 10] = [
+const WORDS: [(Cause, &str, &str); 11] = [
     (Cause::NameTaken, "ERR", " already exists"),
     (Cause::KeysLeft, "ERR", ": send the same command again until it answers OK"),
     (Cause::ArtifactLost, "TRYAGAIN", ": seal it again"),
     (Cause::NoIndex, "SEARCH_INDEX_NOT_FOUND", ""),
     (Cause::NoSnapshot, "NOSNAPSHOT", ""),
     (Cause::LaterSnapshots, "LATERSNAPSHOTS", ""),
+    (Cause::ShardFull, "OOM", " not allowed when used memory > 'maxmemory'."),
     (Cause::NoRoom, "OOM", ""),
     (Cause::Elsewhere, "ELSEWHERE", ""),
     (Cause::Busy, "BUSY", ""),
@@ -52,6 +55,12 @@ impl Cause {
     pub fn error(self, message: impl Display) -> WireError {
         let (_, code, end) = WORDS[self as usize];
         WireError::Custom(format!("{code} {message}{end}"))
+    }
+
+    /// Whether room is lacking, under whichever limit.
+    #[must_use]
+    pub fn lacks_room(self) -> bool {
+        matches!(self, Cause::ShardFull | Cause::NoRoom)
     }
 
     /// That of an error's text.
@@ -77,7 +86,7 @@ mod tests {
         for (cause, ..) in WORDS {
             assert_eq!(Cause::of(&cause.error("OOM already exists").text()), Some(cause));
         }
-        assert_eq!(Cause::of(&WireError::OutOfMemory.text()), Some(Cause::NoRoom));
+        assert_eq!(Cause::of(&WireError::OutOfMemory.text()), Some(Cause::ShardFull));
         assert_eq!(Cause::of(&WireError::Elsewhere.text()), Some(Cause::Elsewhere));
     }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cairn_protocol::Cause;
 use cairn_protocol::artifact::{Artifact, ArtifactId};
 use cairn_store::media::{allocate, has_writers};
 use rustix::fs::{AtFlags, CWD, fstatfs, linkat};
@@ -109,13 +110,12 @@ impl Draft {
             })
         };
         let len_bytes = before.len();
-        let draft =
-            shelf.reserve(len_bytes, true, link).map_err(|why| match why.strip_prefix("OOM ") {
-                Some(why) if shelf.tiers.len() > 1 => {
-                    refuse(&format!("does not fit into the hot tier ({why})"))
-                }
-                _ => why,
-            })?;
+        let draft = shelf.reserve(len_bytes, true, link).map_err(|why| match Cause::of(&why) {
+            Some(Cause::NoRoom) if shelf.tiers.len() > 1 => {
+                refuse(&format!("does not fit into the hot tier ({})", super::reason(&why)))
+            }
+            _ => why,
+        })?;
         let draft =
             Draft { shelf: Arc::clone(shelf), path: draft, len_bytes, is_shared: true.into() };
         let sealed = draft.seal();

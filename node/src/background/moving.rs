@@ -412,7 +412,7 @@ impl Mover {
             while let Some(ops) = left.pop() {
                 match self.put(way, &ops).await {
                     // One with steps of a family has no trial, and the bound of its indexes may be too high.
-                    Err(why) if Cause::of(&why) == Some(Cause::NoRoom) => {
+                    Err(why) if Cause::of(&why).is_some_and(Cause::lacks_room) => {
                         let (first, second) = halves(&ops).ok_or(why)?;
                         left.extend([second, first]);
                     }
@@ -564,7 +564,9 @@ impl Mover {
 fn next_chunk_bytes(bytes: u64, failed: Option<&String>) -> u64 {
     match failed {
         None => (bytes * 2).min(CHUNK_BYTES),
-        Some(why) if Cause::of(why) == Some(Cause::NoRoom) => (bytes / 4).max(CHUNK_BYTES_LEAST),
+        Some(why) if Cause::of(why).is_some_and(Cause::lacks_room) => {
+            (bytes / 4).max(CHUNK_BYTES_LEAST)
+        }
         Some(_) => bytes,
     }
 }

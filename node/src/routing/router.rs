@@ -494,7 +494,7 @@ impl Router {
 /// A follower waits this long for the writes that were acknowledged.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
 
-/// What is said at a node that is no member any more.
+/// The refusal for a node that is no member any more. Released builds know it only by these words, so they must stay.
 pub const TAKEN_OUT: &str = "this node was taken out of its cluster: ask another, or start this one with an \
                          empty --dir to have it join again";
 

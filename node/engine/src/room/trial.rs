@@ -30,13 +30,12 @@ pub struct Shortage {
 impl Shortage {
     /// The one that the reply of a write tells of, if it does.
     pub(crate) fn in_reply(engine: &Engine, reply: &[u8]) -> Option<Shortage> {
-        let text =
-            reply.strip_prefix(b"-").filter(|_| Cause::of_reply(reply) == Some(Cause::NoRoom))?;
-        let text = String::from_utf8_lossy(text).trim_end().to_owned();
+        let cause = Cause::of_reply(reply).filter(|cause| cause.lacks_room())?;
+        let text = String::from_utf8_lossy(&reply[1..]).trim_end().to_owned();
         // With a margin, a write that is refused below the limit is too large by itself.
         let is_crowded = |shard: Gauge| shard.is_full() || shard.margin_bytes == 0;
-        let yields_to_eviction = text == WireError::OutOfMemory.text()
-            && engine.room.gauge(&engine.store).is_some_and(is_crowded);
+        let yields_to_eviction =
+            cause == Cause::ShardFull && engine.room.gauge(&engine.store).is_some_and(is_crowded);
         Some(Shortage { refusal: WireError::Custom(text), yields_to_eviction, spoils_trial: true })
     }
 }
