@@ -61,7 +61,7 @@ pub use keyspace::shard_map::{encode_shard_map, read_shard_map};
 pub use keyspace::staged::LOST_STAGE;
 pub use keyspace::system;
 pub use keyspace::units::{
-    Holding, Units, UnitsChange, databases_in, encode_put, encode_units, reaches_beyond,
+    Holding, Units, UnitsChange, are_all, databases_in, encode_put, encode_units, reaches_beyond,
 };
 pub use keyspace::{Lent, Touch};
 pub use observe::awaited::KeyId;

@@ -351,7 +351,7 @@ pub(crate) fn units_of(db: u64) -> (u16, u16) {
 }
 
 /// Whether runs of units have each unit of a database once.
-pub(crate) fn are_all(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
+pub fn are_all(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
     runs.sort_unstable();
     let (first, last) = units_of(db);
     let follows =

@@ -3,13 +3,12 @@
 //! Each shard answers as of its own moment. Two shards may both answer for a slot that goes from one to the other, or
 //! neither may. So each shard also says which slots it has, and the replies count only if they have each slot once.
 
-use cairn_engine::slots_in;
+use cairn_engine::{are_all, slots_in};
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::frame::reply_end;
-use cairn_protocol::slot::SLOTS;
 use futures_util::future::join_all;
 
 use super::super::Way;
@@ -48,7 +47,8 @@ impl Asker<'_> {
             let shares: Vec<_> = shares.into_iter().collect::<Result<_, _>>()?;
             let shares: Vec<Share> = shares.into_iter().flatten().collect();
             let has_failed = shares.iter().any(|share| share.reply.starts_with(b"-"));
-            if has_failed || are_all(shares.iter().flat_map(|share| share.slots.clone()).collect())
+            if has_failed
+                || are_all(0, shares.iter().flat_map(|share| share.slots.clone()).collect())
             {
                 return Ok(merged(merge, shares.into_iter().map(|share| share.reply).collect()));
             }
@@ -78,11 +78,4 @@ impl Asker<'_> {
         let counts = !is_elsewhere && (before == after || reply.starts_with(b"-"));
         Ok(counts.then(|| Share { reply: reply.to_vec(), slots }))
     }
-}
-
-/// Whether runs of slots have each slot once.
-fn are_all(mut runs: Vec<(u16, u16)>) -> bool {
-    runs.sort_unstable();
-    let follows = |next, &(first, last): &(u16, u16)| last.checked_add(1).filter(|_| first == next);
-    runs.iter().try_fold(0, follows) == Some(SLOTS)
 }
