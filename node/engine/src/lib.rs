@@ -57,7 +57,7 @@ pub use keyspace::census::Census;
 pub use keyspace::fetch::{Member, Prefetch, WINDOW, fetch_members, first_key, member_of};
 pub use keyspace::policy::EvictionPolicy;
 pub use keyspace::rules::may_use_by_reading;
-pub use keyspace::shard_map::{encode_shard_map, read_shard_map};
+pub use keyspace::shard_map::{decode_shard_map, encode_shard_map, read_shard_map};
 pub use keyspace::staged::LOST_STAGE;
 pub use keyspace::system;
 pub use keyspace::units::{

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use cairn_protocol::command::CommandId;
+use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
+use cairn_store::Db;
 use parking_lot::MutexGuard;
 
 use super::router::{Lost, Router};
@@ -79,6 +82,31 @@ impl<'a> ShardClient<'a> {
             To::Any(way) => way.run(self.submission, self.session, self.stats).await,
         };
         self.lost = ran.is_err();
+    }
+
+    /// Has the leader read something of the hidden database, by one command for each of these arguments.
+    pub async fn read_hidden(
+        &mut self,
+        command: CommandId,
+        arguments: &[&[&[u8]]],
+    ) -> Option<Vec<Value>> {
+        let spec = command.spec();
+        for words in arguments {
+            let argv = [&[spec.name.as_bytes()], *words].concat();
+            self.batch().push_read(spec, Db::STAGE.0, Argv::from(&argv[..]), false);
+        }
+        if !arguments.is_empty() {
+            self.run().await;
+        }
+        let (mut reply, mut values, mut at) = (Vec::new(), Vec::new(), 0);
+        self.batch().take_replies(&mut reply);
+        while at < reply.len() {
+            let (len, value) =
+                ValueDecoder::new(Limits::AUTHENTICATED).decode(&reply[at..]).ok()?;
+            values.push(value.filter(|value| !matches!(value, Value::Error(_)))?);
+            at += len;
+        }
+        (values.len() == arguments.len()).then_some(values)
     }
 
     /// Whether a batch was lost.

@@ -13,8 +13,12 @@ use crate::keyspace::system::SHARD_MAP;
 pub fn read_shard_map(view: &View<'_>) -> Option<ShardMap> {
     // Damage is told by whoever scrubs.
     let record = view.get(Db::STAGE, &view.key(SHARD_MAP)).ok()??;
-    let text = String::from_utf8(record.value().to_vec().ok()?).ok()?;
-    ShardMap::decode(&text).ok()
+    decode_shard_map(&record.value().to_vec().ok()?)
+}
+
+/// The map that a stored value holds, if this build can read it.
+pub fn decode_shard_map(value: &[u8]) -> Option<ShardMap> {
+    ShardMap::decode(str::from_utf8(value).ok()?).ok()
 }
 
 /// Appends the operation that puts `map` in the place of the one before it.

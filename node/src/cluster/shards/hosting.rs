@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use cairn_engine::read_shard_map;
+use cairn_engine::system::SHARD_MAP;
+use cairn_engine::{decode_shard_map, read_shard_map};
+use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::slot_map::Placed;
 use tokio::task::JoinSet;
@@ -12,7 +14,10 @@ use tokio::task::JoinSet;
 use super::Keeper;
 use super::plan::is_given_up;
 use crate::ops::clock;
+use crate::ops::metrics::Shard as Stats;
+use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
+use crate::shard::batch::Submission;
 use crate::shard::replica::Replica;
 
 /// How long a replica that is not reached any more goes on at the least, and at most while somebody waits for
@@ -40,6 +45,17 @@ impl Keeper {
             self.shards.follow(map);
         }
         is_news
+    }
+
+    /// Whether this node's map is as new as the leader's. `stats` are the calling thread's.
+    pub async fn has_leaders_map(&self, stats: &Stats) -> bool {
+        let mut submission = Submission::new();
+        let mut way = ShardClient::new(self.shards.first(), 0, stats, &mut submission);
+        let Some(told) = way.read_hidden(CommandId::Get, &[&[SHARD_MAP]]).await else {
+            return false;
+        };
+        let map = told[0].as_bytes().and_then(decode_shard_map);
+        map.is_none_or(|map| map.revision <= self.shards.table().map.revision)
     }
 
     /// Begins replicas of the shards whose pools lie here, before anybody is let in.

@@ -9,12 +9,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_engine::system::SHARD_MAP;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::parse_u64;
-use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
-use cairn_protocol::slot_map::ShardMap;
-use cairn_store::Db;
+use cairn_protocol::resp::Value;
 use tokio::time::{sleep, timeout};
 
 use super::records::{CHANGES, USER, Users};
@@ -65,7 +62,7 @@ pub async fn learn(shared: &Shared, stats: &Stats) {
                 Ok(Told::NothingNew) => true,
                 Ok(Told::Nothing) | Err(_) => false,
             }
-            && timeout(PATIENCE, has_map(shared, stats)).await == Ok(true);
+            && timeout(PATIENCE, shared.keeper.has_leaders_map(stats)).await == Ok(true);
         follow(shared);
         let before = shared.acl.knows();
         let knows = match is_in_touch || is_told {
@@ -91,15 +88,6 @@ pub async fn learn(shared: &Shared, stats: &Stats) {
     }
 }
 
-/// Whether this node's map of the shards is as new as the leader's.
-async fn has_map(shared: &Shared, stats: &Stats) -> bool {
-    let mut submission = Submission::new();
-    let mut way = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);
-    let Some(told) = read(&mut way, CommandId::Get, &[&[SHARD_MAP]]).await else { return false };
-    let map = told[0].as_bytes().and_then(|text| ShardMap::decode(str::from_utf8(text).ok()?).ok());
-    map.is_none_or(|map| map.revision <= shared.shards.table().map.revision)
-}
-
 /// What the leader says of the users.
 enum Told {
     /// These are they.
@@ -122,7 +110,7 @@ async fn ask(shared: &Shared, stats: &Stats) -> Told {
 
 /// How often the leader has seen the users change.
 async fn changes(way: &mut ShardClient<'_>) -> Option<u64> {
-    let told = read(way, CommandId::Get, &[&[CHANGES]]).await?.pop()?;
+    let told = way.read_hidden(CommandId::Get, &[&[CHANGES]]).await?.pop()?;
     Some(told.as_bytes().and_then(parse_u64).unwrap_or(0))
 }
 
@@ -132,13 +120,13 @@ async fn read_users(way: &mut ShardClient<'_>, before: u64) -> Option<Users> {
     let (mut users, mut cursor) = (BTreeMap::new(), b"0".to_vec());
     loop {
         let words: [&[u8]; 5] = [&cursor, b"MATCH", &pattern, b"COUNT", NAMES];
-        let Value::Array(page) = read(way, CommandId::Scan, &[&words]).await?.pop()? else {
+        let Value::Array(page) = way.read_hidden(CommandId::Scan, &[&words]).await?.pop()? else {
             return None;
         };
         let [Value::Bulk(next), Value::Array(keys)] = &page[..] else { return None };
         let keys = keys.iter().map(Value::as_bytes).collect::<Option<Vec<&[u8]>>>()?;
         let asked: Vec<&[&[u8]]> = keys.iter().map(std::slice::from_ref).collect();
-        let rules = read(way, CommandId::Get, &asked).await?;
+        let rules = way.read_hidden(CommandId::Get, &asked).await?;
         for (key, rules) in keys.iter().zip(&rules) {
             let name = key.strip_prefix(USER)?;
             users.insert(name.to_vec(), rules.as_bytes()?.to_vec());
@@ -150,28 +138,4 @@ async fn read_users(way: &mut ShardClient<'_>, before: u64) -> Option<Users> {
     }
     let changes = changes(way).await?;
     (changes == before).then_some(Users { rules: Some(users), changes })
-}
-
-/// Has the leader read something of the hidden database, by one command for each of these arguments.
-async fn read(
-    way: &mut ShardClient<'_>,
-    command: CommandId,
-    arguments: &[&[&[u8]]],
-) -> Option<Vec<Value>> {
-    let spec = command.spec();
-    for words in arguments {
-        let argv = [&[spec.name.as_bytes()], *words].concat();
-        way.batch().push_read(spec, Db::STAGE.0, Argv::from(&argv[..]), false);
-    }
-    if !arguments.is_empty() {
-        way.run().await;
-    }
-    let (mut reply, mut values, mut at) = (Vec::new(), Vec::new(), 0);
-    way.batch().take_replies(&mut reply);
-    while at < reply.len() {
-        let (len, value) = ValueDecoder::new(Limits::AUTHENTICATED).decode(&reply[at..]).ok()?;
-        values.push(value.filter(|value| !matches!(value, Value::Error(_)))?);
-        at += len;
-    }
-    (values.len() == arguments.len()).then_some(values)
 }
