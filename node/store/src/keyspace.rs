@@ -40,7 +40,7 @@ use crate::trie;
 use cairn_protocol::slot::{SlotId, slot_of};
 
 pub use slot::{Change, EachChange};
-pub use walk::{CURSOR_HASH_BITS, Visit};
+pub use walk::{CURSOR_HASH_BITS, Visit, cursor_at};
 pub use weights::SlotWeights;
 
 /// A key with what its name decides: computed once a command.

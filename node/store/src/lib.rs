@@ -58,7 +58,7 @@ pub use error::{Corrupt, Result, StoreError};
 pub use evacuate::{Evacuated, Evacuation, Progress};
 pub use keyspace::{
     CURSOR_HASH_BITS, Change, Db, Deadline, EachChange, EachDifference, Key, Lookup, SlotWeights,
-    View,
+    View, cursor_at,
 };
 pub use limit::{limit_within, pool_bytes};
 pub use list::Sought;

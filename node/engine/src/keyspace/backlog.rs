@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{CURSOR_HASH_BITS, Db, Record, Store, Tree, View};
+use cairn_store::{Db, Record, Store, Tree, View, cursor_at};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::base::version::FOURTH_ENGINE;
@@ -57,7 +57,7 @@ pub(crate) fn document_bytes_max(store: &Store, db: Db) -> cairn_store::Result<u
 pub(crate) fn position(view: &View<'_>, db: Db, name: &[u8]) -> u64 {
     let key = view.key(name);
     let slot = if db.is_flat() { 0 } else { u64::from(key.slot.get()) };
-    slot << CURSOR_HASH_BITS | key.hash >> (64 - CURSOR_HASH_BITS)
+    cursor_at(slot, key.hash)
 }
 
 /// Whether a key is for the slices of an index. A longer name is no document's, and may not fit into an operation.

@@ -16,7 +16,7 @@
 use std::sync::Arc;
 
 use cairn_protocol::slot::slot_of;
-use cairn_store::{CURSOR_HASH_BITS, Db, Record, View};
+use cairn_store::{Db, Record, View, cursor_at};
 
 /// How names begin that say who may do what.
 pub const USERS: &[u8] = b"{acl}";
@@ -107,7 +107,7 @@ pub fn scan_but_users<'a>(
         })
     };
     if from(0)? != 0 && skips {
-        from((u64::from(slot_of(USERS).get()) + 1) << CURSOR_HASH_BITS)?;
+        from(cursor_at(u64::from(slot_of(USERS).get()) + 1, 0))?;
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::{SLOTS, hash_tag, slot_of};
 use cairn_protocol::slot_map::{Run, Unit};
-use cairn_store::{CURSOR_HASH_BITS, Db, Record, StoreError, View};
+use cairn_store::{Db, Record, StoreError, View, cursor_at};
 
 use crate::keyspace::system::UNITS;
 
@@ -317,7 +317,7 @@ const APART: &str =
 /// [`StoreError::Corrupt`] when the table of databases is damaged.
 pub fn databases_in(view: &View<'_>, run: Run) -> Result<Vec<Db>, StoreError> {
     let mut all = Vec::new();
-    view.databases(u64::from(run.first.get()) << CURSOR_HASH_BITS, &mut |db, _| {
+    view.databases(cursor_at(u64::from(run.first.get()), 0), &mut |db, _| {
         let is_in = run.contains(Unit::of_family(db.0));
         all.extend(is_in.then_some(db));
         Ok(is_in)

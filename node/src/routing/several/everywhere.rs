@@ -8,7 +8,7 @@ use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::frame::{elements, reply_end};
 use cairn_protocol::slot::SLOTS;
 use cairn_protocol::slot_map::Unit;
-use cairn_store::CURSOR_HASH_BITS;
+use cairn_store::cursor_at;
 use cairn_store::databases::unit_at;
 
 use super::super::router::Lost;
@@ -121,7 +121,7 @@ impl Asker<'_> {
         let ways = self.means(CommandId::Scan.spec(), table.ways_of(0).cloned().collect());
         let is_meant = |unit: &Unit| ways.iter().any(|way| way.shard() == table.holder(*unit));
         let unit = (at.get()..SLOTS).filter_map(Unit::new).find(is_meant)?;
-        Some(if unit == at { cursor } else { u64::from(unit.get()) << CURSOR_HASH_BITS })
+        Some(if unit == at { cursor } else { cursor_at(u64::from(unit.get()), 0) })
     }
 
     /// A reply to SCAN whose cursor leaves out what is not meant.

@@ -9,7 +9,7 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot::{SLOTS, SlotId, slot_of};
 use cairn_protocol::slot_map::Unit;
-use cairn_store::{CURSOR_HASH_BITS, Db};
+use cairn_store::{Db, cursor_at};
 
 use super::{Context, lossy, replication};
 use crate::ops::clock;
@@ -369,7 +369,7 @@ fn count_keys(cx: &Context<'_>, slot: SlotId) -> Result<i64, WireError> {
 }
 
 fn keys_in(cx: &Context<'_>, slot: SlotId, most: usize) -> Result<Vec<Vec<u8>>, WireError> {
-    let (mut keys, from) = (Vec::new(), u64::from(slot.get()) << CURSOR_HASH_BITS);
+    let (mut keys, from) = (Vec::new(), cursor_at(u64::from(slot.get()), 0));
     let Some(replica) = replica_with(cx, slot).filter(|_| most > 0) else { return Ok(keys) };
     let engine = replica.read();
     let scanned = engine.store().view().scan(Db(0), from, &mut |record| {

@@ -10,7 +10,7 @@ use crate::blob::{Chunks, Record, Roots, Type, Value};
 use crate::btree::{Btree, chunk_len};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
-use crate::keyspace::{CURSOR_HASH_BITS, Db, Deadlines, slot_id};
+use crate::keyspace::{Db, Deadlines, cursor_at, slot_id};
 use crate::layout::pool::{HEADER, OFFSET_MASK, blob as layout, list, root, slots};
 use crate::list::{Chunk, Sequence};
 use crate::order;
@@ -290,7 +290,7 @@ impl Store {
             }
             Part::Keys(keys) => {
                 *left = left.saturating_sub(trie::LEAF_ENTRIES);
-                let at = keys.slot << CURSOR_HASH_BITS | keys.leaf.hash >> (64 - CURSOR_HASH_BITS);
+                let at = cursor_at(keys.slot, keys.leaf.hash);
                 if at >= cursor.fetched {
                     // Damage is told when the walk gets there.
                     let next = self.view().fetch_blobs(db, at, |_| {}).unwrap_or(at + 1);

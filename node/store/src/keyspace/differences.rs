@@ -2,6 +2,7 @@
 //! work grows with the differences.
 
 use super::walk::slot_id;
+use super::walk::{cursor_at, split_cursor};
 use super::{CURSOR_HASH_BITS, Cell, Db, Record, View};
 use crate::error::Result;
 use crate::layout::pool::{HEADER, root, slots};
@@ -69,12 +70,12 @@ fn unshared<'a>(
 ) -> Result<Option<u64>> {
     // Places in different pools have nothing in common.
     let may_share = std::ptr::eq(view.mem, other.mem);
-    let (mut slot, mut hash) = (cursor >> CURSOR_HASH_BITS, cursor << (64 - CURSOR_HASH_BITS));
+    let (mut slot, mut hash) = split_cursor(cursor);
     while let Some((found, trie)) = view.next_slot(db, slot)? {
         if found != slot {
             (slot, hash) = (found, 0);
         }
-        let at = slot << CURSOR_HASH_BITS | hash >> (64 - CURSOR_HASH_BITS);
+        let at = cursor_at(slot, hash);
         // A leaf so deep that a cursor cannot name it does not end a page.
         if *steps == 0 && at != cursor && hash << CURSOR_HASH_BITS == 0 {
             return Ok(Some(at));

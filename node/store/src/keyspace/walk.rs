@@ -22,6 +22,18 @@ const SWEPT_KEYS: usize = 48;
 /// Bits of a hash that a cursor keeps; those above them say at which slot it stands.
 pub const CURSOR_HASH_BITS: u32 = 48;
 
+/// The cursor at which a walk comes to a hash within a slot. The hash 0 is the slot's beginning.
+#[inline]
+pub fn cursor_at(slot: u64, hash: u64) -> u64 {
+    slot << CURSOR_HASH_BITS | hash >> (64 - CURSOR_HASH_BITS)
+}
+
+/// The slot of a cursor, and the first hash that it stands for.
+#[inline]
+pub(super) fn split_cursor(cursor: u64) -> (u64, u64) {
+    (cursor >> CURSOR_HASH_BITS, cursor << (64 - CURSOR_HASH_BITS))
+}
+
 impl<'a> View<'a> {
     /// Shows `visit` the keys from `cursor` (0 begins) on, in hash order, leaf by leaf; after a
     /// leaf in which `visit` said `false` it stops. Returns the cursor to go on from, 0 at the
@@ -30,15 +42,14 @@ impl<'a> View<'a> {
     /// # Errors
     /// [`StoreError::Corrupt`] when something on the way is not what it should be.
     pub fn scan(&self, db: Db, cursor: u64, visit: &mut Visit<'_, 'a>) -> Result<u64> {
-        let mut slot = cursor >> CURSOR_HASH_BITS;
-        let mut from = cursor << (64 - CURSOR_HASH_BITS);
+        let (mut slot, mut from) = split_cursor(cursor);
         let mut go_on = true;
         while let Some((found, trie)) = self.next_slot(db, slot)? {
             if found != slot {
                 (slot, from) = (found, 0);
             }
             if !go_on {
-                return Ok(slot << CURSOR_HASH_BITS);
+                return Ok(cursor_at(slot, 0));
             }
             let position = visit_from(self.mem, trie, from, &mut |end, entries| {
                 go_on &= self.visit_leaf(entries, from, &mut *visit)?;
@@ -47,7 +58,7 @@ impl<'a> View<'a> {
             })?;
             match position {
                 Position::At(next) => {
-                    return Ok(slot << CURSOR_HASH_BITS | next >> (64 - CURSOR_HASH_BITS));
+                    return Ok(cursor_at(slot, next));
                 }
                 Position::End => (slot, from) = (slot + 1, 0),
             }
@@ -107,14 +118,14 @@ impl<'a> View<'a> {
         cursor: u64,
         mut each: impl FnMut(&[Offset]),
     ) -> Result<u64> {
-        let (mut slot, mut from) = (cursor >> CURSOR_HASH_BITS, cursor << (64 - CURSOR_HASH_BITS));
+        let (mut slot, mut from) = split_cursor(cursor);
         let mut count = 0;
         while let Some((found, trie)) = self.next_slot(db, slot)? {
             if found != slot {
                 (slot, from) = (found, 0);
             }
             if count >= SWEPT_KEYS {
-                return Ok(slot << CURSOR_HASH_BITS);
+                return Ok(cursor_at(slot, 0));
             }
             if from > 0 {
                 fetch_leaves(self.mem, trie, from);
@@ -134,9 +145,7 @@ impl<'a> View<'a> {
                 Ok(count < SWEPT_KEYS)
             })?;
             if let Position::At(next) = position {
-                return Ok(
-                    (slot << CURSOR_HASH_BITS | next >> (64 - CURSOR_HASH_BITS)).max(cursor + 1)
-                );
+                return Ok(cursor_at(slot, next).max(cursor + 1));
             }
             (slot, from) = (slot + 1, 0);
         }

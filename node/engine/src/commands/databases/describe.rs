@@ -6,7 +6,7 @@ use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::Unit;
 use cairn_store::databases::{cursor_of, unit_at};
-use cairn_store::{CURSOR_HASH_BITS, Db, Facts, Role, View};
+use cairn_store::{Db, Facts, Role, View, cursor_at};
 
 use super::{count, snapshot_named, snapshots_of};
 use crate::base::failure::Outcome;
@@ -94,7 +94,7 @@ pub(crate) fn list(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     cx.may_take(most)?;
     let own = cx.units.runs().find(|(run, holding)| run.contains(unit) && *holding == Holding::Own);
     let (run, _) = own.ok_or(WireError::Elsewhere)?;
-    let end = u64::from(run.last.get() + 1) << CURSOR_HASH_BITS;
+    let end = cursor_at(u64::from(run.last.get() + 1), 0);
     let (mut found, mut seen) = (Vec::new(), 0);
     let mut next = if run.last == Unit::LAST { 0 } else { end };
     cx.view.databases(cursor, &mut |db, view| {

@@ -9,7 +9,7 @@ use cairn_protocol::number::{parse_i64, parse_u64};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot::{SlotId, slot_of, tag_of};
 
-use cairn_store::{CURSOR_HASH_BITS, Db};
+use cairn_store::{CURSOR_HASH_BITS, Db, cursor_at};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::commands::iterate::{Options, parse_cursor, reply_with_cursor};
@@ -72,7 +72,7 @@ fn step(
         }
         Ok(seen < options.count)
     })?;
-    let gap = gap.map(|slot| u64::from(slot) << CURSOR_HASH_BITS);
+    let gap = gap.map(|slot| cursor_at(u64::from(slot), 0));
     let next = gap.filter(|gap| next == 0 || next > *gap).unwrap_or(next);
     Ok((next, found))
 }
@@ -97,7 +97,7 @@ pub(crate) fn clusterscan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
     let options = Options::of_scan(Args::new(Argv::from(&others[..]), 0))?;
     let (next, found) = match place_of(&argv[1])? {
         // Nothing is known yet of where the client has to ask.
-        None => (Some(u64::from(only.unwrap_or_default().get()) << CURSOR_HASH_BITS), None),
+        None => (Some(cursor_at(u64::from(only.unwrap_or_default().get()), 0)), None),
         Some(cursor) => {
             let (next, found) = step(cx, cursor, &options, only)?;
             let is_over = |next: &u64| only.is_some_and(|only| slot_at(*next) != only);
