@@ -5,7 +5,6 @@ use super::map::{Map, Sharing};
 use crate::layout::pool::PAGE;
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 
 /// Has the first page of `file` lie in the page cache, and stay there when this process has ended. On file systems
 /// that keep what is written in a cache of their own (ZFS) only what is mapped lies there. Kernels before 5.14 do
@@ -14,14 +13,18 @@ use std::os::fd::AsRawFd;
 /// # Errors
 /// The file is empty, or cannot be mapped.
 pub fn hold_in_cache(file: &File) -> io::Result<()> {
+    // Unlike a load it ends nobody whose disk fails.
+    first_page(file)?.advise(0, PAGE, super::page_cache::MADV_POPULATE_READ);
+    Ok(())
+}
+
+fn first_page(file: &File) -> io::Result<Map> {
     if uninterrupted(|| file.metadata())?.len() == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     let map = Map::reserve(PAGE as usize, PAGE as usize)?;
     map.map(file, 0, PAGE, Sharing::ReadOnly)?;
-    // Unlike a load it ends nobody whose disk fails.
-    map.advise(0, PAGE, super::page_cache::MADV_POPULATE_READ);
-    Ok(())
+    Ok(map)
 }
 
 /// Whether the first page of `file` lies in the page cache. It is not read for that: it lies there
@@ -31,37 +34,15 @@ pub fn hold_in_cache(file: &File) -> io::Result<()> {
 /// # Errors
 /// The file is empty, or cannot be mapped.
 pub fn is_cached(file: &File) -> io::Result<bool> {
-    if uninterrupted(|| file.metadata())?.len() == 0 {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    let (mut told, len) = (0u8, 1);
-    // SAFETY: a new mapping of one page at an address of the kernel's choice, which no reference ever
-    // points into and which is given back below; `told` has room for the one page that is asked about.
-    unsafe {
-        let page = libc::mmap(
-            std::ptr::null_mut(),
-            len,
-            libc::PROT_READ,
-            libc::MAP_SHARED,
-            file.as_raw_fd(),
-            0,
-        );
-        if page == libc::MAP_FAILED {
-            return Err(io::Error::last_os_error());
-        }
-        let asked = libc::mincore(page, len, &raw mut told);
-        let error = io::Error::last_os_error();
-        libc::munmap(page, len);
-        if asked != 0 {
-            return Err(error);
-        }
-    }
-    Ok(told & 1 == 1)
+    let mut state = [0];
+    first_page(file)?.ask_resident(0, &mut state)?;
+    Ok(state[0] & 1 == 1)
 }
 
 #[cfg(all(test, not(miri)))]
 mod tests {
     use super::*;
+    use std::os::fd::AsRawFd;
 
     /// Written past the page cache, as on file systems that have a cache of their own.
     #[cairn_needs::needs(direct_io)]

@@ -132,14 +132,17 @@ impl Map {
 
     /// Sets the lowest bit of each of `states` by whether a page from `offset` on is in memory. They stay as they are
     /// if the kernel does not tell.
-    pub(crate) fn ask_resident(&self, offset: u64, states: &mut [u8]) {
+    pub(crate) fn ask_resident(&self, offset: u64, states: &mut [u8]) -> io::Result<()> {
         let len = states.len() * crate::layout::pool::PAGE as usize;
         if offset.checked_add(len as u64).is_none_or(|end| end > self.bytes as u64) {
-            return;
+            return Err(io::ErrorKind::InvalidInput.into());
         }
         // SAFETY: the range lies inside the reservation (checked) and is not touched; `states` has a byte for each
         // of its pages, since no machine has smaller ones.
-        unsafe { libc::mincore(self.base.add(offset as usize).cast(), len, states.as_mut_ptr()) };
+        let failed = unsafe {
+            libc::mincore(self.base.add(offset as usize).cast(), len, states.as_mut_ptr())
+        };
+        if failed == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 
     /// Returns once the stores to a mapped range have reached the disk: what lies elsewhere in the

@@ -41,7 +41,7 @@ impl PageCache<'_> {
             return true;
         }
         let mut state = [1];
-        self.map.ask_resident(page * PAGE, &mut state);
+        let _ = self.map.ask_resident(page * PAGE, &mut state);
         if state[0] & 1 == 1 {
             word.fetch_or(bit, Ordering::Relaxed);
         }
@@ -52,7 +52,7 @@ impl PageCache<'_> {
     pub fn missing(&self, offset: u64, len_bytes: u64) -> Vec<u64> {
         let pages = self.pages_of(offset, len_bytes);
         let mut states = vec![1; pages.clone().count()];
-        self.map.ask_resident(pages.start * PAGE, &mut states);
+        let _ = self.map.ask_resident(pages.start * PAGE, &mut states);
         pages.zip(states).filter(|(_, state)| state & 1 == 0).map(|(page, _)| page).collect()
     }
 
