@@ -206,7 +206,6 @@ impl Draft {
     pub(super) fn finish(&self, id: ArtifactId, sums: Sums) -> Result<(), String> {
         let broken = |error: io::Error| failed(&self.path, &error);
         let file = File::open(&self.path).map_err(broken)?;
-        file.sync_data().map_err(broken)?;
         // A former file of this artifact has left the index, and may still be losing its name.
         drop(self.shelf.naming.lock());
         if let Err(error) = put_in_place(&file, &self.path, id) {
