@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cairn_protocol::command::keys::keys_of;
-use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_protocol::command::{AnsweredBy, Spec};
 use cairn_protocol::resp::Argv;
 use cairn_store::persist::Mem;
 use cairn_store::{Db, Lookup};
@@ -141,12 +141,9 @@ impl<'a> Wanted<'a> {
 
 /// The fields or members that a command names.
 fn members_of<'a>(spec: &Spec, argv: Argv<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-    let (first, step, count) = match spec.id {
-        CommandId::HMGet | CommandId::HDel | CommandId::SMIsMember | CommandId::ZMScore => {
-            (2, 1, usize::MAX)
-        }
-        CommandId::HSet | CommandId::HMSet => (2, 2, usize::MAX),
-        _ => (usize::from(spec.member), 1, usize::from(spec.member > 0)),
+    let (first, step, count) = match spec.member_step {
+        0 => (usize::from(spec.member), 1, usize::from(spec.member > 0)),
+        step => (2, usize::from(step), usize::MAX),
     };
     (first..argv.len()).step_by(step).take(count).filter_map(move |position| argv.get(position))
 }

@@ -639,6 +639,8 @@ pub struct Spec {
     pub keys: &'static [KeySpec],
     /// The position of the first member that it is about, of the collection at its first key; 0: it is about none.
     pub member: u8,
+    /// Where all arguments behind the key name members: the distance from one to the next. Else 0.
+    pub member_step: u8,
     /// Where its secrets are, which are shown to nobody.
     pub secrets: &'static [Secret],
     /// Hints to clients that spread commands over nodes.
@@ -780,6 +782,7 @@ impl Spec {
             shards,
             timing: Timing::InTurn,
             member: 0,
+            member_step: 0,
             engine_version: 1,
             better_with: 0,
             newer_forms: [None; 2],
@@ -893,6 +896,13 @@ impl Spec {
     #[must_use]
     pub const fn member(mut self, position: u8) -> Self {
         self.member = position;
+        self
+    }
+
+    /// Behind its key, a member stands at every `step` arguments.
+    #[must_use]
+    pub const fn member_step(mut self, step: u8) -> Self {
+        self.member_step = step;
         self
     }
 

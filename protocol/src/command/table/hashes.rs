@@ -7,6 +7,7 @@ use crate::command::spec::{
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::HSet, "hset", -4, Space::Elements, Effort::Short, Shards::One)
+        .member_step(2)
         .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
@@ -54,6 +55,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String)]),
     Spec::read(Id::HMGet, "hmget", -3, Effort::Short, Shards::One)
+        .member_step(1)
         .flags(Flags::FAST)
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
@@ -63,6 +65,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(N) where N is the number of fields being requested.")
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String).multiple()]),
     Spec::write(Id::HMSet, "hmset", -4, Space::Elements, Effort::Short, Shards::One)
+        .member_step(2)
         .better_with(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
@@ -90,6 +93,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(N) where N is the size of the hash.")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::HDel, "hdel", -3, Space::Less, Effort::Short, Shards::One)
+        .member_step(1)
         .flags(Flags::FAST)
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])

@@ -45,6 +45,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String)]),
     Spec::read(Id::SMIsMember, "smismember", -3, Effort::Short, Shards::One)
+        .member_step(1)
         .flags(Flags::FAST)
         .acl(Categories::SET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])

@@ -127,6 +127,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String)]),
     Spec::read(Id::ZMScore, "zmscore", -3, Effort::Short, Shards::One)
+        .member_step(1)
         .flags(Flags::FAST)
         .acl(Categories::SORTEDSET)
         .keys(READS)
