@@ -49,7 +49,7 @@ impl WriteContext<'_> {
         mut change: impl FnMut(&mut ListEdit<'_, '_>) -> Result<T, Stop>,
     ) -> Outcome<T> {
         let mut buf = PackedBuf::new();
-        let held = self.hold_list(key, &mut buf)?;
+        let held = self.hold_packed(key, Type::List, &mut buf)?;
         let (mut meta, bytes) = match held {
             Some((_, _, true)) => {
                 self.reserve_unless_free(cost, cost)?;
@@ -62,7 +62,7 @@ impl WriteContext<'_> {
         let encoding = &mut meta.encoding;
         match change(&mut ListEdit::Packed { buf: &mut buf, encoding }) {
             Ok(answer) => {
-                self.put_list(key, meta, cost, bytes, &buf)?;
+                self.put_packed(key, cost, meta, bytes, &buf)?;
                 Ok(answer)
             }
             Err(Stop::Outgrown) => self.outgrow_list(key, cost, change),
@@ -70,40 +70,23 @@ impl WriteContext<'_> {
         }
     }
 
-    /// Reads the packed list at a key into `buf`; says how it is kept, how many bytes of content
+    /// Reads the packed list or stream at a key into `buf`; says how it is kept, how many bytes of content
     /// it is, and whether it is in a tree.
     #[inline]
-    fn hold_list(
+    pub(super) fn hold_packed(
         &mut self,
         key: &Key<'_>,
+        ty: Type,
         buf: &mut PackedBuf,
     ) -> Outcome<Option<(Meta, u64, bool)>> {
         self.find_in(self.db, key, |view, record| {
-            require(record, Type::List)?;
+            require(record, ty)?;
             let is_tree = view.tree(record).is_some();
             if !is_tree {
                 buf.load(&Packed::of(record)?);
             }
             Ok((record.meta, record.bytes(), is_tree))
         })
-    }
-
-    fn put_list(
-        &mut self,
-        key: &Key<'_>,
-        meta: Meta,
-        cost: u64,
-        old_bytes: u64,
-        buf: &PackedBuf,
-    ) -> Outcome {
-        if buf.len() == 0 {
-            self.remove(key)?;
-            return Ok(());
-        }
-        let value = buf.as_bytes();
-        let new_bytes = Store::cost(key.bytes.len(), value.len() as u64);
-        self.reserve_unless_free(cost, new_bytes.saturating_sub(old_bytes))?;
-        self.put(key, meta, value)
     }
 
     /// The change that the packed form had no room for, made on a tree of what was there before.
@@ -116,7 +99,7 @@ impl WriteContext<'_> {
     ) -> Outcome<T> {
         // What the attempt left in the buffer is of no use.
         let mut buf = PackedBuf::new();
-        let meta = self.hold_list(key, &mut buf)?.map_or(FRESH, |(meta, ..)| meta);
+        let meta = self.hold_packed(key, Type::List, &mut buf)?.map_or(FRESH, |(meta, ..)| meta);
         let mut moved_bytes = Store::cost(key.bytes.len(), 0) + Store::list_cost();
         for entry in buf.view().iter() {
             moved_bytes += Store::element_cost(entry?.len() as u64);
@@ -137,11 +120,5 @@ impl WriteContext<'_> {
     ) -> Outcome {
         self.remove_unseen(key)?;
         self.change_list(key, 0, fill)
-    }
-
-    /// What costs nothing is not refused, even where it takes some room for a while.
-    #[inline]
-    fn reserve_unless_free(&mut self, cost: u64, bytes: u64) -> Outcome {
-        if cost == 0 { Ok(()) } else { self.reserve(bytes) }
     }
 }

@@ -59,7 +59,7 @@ impl WriteContext<'_> {
             Form::Packed => self.change_packed(key, plan, meta, bytes, buf, change),
             Form::Settled(answer) => Ok(answer),
             Form::Tree => {
-                self.reserve_for(plan, plan.cost)?;
+                self.reserve_unless_free(plan.cost, plan.cost)?;
                 let done = self.edit(key, |edit| change(&mut MembersEdit::Tree(edit)));
                 done.map_err(Stop::into_failure)
             }
@@ -151,7 +151,7 @@ impl WriteContext<'_> {
         match change(&mut MembersEdit::Packed { buf: &mut buf, ty: plan.ty, encoding }) {
             Ok((answer, changed)) => {
                 if changed {
-                    self.put_packed(key, plan, meta, bytes, &buf)?;
+                    self.put_packed(key, plan.cost, meta, bytes, &buf)?;
                 }
                 Ok(answer)
             }
@@ -160,10 +160,11 @@ impl WriteContext<'_> {
         }
     }
 
-    fn put_packed(
+    /// Stores a packed collection, or removes the key of an empty one.
+    pub(super) fn put_packed(
         &mut self,
         key: &Key<'_>,
-        plan: Plan,
+        cost: u64,
         meta: Meta,
         old_bytes: u64,
         buf: &PackedBuf,
@@ -174,7 +175,7 @@ impl WriteContext<'_> {
         }
         let value = buf.as_bytes();
         let new_bytes = Store::cost(key.bytes.len(), value.len() as u64);
-        self.reserve_for(plan, new_bytes.saturating_sub(old_bytes))?;
+        self.reserve_unless_free(cost, new_bytes.saturating_sub(old_bytes))?;
         self.put(key, meta, value)
     }
 
@@ -203,7 +204,7 @@ impl WriteContext<'_> {
             moved_bytes += Store::member_cost(name.len(), value.len());
             Ok(true)
         })?;
-        self.reserve_for(plan, plan.cost.saturating_add(moved_bytes))?;
+        self.reserve_unless_free(plan.cost, plan.cost.saturating_add(moved_bytes))?;
         let now_ms = self.now_ms;
         let done = self.build(key, meta, |edit| {
             move_to_tree(&buf, plan.ty, edit)?;
@@ -212,8 +213,10 @@ impl WriteContext<'_> {
         done.map(|(answer, _)| answer).map_err(Stop::into_failure)
     }
 
-    fn reserve_for(&mut self, plan: Plan, bytes: u64) -> Outcome {
-        if plan.cost == 0 { Ok(()) } else { self.reserve(bytes) }
+    /// A change that costs nothing is not refused, even where it takes some room for a while.
+    #[inline]
+    pub(super) fn reserve_unless_free(&mut self, cost: u64, bytes: u64) -> Outcome {
+        if cost == 0 { Ok(()) } else { self.reserve(bytes) }
     }
 }
 

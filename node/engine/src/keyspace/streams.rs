@@ -4,8 +4,7 @@ use cairn_store::{Encoding, Key, Meta, Store, Type};
 
 use super::{ReadContext, Touch, WriteContext};
 use crate::base::failure::Outcome;
-use crate::values::members::{Stop, require};
-use crate::values::packed::{Packed, PackedBuf};
+use crate::values::members::Stop;
 use crate::values::stream::{self, Stream, StreamEdit};
 
 /// A stream made where there is none.
@@ -50,7 +49,7 @@ impl WriteContext<'_> {
         mut change: impl FnMut(&mut StreamEdit<'_, '_>) -> Result<(T, bool), Stop>,
     ) -> Outcome<T> {
         let mut buf = stream::empty();
-        let (meta, bytes) = match self.hold_stream(key, &mut buf)? {
+        let (meta, bytes) = match self.hold_packed(key, Type::Stream, &mut buf)? {
             Some((_, _, true)) => {
                 self.grow(growth, 0)?;
                 let done = self.edit(key, |edit| change(&mut StreamEdit::Tree(edit)));
@@ -75,23 +74,6 @@ impl WriteContext<'_> {
         }
     }
 
-    /// Reads the packed stream at a key into `buf`; says how it is kept, how many bytes of content it
-    /// is, and whether it is in trees.
-    fn hold_stream(
-        &mut self,
-        key: &Key<'_>,
-        buf: &mut PackedBuf,
-    ) -> Outcome<Option<(Meta, u64, bool)>> {
-        self.find_in(self.db, key, |view, record| {
-            require(record, Type::Stream)?;
-            let is_tree = view.tree(record).is_some();
-            if !is_tree {
-                buf.load(&Packed::of(record)?);
-            }
-            Ok((record.meta, record.bytes(), is_tree))
-        })
-    }
-
     /// The change that the packed form had no room for, made on trees of what was there before.
     #[cold]
     fn outgrow_stream<T>(
@@ -102,7 +84,7 @@ impl WriteContext<'_> {
     ) -> Outcome<T> {
         // What the attempt left in the buffer is of no use.
         let mut buf = stream::empty();
-        let meta = self.hold_stream(key, &mut buf)?.map_or(FRESH, |(meta, ..)| meta);
+        let meta = self.hold_packed(key, Type::Stream, &mut buf)?.map_or(FRESH, |(meta, ..)| meta);
         let own = Store::cost(key.bytes.len(), 0) + Store::list_cost();
         self.grow(growth, own + stream::unpacked_cost(&buf)?)?;
         let done = self.build(key, meta, |edit| {
