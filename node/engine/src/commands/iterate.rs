@@ -101,8 +101,8 @@ pub(super) fn parse_cursor(text: &[u8]) -> Outcome<u64> {
 /// Most elements that one command draws, one drawn twice counting twice: a bound for its reply.
 const REPEATS_MAX: u64 = 1 << 24;
 
-/// How many elements to draw: negative when they may repeat.
-pub(super) fn parse_draw_count(text: &[u8]) -> Outcome<i64> {
+/// An integer whose negation is one too: a count or a rank whose sign has a meaning of its own.
+pub(super) fn invertible(text: &[u8]) -> Outcome<i64> {
     match parse_i64(text).ok_or(WireError::NotInteger)? {
         i64::MIN => Err(Failure::reply(
             "ERR value is out of range, value must between -9223372036854775807 and \

@@ -6,7 +6,7 @@ use cairn_store::{Type, Value};
 
 use crate::base::failure::Outcome;
 use crate::base::seed::Draws;
-use crate::commands::iterate::{check_repeats, parse_draw_count};
+use crate::commands::iterate::{check_repeats, invertible};
 use crate::keyspace::ReadContext;
 use crate::values::string;
 
@@ -57,7 +57,7 @@ fn one(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome 
 }
 
 fn options(argv: Argv<'_>) -> Outcome<(i64, bool)> {
-    let count = parse_draw_count(&argv[2])?;
+    let count = invertible(&argv[2])?;
     let with_values = match argv.len() {
         3 => false,
         4 if argv[3].eq_ignore_ascii_case(b"WITHVALUES") => true,

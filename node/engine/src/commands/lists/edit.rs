@@ -4,8 +4,9 @@ use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Key;
 
-use super::{int, invertible, range};
+use super::{int, range};
 use crate::base::failure::{Failure, Outcome};
+use crate::commands::iterate::invertible;
 use crate::keyspace::{WriteContext, cost_of};
 use crate::observe::events::Named;
 use crate::values::list::equals;

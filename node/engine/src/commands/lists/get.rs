@@ -4,8 +4,9 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::{count, int, invertible, range};
+use super::{count, int, range};
 use crate::base::failure::{Failure, Outcome};
+use crate::commands::iterate::invertible;
 use crate::keyspace::ReadContext;
 use crate::values::list::{List, equals};
 use crate::values::string;

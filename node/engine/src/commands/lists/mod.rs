@@ -40,17 +40,6 @@ fn count(text: &[u8], least: u64, refusal: &'static str) -> Outcome<u64> {
         .ok_or_else(|| Failure::reply(refusal))
 }
 
-/// An integer whose negation is one too.
-fn invertible(text: &[u8]) -> Outcome<i64> {
-    match int(text)? {
-        i64::MIN => Err(Failure::reply(
-            "ERR value is out of range, value must between -9223372036854775807 and \
-             9223372036854775807",
-        )),
-        n => Ok(n),
-    }
-}
-
 /// The places from `start` to `stop`, both of which count from the end when they are negative;
 /// empty when there are none.
 fn range(start: i64, stop: i64, len: u64) -> std::ops::Range<u64> {

@@ -7,7 +7,7 @@ use cairn_store::{Encoding, Key, Meta, Type};
 
 use crate::base::failure::Outcome;
 use crate::base::seed::Draws;
-use crate::commands::iterate::{check_repeats, parse_draw_count};
+use crate::commands::iterate::{check_repeats, invertible};
 use crate::keyspace::{Plan, ReadContext, WriteContext};
 use crate::values::gathered::Gathered;
 use crate::values::set;
@@ -112,7 +112,7 @@ fn keep_few(cx: &mut WriteContext<'_>, key: &Key<'_>, left: u64, w: &mut Writer<
 pub(crate) fn srandmember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let count = match argv.len() {
         2 => None,
-        3 => Some(parse_draw_count(&argv[2])?),
+        3 => Some(invertible(&argv[2])?),
         _ => return Err(WireError::Syntax.into()),
     };
     let set = cx.members(&argv[1], Type::Set)?;
