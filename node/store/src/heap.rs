@@ -373,7 +373,7 @@ impl Heap {
 pub(crate) mod testing {
     use super::Heap;
     use crate::alloc::Alloc;
-    pub(crate) use crate::log::crash_disk::Rng;
+    pub(crate) use crate::log::crash_disk::{Rng, seeds};
     use crate::media::HeapMedia;
     use crate::persist::Mem;
     use std::sync::Arc;
@@ -383,14 +383,5 @@ pub(crate) mod testing {
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(64 << 20))));
         let alloc = Alloc::new(mem.clone(), Default::default(), 0, 0, 60 << 20);
         Heap::new(mem, alloc, 1)
-    }
-
-    /// Seeds to run: `CAIRN_SEED` for one, `CAIRN_SEEDS` for so many, else `default`.
-    pub(crate) fn seeds(default: u64) -> std::ops::Range<u64> {
-        let read = |name| std::env::var(name).ok().and_then(|v: String| v.parse::<u64>().ok());
-        match (read("CAIRN_SEED"), read("CAIRN_SEEDS")) {
-            (Some(seed), _) => seed..seed + 1,
-            (None, count) => 0..count.unwrap_or(default),
-        }
     }
 }

@@ -1,6 +1,5 @@
 //! One replica over a heap, with the log that a crash would replay.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_engine::{
@@ -10,7 +9,7 @@ use cairn_protocol::command::{AnsweredBy, resolve};
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_protocol::op::{EntryHeader, EntryRef, OpRef, encode_entry_header, encode_op_staged};
 use cairn_protocol::resp::{Argv, Proto, Writer};
-pub use cairn_store::log::crash_disk::Rng;
+pub use cairn_store::log::crash_disk::{Rng, seeds};
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
 use cairn_store::{Committer, Db, Encoding, PoolOptions, Record, Store, Type};
@@ -18,15 +17,6 @@ use cairn_store::{Committer, Db, Encoding, PoolOptions, Record, Store, Type};
 const CAPACITY_BYTES: u64 = 48 << 20;
 const OPTIONS: PoolOptions =
     PoolOptions { capacity_bytes: CAPACITY_BYTES, new_hash_key: [3, 5], new_uuid: [9; 16] };
-
-/// The seeds to run: `default` of them unless the environment says otherwise.
-pub fn seeds(default: u64) -> Range<u64> {
-    let read = |name| std::env::var(name).ok().and_then(|text: String| text.parse::<u64>().ok());
-    match (read("CAIRN_SEED"), read("CAIRN_SEEDS")) {
-        (Some(seed), _) => seed..seed + 1,
-        (None, count) => 0..count.unwrap_or(default),
-    }
-}
 
 /// An engine with what a connection and a log know.
 pub struct Replica {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_protocol::cluster::Kind;
+use cairn_store::log::crash_disk::{Rng, seeds};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -22,16 +23,11 @@ const NIGHT: Duration = Duration::from_secs(20);
 const DAY: Duration = Duration::from_secs(60);
 
 /// Chance from a seed (splitmix64).
-struct Chance(Mutex<u64>);
+struct Chance(Mutex<Rng>);
 
 impl Chance {
     fn below(&self, n: u64) -> u64 {
-        let mut state = self.0.lock();
-        *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = *state;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % n
+        self.0.lock().below(n)
     }
 }
 
@@ -46,7 +42,7 @@ struct Weather {
 impl Weather {
     fn new(seed: u64, is_night: bool) -> Arc<Weather> {
         Arc::new(Weather {
-            chance: Chance(Mutex::new(seed)),
+            chance: Chance(Mutex::new(Rng(seed))),
             is_night: is_night.into(),
             holds_founders: false.into(),
             has_held: false.into(),
@@ -143,14 +139,6 @@ fn clusters(nodes: &[Seeker]) -> BTreeSet<[u8; 16]> {
     nodes.iter().map(Seeker::cluster).filter(|id| !id.is_none()).map(|id| id.0).collect()
 }
 
-fn seeds() -> std::ops::Range<u64> {
-    let given = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
-    match given("CAIRN_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..given("CAIRN_SEEDS").unwrap_or(NIGHTS),
-    }
-}
-
 /// The least of four founds with two others and dies before they hear of it; the other three become a
 /// cluster without it. When it comes back there must not be a second one.
 #[test]
@@ -212,7 +200,7 @@ fn night(seed: u64, count: u64, may_wipe: bool) -> (Vec<Seeker>, tempfile::TempD
 // Promise: failures.md#births-and-addresses
 #[test]
 fn three_equal_command_lines_make_one_cluster_whatever_becomes_of_them() {
-    for seed in seeds() {
+    for seed in seeds(NIGHTS) {
         let (nodes, _scratch, _) = night(seed, 3, false);
         let all = nodes.iter().all(|node| !node.cluster().is_none());
         assert!(all && clusters(&nodes).len() == 1, "seed {seed}");
@@ -259,7 +247,7 @@ fn who_has_agreed_to_one_cluster_agrees_to_no_other() {
 /// The new disk may come before or after the birth: then its node is to join, which takes a group.
 #[test]
 fn a_disk_that_is_lost_meanwhile_keeps_the_others_from_nothing() {
-    for seed in seeds() {
+    for seed in seeds(NIGHTS) {
         let (nodes, _scratch, _) = night(seed, 3, true);
         let born = nodes.iter().filter(|node| !node.cluster().is_none()).count();
         assert!(born >= 2 && clusters(&nodes).len() == 1, "seed {seed}: {born} nodes are in one");
@@ -269,7 +257,7 @@ fn a_disk_that_is_lost_meanwhile_keeps_the_others_from_nothing() {
 // Promise: failures.md#births-and-addresses
 #[test]
 fn four_nodes_that_expect_three_never_make_two_clusters() {
-    for seed in seeds() {
+    for seed in seeds(NIGHTS) {
         let (nodes, _scratch, _) = night(seed, 4, false);
         assert!(clusters(&nodes).len() <= 1, "seed {seed}");
     }

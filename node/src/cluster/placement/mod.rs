@@ -13,7 +13,7 @@ mod leaders;
 mod ledger;
 mod repair;
 #[cfg(test)]
-pub(super) mod simulation;
+mod simulation;
 #[cfg(test)]
 mod tests;
 mod throttle;

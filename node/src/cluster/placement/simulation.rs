@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_store::log::crash_disk::Rng;
 
 use super::{Action, Node, NodeState, Replicas, Situation, place, step};
 
@@ -14,23 +15,6 @@ const GIB: u64 = 1 << 30;
 /// The node that receives most takes its replicas one by one. So many steps are enough for each of them,
 /// failures and changes elsewhere included.
 const STEPS_PER_REPLICA_MAX: usize = 30;
-
-/// SplitMix64, as the tests of the workspace have it: this module imports nothing of them.
-pub(in crate::cluster) struct Rng(pub u64);
-
-impl Rng {
-    pub fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % end.max(1)
-    }
-
-    pub fn once_in(&mut self, times: u64) -> bool {
-        self.below(times) == 0
-    }
-}
 
 /// A change of replicas that is being carried out.
 #[derive(Debug)]
@@ -196,7 +180,7 @@ impl World {
         let has_begun = !actions.is_empty();
         self.begin(actions);
         // Who carries the actions out may ask again at once, or when one of them is done.
-        if !has_begun || self.rng.once_in(2) {
+        if !has_begun || self.rng.one_in(2) {
             self.finish();
         }
         !is_at_rest
@@ -216,7 +200,7 @@ impl World {
                     assert!(replicas.nodes.contains(&to) && replicas.leader != Some(to), "{why}");
                     assert_eq!(before.nodes[&to].state, NodeState::There, "{why}");
                     self.leads += 1;
-                    if !self.rng.once_in(self.fails_once_in) {
+                    if !self.rng.one_in(self.fails_once_in) {
                         self.situation.shards.get_mut(&shard).expect("a shard").leader = Some(to);
                     }
                 }
@@ -290,7 +274,7 @@ impl World {
         let ended: Vec<_> = self.under_way.extract_if(.., |u| u.ends_at <= now).collect();
         for UnderWay { shard, from, to, before, .. } in ended {
             let fails =
-                self.rng.once_in(self.fails_once_in) || to.is_some_and(|to| !self.is_live(to));
+                self.rng.one_in(self.fails_once_in) || to.is_some_and(|to| !self.is_live(to));
             let replicas = self.situation.shards.get_mut(&shard).expect("a shard");
             replicas.is_changing = false;
             if fails {
@@ -480,7 +464,7 @@ impl World {
             }
             for (node, state) in others {
                 match state {
-                    NodeState::Away if self.rng.once_in(2) => self.set(node, NodeState::Gone),
+                    NodeState::Away if self.rng.one_in(2) => self.set(node, NodeState::Gone),
                     NodeState::Draining if self.replicas_at(node) > 0 => {}
                     NodeState::Gone | NodeState::Draining if self.replicas_at(node) == 0 => {
                         self.situation.nodes.remove(&node);

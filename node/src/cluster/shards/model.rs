@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::{Placed, ShardMap};
+use cairn_store::log::crash_disk::Rng;
 
 use super::plan::{self, Seen};
 use super::standing::Led;
 use super::tending::{Step, next_step};
-use crate::cluster::placement::simulation::Rng;
 use crate::cluster::placement::{self, Node, NodeState};
 use crate::shard::replica::GroupMember;
 
@@ -124,7 +124,7 @@ impl World {
             }
         });
         for (node, known) in &mut self.members {
-            if !self.dead.contains_key(node) && !self.rng.once_in(3) {
+            if !self.dead.contains_key(node) && !self.rng.one_in(3) {
                 known.clone_from(&self.map);
             }
         }
@@ -138,7 +138,7 @@ impl World {
             }
             let leaving = self.leaving();
             if let Some(mut group) = self.groups.remove(&shard) {
-                if !self.rng.once_in(3) {
+                if !self.rng.one_in(3) {
                     self.run(shard, &mut group, leaving);
                 }
                 self.groups.insert(shard, group);
@@ -155,7 +155,7 @@ impl World {
         };
         let owners = self.map.owned().iter().map(|owned| &owned.shard);
         let all_work = owners.filter(|shard| **shard != ShardId::FIRST).all(works);
-        u64::from(!all_work || self.rng.once_in(2))
+        u64::from(!all_work || self.rng.one_in(2))
     }
 
     /// A group elects, takes a step, and says how it stands.
@@ -277,7 +277,7 @@ impl World {
     fn mend(&mut self) {
         let dead = self.members.keys().copied().filter(|node| !self.is_up(*node));
         let Some(node) = self.pick(dead.collect()) else { return };
-        if self.rng.once_in(3) {
+        if self.rng.one_in(3) {
             self.dead.remove(&node);
         } else {
             self.members.remove(&node);

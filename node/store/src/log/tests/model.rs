@@ -2,7 +2,7 @@
 //!
 //! `CAIRN_SEED=n` runs one seed, `CAIRN_SEEDS=n` that many.
 
-use crate::log::crash_disk::{CrashDisk, Rng, Stash, Sync, Unit};
+use crate::log::crash_disk::{CrashDisk, Rng, Stash, Sync, Unit, seeds};
 use crate::log::*;
 
 /// What a shard's log must be.
@@ -351,14 +351,6 @@ fn lives(
         rig = next.ok_or("no image")?;
     }
     Ok(())
-}
-
-pub fn seeds(default: u64) -> std::ops::Range<u64> {
-    let number = |name: &str| std::env::var(name).ok().and_then(|n| n.parse::<u64>().ok());
-    match (number("CAIRN_SEED"), number("CAIRN_SEEDS")) {
-        (Some(seed), _) => seed..seed + 1,
-        (None, n) => 0..n.unwrap_or(default),
-    }
 }
 
 /// Runs a seed, and turns a panic into words.
