@@ -85,10 +85,7 @@ impl Bench {
     }
 
     fn commit(&mut self) {
-        if let Some(sealed) = self.engine.store_mut().seal() {
-            let published = self.committer.commit(sealed).expect("a heap does not fail");
-            self.engine.store_mut().release(published);
-        }
+        self.committer.commit_now(self.engine.store_mut()).expect("a heap does not fail");
     }
 
     fn get(&mut self, name: &[u8], key: Option<Key<'_>>) {

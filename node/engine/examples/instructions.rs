@@ -68,10 +68,7 @@ impl Node {
     }
 
     fn commit(&mut self) {
-        if let Some(sealed) = self.engine.store_mut().seal() {
-            let published = self.committer.commit(sealed).expect("a heap does not fail");
-            self.engine.store_mut().release(published);
-        }
+        self.committer.commit_now(self.engine.store_mut()).expect("a heap does not fail");
     }
 }
 

@@ -80,9 +80,7 @@ fn pool(media: FileMedia) -> Pool {
 }
 
 fn commit((store, committer): &mut Pool) {
-    if let Some(sealed) = store.seal() {
-        store.release(committer.commit(sealed).expect("commits"));
-    }
+    committer.commit_now(store).expect("commits");
 }
 
 /// What writers do. None of them flushes or fences anything: the commit does.

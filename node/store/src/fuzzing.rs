@@ -60,13 +60,6 @@ fn meta(ty: Type) -> Meta {
     Meta { ty, encoding: Encoding::Raw, deadline_ms: None }
 }
 
-fn commit(store: &mut Store, committer: &mut Committer) -> Result<()> {
-    if let Some(sealed) = store.seal() {
-        store.release(committer.commit(sealed)?);
-    }
-    Ok(())
-}
-
 /// A name that does not fit in a blob.
 fn long_name() -> Vec<u8> {
     b"name".repeat(5000)
@@ -105,11 +98,11 @@ fn fill(mem: &Arc<Mem>) -> Result<()> {
             })?;
         }
         store.take_snapshot(&[b'0' + round], 1)?;
-        commit(&mut store, &mut committer)?;
+        committer.commit_now(&mut store)?;
     }
     store.drop_db(Db(2))?;
     store.drop_snapshot(b"1")?;
-    commit(&mut store, &mut committer)?;
+    committer.commit_now(&mut store)?;
     committer.close()
 }
 
@@ -283,12 +276,12 @@ fn change_all(store: &mut Store, committer: &mut Committer) -> Result<()> {
             Ok(())
         })?;
     }
-    commit(store, committer)?;
+    committer.commit_now(store)?;
     store.drop_snapshot(b"2")?;
     for _ in 0..50 {
         store.reclaim(100)?;
     }
-    commit(store, committer)
+    committer.commit_now(store)
 }
 
 // --------------------------------------------------------------------------------------- logs

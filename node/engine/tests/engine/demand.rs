@@ -72,10 +72,7 @@ impl Node {
     }
 
     fn commit(&mut self) {
-        if let Some(sealed) = self.engine.store_mut().seal() {
-            let published = self.committer.commit(sealed).expect("a sound medium");
-            self.engine.store_mut().release(published);
-        }
+        self.committer.commit_now(self.engine.store_mut()).expect("a sound medium");
         while self.engine.store_mut().recycle_dead(1000) {}
         while self.reclaims && self.engine.store_mut().reclaim(8).expect("a sound pool") {}
     }

@@ -119,10 +119,7 @@ impl Replica {
 
     /// Makes what was applied durable; the log is purged up to there.
     pub fn commit(&mut self) {
-        if let Some(sealed) = self.engine.store_mut().seal() {
-            let published = self.committer.commit(sealed).unwrap();
-            self.engine.store_mut().release(published);
-        }
+        self.committer.commit_now(self.engine.store_mut()).unwrap();
         self.log.clear();
     }
 

@@ -64,10 +64,7 @@ impl Process {
     }
 
     fn commit(&mut self) {
-        if let Some(sealed) = self.engine.store_mut().seal() {
-            let published = self.committer.commit(sealed).unwrap();
-            self.engine.store_mut().release(published);
-        }
+        self.committer.commit_now(self.engine.store_mut()).unwrap();
     }
 
     /// Commits or frees space now and then, as a shard does beside the entries.

@@ -173,6 +173,18 @@ impl Committer {
         Ok(self.unswept > 0)
     }
 
+    /// Seals the store's epoch, commits it and releases it, for a caller that has the store to itself. Does nothing
+    /// if nothing has changed.
+    ///
+    /// # Errors
+    /// As [`commit`](Self::commit).
+    pub fn commit_now(&mut self, store: &mut super::Store) -> Result<()> {
+        if let Some(sealed) = store.seal() {
+            store.release(self.commit(sealed)?);
+        }
+        Ok(())
+    }
+
     /// Makes a sealed epoch durable.
     ///
     /// # Errors

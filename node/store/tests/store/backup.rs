@@ -11,6 +11,8 @@ use cairn_store::{
 };
 use std::path::{Path, PathBuf};
 
+use crate::common::commit;
+
 const HERE: PoolOptions =
     PoolOptions { capacity_bytes: 64 << 20, new_hash_key: [7, 11], new_uuid: [3; 16] };
 const THERE: PoolOptions = PoolOptions { new_uuid: [9; 16], ..HERE };
@@ -40,11 +42,6 @@ fn filled(path: &Path) -> (Store, Committer) {
     store.set_applied(cairn_protocol::ids::Term(2), cairn_protocol::ids::LogIndex(17), 900);
     commit(&mut store, &mut committer);
     (store, committer)
-}
-
-fn commit(store: &mut Store, committer: &mut Committer) {
-    let sealed = store.seal().unwrap();
-    store.release(committer.commit(sealed).unwrap());
 }
 
 /// The same, and what holds its last commit.

@@ -1,3 +1,22 @@
-//! What the tests of the store share: chance that a seed repeats.
+//! The parts that the tests of the store share.
 
+use cairn_store::check::check;
 pub use cairn_store::log::crash_disk::{Rng, seeds};
+use cairn_store::persist::Mem;
+use cairn_store::{Committer, Store};
+use std::sync::Arc;
+
+/// Commits an epoch in which something must have changed.
+#[track_caller]
+pub fn commit(store: &mut Store, committer: &mut Committer) {
+    let sealed = store.seal().expect("something has changed");
+    store.release(committer.commit(sealed).unwrap());
+}
+
+/// Checks every block of a pool, and returns their number.
+#[track_caller]
+pub fn assert_sound(mem: &Arc<Mem>) -> u64 {
+    let report = check(mem.clone(), true, &mut |_, _| {}).unwrap();
+    assert!(report.is_clean(), "{report:?}");
+    report.blocks
+}

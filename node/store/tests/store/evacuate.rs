@@ -2,9 +2,8 @@
 //!
 //! `CAIRN_SEEDS=N` runs N seeds, `CAIRN_SEED=S` replays one.
 
-use crate::common::{Rng, seeds};
+use crate::common::{Rng, assert_sound, seeds};
 use cairn_protocol::ids::{LogIndex, Term};
-use cairn_store::check::check;
 use cairn_store::layout::pool::SUPERBLOCK_AT;
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
@@ -81,8 +80,7 @@ impl Pool {
 
     fn assert_sound(&mut self) {
         self.commit();
-        let report = check(self.mem.clone(), true, &mut |_, _| {}).unwrap();
-        assert!(report.is_clean(), "{report:?}");
+        assert_sound(&self.mem);
     }
 }
 

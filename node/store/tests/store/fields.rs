@@ -1,9 +1,8 @@
 //! Fields of hashes that have a deadline, against a model: time goes on, the pool is killed and opened
 //! again, packed, rolled back. `CAIRN_SEEDS=N` runs N seeds, `CAIRN_SEED=S` replays one.
 
-use crate::common::{Rng, seeds};
+use crate::common::{Rng, assert_sound, seeds};
 use cairn_protocol::ids::{LogIndex, Term};
-use cairn_store::check::check;
 use cairn_store::layout::pool::{FIELD_DEADLINES, NEWER_STREAMS, SUPERBLOCK_AT, sb};
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
@@ -58,8 +57,7 @@ impl Pool {
         self.commit();
         let Pool { mem, store, committer, index, now_ms } = self;
         drop((store, committer));
-        let report = check(mem.clone(), true, &mut |_, _| {}).unwrap();
-        assert!(report.is_clean(), "{report:?}");
+        assert_sound(&mem);
         Pool::open(mem, index, now_ms)
     }
 

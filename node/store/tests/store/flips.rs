@@ -41,13 +41,6 @@ fn seeds() -> Option<u64> {
     std::env::var("CAIRN_SEEDS").ok().and_then(|n| n.parse().ok())
 }
 
-fn commit(store: &mut Store, committer: &mut Committer) -> Result<(), StoreError> {
-    if let Some(sealed) = store.seal() {
-        store.release(committer.commit(sealed)?);
-    }
-    Ok(())
-}
-
 /// A pool of keys, collections and a snapshot, three epochs old.
 fn fill() -> (Arc<Mem>, Store, Committer) {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
@@ -83,7 +76,7 @@ fn fill() -> (Arc<Mem>, Store, Committer) {
         if round == 1 {
             store.take_snapshot(b"kept", 1).unwrap();
         }
-        commit(&mut store, &mut committer).unwrap();
+        committer.commit_now(&mut store).unwrap();
     }
     (mem, store, committer)
 }
@@ -92,7 +85,7 @@ fn fill() -> (Arc<Mem>, Store, Committer) {
 fn pool() -> (Vec<u8>, Content) {
     let (mem, mut store, mut committer) = fill();
     while store.reclaim(1000).unwrap() {}
-    commit(&mut store, &mut committer).unwrap();
+    committer.commit_now(&mut store).unwrap();
     closed(&mem, &store, &mut committer)
 }
 
@@ -210,12 +203,12 @@ fn pool_of_everything() -> (Vec<u8>, Content) {
         store.put(Db(2), &store.key(&name), meta(Type::String), &[9; 60]).unwrap();
     }
     store.take_snapshot(b"brief", 2).unwrap();
-    commit(&mut store, &mut committer).unwrap();
+    committer.commit_now(&mut store).unwrap();
     store.put(Db(1), &store.key(b"long"), meta(Type::String), &[8; 40_000]).unwrap();
     store.drop_db(Db(2)).unwrap();
     assert_eq!(store.drop_snapshot(b"brief").unwrap(), SnapshotOutcome::Done);
-    commit(&mut store, &mut committer).unwrap();
-    commit(&mut store, &mut committer).unwrap();
+    committer.commit_now(&mut store).unwrap();
+    committer.commit_now(&mut store).unwrap();
     closed(&mem, &store, &mut committer)
 }
 
@@ -301,13 +294,13 @@ fn change_all(store: &mut Store, committer: &mut Committer) -> Result<(), StoreE
     }
     store.write_at(Db(1), &store.key(b"long"), Encoding::Raw, 20_000, &[5; 20])?;
     store.set_deadline(Db(1), &store.key(&long_name()), Some(1))?;
-    commit(store, committer)?;
+    committer.commit_now(store)?;
     let mut pass = Evacuation::of_everything();
     for _ in 0..20 {
         store.evacuate(&mut pass, 300, true)?;
     }
     while store.reclaim(200)? {}
-    commit(store, committer)
+    committer.commit_now(store)
 }
 
 fn opened(pages: &Pages) -> Result<(Store, Committer), StoreError> {
@@ -409,7 +402,7 @@ fn a_birth_lifted_into_this_run_is_no_excuse() {
         store.put(Db(0), &store.key(name), meta(Type::String), b"value").unwrap();
     };
     put(&mut store, b"lifted");
-    commit(&mut store, &mut committer).unwrap();
+    committer.commit_now(&mut store).unwrap();
     let (bytes, _) = closed(&mem, &store, &mut committer);
     // The epochs that a run takes are always the same.
     let (store, _) = opened(&Pages::of(&bytes)).unwrap();
@@ -422,7 +415,7 @@ fn a_birth_lifted_into_this_run_is_no_excuse() {
     pages.write(at, &lifted.to_le_bytes());
     let (mut store, mut committer) = opened(&pages).unwrap();
     put(&mut store, b"another");
-    commit(&mut store, &mut committer).unwrap();
+    committer.commit_now(&mut store).unwrap();
     let read = store.get(Db(0), &store.key(b"lifted")).map(|_| "is read");
     assert!(matches!(read, Err(StoreError::Corrupt(_))), "{read:?}");
 }
@@ -445,7 +438,7 @@ fn clear_and_live_on(store: &mut Store, committer: &mut Committer) -> Result<(),
     for snapshot in store.snapshots()? {
         store.drop_snapshot(&snapshot.name)?;
     }
-    commit(store, committer)?;
+    committer.commit_now(store)?;
     let mut slices = 0;
     while store.reclaim(50).expect("reclaiming goes on behind what is damaged") {
         slices += 1;
@@ -457,7 +450,7 @@ fn clear_and_live_on(store: &mut Store, committer: &mut Committer) -> Result<(),
             let key = format!("new:{n}").into_bytes();
             store.put(Db(0), &store.key(&key), meta(Type::String), &[round; 1000])?;
         }
-        commit(store, committer)?;
+        committer.commit_now(store)?;
         while store.recycle_dead(1000) {}
     }
     for n in 0..200 {
@@ -532,14 +525,14 @@ fn a_damaged_page_of_kept_blocks_leaks_and_the_next_ones_are_entered() {
                 store.drop_db(Db(1)).unwrap();
                 // Of garbage that is damaged the rest stays where it is, and that is told elsewhere.
                 while store.reclaim(1000).unwrap() {}
-                commit(&mut store, &mut committer).unwrap();
+                committer.commit_now(&mut store).unwrap();
                 met += u32::from(store.leaked().first_at == Some(at));
                 match step {
                     0 => drop(store.take_snapshot(b"another", 3).unwrap()),
                     1 => drop(store.drop_snapshot(b"kept").unwrap()),
                     _ => drop(store.roll_back(b"kept", true).unwrap()),
                 }
-                commit(&mut store, &mut committer).unwrap();
+                committer.commit_now(&mut store).unwrap();
                 let name = if step == 1 { &b"nobody"[..] } else { b"kept" };
                 if let Some(pin) = store.pin_snapshot(name).unwrap() {
                     let found = pin.view().get(Db(1), &store.key(b"long")).unwrap().unwrap();
@@ -573,7 +566,7 @@ fn a_damaged_slab_record_costs_its_slab() {
             let key = format!("more:{n}").into_bytes();
             store.put(Db(3), &store.key(&key), meta(Type::String), &[7; 3000]).unwrap();
         }
-        commit(&mut store, &mut committer).unwrap();
+        committer.commit_now(&mut store).unwrap();
         committer.close().unwrap();
         let changed = read_all(&store).unwrap();
         met += u32::from(store.leaked().pieces > 0);
@@ -677,7 +670,7 @@ fn a_damaged_record_that_a_sweep_meets_stays_damaged_for_the_run_that_swept() {
         let (mut store, mut committer) = opened(&pages).unwrap();
         // A commit of nothing: no record is looked at before the sweep.
         store.set_applied(Term(1), LogIndex(1), 0);
-        commit(&mut store, &mut committer).unwrap();
+        committer.commit_now(&mut store).unwrap();
         assert!(!committer.sweep(u64::MAX).unwrap());
         for n in 0..2000u32 {
             let key = format!("more:{n}").into_bytes();
@@ -685,7 +678,7 @@ fn a_damaged_record_that_a_sweep_meets_stays_damaged_for_the_run_that_swept() {
             let key = format!("small:{n}").into_bytes();
             store.put(Db(3), &store.key(&key), meta(Type::String), &[7; 60]).unwrap();
         }
-        commit(&mut store, &mut committer).unwrap();
+        committer.commit_now(&mut store).unwrap();
         let found = read_all(&store);
         assert!(found.is_ok_and(|found| found == wanted), "slab {slab} is written over");
     }

@@ -1,14 +1,11 @@
 //! What a full pool leaves: whatever finds no room has changed nothing, whichever step of it that
 //! was.
 
-use crate::common::Rng;
+use crate::common::{Rng, assert_sound};
 use cairn_protocol::ids::{LogIndex, Term};
-use cairn_store::check::check;
 use cairn_store::media::{HeapMedia, Media, Medium};
 use cairn_store::persist::Mem;
-use cairn_store::{
-    Committer, Db, Demand, Encoding, Key, Meta, PoolOptions, Spare, Store, StoreError, Type,
-};
+use cairn_store::{Db, Demand, Encoding, Key, Meta, PoolOptions, Spare, Store, StoreError, Type};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -116,12 +113,6 @@ fn compare(store: &Store, model: &Model) {
     assert!(list == model.list, "a list changed though there was no room");
 }
 
-fn commit(store: &mut Store, committer: &mut Committer) {
-    if let Some(sealed) = store.seal() {
-        store.release(committer.commit(sealed).unwrap());
-    }
-}
-
 #[test]
 fn what_finds_no_room_has_changed_nothing() {
     for seed in 0..40 {
@@ -148,7 +139,7 @@ fn what_finds_no_room_has_changed_nothing() {
         for _ in 0..100 + rng.below(800) {
             step(&mut store, &mut model, &mut rng);
         }
-        commit(&mut store, &mut committer);
+        committer.commit_now(&mut store).unwrap();
         let mut fulls = 0;
         for n in 0..100_000u64 {
             // Filled up with blocks of all sizes, of which some go again.
@@ -174,17 +165,16 @@ fn what_finds_no_room_has_changed_nothing() {
                 }
             }
             if n % 50 == 0 {
-                commit(&mut store, &mut committer);
+                committer.commit_now(&mut store).unwrap();
             }
             if fulls == 200 {
                 break;
             }
         }
         assert_eq!(fulls, 200);
-        commit(&mut store, &mut committer);
-        commit(&mut store, &mut committer);
-        let report = check(mem, true, &mut |_, _| {}).unwrap();
-        assert!(report.is_clean(), "{report:?}");
+        committer.commit_now(&mut store).unwrap();
+        committer.commit_now(&mut store).unwrap();
+        assert_sound(&mem);
     }
 }
 
@@ -201,13 +191,13 @@ fn room_in_extents_that_were_not_looked_at_yet_is_found_after_an_open() {
     while done(store.put(DB, &store.key(&name(keys)), TEXT, &value)) {
         keys += 1;
     }
-    commit(&mut store, &mut committer);
+    committer.commit_now(&mut store).unwrap();
     // The last ones lie in the last extents.
     for n in keys - 200..keys {
         assert!(store.remove(DB, &store.key(&name(n))).unwrap());
     }
     for _ in 0..3 {
-        commit(&mut store, &mut committer);
+        committer.commit_now(&mut store).unwrap();
         store.set_applied(Term(1), LogIndex(store.applied().1.0 + 1), 0);
     }
     drop((store, committer));
@@ -285,12 +275,12 @@ fn a_full_disk_halts_no_write_while_extents_that_were_not_looked_at_have_room() 
     for n in 0..keys {
         store.put(DB, &store.key(&name(n)), TEXT, &value).unwrap();
     }
-    commit(&mut store, &mut committer);
+    committer.commit_now(&mut store).unwrap();
     for n in keys / 2..keys / 2 + 500 {
         assert!(store.remove(DB, &store.key(&name(n))).unwrap());
     }
     for _ in 0..3 {
-        commit(&mut store, &mut committer);
+        committer.commit_now(&mut store).unwrap();
         store.set_applied(Term(1), LogIndex(store.applied().1.0 + 1), 0);
     }
     drop((store, committer));

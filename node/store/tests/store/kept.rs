@@ -1,8 +1,7 @@
 //! Snapshots in pools that are full: what they keep takes pages of its own, and those find room, or
 //! wait for it, and nothing is lost meanwhile.
 
-use crate::common::{Rng, seeds};
-use cairn_store::check::check;
+use crate::common::{Rng, assert_sound, seeds};
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
 use cairn_store::{
@@ -36,15 +35,12 @@ impl Pool {
     fn reopen(self) -> Pool {
         let Pool { mem, store, committer, capacity_bytes } = self;
         drop((store, committer));
-        let report = check(mem.clone(), true, &mut |_, _| {}).unwrap();
-        assert!(report.is_clean(), "{report:?}");
+        assert_sound(&mem);
         Pool::open(mem, capacity_bytes)
     }
 
     fn commit(&mut self) {
-        if let Some(sealed) = self.store.seal() {
-            self.store.release(self.committer.commit(sealed).unwrap());
-        }
+        self.committer.commit_now(&mut self.store).unwrap();
     }
 
     /// What goes on between two ticks while nobody writes.

@@ -1,6 +1,5 @@
 //! Keys, fields and members that do not fit in a blob.
 
-use cairn_store::check::check;
 use cairn_store::layout::pool::blob::{KEY_INLINE_MAX, KEY_MAX};
 use cairn_store::layout::pool::{OVERFLOWING_KEYS, SUPERBLOCK_AT, sb};
 use cairn_store::media::HeapMedia;
@@ -9,6 +8,8 @@ use cairn_store::{
     Committer, Db, Edit, Encoding, Evacuation, Meta, PoolOptions, Progress, Store, StoreError, Type,
 };
 use std::sync::Arc;
+
+use crate::common::assert_sound;
 
 const DB: Db = Db(0);
 const TEXT: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
@@ -27,19 +28,6 @@ fn open_again(mem: &Arc<Mem>) -> (Store, Committer) {
     let options = PoolOptions { capacity_bytes: 60 << 20, new_hash_key: [3, 4], new_uuid: [5; 16] };
     let (store, committer, _) = Store::open(mem.clone(), &options).unwrap();
     (store, committer)
-}
-
-fn commit(store: &mut Store, committer: &mut Committer) {
-    if let Some(sealed) = store.seal() {
-        let published = committer.commit(sealed).unwrap();
-        store.release(published);
-    }
-}
-
-fn assert_sound(mem: &Arc<Mem>) -> u64 {
-    let report = check(mem.clone(), true, &mut |_, _| {}).unwrap();
-    assert!(report.is_clean(), "{report:?}");
-    report.blocks
 }
 
 /// A name that differs from others of its length in the last byte alone.
@@ -71,17 +59,17 @@ fn keys_of_any_length_are_found_changed_and_freed() {
         assert!(store.set_deadline(DB, &store.key(&a), Some(7)).unwrap());
         assert_eq!(store.next_expired(7).unwrap(), Some((DB, a.clone())));
         store.append(DB, &store.key(&b), Encoding::Raw, &[1; 20_000]).unwrap();
-        commit(&mut store, &mut committer);
+        committer.commit_now(&mut store).unwrap();
         assert!(store.rename(DB, &store.key(&b), DB, &store.key(b"short")).unwrap());
         assert!(store.copy(DB, &store.key(b"short"), DB, &store.key(&b)).unwrap());
-        commit(&mut store, &mut committer);
+        committer.commit_now(&mut store).unwrap();
         assert_sound(&mem);
         for name in [&a[..], &b, b"short"] {
             assert!(store.remove(DB, &store.key(name)).unwrap(), "{len}");
         }
         while store.reclaim(1000).unwrap() {}
         assert_eq!(store.content_bytes(), 0);
-        (0..3).for_each(|_| commit(&mut store, &mut committer));
+        (0..3).for_each(|_| committer.commit_now(&mut store).unwrap());
         while store.recycle_dead(1000) {}
         // The root and tables of slots remain.
         assert!(assert_sound(&mem) < 20, "{len}");
@@ -103,7 +91,7 @@ fn members_stand_in_the_order_of_their_bytes() {
             names.iter().try_for_each(|name| edit.rank_put(name, 1.0).map(drop))
         })
         .unwrap();
-    commit(&mut store, &mut committer);
+    committer.commit_now(&mut store).unwrap();
     names.sort();
     let record = store.get(DB, &key).unwrap().unwrap();
     let (tree, mut seen) = (store.tree(&record).unwrap(), Vec::new());
@@ -127,7 +115,7 @@ fn members_stand_in_the_order_of_their_bytes() {
             })
         })
         .unwrap();
-    commit(&mut store, &mut committer);
+    committer.commit_now(&mut store).unwrap();
     assert_sound(&mem);
 }
 
@@ -140,20 +128,20 @@ fn their_chunks_are_moved_out_of_slabs_that_are_emptied() {
     store.put(DB, &store.key(&names[0]), TEXT, b"value").unwrap();
     let set = |edit: &mut Edit<'_>| edit.put(&names[1], b"").map(drop);
     store.build(DB, &store.key(b"set"), SET, set).unwrap();
-    commit(&mut store, &mut committer);
+    committer.commit_now(&mut store).unwrap();
     let (mut pass, mut steps) = (Evacuation::of_everything(), 0..1000);
     while store.evacuate(&mut pass, 300, true).unwrap() != Progress::Done {
         assert!(steps.next().is_some(), "it comes to no end");
         // An epoch with nothing in it is none.
         store.put(DB, &store.key(b"tick"), TEXT, b"").unwrap();
-        commit(&mut store, &mut committer);
+        committer.commit_now(&mut store).unwrap();
     }
     let done = pass.done();
     assert!(done.bytes >= 110_000 && done.missed_slabs == 0, "{done:?}");
     assert!(store.get(DB, &store.key(&names[0])).unwrap().is_some());
     let record = store.get(DB, &store.key(b"set")).unwrap().unwrap();
     assert!(store.tree(&record).unwrap().member(&names[1]).unwrap().is_some());
-    commit(&mut store, &mut committer);
+    committer.commit_now(&mut store).unwrap();
     assert_sound(&mem);
 }
 
@@ -174,17 +162,17 @@ fn a_pool_is_marked_with_the_first_of_them_and_takes_none_before_all_builds_do()
     assert_eq!(refused.unwrap_err().to_string(), wanted);
     assert_eq!(store.len(DB), 1);
     store.fill_limit();
-    commit(&mut store, &mut committer);
+    committer.commit_now(&mut store).unwrap();
     assert!(!is_marked(&mem));
     store.build(DB, &store.key(b"set"), SET, |edit| edit.put(&long, b"").map(drop)).unwrap();
-    commit(&mut store, &mut committer);
+    committer.commit_now(&mut store).unwrap();
     assert!(is_marked(&mem));
     drop((store, committer));
     let (mut store, mut committer) = open_again(&mem);
     // Both copies of the superblock are written again.
     for last in [b'a', b'b'] {
         store.put(DB, &store.key(&[last]), TEXT, b"").unwrap();
-        commit(&mut store, &mut committer);
+        committer.commit_now(&mut store).unwrap();
     }
     assert!(is_marked(&mem), "a restart forgets it");
     let refused = store.put(DB, &store.key(&name(KEY_MAX + 1, b'a')), TEXT, b"").unwrap_err();

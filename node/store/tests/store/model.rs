@@ -2,7 +2,7 @@
 //!
 //! `CAIRN_SEEDS=N` runs N seeds, `CAIRN_SEED=S` replays one.
 
-use crate::common::{Rng, seeds};
+use crate::common::{Rng, assert_sound, seeds};
 use cairn_store::check::check;
 use cairn_store::layout::pool::SLABS_PER_EXTENT;
 use cairn_store::media::{CrashMedia, Granularity, HeapMedia};
@@ -545,8 +545,7 @@ fn histories_agree_with_a_map_and_survive_crashes() {
                     commit(&mut store, &mut committer);
                     committed = model.clone();
                     if std::env::var_os("CAIRN_SEED").is_some() {
-                        let report = check(mem.clone(), true, &mut |_, _| {}).unwrap();
-                        assert!(report.is_clean(), "{report:?}");
+                        assert_sound(&mem);
                     }
                 }
                 6 => {
@@ -793,11 +792,6 @@ fn step_snapshots(store: &mut Store, model: &mut History, rng: &mut Rng) {
     }
 }
 
-fn assert_sound(mem: &Arc<Mem>) {
-    let report = check(mem.clone(), true, &mut |_, _| {}).unwrap();
-    assert!(report.is_clean(), "{report:?}");
-}
-
 /// Random histories with crash images, every block accounted for.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
@@ -1012,7 +1006,6 @@ fn a_full_pool_says_so_and_deletes_work() {
     }
     assert!(store.room_for(7 << 20));
     commit(&mut store, &mut committer);
-    let report = check(mem, true, &mut |_, _| {}).unwrap();
-    assert!(report.is_clean(), "{report:?}");
+    assert_sound(&mem);
     assert_eq!(store.len(Db(0)), 0);
 }

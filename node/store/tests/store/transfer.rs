@@ -4,7 +4,7 @@
 //! `CAIRN_SEED=S` replays one seed of the random ones; `CAIRN_KEYS=N` sends N keys in the one that
 //! measures, and `CAIRN_TRANSFER_DIR` says where.
 
-use crate::common::Rng;
+use crate::common::{Rng, commit};
 use cairn_store::check::check_file;
 use cairn_store::layout::pool::{SUPERBLOCK_AT, sb};
 use cairn_store::layout::transfer::{chunk, head};
@@ -29,11 +29,6 @@ fn name(n: u64) -> Vec<u8> {
 
 fn value(n: u64) -> Vec<u8> {
     vec![n as u8; 100]
-}
-
-fn commit(store: &mut Store, committer: &mut Committer) {
-    let sealed = store.seal().expect("something has changed");
-    store.release(committer.commit(sealed).unwrap());
 }
 
 /// A pool of `keys` keys in a file, in some commits, a collection and a snapshot with it.
