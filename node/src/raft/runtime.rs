@@ -716,6 +716,15 @@ impl AsyncRuntime for GroupRuntime {
 mod tests {
     use super::*;
 
+    /// Waits without ever looking again by itself: a lost wake-up is an error.
+    pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        runtime.expect("a runtime").block_on(async {
+            let patience = std::time::Duration::from_secs(30);
+            tokio::time::timeout(patience, future).await.expect("no wake-up is lost")
+        })
+    }
+
     /// openraft's own tests of a runtime.
     #[test]
     fn it_is_what_openraft_asks_for() {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_protocol::command::{AnsweredBy, resolve};
-use cairn_protocol::op::{OpRef, encode_op_staged};
+use cairn_protocol::op::{OpRef, encode_op, encode_op_staged};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
@@ -90,8 +90,7 @@ impl Bench {
     #[track_caller]
     pub(crate) fn check(&mut self, rows: &[(&str, &str)]) {
         for (command, wanted) in rows {
-            let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-            let reply = self.run(&words);
+            let reply = self.run_line(command);
             let wanted = wanted.replace('|', "\r\n") + "\r\n";
             assert_eq!(
                 reply.escape_ascii().to_string(),
@@ -116,6 +115,11 @@ impl Bench {
     /// Runs one command as the server would: by its row, as a read or as an operation.
     pub(crate) fn run(&mut self, words: &[&[u8]]) -> Vec<u8> {
         self.run_staged(words, &[])
+    }
+
+    /// As [`run`](Self::run), with words separated by spaces.
+    pub(crate) fn run_line(&mut self, line: &str) -> Vec<u8> {
+        self.run(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
     }
 
     /// As [`run`](Self::run), with arguments that were staged before: position and id.
@@ -174,4 +178,11 @@ impl Bench {
         self.seed = self.seed.wrapping_add(1);
         At { now_ms: self.now_ms, seed: self.seed }
     }
+}
+
+/// Appends the operation of a command whose words are separated by spaces.
+pub(crate) fn encode(out: &mut Vec<u8>, db: Db, line: &str) {
+    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+    let argv = Argv::from(&words[..]);
+    encode_op(out, resolve(argv).expect("a command").id, db.0, argv);
 }

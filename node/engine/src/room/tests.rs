@@ -1,10 +1,7 @@
-use cairn_protocol::command::resolve;
-use cairn_protocol::op::encode_op;
-use cairn_protocol::resp::Argv;
 use cairn_store::Db;
 
 use crate::commands::internal::{encode_memory, encode_stage};
-use crate::commands::test::Bench;
+use crate::commands::test::{self, Bench};
 use crate::entry::transaction::{encode_admitted, encode_exec};
 use crate::keyspace::admission::MARGIN_PART;
 
@@ -35,17 +32,14 @@ fn set(key: &str, bytes: u64) -> String {
 }
 
 fn say(bench: &mut Bench, command: &str) -> String {
-    let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-    String::from_utf8_lossy(&bench.run(&words)).into_owned()
+    String::from_utf8_lossy(&bench.run_line(command)).into_owned()
 }
 
 /// The first word of each line that a transaction is answered.
 fn exec(bench: &mut Bench, encode: fn(&mut Vec<u8>, &[u8]), commands: &[&str]) -> String {
     let mut body = Vec::new();
     for command in commands {
-        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        let argv = Argv::from(&words[..]);
-        encode_op(&mut body, resolve(argv).unwrap().id, bench.db.0, argv);
+        test::encode(&mut body, bench.db, command);
     }
     let reply = String::from_utf8(bench.internal(|out| encode(out, &body))).unwrap();
     reply.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")

@@ -235,3 +235,13 @@ pub fn content(store: &Store) -> Vec<Kept> {
     }
     out
 }
+
+/// The reply of an integer.
+pub fn int(n: impl TryInto<i64>) -> Vec<u8> {
+    format!(":{}\r\n", n.try_into().unwrap_or(i64::MAX)).into_bytes()
+}
+
+/// The reply of a string.
+pub fn bulk(bytes: &[u8]) -> Vec<u8> {
+    [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat()
+}

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::harness::{Replica, Rng, content, seeds};
+use crate::harness::{bulk, int};
 
 const START_MS: u64 = 1_700_000_000_000;
 /// Around the steps from packed to chunks, to blobs of their own, and to chunks of those.
@@ -24,18 +25,10 @@ fn element(rng: &mut Rng) -> Vec<u8> {
     (0..len).map(|n| first.wrapping_add(n) as u8).collect()
 }
 
-fn int(n: impl TryInto<i64>) -> Vec<u8> {
-    format!(":{}\r\n", n.try_into().unwrap_or(i64::MAX)).into_bytes()
-}
-
 fn array(elements: &[Vec<u8>]) -> Vec<u8> {
     let mut reply = format!("*{}\r\n", elements.len()).into_bytes();
     elements.iter().for_each(|element| reply.extend(bulk(element)));
     reply
-}
-
-fn bulk(element: &[u8]) -> Vec<u8> {
-    [format!("${}\r\n", element.len()).as_bytes(), element, b"\r\n"].concat()
 }
 
 /// One operation on both.

@@ -7,7 +7,7 @@ use cairn_engine::{PassedOver, encode_reclaim, encode_stage};
 use cairn_protocol::number::parse_i64;
 use cairn_store::Db;
 
-use crate::harness::{Replica, Rng, content, seeds};
+use crate::harness::{Replica, Rng, content, int, seeds};
 
 const START_MS: u64 = 1_700_000_000_000;
 /// Around the store's step from values in one block to values in chunks, and the encodings' steps.
@@ -34,10 +34,6 @@ fn whole(value: &[u8], deadline_ms: Option<u64>) -> Entry {
         _ => "raw",
     };
     Entry { value: value.to_vec(), encoding, deadline_ms }
-}
-
-fn int(n: impl TryInto<i64>) -> Vec<u8> {
-    format!(":{}\r\n", n.try_into().unwrap_or(i64::MAX)).into_bytes()
 }
 
 fn bulk(value: Option<&[u8]>) -> Vec<u8> {

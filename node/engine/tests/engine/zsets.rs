@@ -7,6 +7,7 @@ use cairn_engine::state_hash;
 use cairn_protocol::number::parse_i64;
 
 use crate::harness::{Replica, Rng, content, seeds};
+use crate::harness::{bulk, int};
 
 const START_MS: u64 = 1_700_000_000_000;
 const SCORES: [f64; 9] = [f64::NEG_INFINITY, -2.5, -1.0, -0.0, 0.0, 0.5, 1.0, 7.0, f64::INFINITY];
@@ -42,14 +43,6 @@ impl Entry {
 struct Model {
     keys: BTreeMap<Vec<u8>, Entry>,
     now_ms: u64,
-}
-
-fn int(n: usize) -> Vec<u8> {
-    format!(":{n}\r\n").into_bytes()
-}
-
-fn bulk(bytes: &[u8]) -> Vec<u8> {
-    [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat()
 }
 
 const NULL: &[u8] = b"$-1\r\n";

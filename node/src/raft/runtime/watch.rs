@@ -189,15 +189,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-
-    /// Waits without ever looking again by itself: a lost wake-up is an error.
-    fn block_on<T>(future: impl Future<Output = T>) -> T {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-        runtime.expect("a runtime").block_on(async {
-            let patience = std::time::Duration::from_secs(30);
-            tokio::time::timeout(patience, future).await.expect("no wake-up is lost")
-        })
-    }
+    use crate::raft::runtime::tests::block_on;
 
     #[test]
     fn each_change_is_told_once_and_the_end_too() {

@@ -20,8 +20,7 @@ fn bench() -> Bench {
 }
 
 fn say(bench: &mut Bench, line: &str) -> String {
-    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    String::from_utf8_lossy(&bench.run(&words)).trim_end().replace("\r\n", "|")
+    String::from_utf8_lossy(&bench.run_line(line)).trim_end().replace("\r\n", "|")
 }
 
 fn made(bench: &mut Bench, line: &str) -> Db {

@@ -232,8 +232,7 @@ mod tests {
                 (format!("HDEL {key} n"), 0),
             ];
             for (command, wanted) in rows {
-                let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-                bench.run(&words);
+                bench.run_line(&command);
                 assert_eq!(bench.effects.changed, wanted, "{command:.40}");
             }
         }

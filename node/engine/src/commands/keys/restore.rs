@@ -461,8 +461,7 @@ mod tests {
         ]);
         for consumer in ["a", "b", "a"] {
             let words = format!("XREADGROUP GROUP g {consumer} COUNT 40 STREAMS XADD:250:10 >");
-            let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
-            assert!(bench.run(&words).starts_with(b"*1"));
+            assert!(bench.run_line(&words).starts_with(b"*1"));
         }
         bench.check(&[("XACK XADD:250:10 g 1-0 1-3", ":2"), ("XDEL XADD:250:10 1-4", ":1")]);
         keys.push("none".to_owned());

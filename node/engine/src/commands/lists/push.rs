@@ -191,8 +191,7 @@ mod tests {
                 (format!("LTRIM {key} 1 0"), 0),
             ];
             for (command, wanted) in rows {
-                let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-                bench.run(&words);
+                bench.run_line(&command);
                 assert_eq!(bench.effects.changed, wanted, "{command:.40}");
             }
         }

@@ -394,8 +394,7 @@ mod tests {
             format!("SADD tail {}", (10..300).map(|n| n.to_string()).collect::<Vec<_>>().join(" ")),
             "SADD few 1 2 x".to_owned(),
         ] {
-            let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-            bench.run(&words);
+            bench.run_line(&command);
         }
         let encoding = "OBJECT ENCODING d";
         bench.check(&[

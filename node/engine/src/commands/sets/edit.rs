@@ -186,8 +186,7 @@ mod tests {
             ("SADD s -0".to_owned(), "listpack"),
         ];
         for (command, wanted) in rows {
-            let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-            bench.run(&words);
+            bench.run_line(&command);
             let wanted = format!("${}|{wanted}", wanted.len());
             bench.check(&[("OBJECT ENCODING s", &wanted), ("DEL s", ":1")]);
         }
@@ -224,8 +223,7 @@ mod tests {
                 ("DEL other".to_owned(), 1),
             ];
             for (command, wanted) in rows {
-                let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-                bench.run(&words);
+                bench.run_line(&command);
                 assert_eq!(bench.effects.changed, wanted, "{command:.40}");
             }
         }

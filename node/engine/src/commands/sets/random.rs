@@ -266,8 +266,7 @@ mod tests {
             ("SADD s a b c d e f g h".to_owned(), 7, "$8|listpack"),
         ];
         for (command, count, wanted) in rows {
-            let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-            bench.run(&words);
+            bench.run_line(&command);
             bench.run(&[b"SPOP", b"s", count.to_string().as_bytes()]);
             bench.check(&[("OBJECT ENCODING s", wanted), ("DEL s", ":1")]);
         }

@@ -284,8 +284,7 @@ fn streams_are_told_of_by_name() {
         ("XGROUP DESTROY s g", "xgroup-destroy"),
         ("XSETID s 9", "xsetid"),
     ] {
-        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        bench.run(&words);
+        bench.run_line(command);
         let told: Vec<_> = bench.engine.watches().events.take().happenings;
         let names = told.iter().map(|told| match &told.what {
             Happening::Event { name, .. } => &**name,
@@ -404,8 +403,7 @@ fn names_of_groups_and_consumers_are_served_up_to_their_limit() {
             (&format!("XGROUP CREATECONSUMER s {group} {a}"), ":1"),
         ]);
         let read = format!("XREADGROUP GROUP {group} {b} STREAMS s >");
-        let read: Vec<&[u8]> = read.split(' ').map(str::as_bytes).collect();
-        assert!(bench.run(&read).starts_with(b"*1"));
+        assert!(bench.run_line(&read).starts_with(b"*1"));
         bench.check(&[
             (&format!("XCLAIM s {group} {c} 0 1-0 JUSTID"), "*1|$3|1-0"),
             (&format!("XAUTOCLAIM s {group} {d} 0 3-0 JUSTID"), "*3|$3|0-0|*1|$3|3-0|*0"),

@@ -331,8 +331,7 @@ mod tests {
             ("ZADD z CH 2 a", 1),
             ("ZADD z x y", 0),
         ] {
-            let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-            bench.run(&words);
+            bench.run_line(command);
             assert_eq!(bench.effects.changed, changed, "{command}");
         }
     }

@@ -250,8 +250,7 @@ mod tests {
     }
 
     fn run(bench: &mut Bench, command: &str) {
-        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        assert!(!bench.run(&words).starts_with(b"-"), "{command}");
+        assert!(!bench.run_line(command).starts_with(b"-"), "{command}");
     }
 
     #[test]

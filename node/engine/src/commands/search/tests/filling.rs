@@ -2,21 +2,18 @@
 
 use std::collections::VecDeque;
 
-use cairn_protocol::command::resolve;
-use cairn_protocol::op::encode_op;
-use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::resp::Writer;
 use cairn_store::Db;
 
 use crate::base::seed::{At, Draws};
 use crate::commands::databases::internal::DatabaseChange;
-use crate::commands::test::Bench;
+use crate::commands::test::{Bench, encode};
 use crate::index::postings::tag_name;
 use crate::index::{catalogue, elements};
 use crate::{Eviction, EvictionPolicy, Going, Slice, check_indexes, encode_exec, state_hash};
 
 pub(super) fn say(bench: &mut Bench, line: &str) -> String {
-    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    String::from_utf8_lossy(&bench.run(&words)).trim_end().replace("\r\n", "|")
+    String::from_utf8_lossy(&bench.run_line(line)).trim_end().replace("\r\n", "|")
 }
 
 /// The slice that a leader would choose now.
@@ -238,12 +235,6 @@ fn any(draws: &mut Draws, db: Db) -> String {
         45 => "CAIRN.SNAPSHOT ROLLBACK s".to_owned(),
         _ => format!("HSET k{key} t t{n}"),
     }
-}
-
-fn encode(out: &mut Vec<u8>, db: Db, line: &str) {
-    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    let argv = Argv::from(&words[..]);
-    encode_op(out, resolve(argv).expect("a command").id, db.0, argv);
 }
 
 /// Executes commands on trial, with a pause in which the leader looks for work, and takes them back.
