@@ -28,9 +28,9 @@ use cairn_tests::authority::Authority;
 use cairn_tests::bench::servers::{Comparison, Sample, Server};
 use cairn_tests::bench::{Collection, Table, is_wanted, load, median, pour, rounds, valkey};
 use cairn_tests::node::{NodeOptions, binary};
-use cairn_tests::ports;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::tools::{self, REDIS_REMEDY};
+use cairn_tests::{load, ports};
 
 const KEYS: u64 = 1_000_000;
 
@@ -99,7 +99,7 @@ fn main() {
 
 fn backup(benchmark: &Path) {
     let server = cairn(Safety::Memory, None);
-    load(server.address, 3 * KEYS, 0, benchmark_key).expect("the server takes the keys");
+    load(server.address, 3 * KEYS, 0, load::key).expect("the server takes the keys");
     println!("\nbackup, cairn on /dev/shm with its log:\n");
     let mut table = Table::new(&["", "k ops/s", "during a backup", "ratio"]);
     for command in ["get", "set"] {
@@ -184,7 +184,7 @@ fn tls(benchmark: &Path, redis: &Path) {
     redis.tls_port = ports + 1;
     let servers = [cairn, redis];
     for server in &servers {
-        load(server.address, KEYS, 0, benchmark_key).expect("the server takes the keys");
+        load(server.address, KEYS, 0, load::key).expect("the server takes the keys");
     }
     println!("\nunder TLS, {}\n", heading(Safety::Memory));
     let mut table = Comparison::default();
@@ -205,7 +205,7 @@ const CACHE_KEYS: u64 = 1_500_000;
 fn cache(benchmark: &Path, redis: &Path, valkey: Option<&Path>) {
     let servers = servers(Safety::Memory, redis, valkey, Some(CACHE));
     for server in &servers {
-        load(server.address, CACHE_KEYS, 0, benchmark_key).expect("the server takes the keys");
+        load(server.address, CACHE_KEYS, 0, load::key).expect("the server takes the keys");
     }
     println!("\nallkeys-lru, {CACHE}, all of it in use; {}\n", heading(Safety::Memory));
     let mut table = Comparison::default();
@@ -334,7 +334,7 @@ fn collection_runs() -> Vec<Run> {
 fn measure(safety: Safety, benchmark: &Path, redis: &Path, valkey: Option<&Path>) {
     let servers = servers(safety, redis, valkey, None);
     for server in &servers {
-        load(server.address, KEYS, 0, benchmark_key).expect("the server takes the keys");
+        load(server.address, KEYS, 0, load::key).expect("the server takes the keys");
     }
     println!("\n{}\n", heading(safety));
     let mut table = Comparison::default();
@@ -359,11 +359,6 @@ fn heading(safety: Safety) -> &'static str {
             "on a file, synced before the answer (valkey and redis: appendfsync always):"
         }
     }
-}
-
-/// As redis-benchmark names them with `-r`.
-fn benchmark_key(number: u64) -> Vec<u8> {
-    format!("key:{number:012}").into_bytes()
 }
 
 fn cairn(safety: Safety, cache: Option<&str>) -> Server {

@@ -54,7 +54,7 @@ fn main() {
     assert_eq!(node.connect().call(&words(DEFINITION)).expect("answered").text(), "OK");
     let mut rng = Rng::new(1);
     let cpu_us = cost(&node, keys, |number| document(&mut rng, number));
-    let bytes = node.info("used_memory").parse::<u64>().expect("a number") / keys;
+    let bytes = node.number("used_memory") / keys;
     row("a new document", format!("{cpu_us:.1} us of CPU, {bytes} bytes with its index"));
     let cpu_us = cost(&node, 100_000, |n| words(&format!("HSET doc:{} seen {n}", rng.below(keys))));
     row("a new timestamp", format!("{cpu_us:.1} us of CPU"));

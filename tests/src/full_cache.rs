@@ -7,7 +7,7 @@ use std::thread::{scope, sleep};
 use std::time::Duration;
 
 use crate::cluster::{Cluster, insist, open};
-use crate::node::{Node, NodeOptions};
+use crate::node::NodeOptions;
 use crate::process::eventually;
 use crate::rng::Rng;
 use crate::scratch::{Medium, Scratch};
@@ -106,7 +106,7 @@ impl FullCache {
         insist(node.address(), &["SET", "alive", "1"]);
         assert_eq!(node.info("stopped"), "", "round {}", self.rounds);
         assert_eq!(node.info("last_voided"), "", "round {}", self.rounds);
-        self.pool_bytes_max = self.pool_bytes_max.max(number(node, "pool_bytes"));
+        self.pool_bytes_max = self.pool_bytes_max.max(node.number("pool_bytes"));
         assert!(
             self.pool_bytes_max <= 2 * cairn_store::pool_bytes(limit_bytes),
             "round {}",
@@ -120,7 +120,7 @@ impl FullCache {
             let is_within = || {
                 insist(node.address(), &["SET", "alive", "1"]);
                 // Evacuation may borrow two extents.
-                number(node, "pool_bytes") <= cairn_store::pool_bytes(self.limit_bytes) + (4 << 20)
+                node.number("pool_bytes") <= cairn_store::pool_bytes(self.limit_bytes) + (4 << 20)
             };
             let info = || insist(node.address(), &["INFO", "cairn"]).text();
             assert!(eventually(PATIENCE, is_within), "round {}: {}", self.rounds, info());
@@ -129,16 +129,12 @@ impl FullCache {
 
     /// Ends it: the cache is full, and its replicas are equal.
     pub fn end(self) {
-        let used_bytes = number(self.cluster.node(0), "used_memory");
+        let used_bytes = self.cluster.node(0).number("used_memory");
         assert!(used_bytes > self.limit_bytes / 2, "only {used_bytes} bytes are left");
         if self.nodes > 1 {
             self.cluster.assert_equal();
         }
     }
-}
-
-fn number(node: &Node, field: &str) -> u64 {
-    node.info(field).parse().expect("a number")
 }
 
 /// One client's part of a round; returns how many of its commands have succeeded.

@@ -333,6 +333,11 @@ impl Node {
         value.unwrap_or_default().to_owned()
     }
 
+    /// A field of INFO that is a number.
+    pub fn number(&self, field: &str) -> u64 {
+        self.info(field).parse().unwrap_or_else(|_| panic!("INFO has no number {field}"))
+    }
+
     /// Memory of its own: what it holds beside the pages of the pool's file.
     pub fn anonymous_bytes(&self) -> u64 {
         process::status_bytes(self.pid(), "RssAnon")

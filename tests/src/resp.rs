@@ -49,6 +49,11 @@ impl Reply {
         }
     }
 
+    /// The value of a key of a map.
+    pub fn field(&self, name: &str) -> Option<&Reply> {
+        self.items().chunks_exact(2).find(|pair| pair[0].text() == name).map(|pair| &pair[1])
+    }
+
     /// The parts of a list, none for anything else.
     pub fn items(&self) -> &[Reply] {
         match self {
@@ -161,6 +166,16 @@ impl<S: Read + Write> Conn<S> {
         sent
     }
 
+    /// Sends what was queued, and reads `count` replies, of which none may be an error.
+    #[track_caller]
+    pub fn settle(&mut self, count: u64) {
+        self.flush().expect("the server takes a pipeline");
+        for _ in 0..count {
+            let reply = self.receive().expect("a reply");
+            assert!(!reply.is_error(), "{reply:?}");
+        }
+    }
+
     /// Sends bytes as they are.
     pub fn send_raw(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.write_all(bytes)
@@ -250,6 +265,14 @@ impl<S: Read + Write> Conn<S> {
             Err(error) => Err(error),
         }
     }
+}
+
+/// The reply to a request that must succeed.
+#[track_caller]
+pub fn ask<A: AsRef<[u8]> + std::fmt::Debug>(conn: &mut Conn, request: &[A]) -> Reply {
+    let reply = conn.call(request).expect("the node answers");
+    assert!(!reply.is_error(), "{request:?}: {reply:?}");
+    reply
 }
 
 fn length(text: &[u8]) -> io::Result<Option<usize>> {

@@ -11,7 +11,7 @@ use cairn_tests::process::eventually;
 use cairn_tests::resp::Conn;
 use cairn_tests::rng::Rng;
 
-use crate::{Figures, info, spread, timed, words};
+use crate::{Figures, spread, timed, words};
 
 const DB: u64 = 100;
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -67,8 +67,8 @@ fn settled(node: &Node) -> u64 {
     let mut last = 0;
     let rests = eventually(PATIENCE, || {
         sleep(Duration::from_millis(500));
-        let now = info(node, "used_memory");
-        info(node, "lazyfree_pending_objects") == 0 && std::mem::replace(&mut last, now) == now
+        let now = node.number("used_memory");
+        node.number("lazyfree_pending_objects") == 0 && std::mem::replace(&mut last, now) == now
     });
     assert!(rests, "the memory never comes to rest");
     last
@@ -118,7 +118,7 @@ pub fn large(node: Node, count: u64, figures: &mut Figures) {
         figures.add("FORGET of the database", format!("{took:.0} us"));
         assert!(eventually(PATIENCE, || {
             sleep(PAUSE);
-            info(&node, "used_memory") < whole / 20
+            node.number("used_memory") < whole / 20
         }));
         figures.add("its memory is free after, s", format!("{:.1}", start.elapsed().as_secs_f64()));
     });
@@ -135,7 +135,7 @@ pub fn churn(node: Node, count: u64, figures: &mut Figures) {
         for n in (1..).take_while(|_| start.elapsed() < length) {
             times.push(timed(&mut conn, &format!("CAIRN.DB SNAPSHOT s{n}")).1);
             if start.elapsed() >= length / 6 * (used.len() as u32 + 1) - PAUSE {
-                let [own, all] = [node.anonymous_bytes(), info(&node, "used_memory")];
+                let [own, all] = [node.anonymous_bytes(), node.number("used_memory")];
                 used.push(format!("{}+{}", all >> 20, own >> 20));
             }
             sleep((Duration::from_millis(10) * n).saturating_sub(start.elapsed()));
@@ -145,8 +145,8 @@ pub fn churn(node: Node, count: u64, figures: &mut Figures) {
     figures.add("each", spread(times));
     figures.add("another database's GET", spread(beside));
     figures.add("MiB of the pool + of the process, by sixths", used.join(", "));
-    let (used, taken) = (settled(&node) >> 20, info(&node, "pool_used_bytes") >> 20);
+    let (used, taken) = (settled(&node) >> 20, node.number("pool_used_bytes") >> 20);
     figures.add("MiB at rest", format!("{used} in slabs of {taken}"));
-    assert!(eventually(PATIENCE, || info(&node, "evacuation_running") == 0));
+    assert!(eventually(PATIENCE, || node.number("evacuation_running") == 0));
     figures.add("passes of evacuation that ended", node.info("evacuation_passes"));
 }

@@ -57,11 +57,6 @@ fn timed(conn: &mut Conn, line: &str) -> (Reply, f64) {
     (reply, start.elapsed().as_secs_f64() * 1e6)
 }
 
-/// A number of INFO.
-fn info(node: &Node, field: &str) -> u64 {
-    node.info(field).parse().expect(field)
-}
-
 /// Of times in microseconds: the median, the 99th percentile and the longest.
 fn spread(mut times: Vec<f64>) -> String {
     times.sort_by(f64::total_cmp);

@@ -8,7 +8,7 @@ use cairn_tests::process::cpu_seconds;
 use cairn_tests::rng::Rng;
 use cairn_tests::{bench, http};
 
-use crate::{Figures, info, spread, timed, words};
+use crate::{Figures, spread, timed, words};
 
 const FIRST: u64 = 16;
 const KEYS: u64 = 10;
@@ -17,14 +17,14 @@ const PIPELINE: u64 = 16;
 const ADMINS: u64 = 8;
 
 pub fn databases(node: Node, count: u64, figures: &mut Figures) {
-    let before = [info(&node, "used_memory"), node.anonymous_bytes()];
+    let before = [node.number("used_memory"), node.anonymous_bytes()];
     let pairs: String = (0..KEYS).map(|n| format!(" state:{n} 0123456789abcdef")).collect();
     let requests = (FIRST..FIRST + count).map(|db| words(&format!("CAIRN.IN {db} MSET{pairs}")));
     let start = Instant::now();
     pour(node.address(), requests).expect("the node takes the keys");
     figures.add("made a second", format!("{:.0}", count as f64 / start.elapsed().as_secs_f64()));
-    assert_eq!(info(&node, "databases"), count);
-    let bytes = (info(&node, "used_memory") - before[0]) / count;
+    assert_eq!(node.number("databases"), count);
+    let bytes = (node.number("used_memory") - before[0]) / count;
     figures.add("bytes a database, ten keys of 7 + 16 bytes", bytes.to_string());
     let grown = node.anonymous_bytes().saturating_sub(before[1]);
     figures.add("the process's own memory grew by, MiB", (grown >> 20).to_string());
@@ -86,7 +86,7 @@ fn restart(node: Node, first: &str, figures: &mut Figures) -> Node {
 }
 
 pub fn users(node: Node, count: u64, figures: &mut Figures) {
-    let before = [info(&node, "used_memory"), node.anonymous_bytes()];
+    let before = [node.number("used_memory"), node.anonymous_bytes()];
     let rules = |n: u64| {
         format!("ACL SETUSER agent{n} on >token{n} ~* &* +@all -@admin home={}", FIRST + n)
     };
@@ -100,7 +100,7 @@ pub fn users(node: Node, count: u64, figures: &mut Figures) {
         }
     });
     figures.add("made a second", format!("{:.0}", count as f64 / start.elapsed().as_secs_f64()));
-    figures.add("bytes a user", ((info(&node, "used_memory") - before[0]) / count).to_string());
+    figures.add("bytes a user", ((node.number("used_memory") - before[0]) / count).to_string());
     let grown = node.anonymous_bytes().saturating_sub(before[1]);
     figures.add("the process's own memory grew by, MiB", (grown >> 20).to_string());
     let (mut admin, mut agent, mut rng) = (node.connect(), node.connect(), Rng::new(1));

@@ -269,16 +269,16 @@ impl Scene {
     pub fn status(&self, at: usize) -> Option<Status> {
         let mut conn = Conn::open_within(self.address(at), Duration::from_millis(500)).ok()?;
         let reply = conn.call(&["CAIRN.RAFT", "STATUS"]).ok()?;
-        let members = field(&reply, "members")?.items().iter().map(|member| {
-            let lag = field(member, "lag")?.int()?;
-            let votes = field(member, "voter")?.int()? == 1;
-            Some((field(member, "address")?.text(), votes, lag))
+        let members = reply.field("members")?.items().iter().map(|member| {
+            let lag = member.field("lag")?.int()?;
+            let votes = member.field("voter")?.int()? == 1;
+            Some((member.field("address")?.text(), votes, lag))
         });
         Some(Status {
-            node: field(&reply, "node")?.text(),
-            leads: field(&reply, "role")?.text() == "leader",
-            leader: field(&reply, "leader")?.text(),
-            term: field(&reply, "term")?.int()?,
+            node: reply.field("node")?.text(),
+            leads: reply.field("role")?.text() == "leader",
+            leader: reply.field("leader")?.text(),
+            term: reply.field("term")?.int()?,
             members: members.collect::<Option<_>>()?,
         })
     }
@@ -476,9 +476,4 @@ fn disk(dir: &Path, mib: u64) -> Result<Mounted, String> {
     let image = dir.with_extension("ext4");
     mount::make("ext4", mib, &image)?;
     Mounted::file(&image, dir)
-}
-
-/// The value of a key of a flat map.
-fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {
-    map.items().chunks_exact(2).find(|pair| pair[0].text() == name).map(|pair| &pair[1])
 }

@@ -85,7 +85,7 @@ fn the_log_grows_no_further_however_often_a_member_is_started() {
         for number in 0..30 {
             insist(node.address(), &["SET", &format!("key:{number}"), &value]);
         }
-        let held = || node.info("log_held_bytes").parse::<u64>().expect("a number");
+        let held = || node.number("log_held_bytes");
         let is_purged = || {
             // Each commit lets go of what the one before it has.
             insist(node.address(), &["SET", "another", "commit"]);

@@ -16,8 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A field of a map.
 fn field(fields: &Reply, name: &str) -> Reply {
-    let pair = fields.items().chunks(2).find(|pair| pair[0].text() == name);
-    pair.map(|pair| pair[1].clone()).expect("the field")
+    fields.field(name).cloned().expect("the field")
 }
 
 /// The members, each with whether it is a voter, as a node's CAIRN.RAFT STATUS has them.

@@ -449,19 +449,14 @@ pub(crate) fn fill(address: SocketAddr, count: u64, times: u64) {
         for at in 0..count {
             conn.queue(&["SET", &format!("fill-{at}"), &format!("{round}{value}")]);
         }
-        conn.flush().expect("it takes a pipeline");
-        for _ in 0..count {
-            let reply = conn.receive().expect("answered");
-            assert!(!reply.is_error(), "{reply:?}");
-        }
+        conn.settle(count);
     }
 }
 
 /// The index of an entry that a node's CAIRN.RAFT STATUS names.
 fn index(cluster: &Cluster, at: usize, name: &str) -> i64 {
     let status = insist(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"]);
-    let pair = status.items().chunks(2).find(|pair| pair[0].text() == name);
-    pair.and_then(|pair| pair[1].int()).expect("an index")
+    status.field(name).and_then(|index| index.int()).expect("an index")
 }
 
 /// A member that was away for longer than the log reaches gets the pool, and so does one with a new

@@ -252,9 +252,7 @@ fn pieces_of_a_value_whose_set_was_cut_off_are_freed() {
     plan.set("memory", "1gb");
     let mut cluster = plan.started();
     let leader = cluster.leader();
-    let used = |cluster: &Cluster, at: usize| {
-        cluster.node(at).info("used_memory_dataset").parse::<u64>().expect("a number")
-    };
+    let used = |cluster: &Cluster, at: usize| cluster.node(at).number("used_memory_dataset");
     let at = (leader + 1) % 3;
     let before = used(&cluster, at);
     let mut conn = open(cluster.node(leader).address(), PATIENCE).expect("a connection");
@@ -310,9 +308,7 @@ fn what_is_left_of_a_lost_command_is_executed_for_nobody_else() {
     let mut cluster = plan.started();
     let leader = cluster.leader();
     let through = cluster.node((leader + 1) % 3).address();
-    let used = |cluster: &Cluster| {
-        cluster.node(leader).info("used_memory_dataset").parse::<u64>().expect("a number")
-    };
+    let used = |cluster: &Cluster| cluster.node(leader).number("used_memory_dataset");
     let before = used(&cluster);
     let mut conn = open(through, PATIENCE).expect("a connection");
     std::thread::scope(|scope| {

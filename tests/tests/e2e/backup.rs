@@ -10,7 +10,7 @@ use std::time::Duration;
 use cairn_tests::moment::{Writers, assert_one_moment};
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::process;
-use cairn_tests::resp::Conn;
+use cairn_tests::resp::{Conn, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
 /// Runs the binary with nothing in its environment but `env`.
@@ -51,15 +51,12 @@ fn fill(node: &Node) {
     let (mut conn, value) = (node.connect(), "x".repeat(400));
     for part in 0..50 {
         (0..1000).for_each(|n| conn.queue(&["SET", &format!("old:{part}:{n}"), &value]));
-        conn.flush().expect("the node takes a pipeline");
-        (0..1000).for_each(|_| assert!(!conn.receive().expect("a reply").is_error()));
+        conn.settle(1000);
     }
 }
 
 pub(crate) fn ok(conn: &mut Conn, args: &[&str]) -> String {
-    let reply = conn.call(args).expect("the node answers");
-    assert!(!reply.is_error(), "{args:?}: {reply:?}");
-    reply.text()
+    ask(conn, args).text()
 }
 
 // Promise: consistency.md#snapshots-and-backups

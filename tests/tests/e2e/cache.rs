@@ -26,10 +26,6 @@ fn start(medium: Medium, memory: &str, policy: &str) -> (Scratch, Node) {
     (scratch, node)
 }
 
-fn number(node: &Node, field: &str) -> u64 {
-    node.info(field).parse().expect("a number")
-}
-
 /// Fills a cache whose hot keys were written first, and read last.
 fn warm_up(address: SocketAddr) {
     LOAD.read(address);
@@ -51,10 +47,10 @@ fn a_cache_of_many_keys_misses_none_of_the_hot_ones() {
     let (_scratch, node) = start(Medium::Memory, "96mb", "allkeys-lru");
     let load = HotKeys { hot: 120_000, new: 120_000 };
     assert_eq!(load.run(node.address(), 0..7), load.hot, "they are missing at first");
-    assert!(number(&node, "evicted_keys") > 250_000);
+    assert!(node.number("evicted_keys") > 250_000);
     assert_eq!(node.info("keyspace_hit_ratio"), "0.8571", "six rounds of seven");
-    let idle_ms = number(&node, "evicted_keys_idle_ms") / number(&node, "evicted_keys");
-    assert!((1..=1000 * (number(&node, "uptime_in_seconds") + 1)).contains(&idle_ms), "{idle_ms}");
+    let idle_ms = node.number("evicted_keys_idle_ms") / node.number("evicted_keys");
+    assert!((1..=1000 * (node.number("uptime_in_seconds") + 1)).contains(&idle_ms), "{idle_ms}");
 }
 
 // Promise: cache.md#after-a-restart-or-a-failover
@@ -156,9 +152,9 @@ fn a_full_cache_with_an_index_takes_every_write_and_stays_full() {
     check(&mut node.connect(), &[("FT.CREATE i PREFIX 1 d: SCHEMA t TEXT", "OK")]);
     (0..5).for_each(|round| LOAD.write(node.address(), round));
     pour(node.address(), documents(0..3000, 50)).expect("a cache takes every write");
-    assert!(number(&node, "evicted_keys") > 5000);
-    assert!(eventually(PATIENCE, || number(&node, "used_memory") < 18 << 20));
-    assert!(number(&node, "used_memory") > 13 << 20, "{}", node.info("used_memory"));
+    assert!(node.number("evicted_keys") > 5000);
+    assert!(eventually(PATIENCE, || node.number("used_memory") < 18 << 20));
+    assert!(node.number("used_memory") > 13 << 20, "{}", node.info("used_memory"));
 }
 
 /// Each document's bound had all of the index copied, and a body holds hundreds of documents.
@@ -247,7 +243,7 @@ fn chunks_of_several_writers_never_find_a_cache_full() {
             });
         }
     });
-    assert!(number(&node, "evicted_keys") > 20);
+    assert!(node.number("evicted_keys") > 20);
 }
 
 #[test]
@@ -259,7 +255,7 @@ fn many_keys_that_expire_together_do_not_count_and_are_reclaimed() {
         check(&mut conn, &[(&format!("SELECT {db}"), "OK")]);
         assert!(conn.call(&["EVAL", script, "0"]).expect("a reply").is_null());
         check(&mut conn, &[("DBSIZE", "1")]);
-        assert!(eventually(PATIENCE, || number(&node, "expired_keys") == 20_000 * times));
+        assert!(eventually(PATIENCE, || node.number("expired_keys") == 20_000 * times));
     }
 }
 
@@ -278,13 +274,13 @@ fn a_large_write_is_measured_in_few_trials_and_costs_no_key_if_it_is_refused() {
     fill(&node, "old", 120_000, 100, &[]);
     let (mut conn, value) = (node.connect(), "v".repeat(10_000));
     let script = "redis.log(3, 'trial of ' .. ARGV[2]) for n = 1, ARGV[2] do redis.call('SET', n, ARGV[1]) end";
-    let evicted = number(&node, "evicted_keys");
+    let evicted = node.number("evicted_keys");
     assert!(
         conn.call(&["EVAL", script, "0", &value, "8000"]).expect("a reply").text().contains("OOM")
     );
-    assert!(number(&node, "evicted_keys") < evicted + 3000);
+    assert!(node.number("evicted_keys") < evicted + 3000);
     assert!(conn.call(&["EVAL", script, "0", &value, "1000"]).expect("a reply").is_null());
-    assert!(eventually(PATIENCE, || number(&node, "pool_bytes") <= 30 << 20));
+    assert!(eventually(PATIENCE, || node.number("pool_bytes") <= 30 << 20));
     assert!((1..8).contains(&node.log().matches("trial of 1000").count()), "{}", node.log());
 }
 

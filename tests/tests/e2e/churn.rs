@@ -13,10 +13,6 @@ const KEYS: u64 = 6_000;
 /// Slabs that may be part filled, one of each size of block, and what a pool needs to move in.
 const SPARE_BYTES: u64 = 8 << 20;
 
-fn number(node: &Node, field: &str) -> u64 {
-    node.info(field).parse().expect("a number")
-}
-
 fn overwrite(conn: &mut Conn, rng: &mut Rng, typical: u64, count: u64) {
     for _ in 0..count / 100 {
         for _ in 0..100 {
@@ -35,10 +31,10 @@ fn overwrite(conn: &mut Conn, rng: &mut Rng, typical: u64, count: u64) {
 fn is_packed(node: &Node, when: &str) {
     let fields = ["pool_bytes", "pool_used_bytes", "pool_live_bytes", "evacuated_blocks"];
     let packed = process::eventually(Duration::from_secs(30), || {
-        let [pool, used, live] = [0, 1, 2].map(|at| number(node, fields[at]));
+        let [pool, used, live] = [0, 1, 2].map(|at| node.number(fields[at]));
         used <= live / 100 * 125 + SPARE_BYTES && pool <= used / 100 * 125 + SPARE_BYTES
     });
-    let found = fields.map(|field| (field, number(node, field)));
+    let found = fields.map(|field| (field, node.number(field)));
     println!("{when}: {found:?}");
     assert!(packed, "{when}: {found:?}");
 }
@@ -66,7 +62,7 @@ fn overwriting_in_shifting_sizes_and_dropping_snapshots_leaves_no_holes() {
             conn.call(&["CAIRN.SNAPSHOT", "DROP", name]).expect("a reply");
         }
         assert!(process::eventually(Duration::from_secs(20), || {
-            number(&node, "snapshots_kept_bytes") == 0
+            node.number("snapshots_kept_bytes") == 0
         }));
         is_packed(&node, "all snapshots dropped");
         // What it was at its largest is forgotten by the file as well.

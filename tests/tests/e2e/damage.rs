@@ -35,8 +35,7 @@ fn load(node: &Node) {
     for i in 0..2000 {
         conn.queue(&["HSET", "hash", &format!("field:{i}"), &format!("content-of-{i}-")]);
     }
-    conn.flush().expect("the node takes a pipeline");
-    (0..KEYS + 2000).for_each(|_| assert!(!conn.receive().expect("a reply").is_error()));
+    conn.settle(KEYS as u64 + 2000);
 }
 
 fn text(conn: &mut Conn, request: &[&str]) -> String {
@@ -119,8 +118,7 @@ fn the_figures_of_a_node_are_those_of_all_its_shards() {
     let mut conn = node.connect();
     // The key lies in the first half of the slots, so a sound pool is scrubbed after its own.
     (0..2000).for_each(|i| conn.queue(&["HSET", "b", &format!("f{i}"), &format!("content-{i}-")]));
-    conn.flush().expect("the node takes a pipeline");
-    (0..2000).for_each(|_| assert!(!conn.receive().expect("a reply").is_error()));
+    conn.settle(2000);
     assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "kept"]), "OK");
     assert_eq!(node.info("snapshots"), "1");
     assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "DROP", "kept"]), "OK");
@@ -128,7 +126,7 @@ fn the_figures_of_a_node_are_those_of_all_its_shards() {
     assert!(damage_pool(&pools::path_of(scratch.path(), 1), "content-777-"));
 
     let node = options.start();
-    let passes = || node.info("scrub_passes").parse::<u64>().expect("a number");
+    let passes = || node.number("scrub_passes");
     assert!(process::eventually(PATIENCE, || passes() >= 3));
     assert_eq!(node.info("scrub_damaged_blocks"), "1");
     let reply = text(&mut node.connect(), &["HSET", "b", "f777", "new"]);
@@ -155,7 +153,7 @@ fn a_pool_is_found_whole_and_then_trusted() {
     assert!(process::eventually(Duration::from_secs(20), trusted), "{}", node.log());
     assert_eq!(node.info("scrub_damaged_blocks"), "0");
     // The next pass may have begun by now.
-    let percent = node.info("scrub_progress_percent").parse::<u64>().expect("a number");
+    let percent = node.number("scrub_progress_percent");
     assert!((1..=100).contains(&percent), "{percent}");
 }
 
@@ -181,8 +179,7 @@ fn damage_in_what_is_deleted_costs_its_room_and_nothing_else() {
         for i in 0..500 {
             conn.queue(&["RPUSH", "list", &format!("element-{i}-{}", "z".repeat(2000))]);
         }
-        conn.flush().expect("the node takes a pipeline");
-        (0..500).for_each(|_| assert!(!conn.receive().expect("a reply").is_error()));
+        conn.settle(500);
         let (options, _) = node.stop();
         for lost in ["value-of-777-", "content-of-777-", "part-777-", "element-77-"] {
             damage(scratch.path(), lost);
@@ -195,7 +192,7 @@ fn damage_in_what_is_deleted_costs_its_room_and_nothing_else() {
         let over = process::eventually(Duration::from_secs(20), has_leaked);
         assert!(over, "{clear:?}: {}", node.log());
         assert!(node.comes_to_log("cannot be freed"), "{}", node.log());
-        let live: u64 = node.info("pool_live_bytes").parse().expect("a number");
+        let live = node.number("pool_live_bytes");
         assert!(clear.len() > 1 || live < 400_000, "{live} bytes stay");
         assert_eq!(text(&mut conn, &["SET", "key:778", "new"]), "OK");
         assert_eq!(node.info("stopped"), "");
@@ -230,8 +227,7 @@ fn an_expired_key_that_cannot_be_read_stops_neither_writes_nor_expiry() {
             conn.queue(&["SET", &key, &value, "PX", &(1000 + i).to_string()]);
         }
         conn.queue(&["SET", "stays", "x"]);
-        conn.flush().expect("the node takes a pipeline");
-        (0..1001).for_each(|_| assert!(!conn.receive().expect("a reply").is_error()));
+        conn.settle(1001);
         let (options, _) = node.stop();
         damage(scratch.path(), &format!("value-of-{lost}-"));
         let node = options.start();

@@ -216,7 +216,7 @@ fn a_database_that_evicts_stays_near_its_limit_under_a_flood() {
     check(&mut conn, &[("SET k other", "OK"), ("SELECT 100", "OK")]);
     check(&mut conn, &[("CAIRN.DB SET MAXMEMORY 1000000 POLICY allkeys-lru", "OK")]);
     let value = "x".repeat(1000);
-    let bytes = || node.info("databases_bytes").parse::<u64>().expect("a number");
+    let bytes = || node.number("databases_bytes");
     for round in 0..100 {
         let sets = (0..200).map(|n| format!("SET {round}:{n} {value}"));
         assert!(pipeline(&mut conn, sets).iter().all(|reply| reply.text() == "OK"));

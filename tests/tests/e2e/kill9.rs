@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::process::{pause, signal};
-use cairn_tests::resp::{Conn, Reply};
+use cairn_tests::resp::{Conn, ask};
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::writers::Writer;
@@ -184,12 +184,6 @@ fn deadlines_survive_a_kill() {
         assert_eq!(ask(&mut conn, &["PTTL", "none"]).int(), Some(-1));
         assert_eq!(ask(&mut conn, &["EXISTS", "near"]).int(), Some(0));
     }
-}
-
-fn ask(conn: &mut Conn, request: &[&str]) -> Reply {
-    let reply = conn.call(request).expect("the node answers");
-    assert!(!reply.is_error(), "{request:?}: {reply:?}");
-    reply
 }
 
 /// A value so long that it is staged in pieces is there as a whole or, when it was not

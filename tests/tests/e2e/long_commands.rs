@@ -176,7 +176,7 @@ fn a_long_transaction_that_is_not_executed_leaves_nothing() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "1gb").start();
     let (mut conn, mut other) = (node.connect(), node.connect());
-    let used = || node.info("used_memory").parse::<u64>().expect("bytes");
+    let used = || node.number("used_memory");
     ask(&mut conn, &["WATCH", "key:1"]);
     ask(&mut other, &["SET", "key:1", "before"]);
     let before = used();

@@ -54,10 +54,6 @@ fn take(stream: &mut TcpStream, pause: Duration) -> Vec<u8> {
     bytes
 }
 
-fn number(node: &Node, field: &str) -> u64 {
-    node.info(field).parse().unwrap_or_else(|_| panic!("INFO has no number {field}"))
-}
-
 #[test]
 fn a_string_is_of_one_moment_whatever_is_written_while_it_is_sent() {
     const LEN: usize = 6 * MIB + 4321;
@@ -157,13 +153,9 @@ fn a_slow_client_holds_no_room() {
     // Commits go on, so that what is dead may be freed.
     let freed = || {
         set(&mut conn, "tick", b"x");
-        number(&node, "pool_used_bytes") < LEN as u64 / 2
+        node.number("pool_used_bytes") < LEN as u64 / 2
     };
-    assert!(
-        process::eventually(PATIENCE, freed),
-        "{} bytes used",
-        number(&node, "pool_used_bytes")
-    );
+    assert!(process::eventually(PATIENCE, freed), "{} bytes used", node.number("pool_used_bytes"));
     assert!(take(&mut slow, Duration::ZERO) == old, "not the bytes of the time it was asked for");
 }
 
@@ -192,13 +184,9 @@ fn what_waits_behind_a_slow_reply_holds_no_room() {
     set(&mut conn, "other", b"short");
     let freed = || {
         set(&mut conn, "tick", b"x");
-        number(&node, "pool_used_bytes") < LEN as u64 / 2
+        node.number("pool_used_bytes") < LEN as u64 / 2
     };
-    assert!(
-        process::eventually(PATIENCE, freed),
-        "{} bytes used",
-        number(&node, "pool_used_bytes")
-    );
+    assert!(process::eventually(PATIENCE, freed), "{} bytes used", node.number("pool_used_bytes"));
     for wanted in [&old, &other, &old] {
         assert!(take(&mut slow, Duration::ZERO) == *wanted, "not the bytes of its place");
     }
@@ -222,13 +210,13 @@ fn slow_clients_cost_bounded_memory() {
     let waiting = node.anonymous_bytes().saturating_sub(before);
     assert!(waiting < 100 * MIB as u64, "{waiting} bytes for {CLIENTS} that only wait");
     set(&mut conn, "k", b"short");
-    let closed = || number(&node, "client_output_buffer_limit_disconnections") > 0;
+    let closed = || node.number("client_output_buffer_limit_disconnections") > 0;
     assert!(process::eventually(PATIENCE, closed), "nobody is closed");
     std::thread::sleep(Duration::from_millis(1500));
     let copied = node.anonymous_bytes().saturating_sub(before);
     eprintln!("{CLIENTS} slow clients: {} MiB waiting, {} MiB copied", waiting >> 20, copied >> 20);
     assert!(copied < 700 * MIB as u64, "{copied} bytes for {CLIENTS} clients");
-    let gone = number(&node, "client_output_buffer_limit_disconnections");
+    let gone = node.number("client_output_buffer_limit_disconnections");
     assert!((1..CLIENTS as u64).contains(&gone), "{gone} of {CLIENTS} were closed");
     let served = slow.iter_mut().map(|stream| {
         let mut all = Vec::new();

@@ -1,7 +1,7 @@
 //! A medium that goes away under a running node: the file is cut short, or has no room left. The
 //! node stops or refuses with the file's name and what to do, and never answers wrong.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -14,6 +14,8 @@ use cairn_tests::process;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::tools;
+
+use crate::refusals::truncate;
 
 const KEYS: usize = 20_000;
 
@@ -30,11 +32,6 @@ fn load(node: &Node) {
     (0..KEYS).for_each(|_| assert_eq!(conn.receive().expect("a reply").text(), "OK"));
     let committed = || node.info("epoch_committed_index") == node.info("raft_applied_index");
     assert!(process::eventually(Duration::from_secs(20), committed), "{}", node.log());
-}
-
-fn cut(path: &Path, len: u64) {
-    let file = OpenOptions::new().write(true).open(path).expect("the file opens");
-    file.set_len(len).expect("the file can be cut");
 }
 
 /// Reads keys until the connection breaks; each answer must be right. Says whether it broke.
@@ -68,7 +65,7 @@ fn a_pool_cut_under_a_running_node_stops_it_with_file_and_offset() {
         let pool = scratch.path().join("shard-0.pool");
         let whole = fs::metadata(&pool).expect("a pool").len();
         let mut conn = node.connect();
-        cut(&pool, whole / 2);
+        truncate(&pool, whole / 2);
         assert!(read_until_it_breaks(&mut conn), "all is there, but half of the pool is gone");
         let name = pool.display().to_string();
         let len = (whole / 2).to_string();
@@ -86,7 +83,7 @@ fn a_pool_cut_inside_a_page_stops_the_commits() {
     load(&node);
     let pool = scratch.path().join("shard-0.pool");
     let whole = fs::metadata(&pool).expect("a pool").len();
-    cut(&pool, whole - 100);
+    truncate(&pool, whole - 100);
     // Refused, or taken and in the log: both are fine until the commit.
     let _ = node.connect().call(&["SET", "one", "more"]);
     let (_, status, log) = node.wait();
@@ -103,7 +100,7 @@ fn a_log_cut_under_a_running_node_stops_it_with_file_and_offset() {
     let node = NodeOptions::new(scratch.path()).start();
     load(&node);
     let segment = scratch.path().join("log/000001.seg");
-    cut(&segment, 4096);
+    truncate(&segment, 4096);
     let mut conn = node.connect();
     assert!(conn.call(&["SET", "one", "more"]).is_err(), "a write into what is gone is answered");
     let name = segment.display().to_string();

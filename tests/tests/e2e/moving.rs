@@ -16,11 +16,13 @@ use cairn_tests::generate::{Step, stream};
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::peer::Peer;
 use cairn_tests::process::assert_in_time;
-use cairn_tests::resp::{Conn, Reply};
+use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::soak::now_ms;
 use cairn_tests::tools;
+
+use crate::backup::text;
 
 mod following;
 
@@ -43,16 +45,6 @@ pub(crate) fn cairn(args: &[&str]) -> Result<String, String> {
     if status.success() { Ok(said) } else { Err(said) }
 }
 
-fn text(path: &Path) -> &str {
-    path.to_str().expect("it is text")
-}
-
-fn ok(conn: &mut Conn, args: &[&str]) -> Reply {
-    let reply = conn.call(args).expect("an answer");
-    assert!(!reply.is_error(), "{args:?}: {reply:?}");
-    reply
-}
-
 /// Whether a command of a stream may be executed by itself, and leaves something.
 fn is_about_data(args: &[Vec<u8>]) -> bool {
     let others =
@@ -64,7 +56,7 @@ fn is_about_data(args: &[Vec<u8>]) -> bool {
 fn fill(address: SocketAddr, seeds: std::ops::Range<u64>) {
     let mut conn = Conn::open(address).expect("it listens");
     for seed in seeds {
-        ok(&mut conn, &["SELECT", &(seed % 5 * 3).to_string()]);
+        ask(&mut conn, &["SELECT", &(seed % 5 * 3).to_string()]);
         for step in stream(seed, 300) {
             let Step::Call(args) = step else { continue };
             if is_about_data(&args) {
@@ -128,8 +120,8 @@ type Contents = BTreeMap<(u8, Vec<u8>), (String, Option<i64>)>;
 fn contents(address: SocketAddr) -> Contents {
     let (mut conn, mut all) = (Conn::open(address).expect("it listens"), BTreeMap::new());
     for db in 0..16 {
-        ok(&mut conn, &["SELECT", &db.to_string()]);
-        for key in ok(&mut conn, &["KEYS", "*"]).items() {
+        ask(&mut conn, &["SELECT", &db.to_string()]);
+        for key in ask(&mut conn, &["KEYS", "*"]).items() {
             let key = key.bytes().expect("a name").to_vec();
             let ty = conn.call(&[&b"TYPE"[..], &key]).expect("an answer").text();
             let deadline = conn.call(&[&b"PEXPIRETIME"[..], &key]).expect("an answer").int();
@@ -192,16 +184,16 @@ impl Scene {
     }
 
     fn saved(&self) -> PathBuf {
-        ok(&mut self.redis.connect(), &["SAVE"]);
+        ask(&mut self.redis.connect(), &["SAVE"]);
         self.here.path().join("dump.rdb")
     }
 }
 
 /// Beyond what the streams of commands make.
 fn add_large(conn: &mut Conn) {
-    ok(conn, &["SELECT", "1"]);
-    ok(conn, &["SET", "long", &"z".repeat(3_000_000)]);
-    ok(
+    ask(conn, &["SELECT", "1"]);
+    ask(conn, &["SET", "long", &"z".repeat(3_000_000)]);
+    ask(
         conn,
         &[
             "SET",
@@ -209,7 +201,7 @@ fn add_large(conn: &mut Conn) {
             &(0..30_000u32).map(|n| n.wrapping_mul(2_654_435_761).to_string()).collect::<String>(),
         ],
     );
-    ok(conn, &["SET", "brief", "x", "PX", "1"]);
+    ask(conn, &["SET", "brief", "x", "PX", "1"]);
     let mut rng = Rng::new(7);
     for n in 0..3000 {
         let (number, word) =
@@ -221,13 +213,12 @@ fn add_large(conn: &mut Conn) {
         conn.queue(&["ZADD", "zset", &number, &word]);
         conn.queue(&["XADD", "stream", &format!("{}-1", n + 1), "f", &word, "g", &number]);
     }
-    conn.flush().expect("it takes them");
-    (0..18_000).for_each(|_| assert!(!conn.receive().expect("a reply").is_error()));
-    ok(conn, &["XGROUP", "CREATE", "stream", "readers", "0"]);
-    ok(conn, &["XREADGROUP", "GROUP", "readers", "me", "COUNT", "500", "STREAMS", "stream", ">"]);
-    ok(conn, &["XACK", "stream", "readers", "3-1", "4-1"]);
-    ok(conn, &["XDEL", "stream", "7-1", "2000-1"]);
-    ok(
+    conn.settle(18_000);
+    ask(conn, &["XGROUP", "CREATE", "stream", "readers", "0"]);
+    ask(conn, &["XREADGROUP", "GROUP", "readers", "me", "COUNT", "500", "STREAMS", "stream", ">"]);
+    ask(conn, &["XACK", "stream", "readers", "3-1", "4-1"]);
+    ask(conn, &["XDEL", "stream", "7-1", "2000-1"]);
+    ask(
         conn,
         &[
             "FUNCTION",
@@ -247,19 +238,19 @@ fn a_file_of_redis_is_imported_with_every_key() {
     let said = cairn(&["import", text(&file), "--to", &to]).expect("it is imported");
     assert!(said.contains("1 library of functions"), "{said}");
     assert!(assert_same(scene.redis.address(), scene.node.address()) > 30);
-    assert_eq!(ok(&mut scene.node.connect(), &["FCALL", "one", "0"]).int(), Some(1));
+    assert_eq!(ask(&mut scene.node.connect(), &["FCALL", "one", "0"]).int(), Some(1));
 
     // Once more: the target holds keys now.
     let refused = cairn(&["import", text(&file), "--to", &to]).expect_err("it holds keys");
     assert!(refused.contains("--replace") && refused.contains("--keep"), "{refused}");
     let mut conn = scene.node.connect();
-    ok(&mut conn, &["SELECT", "1"]);
-    ok(&mut conn, &["SET", "long", "mine"]);
-    ok(&mut conn, &["DEL", "list"]);
+    ask(&mut conn, &["SELECT", "1"]);
+    ask(&mut conn, &["SET", "long", "mine"]);
+    ask(&mut conn, &["DEL", "list"]);
     let said = cairn(&["import", text(&file), "--to", &to, "--keep"]).expect("it is imported");
     assert!(said.contains("were there already and were kept"), "{said}");
-    assert_eq!(ok(&mut conn, &["GET", "long"]).text(), "mine");
-    assert_eq!(ok(&mut conn, &["LLEN", "list"]).int(), Some(3000));
+    assert_eq!(ask(&mut conn, &["GET", "long"]).text(), "mine");
+    assert_eq!(ask(&mut conn, &["LLEN", "list"]).int(), Some(3000));
     cairn(&["import", text(&file), "--to", &to, "--replace", "--quiet"]).expect("it is imported");
     assert_same(scene.redis.address(), scene.node.address());
 }
@@ -270,8 +261,7 @@ fn a_damaged_file_is_an_error_that_says_where() {
     let scene = Scene::new(&[]);
     let mut conn = scene.redis.connect();
     (0..5000).for_each(|n| conn.queue(&["SET", &format!("key:{n}"), &n.to_string()]));
-    conn.flush().expect("it takes them");
-    (0..5000).for_each(|_| assert!(!conn.receive().expect("a reply").is_error()));
+    conn.settle(5000);
     let (file, to) = (scene.saved(), scene.to());
     let whole = fs::read(&file).expect("it is there");
     let said = cairn(&["import", text(&file), "--check"]).expect("it is whole");
@@ -280,7 +270,7 @@ fn a_damaged_file_is_an_error_that_says_where() {
     let bad = scene.here.path().join("bad.rdb");
     fs::write(&bad, &whole[..whole.len() / 2]).expect("written");
     let refused = cairn(&["import", text(&bad), "--to", &to]).expect_err("it was cut");
-    let held = ok(&mut scene.node.connect(), &["DBSIZE"]).int().expect("a number");
+    let held = ask(&mut scene.node.connect(), &["DBSIZE"]).int().expect("a number");
     assert!(refused.contains("cut short, at byte"), "{refused}");
     assert!(
         held > 1000 && refused.contains(&format!("in the target: {held} keys")),
@@ -324,7 +314,7 @@ fn what_a_module_wrote_is_refused_by_name_or_left_out() {
         said.contains("2 keys imported") && said.contains("left out: the key 'seen'"),
         "{said}"
     );
-    assert_eq!(ok(&mut node.connect(), &["DBSIZE"]).int(), Some(2));
+    assert_eq!(ask(&mut node.connect(), &["DBSIZE"]).int(), Some(2));
 }
 
 #[needs(redis)]
@@ -334,9 +324,8 @@ fn a_target_whose_memory_is_full_says_what_to_do() {
     let mut conn = scene.redis.connect();
     let value: String = (0..3000u32).map(|n| n.wrapping_mul(2_654_435_761).to_string()).collect();
     (0..3000).for_each(|n| conn.queue(&["SET", &format!("key:{n}"), &value]));
-    conn.flush().expect("it takes them");
-    (0..3000).for_each(|_| assert!(!conn.receive().expect("a reply").is_error()));
-    ok(&mut scene.node.connect(), &["CONFIG", "SET", "maxmemory", "30mb"]);
+    conn.settle(3000);
+    ask(&mut scene.node.connect(), &["CONFIG", "SET", "maxmemory", "30mb"]);
     let refused = cairn(&["import", text(&scene.saved()), "--to", &scene.to()]);
     let refused = refused.expect_err("there is no room");
     assert!(refused.contains("memory is full") && refused.contains("maxmemory"), "{refused}");
@@ -463,26 +452,26 @@ fn move_live(options: &[&str], is_broken_once: bool) {
         std::thread::sleep(Duration::from_secs(1));
         let mut conn = scene.redis.connect();
         if is_broken_once {
-            let killed = ok(&mut conn, &["CLIENT", "KILL", "TYPE", "replica"]);
+            let killed = ask(&mut conn, &["CLIENT", "KILL", "TYPE", "replica"]);
             assert_eq!(killed.int(), Some(1));
             moving.wait_for("goes on after");
             std::thread::sleep(Duration::from_millis(500));
         }
         let paused = Instant::now();
-        ok(&mut conn, &["CLIENT", "PAUSE", "30000", "WRITE"]);
+        ask(&mut conn, &["CLIENT", "PAUSE", "30000", "WRITE"]);
         let (is_well, said) = moving.end();
         assert!(is_well && said.contains("0 bytes behind after"), "{said}");
         let mut target = scene.node.connect();
-        ok(&mut target, &["SET", "first write", "here"]);
+        ask(&mut target, &["SET", "first write", "here"]);
         let away = paused.elapsed();
-        ok(&mut target, &["DEL", "first write"]);
+        ask(&mut target, &["DEL", "first write"]);
         println!("nobody could write for {} ms", away.as_millis());
         assert_in_time(away, Duration::from_secs(10));
         let both = [from, scene.node.address()].map(|address| without_consumers(contents(address)));
         let [source, target] = both;
         assert!(assert_equal(source, target) > 30);
         drop(over);
-        ok(&mut conn, &["CLIENT", "UNPAUSE"]);
+        ask(&mut conn, &["CLIENT", "UNPAUSE"]);
         let counts = writers.map(|writer| writer.join().expect("it ended"));
         assert!(counts.iter().all(|count| *count > 100), "{counts:?}");
     });
@@ -506,18 +495,18 @@ fn a_move_goes_on_after_its_connection_broke() {
 fn a_move_says_what_a_source_refuses() {
     let scene = Scene::new(&[]);
     let place = scene.redis.address();
-    ok(&mut scene.redis.connect(), &["CONFIG", "SET", "requirepass", "secret word"]);
+    ask(&mut scene.redis.connect(), &["CONFIG", "SET", "requirepass", "secret word"]);
     let to = scene.to();
     let refused = cairn(&["import", &format!("redis://:wrong@{place}"), "--to", &to]);
     assert!(refused.expect_err("the password is wrong").contains("WRONGPASS"));
     let refused = cairn(&["import", &format!("redis://{place}"), "--to", &to]);
     assert!(refused.expect_err("there is none").contains("NOAUTH"));
     let mut conn = scene.redis.connect();
-    ok(&mut conn, &["AUTH", "secret word"]);
-    ok(&mut conn, &["SET", "k", "v"]);
+    ask(&mut conn, &["AUTH", "secret word"]);
+    ask(&mut conn, &["SET", "k", "v"]);
     let from = format!("redis://:secret%20word@{place}");
     cairn(&["import", &from, "--to", &to, "--until-caught-up"]).expect("it is moved");
-    assert_eq!(ok(&mut scene.node.connect(), &["GET", "k"]).text(), "v");
+    assert_eq!(ask(&mut scene.node.connect(), &["GET", "k"]).text(), "v");
 }
 
 #[needs(redis)]
@@ -550,7 +539,7 @@ fn export_from(node: Node) {
     assert_eq!(fs::read_dir(there.path()).expect("it is there").count(), 1, "nothing else is left");
     let loaded = redis(there.path(), &[]);
     assert!(assert_same(node.address(), loaded.address()) > 30);
-    assert_eq!(ok(&mut loaded.connect(), &["FCALL", "one", "0"]).int(), Some(1));
+    assert_eq!(ask(&mut loaded.connect(), &["FCALL", "one", "0"]).int(), Some(1));
 
     // The same of the node once it is killed, and so has entries that only its log holds.
     let before = contents(loaded.address());
@@ -574,8 +563,8 @@ fn keys_migrate_both_ways() {
         let mut conn = Conn::open(from).expect("it listens");
         for db in 0..16 {
             let db = db.to_string();
-            ok(&mut conn, &["SELECT", &db]);
-            let keys = ok(&mut conn, &["KEYS", "*"]);
+            ask(&mut conn, &["SELECT", &db]);
+            let keys = ask(&mut conn, &["KEYS", "*"]);
             let mut words: Vec<&[u8]> = vec![b"MIGRATE", host.as_bytes(), port.as_bytes(), b""];
             words.extend([db.as_bytes(), b"20000", b"KEYS"]);
             words.extend(keys.items().iter().filter_map(Reply::bytes));
@@ -607,7 +596,7 @@ fn keys_migrate_both_ways() {
 fn migrate_answers_what_redis_answers() {
     let scene = Scene::new(&[]);
     let other = redis(scene.here.path(), &[]);
-    ok(&mut other.connect(), &["CONFIG", "SET", "requirepass", "pw"]);
+    ask(&mut other.connect(), &["CONFIG", "SET", "requirepass", "pw"]);
     let open = redis(scene.here.path(), &[]);
     // Somebody listens there, and never answers.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -634,19 +623,19 @@ fn migrate_answers_what_redis_answers() {
     let mut answers = [scene.node.address(), scene.redis.address()].map(|address| {
         let mut conn = Conn::open(address).expect("it listens");
         for key in ["a", "b", "c"] {
-            ok(&mut conn, &["SET", key, "value"]);
+            ask(&mut conn, &["SET", key, "value"]);
         }
         let mut answers = Vec::new();
         for row in &rows {
             let words = format!("MIGRATE 127.0.0.1 {row}");
             let words: Vec<&str> = words.split(' ').collect();
             answers.push(format!("{row}: {:?}", conn.call(&words).expect("an answer")));
-            answers.push(format!("{:?}", ok(&mut conn, &["KEYS", "[abc]"]).items().len()));
+            answers.push(format!("{:?}", ask(&mut conn, &["KEYS", "[abc]"]).items().len()));
         }
         for peer in [&other, &open] {
             let mut conn = peer.connect();
             let _ = conn.call(&["AUTH", "pw"]);
-            ok(&mut conn, &["FLUSHALL"]);
+            ask(&mut conn, &["FLUSHALL"]);
         }
         answers
     });

@@ -86,7 +86,7 @@ fn overwrite(path: &Path, at: u64, bytes: &[u8]) {
     file.write_all_at(bytes, at).expect("the file can be written");
 }
 
-fn truncate(path: &Path, len: u64) {
+pub(crate) fn truncate(path: &Path, len: u64) {
     let file = OpenOptions::new().write(true).open(path).expect("the file opens");
     file.set_len(len).expect("the file can be cut");
 }

@@ -10,7 +10,7 @@ use cairn_tests::cluster::{Cluster, insist};
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::peer::Peer;
 use cairn_tests::process::{assert_in_time, eventually};
-use cairn_tests::resp::{Conn, Reply};
+use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::rng::{self, Rng};
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -20,12 +20,6 @@ const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return redi
 const COUNT: &str = "local n = tonumber(redis.call('get', KEYS[1]) or '0') + 1 \
                      redis.call('set', KEYS[1], n) return n";
 const FOR_EVER: &str = "redis.call('set', 'half', 'done') while true do end";
-
-fn ask(conn: &mut Conn, request: &[&str]) -> Reply {
-    let reply = conn.call(request).expect("the node answers");
-    assert!(!reply.is_error(), "{request:?}: {reply:?}");
-    reply
-}
 
 fn refused(conn: &mut Conn, request: &[&str]) -> String {
     let reply = conn.call(request).expect("the node answers");

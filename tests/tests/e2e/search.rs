@@ -282,7 +282,7 @@ fn a_small_node_takes_pipelines_of_indexed_documents_until_it_is_full() {
         replies.into_iter().find(Reply::is_error)
     });
     assert!(refusal.expect("it gets full").text().starts_with("OOM"));
-    let used: u64 = node.info("used_memory").parse().expect("a number");
+    let used = node.number("used_memory");
     assert!(used > 40 << 20, "refused at {used} bytes");
     assert_eq!(count(node.address()), taken);
     assert_eq!(call(&mut conn, "DEL note:0 note:1").int(), Some(2));

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process;
-use cairn_tests::resp::{Conn, Reply};
+use cairn_tests::resp::{Conn, ask};
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -186,12 +186,6 @@ fn shown(conn: &mut Conn) -> (Data, Vec<String>) {
     let list = ask(conn, &["CAIRN.SNAPSHOT", "LIST"]);
     let names = list.items().iter().rev().map(|snapshot| snapshot.items()[1].text()).collect();
     (live, names)
-}
-
-fn ask<A: AsRef<[u8]> + std::fmt::Debug>(conn: &mut Conn, request: &[A]) -> Reply {
-    let reply = conn.call(request).expect("the node answers");
-    assert!(!reply.is_error(), "{request:?}: {reply:?}");
-    reply
 }
 
 fn rounds(medium: Medium, count: u64, seed: u64) {

@@ -56,8 +56,7 @@ fn fill(node: &Node) {
     }
     queue(&["SET", "long", &"z".repeat(100_000)]);
     queue(&["SET", "number", "12345"]);
-    conn.flush().expect("the node takes a pipeline");
-    (0..sent).for_each(|_| assert!(!conn.receive().expect("a reply").is_error()));
+    conn.settle(sent);
 }
 
 /// A directory with some of everything, stopped in order.

@@ -4,14 +4,8 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use cairn_tests::node::NodeOptions;
-use cairn_tests::resp::{Conn, Reply};
+use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::scratch::{Medium, Scratch};
-
-fn ask(conn: &mut Conn, request: &[&str]) -> Reply {
-    let reply = conn.call(request).expect("the node answers");
-    assert!(!reply.is_error(), "{request:?}: {reply:?}");
-    reply
-}
 
 /// One increment by reading, adding and writing under WATCH; how often it had to be tried.
 fn increment(conn: &mut Conn, key: &str) -> u64 {

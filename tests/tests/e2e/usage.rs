@@ -12,9 +12,7 @@ fn ask(conn: &mut Conn, request: &str) -> Reply {
 
 /// The fields of a reply that has names and values in turn.
 fn field(reply: &Reply, name: &str) -> Reply {
-    let fields = reply.items().chunks_exact(2);
-    let found = fields.into_iter().find(|pair| pair[0].text() == name);
-    found.unwrap_or_else(|| panic!("no {name} in {reply:?}"))[1].clone()
+    reply.field(name).unwrap_or_else(|| panic!("no {name} in {reply:?}")).clone()
 }
 
 fn start(scratch: &Scratch) -> (Node, Conn) {

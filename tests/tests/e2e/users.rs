@@ -10,12 +10,9 @@ use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 
-pub const PATIENCE: Duration = Duration::from_secs(30);
+use crate::shards::said;
 
-fn said(conn: &mut Conn, command: &str) -> String {
-    let words: Vec<&str> = command.split(' ').collect();
-    conn.call(&words).expect("answered").text()
-}
+pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Runs commands, and compares what each is answered.
 #[track_caller]

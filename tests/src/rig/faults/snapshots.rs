@@ -100,10 +100,6 @@ fn fill(address: std::net::SocketAddr, salt: u64) {
         for key in from..from + 1000 {
             conn.queue(&["SET", &format!("fill:{key}"), &format!("{salt}:{key}:{value}")]);
         }
-        conn.flush().expect("a pipeline is taken");
-        for _ in 0..1000 {
-            let reply = conn.receive().expect("each is answered");
-            assert!(!reply.is_error(), "{reply:?}");
-        }
+        conn.settle(1000);
     }
 }

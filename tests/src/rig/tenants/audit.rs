@@ -19,8 +19,7 @@ const LOOK: Duration = Duration::from_millis(40);
 
 /// The value of a key of a flat map.
 fn field<'a>(map: &'a Reply, name: &str) -> Result<&'a Reply, String> {
-    let pair = map.items().chunks_exact(2).find(|pair| pair[0].bytes() == Some(name.as_bytes()));
-    pair.map(|pair| &pair[1]).ok_or_else(|| format!("{name} is missing in {map:?}"))
+    map.field(name).ok_or_else(|| format!("{name} is missing in {map:?}"))
 }
 
 fn number(reply: &Reply) -> Result<u64, String> {

@@ -143,8 +143,7 @@ impl<'j> Nodes<'j> {
     /// The number by which the cluster knows a node.
     pub(super) fn id_of(&self, at: usize) -> Result<String, String> {
         let status = self.call_at(at, &["CAIRN.RAFT", "STATUS"])?;
-        let pair = status.items().chunks_exact(2).find(|pair| pair[0].text() == "node");
-        pair.map(|pair| pair[1].text()).ok_or_else(|| format!("node {at} says {status:?}"))
+        status.field("node").map(Reply::text).ok_or_else(|| format!("node {at} says {status:?}"))
     }
 
     /// The node that has this number.

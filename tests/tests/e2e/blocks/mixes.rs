@@ -19,8 +19,7 @@ const KEYS: usize = 3000;
 fn fill(node: &Node, run: usize) {
     let (mut conn, value) = (node.connect(), "v".repeat(1000));
     (0..KEYS).for_each(|key| conn.queue(&["SET", &format!("run:{run}:{key}"), &value]));
-    conn.flush().expect("the node takes a pipeline");
-    (0..KEYS).for_each(|_| assert!(!conn.receive().expect("a reply").is_error()));
+    conn.settle(KEYS as u64);
 }
 
 /// Runs that are killed, one write in the last, the disk as the power leaves it, and a start on that.

@@ -20,16 +20,16 @@ fn await_value(node: &Node, key: &str, value: &str) {
 #[test]
 fn a_move_outlives_hours_without_a_write() {
     let scene = Scene::new(&[]);
-    ok(&mut scene.redis.connect(), &["SET", "before", "x"]);
+    ask(&mut scene.redis.connect(), &["SET", "before", "x"]);
     let mut moving = Move::start(&scene, &[]);
     moving.wait_for("It follows what is written");
     for round in 0..3 {
         let key = format!("after:{round}");
-        ok(&mut scene.redis.connect(), &["SELECT", "3"]);
-        ok(&mut scene.redis.connect(), &["SET", &key, "y"]);
+        ask(&mut scene.redis.connect(), &["SELECT", "3"]);
+        ask(&mut scene.redis.connect(), &["SET", &key, "y"]);
         await_value(&scene.node, &key, "y");
         // As the target does with `timeout`, and a load balancer by itself.
-        ok(&mut scene.node.connect(), &["CLIENT", "KILL", "TYPE", "normal"]);
+        ask(&mut scene.node.connect(), &["CLIENT", "KILL", "TYPE", "normal"]);
         std::thread::sleep(Duration::from_millis(round * 700));
     }
     process::signal(moving.child.id(), "INT");
@@ -51,17 +51,16 @@ fn transactions_scripts_and_commands_of_any_length_are_followed() {
         conn.queue(&["SET", &format!("key:{n}"), &value]);
     }
     conn.queue(&["EXEC"]);
-    conn.flush().expect("it takes them");
-    (0..100_002).for_each(|_| assert!(!conn.receive().expect("a reply").is_error()));
+    conn.settle(100_002);
     let script = "for n = 1, 100000 do redis.call('RPUSH', 'list', ARGV[1] .. n) end";
-    ok(&mut conn, &["EVAL", script, "0", &value]);
+    ask(&mut conn, &["EVAL", script, "0", &value]);
     let numbers: Vec<String> = (0..300_000).map(|n| format!("{n:020}")).collect();
     let words = |head: &[&'static str]| {
         let head = head.iter().copied().chain(numbers.iter().map(String::as_str));
         head.collect::<Vec<_>>()
     };
-    ok(&mut conn, &words(&["SADD", "set"]));
-    ok(&mut conn, &words(&["HSET", "hash"]));
+    ask(&mut conn, &words(&["SADD", "set"]));
+    ask(&mut conn, &words(&["HSET", "hash"]));
     let (is_well, said) = moving.end();
     assert!(is_well && said.contains("0 bytes behind after"), "{said}");
     assert_eq!(assert_same(scene.redis.address(), scene.node.address()), 100_003);
@@ -76,7 +75,7 @@ fn a_source_that_is_busy_is_waited_for() {
     moving.wait_for("It follows what is written");
     let script = "local function now() return tonumber(redis.call('TIME')[1]) end \
                   local start = now() while now() < start + 5 do end redis.call('SET', 'late', 'x')";
-    ok(&mut scene.redis.connect(), &["EVAL", script, "0"]);
+    ask(&mut scene.redis.connect(), &["EVAL", script, "0"]);
     let (is_well, said) = moving.end();
     assert!(is_well, "{said}");
     assert_same(scene.redis.address(), scene.node.address());
@@ -91,8 +90,8 @@ fn databases_that_the_target_lacks_are_left_out_and_counted() {
     scene.node = scene.node.kill9().set("databases", "8").start();
     let mut conn = scene.redis.connect();
     for (db, key) in [("0", "here"), ("20", "there"), ("31", "there too")] {
-        ok(&mut conn, &["SELECT", db]);
-        ok(&mut conn, &["SET", key, "x"]);
+        ask(&mut conn, &["SELECT", db]);
+        ask(&mut conn, &["SET", key, "x"]);
     }
     let (file, to) = (scene.saved(), scene.to());
     let from = format!("redis://{}", scene.redis.address());
@@ -111,27 +110,27 @@ fn databases_that_the_target_lacks_are_left_out_and_counted() {
     let mut moving = Move::start(&scene, &more);
     moving.wait_for("It follows what is written");
     for (db, key) in [("20", "later"), ("1", "later")] {
-        ok(&mut conn, &["SELECT", db]);
-        ok(&mut conn, &["SET", key, "x"]);
+        ask(&mut conn, &["SELECT", db]);
+        ask(&mut conn, &["SET", key, "x"]);
     }
     let (is_well, said) = moving.end();
     assert!(is_well && said.contains("left out: 1 write to database 20"), "{said}");
     let mut target = scene.node.connect();
-    assert_eq!(ok(&mut target, &["DBSIZE"]).int(), Some(1));
-    ok(&mut target, &["SELECT", "1"]);
-    assert_eq!(ok(&mut target, &["GET", "later"]).text(), "x");
+    assert_eq!(ask(&mut target, &["DBSIZE"]).int(), Some(1));
+    ask(&mut target, &["SELECT", "1"]);
+    assert_eq!(ask(&mut target, &["GET", "later"]).text(), "x");
 
     scene.node = scene.node.kill9().without("databases").start();
     let mut target = scene.node.connect();
-    ok(&mut target, &["FLUSHALL"]);
-    ok(&mut target, &["CAIRN.IN", "31", "SET", "own", "x"]);
+    ask(&mut target, &["FLUSHALL"]);
+    ask(&mut target, &["CAIRN.IN", "31", "SET", "own", "x"]);
     let refused = cairn(&["import", text(&file), "--to", &scene.to()]).expect_err("it has a key");
     assert!(refused.contains("holds keys already"), "{refused}");
-    ok(&mut conn, &["SELECT", "31"]);
-    ok(&mut conn, &["EXPIRE", "there too", "1000"]);
+    ask(&mut conn, &["SELECT", "31"]);
+    ask(&mut conn, &["EXPIRE", "there too", "1000"]);
     let (is_well, said) = Move::start(&scene, &["--replace", "--until-caught-up"]).end();
     assert!(is_well, "{said}");
-    let left = ok(&mut target, &["CAIRN.IN", "31", "TTL", "there too"]).int();
+    let left = ask(&mut target, &["CAIRN.IN", "31", "TTL", "there too"]).int();
     assert!(matches!(left, Some(1..=1000)), "{left:?}");
 }
 
@@ -219,7 +218,7 @@ fn changes_to_indexes_are_followed_and_end_no_import() {
     assert!(is_well && said.contains("left out: '_FT._ALTERIFNX earlier'"), "{said}");
     await_value(&node, "last", "x");
     let mut conn = node.connect();
-    let found = ok(&mut conn, &["FT.SEARCH", "shelf", "@year:[1815 1815]", "NOCONTENT"]);
+    let found = ask(&mut conn, &["FT.SEARCH", "shelf", "@year:[1815 1815]", "NOCONTENT"]);
     assert!(format!("{found:?}").contains("book:1"), "{found:?}");
     assert!(conn.call(&["FT.INFO", "brief"]).expect("an answer").is_error());
 }
