@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use cairn_tests::bench::servers::{Sample, Server};
 use cairn_tests::bench::{Table, is_wanted, pour, seconds};
 use cairn_tests::node::{Node, NodeOptions};
-use cairn_tests::process::cpu_seconds;
+use cairn_tests::process::{cpu_seconds, setting};
 use cairn_tests::resp::Conn;
 use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -154,8 +154,7 @@ const DEFINITION: &str = "FT.CREATE docs ON HASH PREFIX 1 doc: SCHEMA source TAG
                           step NUMERIC created_at NUMERIC SORTABLE";
 
 fn index() {
-    let keys =
-        std::env::var("CAIRN_BENCH_KEYS").map_or(1_000_000, |keys| keys.parse().expect("a number"));
+    let keys = setting("CAIRN_BENCH_KEYS").unwrap_or(1_000_000);
     let mut table = Table::new(&["", "result"]);
     let mut node = None;
     for is_indexed in [false, true] {

@@ -28,6 +28,7 @@ use cairn_tests::authority::Authority;
 use cairn_tests::bench::servers::{Comparison, Sample, Server};
 use cairn_tests::bench::{Collection, Table, is_wanted, load, median, pour, rounds, valkey};
 use cairn_tests::node::{NodeOptions, binary};
+use cairn_tests::process::setting;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::tools::{self, REDIS_REMEDY};
 use cairn_tests::{load, ports};
@@ -431,8 +432,7 @@ impl Run {
 }
 
 fn percent() -> u64 {
-    let text = std::env::var("CAIRN_BENCH_REQUESTS");
-    text.map_or(100, |text| text.parse().expect("CAIRN_BENCH_REQUESTS is a number"))
+    setting("CAIRN_BENCH_REQUESTS").unwrap_or(100)
 }
 
 /// The second column of the last line; the names in the first hold no commas.

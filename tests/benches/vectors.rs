@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cairn_tests::bench::{Table, is_wanted, pour, seconds};
 use cairn_tests::cluster::{Cluster, insist};
 use cairn_tests::node::{Node, NodeOptions};
-use cairn_tests::process::cpu_seconds;
+use cairn_tests::process::{cpu_seconds, setting};
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -46,8 +46,7 @@ fn search(rng: &mut Rng, filter: &str) -> Vec<Vec<u8>> {
 }
 
 fn main() {
-    let keys =
-        std::env::var("CAIRN_BENCH_KEYS").map_or(100_000, |keys| keys.parse().expect("a number"));
+    let keys = setting("CAIRN_BENCH_KEYS").unwrap_or(100_000);
     let (scratch, mut table) = (Scratch::new(Medium::Memory), Table::new(&["", "result"]));
     let node = NodeOptions::new(scratch.path()).set("memory", "6gb").start();
     let mut row = |name: &str, result: String| table.row(vec![name.to_owned(), result]);

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use cairn_tests::bench::{Table, key, load, value};
 use cairn_tests::node::NodeOptions;
+use cairn_tests::process::setting;
 use cairn_tests::resp::Conn;
 use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -21,8 +22,8 @@ const COLD_ENDS_MS: [u64; 6] = [100, 200, 500, 1000, 2000, 5000];
 const WARM: Duration = Duration::from_secs(2);
 
 fn main() {
-    let keys = number("CAIRN_BENCH_KEYS", 300_000);
-    let seed = number("CAIRN_SEED", u64::from(std::process::id()));
+    let keys = setting("CAIRN_BENCH_KEYS").unwrap_or(300_000);
+    let seed = setting("CAIRN_SEED").unwrap_or(u64::from(std::process::id()));
     let scratch = Scratch::new(Medium::File);
     let memory = (keys * 160 * 3).max(1 << 30).to_string();
     let node = NodeOptions::new(scratch.path()).set("memory", &memory).start();
@@ -55,11 +56,6 @@ fn main() {
     let ratios = [cold[0].0 / warm.0, cold[0].1 / warm.1];
     let ms = COLD_ENDS_MS[0];
     println!("\nfirst {ms} ms to warm: p50 {:.1}x, p99 {:.1}x", ratios[0], ratios[1]);
-}
-
-fn number(name: &str, usual: u64) -> u64 {
-    let text = std::env::var(name);
-    text.map_or(usual, |text| text.parse().unwrap_or_else(|_| panic!("{name} is a number above 0")))
 }
 
 /// GETs the keys that `next` names until `end`, one at least; adds a row, and returns the median

@@ -7,6 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::process::setting;
 use crate::resp::push_request;
 use crate::rng::Rng;
 use crate::scratch::Medium;
@@ -27,14 +28,12 @@ pub fn key_counts() -> Vec<u64> {
 
 /// How often each measurement is repeated: `CAIRN_BENCH_ROUNDS`, else `usual`.
 pub fn rounds(usual: u64) -> u64 {
-    let text = std::env::var("CAIRN_BENCH_ROUNDS");
-    text.map_or(usual, |text| text.parse().expect("CAIRN_BENCH_ROUNDS is a number"))
+    setting("CAIRN_BENCH_ROUNDS").unwrap_or(usual)
 }
 
 /// How long each measurement takes: `CAIRN_BENCH_SECONDS`, else `usual`.
 pub fn seconds(usual: f64) -> Duration {
-    let text = std::env::var("CAIRN_BENCH_SECONDS");
-    let seconds = text.map_or(usual, |text| text.parse().expect("CAIRN_BENCH_SECONDS is a number"));
+    let seconds = setting("CAIRN_BENCH_SECONDS").unwrap_or(usual);
     Duration::from_secs_f64(seconds)
 }
 

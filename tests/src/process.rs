@@ -110,3 +110,9 @@ pub fn open_files_max() -> u64 {
     let soft = line.and_then(|rest| rest.split_whitespace().next()?.parse().ok());
     soft.unwrap_or(1024)
 }
+
+/// The number in a variable of the environment, if that is set.
+pub fn setting<T: std::str::FromStr>(variable: &str) -> Option<T> {
+    let text = std::env::var(variable).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
+}

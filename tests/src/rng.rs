@@ -2,6 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::process::setting;
+
 /// SplitMix64: small, fast, and good enough to choose test cases with.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
@@ -45,16 +47,11 @@ impl Rng {
 /// The seeds to try: the one in `CAIRN_SEED`, or as many as `CAIRN_SEEDS` says, else `usual`, from
 /// `CAIRN_SEED_FROM` or a start that differs each time. A test prints the seed with whatever fails.
 pub fn seeds(usual: u64) -> Vec<u64> {
-    if let Some(seed) = number("CAIRN_SEED") {
+    if let Some(seed) = setting("CAIRN_SEED") {
         return vec![seed];
     }
-    let first = number("CAIRN_SEED_FROM").unwrap_or_else(clock_seed);
-    (0..number("CAIRN_SEEDS").unwrap_or(usual)).map(|i| first.wrapping_add(i)).collect()
-}
-
-fn number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
+    let first = setting("CAIRN_SEED_FROM").unwrap_or_else(clock_seed);
+    (0..setting("CAIRN_SEEDS").unwrap_or(usual)).map(|i| first.wrapping_add(i)).collect()
 }
 
 #[allow(clippy::disallowed_methods)] // The one place where a test run differs from the last one.

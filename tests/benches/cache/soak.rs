@@ -3,12 +3,13 @@
 use std::time::{Duration, Instant};
 
 use cairn_tests::full_cache::FullCache;
+use cairn_tests::process::setting;
 use cairn_tests::rng::seeds;
 
 const LIMIT_BYTES: u64 = 128 << 20;
 
 pub(crate) fn measure() {
-    let minutes = std::env::var("CAIRN_SOAK_MINUTES").map_or(60, |it| it.parse().expect("minutes"));
+    let minutes = setting("CAIRN_SOAK_MINUTES").unwrap_or(60);
     let (seed, start) = (seeds(1)[0], Instant::now());
     let mut caches =
         [false, true].map(|is_cluster| FullCache::start(is_cluster, LIMIT_BYTES, seed));

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use cairn_needs::needs;
 use cairn_tests::mount::{self, Mounted};
 use cairn_tests::node::{Node, NodeOptions, binary};
+use cairn_tests::process::setting;
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::writers::{Moment, Progress, Reached, Writer};
@@ -215,8 +216,7 @@ fn check(dir: &Path, allowed: &[i32]) -> Result<i32, String> {
 
 /// So many images: `CAIRN_BLOCK_IMAGES`, or a few.
 fn images(usual: u64) -> u64 {
-    let text = std::env::var("CAIRN_BLOCK_IMAGES");
-    text.map_or(usual, |text| text.parse().expect("CAIRN_BLOCK_IMAGES is a number"))
+    setting("CAIRN_BLOCK_IMAGES").unwrap_or(usual)
 }
 
 /// Images of the ext4 under a writing node; `tests/rigs/blocks/run` takes 200 of them.

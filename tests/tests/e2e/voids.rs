@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use cairn_tests::cluster::{Cluster, await_spread, blocked, insist, open};
 use cairn_tests::node::{Node, NodeOptions, binary};
-use cairn_tests::process::{self, eventually};
+use cairn_tests::process::{self, eventually, setting};
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -343,8 +343,7 @@ fn is_of_a_failover(reply: &Reply) -> bool {
 fn storm(addresses: &[SocketAddr], mut kill: impl FnMut(&mut Rng)) {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
-    let rounds =
-        std::env::var("CAIRN_ROUNDS").map_or(3, |rounds| rounds.parse().expect("a number"));
+    let rounds = setting("CAIRN_ROUNDS").unwrap_or(3);
     let (mut rng, stop, panics) = (Rng::new(seed), AtomicBool::new(false), AtomicU64::new(0));
     let keys: Vec<String> = (0..6).map(|client| format!("list:{client}")).collect();
     let acknowledged: Vec<Vec<u64>> = std::thread::scope(|scope| {

@@ -17,6 +17,7 @@ use cairn_tests::cluster::Cluster;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::peer::Peer;
 use cairn_tests::process;
+use cairn_tests::process::setting;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::tools;
 
@@ -88,7 +89,7 @@ fn limits_are_kept() {
 fn work(name: &str) {
     let program = Program::find(name);
     let on_redis = std::env::var("CAIRN_WORKERS_ON").is_ok_and(|server| server == "redis");
-    let rounds = number("CAIRN_WORKERS_ROUNDS", usize::from(on_redis));
+    let rounds = setting("CAIRN_WORKERS_ROUNDS").unwrap_or(usize::from(on_redis));
     if rounds == 0 {
         return on_a_cluster(&program, 0);
     }
@@ -143,10 +144,6 @@ fn on_redis_server(program: &Program) {
     });
 }
 
-fn number(variable: &str, default: usize) -> usize {
-    std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
-}
-
 /// A program of this folder, and the Python that has what it imports.
 struct Program {
     python: PathBuf,
@@ -165,7 +162,7 @@ impl Program {
 
     /// Runs it to its end, which must be a happy one, and `trouble` as soon as it is half way.
     fn run(&self, server: SocketAddr, mood: &str, trouble: impl FnOnce()) {
-        let tasks = number("CAIRN_WORKERS_TASKS", 60).to_string();
+        let tasks = setting("CAIRN_WORKERS_TASKS").unwrap_or(60).to_string();
         let mut command = Command::new(&self.python);
         command.args(["-B".as_ref(), self.path.as_os_str()]);
         command.args([&server.to_string(), &tasks, mood]);
