@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::process;
 use crate::resp::Conn;
+use crate::scratch::{Medium, Scratch};
 
 /// How long a start, a stop or a refusal may take before the test gives up on it.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -33,6 +34,13 @@ pub fn is_well(address: SocketAddr, flags: &[&str]) -> bool {
         .args(flags)
         .output();
     asked.expect("cairn health runs").status.success()
+}
+
+/// A node with the usual options, and its directory in memory, which must outlive it.
+pub fn lone_node() -> (Scratch, Node) {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).start();
+    (scratch, node)
 }
 
 fn build() -> PathBuf {

@@ -13,7 +13,7 @@ use cairn_tests::cluster::{Cluster, await_spread, insist, open};
 use cairn_tests::http;
 use cairn_tests::local::Local;
 use cairn_tests::mount::Mounted;
-use cairn_tests::node::{Node, NodeOptions, is_well};
+use cairn_tests::node::{Node, NodeOptions, is_well, lone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -95,8 +95,7 @@ fn a_draft_is_filled_in_place_and_sealed_only_without_writers() {
 
 #[test]
 fn no_other_command_takes_an_artifact_for_its_own_type() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     put(&mut conn, "kept", b"bytes").expect("sealed");
     let has_keys = TABLE.iter().filter(|spec| !spec.is_internal() && !spec.keys.is_empty());
@@ -172,8 +171,7 @@ fn a_file_is_adopted_without_a_copy_or_stays_as_it_was() {
 // Promise: artifacts.md#what-you-can-rely-on
 #[test]
 fn a_file_stays_for_keys_snapshots_branches_and_readers_and_no_longer() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     for key in ["renamed", "mapped", "expires", "in snapshot"] {
         put(&mut conn, key, key.as_bytes()).expect("sealed");

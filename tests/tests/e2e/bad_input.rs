@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::node::{Node, NodeOptions, lone_node};
 use cairn_tests::process;
 use cairn_tests::resp::Conn;
 use cairn_tests::rng::{Rng, seeds};
@@ -15,8 +15,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 const MIB: u64 = 1 << 20;
 
 fn node() -> (Scratch, Node) {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (scratch, node) = lone_node();
     node.connect().call(&["SET", "witness", "unharmed"]).expect("a reply");
     (scratch, node)
 }

@@ -5,7 +5,7 @@ mod play;
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
-use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::node::{Node, NodeOptions, lone_node};
 use cairn_tests::peer::Peer;
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::{Conn, Reply};
@@ -15,12 +15,6 @@ use cairn_tests::scratch::{Medium, Scratch};
 use play::{Play, Server};
 
 const PATIENCE: Duration = Duration::from_secs(30);
-
-fn start() -> (Scratch, Node) {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
-    (scratch, node)
-}
 
 /// Each is a script of its own: `client: command; command`, where a `!` behind the client says that it is
 /// answered in any case. What Redis's own tests of blocking lists and
@@ -218,7 +212,7 @@ const SCRIPTS: &[&str] = &[
 #[test]
 fn who_waits_is_served_as_by_redis() {
     let oracle = Peer::oracle();
-    let (_scratch, node) = start();
+    let (_scratch, node) = lone_node();
     for protocol in [2, 3] {
         for script in SCRIPTS {
             let mut play = Play::start([node.address(), oracle.address()], protocol);
@@ -267,7 +261,7 @@ fn flat(reply: &Reply) -> String {
 // Promise: consistency.md#clients-that-wait-for-a-key
 #[test]
 fn the_first_key_in_the_clients_order_serves() {
-    let (_scratch, node) = start();
+    let (_scratch, node) = lone_node();
     let words = |command: &'static str| command.split(' ').collect::<Vec<_>>();
     for (waits, writes, wanted) in SEVERAL_KEYS {
         let mut writer = node.connect();
@@ -341,7 +335,7 @@ fn any_line(rng: &mut Rng, play: &Play, tries_all_keys: bool) -> String {
 #[test]
 fn any_order_of_clients_ends_as_in_redis() {
     let oracle = Peer::oracle();
-    let (_scratch, node) = start();
+    let (_scratch, node) = lone_node();
     // Before 7.2 Redis tries only the key that has changed.
     let about = oracle.connect().call(&["INFO", "server"]).expect("answered").text();
     let tries_all_keys =
@@ -376,7 +370,7 @@ fn ask(node: &Node, request: &[&str]) -> Reply {
 // Promise: consistency.md#clients-that-wait-for-a-key
 #[test]
 fn a_wait_ends_by_command() {
-    let (_scratch, node) = start();
+    let (_scratch, node) = lone_node();
     let (mut timed, id) = blocked(&node, &["BLPOP", "l", "0"]);
     assert_eq!(node.info("blocked_clients"), "1");
     assert_eq!(ask(&node, &["CLIENT", "UNBLOCK", &id]).int(), Some(1));
@@ -402,7 +396,7 @@ fn a_wait_ends_by_command() {
 
 #[test]
 fn what_is_sent_behind_a_blocked_command_has_its_turn() {
-    let (_scratch, node) = start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     conn.queue(&["RPUSH", "other", "x"]);
     conn.queue(&["BLPOP", "l", "0"]);
@@ -431,7 +425,7 @@ fn what_is_sent_behind_a_blocked_command_has_its_turn() {
 /// Elements that are there are popped at once. The first pop that finds nothing waits, with all behind it.
 #[test]
 fn alike_pops_find_what_is_there_and_the_next_one_waits() {
-    let (_scratch, node) = start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     ask(&node, &["RPUSH", "l", "1", "2"]);
     for _ in 0..4 {
@@ -511,7 +505,7 @@ fn no_element_is_lost_or_given_to_two() {
 
 #[test]
 fn a_thousand_who_wait_cost_next_to_nothing() {
-    let (_scratch, node) = start();
+    let (_scratch, node) = lone_node();
     let before = node.anonymous_bytes();
     let waiting: Vec<Conn> = (0..1000)
         .map(|at| {
@@ -538,8 +532,7 @@ fn a_thousand_who_wait_cost_next_to_nothing() {
 /// Redis 7.2 says so; Debian's redis-server is older, and has other words for it.
 #[test]
 fn who_reads_for_a_group_is_told_when_it_is_gone() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut other = node.connect();
     let await_blocked = |count: &str| {
         while node.info("blocked_clients") != count {
@@ -567,7 +560,7 @@ fn who_reads_for_a_group_is_told_when_it_is_gone() {
 /// Time alone brings something to who claims; and so does a consumer that gives an entry back.
 #[test]
 fn who_claims_is_given_what_others_have_left() {
-    let (_scratch, node) = start();
+    let (_scratch, node) = lone_node();
     let (mut other, mut reader) = (node.connect(), node.connect());
     let ask = |conn: &mut Conn, line: &str| {
         conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered")

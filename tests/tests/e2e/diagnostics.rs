@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use cairn_needs::needs;
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::peer::Peer;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -74,8 +74,7 @@ fn tools_are_answered_as_by_redis() {
 /// Clients look among the modules before they search. Redis without modules lists none.
 #[test]
 fn what_is_built_in_is_listed_as_a_module() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let modules = node.connect().call(&["MODULE", "LIST"]).expect("answered");
     let is_search = |module: &Reply| module.items()[1].text() == "search";
     assert!(modules.items().iter().any(is_search), "{modules:?}");
@@ -152,8 +151,7 @@ fn every_command_and_parameter_of_redis_is_known() {
 
 #[test]
 fn what_takes_long_is_found_by_its_kind() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     let mut ask = |line: &str| conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered");
     assert_eq!(ask("CONFIG SET latency-monitor-threshold 20").text(), "OK");
@@ -181,8 +179,7 @@ fn what_takes_long_is_found_by_its_kind() {
 /// Clients that keep what they have read ask for 7.4 at the least.
 #[test]
 fn the_version_is_the_same_everywhere() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     let mut ask = |line: &str| conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered");
     assert_eq!(ask("HELLO").items()[3].text(), "7.4.0");
@@ -194,8 +191,7 @@ fn the_version_is_the_same_everywhere() {
 /// As Redis counts: what never ran is no call.
 #[test]
 fn what_is_refused_before_it_runs_is_counted() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     let mut ask = |line: &str| conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered");
     ask("ACL SETUSER reader on nopass ~a* +@all -set");

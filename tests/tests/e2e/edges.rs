@@ -2,9 +2,8 @@
 //! engine's own test of that name walks all other commands.
 
 use cairn_engine::LIMITS;
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::lone_node;
 use cairn_tests::resp::Conn;
-use cairn_tests::scratch::{Medium, Scratch};
 
 /// Requests that are sent together. `@` is replaced by a text of each length, and `#` by each number.
 const REQUESTS: &[&str] = &[
@@ -61,8 +60,7 @@ fn ask(conn: &mut Conn, requests: &str, mark: char, value: &str) {
 // Promise: differences.md#limits
 #[test]
 fn no_length_or_number_harms_the_server() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     let settings = LIMITS.iter().map(|limit| format!("CONFIG SET {} #; {WRITES}", limit.name));
     for requests in REQUESTS.iter().map(|requests| (*requests).to_owned()).chain(settings) {

@@ -8,7 +8,7 @@ use cairn_client::Client;
 use cairn_client::commands::json::{JsonSetOptions, Precision};
 use cairn_store::layout::pool::{JSON, sb};
 use cairn_tests::cluster::{Cluster, await_spread, insist};
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::pools;
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -115,8 +115,7 @@ fn documents_move_between_shards_and_are_set_and_read_across_them() {
 
 #[test]
 fn clients_find_the_module_and_its_category() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     let modules = conn.call(&["MODULE", "LIST"]).expect("answered");
     assert!(
@@ -139,8 +138,7 @@ fn clients_find_the_module_and_its_category() {
 
 #[tokio::test]
 async fn the_client_library_reads_and_changes_documents() -> Result<(), cairn_client::Error> {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let client = Client::connect(node.address().to_string()).await?;
     let new = JsonSetOptions { exists: Some(false), precision: Some(Precision::Fp16) };
     let document = r#"{"n":1,"s":"a","b":true,"v":[1,0.12345]}"#;

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::node::{Node, NodeOptions, lone_node};
 use cairn_tests::process;
 use cairn_tests::resp::{Conn, push_request};
 use cairn_tests::rng::{Rng, seeds};
@@ -97,8 +97,7 @@ fn parts_of_strings_are_those_asked_for() {
     const QUARTER: usize = MIB / 4;
     const LENS: [usize; 10] =
         [4000, 16_367, 16_368, 16_385, 40_000, QUARTER, QUARTER + 1, MIB - 1, MIB + 1, 3 * MIB + 5];
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     for seed in seeds(1) {
         let mut rng = Rng::new(seed);
@@ -137,8 +136,7 @@ fn parts_of_strings_are_those_asked_for() {
 #[test]
 fn a_slow_client_holds_no_room() {
     const LEN: usize = 48 * MIB;
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     let old = value(1, LEN);
     set(&mut conn, "k", &old);
@@ -165,8 +163,7 @@ fn a_slow_client_holds_no_room() {
 fn what_waits_behind_a_slow_reply_holds_no_room() {
     use std::io::Write;
     const LEN: usize = 48 * MIB;
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     let (old, other) = (value(1, LEN), value(2, LEN));
     set(&mut conn, "k", &old);
@@ -199,8 +196,7 @@ fn what_waits_behind_a_slow_reply_holds_no_room() {
 fn slow_clients_cost_bounded_memory() {
     const LEN: usize = 64 * MIB;
     const CLIENTS: usize = 100;
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     let old = value(1, LEN);
     set(&mut conn, "k", &old);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, insist};
 use cairn_tests::local::Local;
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -37,8 +37,7 @@ fn the_socket_is_private_speaks_as_the_port_and_goes_with_the_node() {
 // Promise: arrays.md#cairnmap
 #[test]
 fn readers_share_a_file_while_the_value_stands_and_never_get_an_old_one() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut local = Local::of(&node);
     for len in [10, 100_000] {
         let first = "a".repeat(len);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_needs::needs;
 use cairn_store::media::MEDIUM_FAILED_EXIT_CODE;
 use cairn_tests::mount::Mounted;
-use cairn_tests::node::{Node, NodeOptions, is_well};
+use cairn_tests::node::{Node, NodeOptions, is_well, lone_node};
 use cairn_tests::process;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -78,8 +78,7 @@ fn a_pool_cut_under_a_running_node_stops_it_with_file_and_offset() {
 /// A part of a page behind the end of a file gives no signal: the next commit notices.
 #[test]
 fn a_pool_cut_inside_a_page_stops_the_commits() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (scratch, node) = lone_node();
     load(&node);
     let pool = scratch.path().join("shard-0.pool");
     let whole = fs::metadata(&pool).expect("a pool").len();
@@ -96,8 +95,7 @@ fn a_pool_cut_inside_a_page_stops_the_commits() {
 // Promise: failures.md#a-medium-that-fails
 #[test]
 fn a_log_cut_under_a_running_node_stops_it_with_file_and_offset() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (scratch, node) = lone_node();
     load(&node);
     let segment = scratch.path().join("log/000001.seg");
     truncate(&segment, 4096);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use cairn_needs::needs;
 use cairn_tests::cluster::Cluster;
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::lone_node;
 use cairn_tests::peer::Peer;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -199,8 +199,7 @@ const COMMANDS: &[&str] = &[
 #[test]
 fn events_are_those_of_redis() {
     let oracle = Peer::oracle();
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     for classes in ["KEA", "KEg$lshzxe"] {
         let mut sides = [node.address(), oracle.address()]
             .map(|address| (Listener::of(address, classes), Conn::open(address).expect("a reply")));
@@ -226,8 +225,7 @@ fn events_are_those_of_redis() {
 
 #[test]
 fn only_what_was_asked_for_is_told() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut listener = Listener::of(node.address(), "E$xnm");
     let mut conn = node.connect();
     for command in ["SET a 1 PX 1", "RPUSH l 1", "GET nosuch", "DEL l"] {

@@ -8,10 +8,9 @@ use cairn_needs::needs;
 use cairn_protocol::command::spec::{Arg, ArgType};
 use cairn_protocol::command::{Categories, Flags, Spec, TABLE};
 use cairn_tests::cluster::open;
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::lone_node;
 use cairn_tests::peer::Peer;
 use cairn_tests::resp::{Conn, Reply};
-use cairn_tests::scratch::{Medium, Scratch};
 
 use super::users::PATIENCE;
 
@@ -207,8 +206,7 @@ fn wanted(request: &Request, user: &str) -> Option<Judgement> {
 // Promise: consistency.md#users
 #[test]
 fn every_command_is_held_to_what_its_user_may_do() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let (mut admin, users, requests) = (node.connect(), users(), requests());
     make(&mut admin, &users);
     // The requests name this index, and it covers all keys.
@@ -240,8 +238,7 @@ fn every_command_is_held_to_what_its_user_may_do() {
 // Promise: consistency.md#users
 #[test]
 fn scripts_and_transactions_are_no_way_around() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let ways = ["eval", "multi", "exec", "discard"];
     let rules = format!("~* &* -@all +{}", ways.join(" +"));
     make(&mut node.connect(), &[("scripter".to_owned(), rules)]);
@@ -274,8 +271,7 @@ const OTHERWISE: [&str; 5] = ["migrate", "pfmerge", "sort", "sort_ro", "wait"];
 #[test]
 fn redis_permits_the_same() {
     let redis = Peer::oracle();
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let (mut ours, mut theirs, mut users) = (node.connect(), redis.connect(), users());
     // Redis knows the categories of modules only if it has loaded them.
     let known = theirs.call(&["ACL", "CAT"]).expect("answered");

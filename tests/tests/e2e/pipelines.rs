@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::time::Duration;
 
-use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::node::{Node, NodeOptions, lone_node};
 use cairn_tests::process;
 use cairn_tests::resp::{Conn, push_request};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -14,8 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 #[test]
 fn a_pipeline_may_be_sent_whole_before_its_replies_are_read() {
     const REQUESTS: usize = 60_000;
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = Conn::open_within(node.address(), PATIENCE).expect("the node listens");
     let (key, value) = ("k".repeat(1000), "v".repeat(1000));
     assert_eq!(conn.call(&["SET", &key, &value]).expect("a reply").text(), "OK");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_needs::needs;
 use cairn_tests::cluster::Cluster;
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::peer::Peer;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
@@ -61,8 +61,7 @@ fn play(address: SocketAddr, steps: &[&str]) -> Vec<String> {
 #[test]
 fn subscribers_are_answered_as_by_redis() {
     let oracle = Peer::oracle();
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let steps = [
         "0 SUBSCRIBE news news sport",
         "1 SUBSCRIBE news; PSUBSCRIBE n* *x",
@@ -95,8 +94,7 @@ fn subscribers_are_answered_as_by_redis() {
 
 #[test]
 fn what_a_client_publishes_to_itself_comes_behind_the_reply_and_before_it_leaves() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
     let requests = ["SUBSCRIBE a", "PUBLISH a 1", "PUBLISH a 2", "UNSUBSCRIBE a", "PUBLISH a 3"];
     let requests = requests.map(|request| request.split(' ').collect::<Vec<_>>());
@@ -117,8 +115,7 @@ fn what_a_client_publishes_to_itself_comes_behind_the_reply_and_before_it_leaves
 
 #[test]
 fn who_waits_for_a_key_is_told_meanwhile() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let (mut other, mut conn) = (node.connect(), Conn::open_with(node.address(), 3).unwrap());
     conn.call(&["SUBSCRIBE", "news"]).expect("answered");
     conn.queue(&["BRPOP", "queue", "0"]);
@@ -134,8 +131,7 @@ fn who_waits_for_a_key_is_told_meanwhile() {
 
 #[test]
 fn a_killed_subscriber_is_sent_first_what_was_published_before() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut other = node.connect();
     for number in 0..600 {
         let mut subscriber = Conn::open_with(node.address(), 3).expect("it listens");

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cairn_needs::needs;
-use cairn_tests::node::{Node, NodeOptions, Refusal, binary};
+use cairn_tests::node::{Node, NodeOptions, Refusal, binary, lone_node};
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -115,8 +115,7 @@ fn contains_all(text: &str, parts: &[&str]) {
 
 #[test]
 fn a_second_instance_is_refused_with_the_holders_pid() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (scratch, node) = lone_node();
     let refusal = refused(&NodeOptions::new(scratch.path()));
     contains_all(&refusal.text, &[&node.pid().to_string(), &scratch.path().display().to_string()]);
     assert_eq!(node.connect().call(&["PING"]).expect("the first is unharmed").text(), "PONG");

@@ -8,7 +8,7 @@ use cairn_client::commands::search::{IndexOn, SearchField, SearchOptions};
 use cairn_client::{Client, Error, Options};
 use cairn_tests::bench::pour;
 use cairn_tests::cluster::{Cluster, await_spread, insist, layout, open};
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -71,8 +71,7 @@ fn answers(address: SocketAddr) -> [Reply; 5] {
 // Promise: search.md#the-index-is-part-of-the-data
 #[test]
 fn answers_outlive_a_kill_and_come_back_with_a_rollback() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     fill(node.address());
     let wanted = answers(node.address());
     assert_eq!(wanted[2].items()[1].text(), "note:299");
@@ -147,8 +146,7 @@ fn answers_stay_the_same_while_keys_move_and_after_a_leader_dies() {
 // Promise: search.md#several-shards
 #[test]
 fn indexes_come_change_and_go_while_keys_move() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let (address, mut conn) = (node.address(), open(node.address(), PATIENCE).expect("it listens"));
     let (create, alter) = ("FT.CREATE i SCHEMA t TAG", "FT.ALTER i SCHEMA ADD u TAG");
     (0..200).for_each(|n| drop(call(&mut conn, &format!("HSET k{n} t red u blue"))));
@@ -179,8 +177,7 @@ fn indexes_come_change_and_go_while_keys_move() {
 // Promise: search.md#cursors
 #[test]
 fn a_cursor_has_the_rows_of_one_moment_for_its_user_alone() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     fill(node.address());
     let (mut conn, mut other) = (node.connect(), node.connect());
     call(&mut other, "ACL SETUSER other on nopass allkeys +@all");
@@ -212,8 +209,7 @@ fn a_cursor_has_the_rows_of_one_moment_for_its_user_alone() {
 // Promise: search.md#users
 #[test]
 fn an_index_is_for_users_who_may_read_all_its_prefixes() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     fill(node.address());
     let others =
         ["FT.INFO notes", "FT.PROFILE notes SEARCH QUERY *", "FT.HYBRID notes SEARCH * VSIM @v zz"];
@@ -245,8 +241,7 @@ fn an_index_is_for_users_who_may_read_all_its_prefixes() {
 
 #[test]
 fn a_new_index_has_the_keys_that_were_there_and_takes_them_all_along() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     let set = |n| words(&format!("HSET k{n} n {n}"));
     for (numbers, after) in [(0..20, "FT.CREATE i SCHEMA n NUMERIC"), (20..25_000, "PING")] {
@@ -291,8 +286,7 @@ fn a_small_node_takes_pipelines_of_indexed_documents_until_it_is_full() {
 
 #[test]
 fn the_client_library_finds_documents_by_their_vectors() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let told: Result<_, Error> = runtime.expect("a runtime").block_on(async {
         let client = Client::open(Options::new(node.address().to_string())).await?;

@@ -1,10 +1,9 @@
 //! SLOWLOG beside redis-server's: everything that ran, in order, and no password.
 
 use cairn_needs::needs;
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::lone_node;
 use cairn_tests::peer::Peer;
 use cairn_tests::resp::{Conn, Reply};
-use cairn_tests::scratch::{Medium, Scratch};
 
 const COMMANDS: &[&str] = &[
     "PING",
@@ -72,8 +71,7 @@ fn kept(conn: &mut Conn) -> Vec<(String, String)> {
 #[test]
 fn it_keeps_what_redis_keeps_and_no_password() {
     let oracle = Peer::oracle();
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let long = format!("SET long {}", "x".repeat(200));
     let many = format!("MGET{}", " key".repeat(40));
     let rows = COMMANDS.iter().copied().chain([long.as_str(), many.as_str()]);

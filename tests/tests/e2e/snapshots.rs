@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::node::{Node, NodeOptions, lone_node};
 use cairn_tests::process;
 use cairn_tests::resp::{Conn, ask};
 use cairn_tests::rng::{Rng, seeds};
@@ -284,8 +284,7 @@ fn the_last_word_before_a_kill_counts() {
 /// A transaction that takes a snapshot takes it of what it wrote before; one cannot roll back.
 #[test]
 fn a_snapshot_may_be_a_part_of_a_transaction() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     ask(&mut conn, &["MULTI"]);
     for words in [
@@ -309,8 +308,7 @@ fn a_snapshot_may_be_a_part_of_a_transaction() {
 /// that says so.
 #[test]
 fn a_rollback_is_told_to_whoever_depends_on_the_data() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let (mut conn, mut other) = (node.connect(), node.connect());
     ask(&mut conn, &["SET", "k0", "1"]);
     ask(&mut other, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
@@ -332,8 +330,7 @@ fn a_rollback_is_told_to_whoever_depends_on_the_data() {
 fn info_and_the_typed_client_say_what_there_is() {
     use cairn_client::commands::snapshots::LaterSnapshots;
     use cairn_client::{Client, Error, Options};
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let told = runtime.expect("a runtime").block_on(async {
         let client = Client::open(Options::new(node.address().to_string())).await?;

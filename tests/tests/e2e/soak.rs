@@ -4,9 +4,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::lone_node;
 use cairn_tests::rng::seeds;
-use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::scratch::Medium;
 use cairn_tests::soak::Soak;
 use cairn_tests::soak::writer::{Orders, Writer};
 
@@ -25,8 +25,7 @@ fn churn_with_expiry_snapshots_and_kills_holds_what_the_model_holds() {
 /// One writer's keys, then one change behind its back: each kind of change is noticed.
 #[test]
 fn what_the_model_does_not_hold_is_noticed() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let (writer, orders) = (Writer::new(0, 1), Orders::default());
     std::thread::scope(|scope| {
         scope.spawn(|| writer.run(node.address(), &orders));

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_tests::node::{Node, NodeOptions, binary, is_well};
+use cairn_tests::node::{Node, NodeOptions, binary, is_well, lone_node};
 use cairn_tests::process;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -34,8 +34,7 @@ fn after_sigterm_a_start_replays_nothing_and_has_everything() {
 
 #[test]
 fn sigint_stops_in_order_too() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     node.connect().call(&["SET", "a", "1"]).expect("a reply");
     process::signal(node.pid(), "INT");
     let mut node = node;
@@ -48,8 +47,7 @@ fn sigint_stops_in_order_too() {
 
 #[test]
 fn shutdown_stops_in_order() {
-    let scratch = Scratch::new(Medium::Memory);
-    let mut node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, mut node) = lone_node();
     let mut conn = node.connect();
     conn.call(&["SET", "a", "1"]).expect("a reply");
     let end = conn.call(&["SHUTDOWN"]);
@@ -63,8 +61,7 @@ fn shutdown_stops_in_order() {
 
 #[test]
 fn check_walks_a_pool_and_health_asks_a_node() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (scratch, node) = lone_node();
     let mut conn = node.connect();
     for i in 0..3000 {
         conn.queue(&["SET", &format!("key:{i}"), "value"]);
@@ -89,8 +86,7 @@ fn check_walks_a_pool_and_health_asks_a_node() {
 
 /// How long a stop takes while a client has sent commands, and neither reads nor goes.
 fn stop_with(prepare: &[&str], sent: &[&[&str]], then: impl FnOnce(&Node)) -> Duration {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     node.connect().call(prepare).expect("a reply");
     let clients: Vec<Conn> = (0..2)
         .map(|_| {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cairn_store::{Db, PoolOptions, Store};
 use cairn_tests::cluster::await_spread;
-use cairn_tests::node::{Node, NodeOptions, binary};
+use cairn_tests::node::{Node, NodeOptions, binary, lone_node};
 use cairn_tests::scratch::{Medium, Scratch};
 use serde_json::Value;
 
@@ -61,8 +61,7 @@ fn fill(node: &Node) {
 
 /// A directory with some of everything, stopped in order.
 fn filled() -> Scratch {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (scratch, node) = lone_node();
     fill(&node);
     node.stop();
     scratch
@@ -156,8 +155,7 @@ fn a_sound_directory_is_clean_and_stays_as_it_is() {
 
 #[test]
 fn a_running_node_is_not_checked_and_shows_what_holds_still() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (scratch, node) = lone_node();
     fill(&node);
     let pid = node.pid().to_string();
     says(&["check"], scratch.path(), REFUSED, &[&pid, "stop it first"]);
@@ -171,8 +169,7 @@ fn a_running_node_is_not_checked_and_shows_what_holds_still() {
 
 #[test]
 fn epochs_beyond_a_crash_are_explained() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (scratch, node) = lone_node();
     fill(&node);
     let node = node.kill9().start();
     node.connect().call(&["SET", "one", "more"]).expect("a reply");

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
 use cairn_tests::cluster::Cluster;
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::peer::Peer;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::Conn;
@@ -129,8 +129,7 @@ const STEPS: &[&str] = &[
 #[test]
 fn clients_are_told_what_to_forget_as_by_redis() {
     let oracle = Peer::oracle();
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut scenes = [node.address(), oracle.address()].map(Scene::of);
     for (number, step) in STEPS.iter().enumerate() {
         let [ours, theirs] = scenes.each_mut().map(|scene| scene.play(number, step));
@@ -233,8 +232,7 @@ fn no_change_is_missed_through_a_node_that_does_not_lead() {
 #[test]
 fn who_monitors_is_shown_what_redis_shows() {
     let oracle = Peer::oracle();
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let requests = [
         "SET a 1",
         "get a",
@@ -287,8 +285,7 @@ fn who_monitors_is_shown_what_redis_shows() {
 
 #[test]
 fn a_pause_has_clients_wait_and_ends_when_told() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let [mut conn, mut other] = [(); 2].map(|()| node.connect());
     let ask = |conn: &mut Conn, request: &str| {
         conn.call(&request.split(' ').collect::<Vec<_>>()).expect("answered").text()
@@ -320,8 +317,7 @@ fn a_pause_has_clients_wait_and_ends_when_told() {
 /// Commands as Redis 8.8 has them wait, or not, while writes are paused.
 #[test]
 fn a_pause_of_writes_holds_up_whatever_may_write() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     let mut ask = |request: &[&str]| conn.call(request).expect("answered");
     ask(&["RPUSH", "l", "a", "b"]);
@@ -387,8 +383,7 @@ fn told_by_now(conn: &mut Conn) -> Vec<String> {
 // Promise: consistency.md#messages
 #[test]
 fn the_news_of_a_change_comes_before_the_next_reply() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut writer = node.connect();
     let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
     conn.call(&["CLIENT", "TRACKING", "ON"]).expect("answered");
@@ -421,8 +416,7 @@ type Row<'a> = (&'a str, &'a [&'a [&'a str]], &'a [&'a str]);
 #[test]
 fn what_a_script_reads_for_a_client_it_is_told_of() {
     const GET: &str = "return redis.call('get', KEYS[1])";
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut writer = node.connect();
     let rows: &[Row<'_>] = &[
         ("", &[&["EVAL", GET, "2", "a", "b"]], &["a"]),

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -115,8 +115,7 @@ fn nobody_sees_half_a_transaction_and_none_is_lost() {
 
 #[test]
 fn long_values_go_into_a_transaction_and_come_out_of_it() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     let value = vec![b'v'; 3 << 20];
     let mut other = node.connect();
@@ -147,8 +146,7 @@ fn long_values_go_into_a_transaction_and_come_out_of_it() {
 
 #[test]
 fn a_client_that_goes_takes_its_watches_along() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let watched = |conn: &mut Conn| {
         let info = ask(conn, &["INFO", "clients"]).text();
         let line = info.lines().find_map(|line| line.strip_prefix("total_watched_keys:"));
@@ -173,8 +171,7 @@ fn a_client_that_goes_takes_its_watches_along() {
 #[test]
 fn long_replies_behind_a_write_come_in_order_and_are_not_gathered() {
     const READS: usize = 100;
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     let long = "x".repeat(1 << 20);
     ask(&mut conn, &["SET", "long", &long]);

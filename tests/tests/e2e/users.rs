@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cairn_tests::cluster::{Cluster, insist, open};
 use cairn_tests::http;
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -30,8 +30,7 @@ fn logged_in(address: SocketAddr, name: &str, password: &str) -> Conn {
 
 #[test]
 fn a_user_does_what_it_may_and_no_more() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut admin = node.connect();
     check(
         &mut admin,
@@ -100,8 +99,7 @@ fn a_user_does_what_it_may_and_no_more() {
 
 #[test]
 fn subscribers_stay_as_long_as_they_may_listen() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut admin = node.connect();
     check(&mut admin, &[("ACL SETUSER s on nopass resetchannels &a &b* +@all ~*", "OK")]);
     let mut conn = logged_in(node.address(), "s", "x");
@@ -116,8 +114,7 @@ fn subscribers_stay_as_long_as_they_may_listen() {
 
 #[test]
 fn users_outlive_restarts_and_rollbacks() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut admin = node.connect();
     check(
         &mut admin,
@@ -160,8 +157,7 @@ fn users_outlive_restarts_and_rollbacks() {
 #[test]
 fn a_rollback_brings_nobody_back() {
     for round in 0..5 {
-        let scratch = Scratch::new(Medium::Memory);
-        let node = NodeOptions::new(scratch.path()).start();
+        let (_scratch, node) = lone_node();
         let mut admin = node.connect();
         check(
             &mut admin,
@@ -198,8 +194,7 @@ fn a_rollback_brings_nobody_back() {
 // Promise: consistency.md#users
 #[test]
 fn who_waits_loses_what_its_user_loses() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut admin = node.connect();
     let waits =
         |admin: &mut Conn| eventually(PATIENCE, || said(admin, "CLIENT LIST").contains("flags=b"));

@@ -10,14 +10,12 @@ use cairn_client::commands::strings::{Compare, IncrOptions, IncrTtl, SetIf, SetO
 use cairn_client::commands::zsets::{Aggregate, Combine};
 use cairn_client::commands::{Expiry, MemberScanOptions};
 use cairn_client::{Client, Error, Options};
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::lone_node;
 use cairn_tests::resp::Reply;
-use cairn_tests::scratch::{Medium, Scratch};
 
 #[test]
 fn typed_methods_of_newer_commands_mean_what_they_say() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let told = runtime.expect("a runtime").block_on(async {
         let client = Client::open(Options::new(node.address().to_string())).await?;
@@ -89,8 +87,7 @@ async fn collections(client: &Client) -> Result<(), Error> {
 
 #[test]
 fn transactions_and_scripts_have_the_newer_commands() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     // They leave nothing behind.
     let commands: &[&[&str]] = &[

@@ -14,7 +14,7 @@ use std::time::Duration;
 use cairn_needs::needs;
 use cairn_tests::balancer::Balancer;
 use cairn_tests::cluster::Cluster;
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::lone_node;
 use cairn_tests::peer::Peer;
 use cairn_tests::process;
 use cairn_tests::process::setting;
@@ -104,8 +104,7 @@ fn work(name: &str) {
 }
 
 fn on_a_node(program: &Program) {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let (_scratch, node) = lone_node();
     program.run(node.address(), "calm", || {});
 }
 
