@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::process;
 use crate::resp::Conn;
@@ -210,7 +210,6 @@ impl NodeOptions {
     /// # Errors
     /// What it said when it refused.
     pub fn try_start(&self) -> Result<Node, Refusal> {
-        let started = Instant::now();
         let mut child = self.command().spawn().expect("the cairn binary can be run");
         let log = Arc::new(Mutex::new(String::new()));
         collect(child.stderr.take().expect("stderr is piped"), Arc::clone(&log));
@@ -218,8 +217,7 @@ impl NodeOptions {
         match ready.recv_timeout(PATIENCE) {
             Ok(line) => {
                 let address = self.around.reached_at.unwrap_or_else(|| address_in(&line));
-                let ready_after = started.elapsed();
-                Ok(Node { options: self.clone(), child, address, ready: line, ready_after, log })
+                Ok(Node { options: self.clone(), child, address, ready: line, log })
             }
             Err(_) => Err(refusal(child, &log)),
         }
@@ -279,7 +277,6 @@ pub struct Node {
     child: Child,
     address: SocketAddr,
     ready: String,
-    ready_after: Duration,
     log: Arc<Mutex<String>>,
 }
 
@@ -301,11 +298,6 @@ impl Node {
     pub fn console(&self) -> SocketAddr {
         let at = self.ready.split_once("http://").map(|(_, rest)| rest.trim_end_matches('/'));
         at.and_then(|at| at.parse().ok()).unwrap_or_else(|| panic!("no console: {}", self.ready))
-    }
-
-    /// Time from exec to the ready line, as seen from outside.
-    pub fn ready_after(&self) -> Duration {
-        self.ready_after
     }
 
     /// The process.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use cairn_engine::{Engine, Holding, read_shard_map, state_hash, value_hash};
-use cairn_protocol::ids::{LogIndex, ShardId};
+use cairn_protocol::ids::ShardId;
 use cairn_protocol::slot_map::{Run, ShardMap, Unit};
 use cairn_store::{Db, PoolOptions, Store};
 
@@ -47,11 +47,6 @@ pub fn keys_of(pool: &Path) -> Keys {
 /// The hash of all that a pool holds.
 fn hash_of(pool: &Path) -> u64 {
     state_hash(opened(pool).view()).expect("the state can be read")
-}
-
-/// The last entry that a pool has.
-pub fn applied_in(pool: &Path) -> LogIndex {
-    opened(pool).applied().1
 }
 
 /// The map of the shards, as a replica of the first one has it.

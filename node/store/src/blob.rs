@@ -14,10 +14,6 @@ pub use crate::types::{Encoding, Type};
 use overflow::{Name, overflow_bytes};
 use std::ops::Range;
 
-/// Values up to this many bytes (less what key and fields take) lie beside their key; longer ones
-/// are chunks under a tree.
-pub const INLINE_MAX: usize = BLOCK_MAX - HEADER;
-
 /// The longest value: 512 MiB, as in Redis.
 pub const VALUE_MAX: u64 = 512 << 20;
 

@@ -77,11 +77,6 @@ impl Cells {
             large_pages::ask_for(map, 0, map.bytes() as u64);
         }
     }
-
-    /// Whether they lie in a file.
-    pub fn is_mapped(&self) -> bool {
-        matches!(self.0, Backing::File(_))
-    }
 }
 
 fn buckets_in(file: &File) -> io::Result<usize> {

@@ -372,11 +372,6 @@ impl Store {
         self.view().get(db, key)
     }
 
-    /// [`View::setting`] of the live tree.
-    pub fn setting(&self, number: usize) -> Option<u64> {
-        self.view().setting(number)
-    }
-
     /// Changes setting `number` of the shard; None makes it the default.
     ///
     /// # Errors
@@ -417,14 +412,6 @@ impl Store {
     /// As [`View::scan`].
     pub fn scan<'a>(&'a self, db: Db, cursor: u64, visit: &mut Visit<'_, 'a>) -> Result<u64> {
         self.view().scan(db, cursor, visit)
-    }
-
-    /// [`View::random`] of the live tree.
-    ///
-    /// # Errors
-    /// As [`View::random`].
-    pub fn random(&self, db: Db, seed: u64) -> Result<Option<Record<'_>>> {
-        self.view().random(db, seed)
     }
 
     /// [`View::next_expired`] of the live tree.
@@ -1110,11 +1097,6 @@ impl Store {
         let classic = Db::CLASSIC as usize;
         // The row of the stages follows those of the keys.
         rows(Db(0), classic + 1) + rows(Db(0).derived(), classic) + view.totals().bytes
-    }
-
-    /// The same of one database.
-    pub fn content_bytes_of(&self, db: Db) -> u64 {
-        self.view().content_bytes(db)
     }
 
     /// The bytes that a key counts as, with its entry in the trie.

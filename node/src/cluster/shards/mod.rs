@@ -155,11 +155,6 @@ impl Keeper {
         standing::answer(&self.standing())
     }
 
-    /// What was heard of all nodes.
-    pub fn standings(&self) -> &Standings {
-        &self.standings
-    }
-
     /// Keys of each database in all shards, and those of them with a deadline, as they were a moment ago.
     pub fn keys(&self) -> Vec<(u64, u64)> {
         let mut all = vec![(0, 0); cairn_store::Db::CLASSIC as usize];

@@ -77,18 +77,10 @@ impl<'a> Tree<'a> {
 }
 
 impl Edit<'_> {
-    /// Puts an element before the first.
-    ///
-    /// # Errors
-    /// [`crate::StoreError::Full`] or [`crate::StoreError::TooLong`].
-    pub fn list_push_front(&mut self, element: &[u8]) -> Result<()> {
-        self.list_insert(0, element)
-    }
-
     /// Puts an element behind the last.
     ///
     /// # Errors
-    /// As [`Edit::list_push_front`].
+    /// [`crate::StoreError::Full`] or [`crate::StoreError::TooLong`].
     pub fn list_push_back(&mut self, element: &[u8]) -> Result<()> {
         self.list_insert(self.len, element)
     }
@@ -96,7 +88,7 @@ impl Edit<'_> {
     /// Puts an element before element `index`, or with as many behind the last.
     ///
     /// # Errors
-    /// As [`Edit::list_push_front`].
+    /// As [`Edit::list_push_back`].
     pub fn list_insert(&mut self, index: u64, element: &[u8]) -> Result<()> {
         let index = index.min(self.len);
         self.with_element(Part::Elements, element, |list, item| list.insert(index, item))?;
@@ -107,7 +99,7 @@ impl Edit<'_> {
     /// Puts an element in the place of element `index`; says whether there is one.
     ///
     /// # Errors
-    /// As [`Edit::list_push_front`].
+    /// As [`Edit::list_push_back`].
     pub fn list_set(&mut self, index: u64, element: &[u8]) -> Result<bool> {
         if index >= self.len {
             return Ok(false);

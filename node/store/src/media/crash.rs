@@ -192,11 +192,6 @@ impl CrashMedia {
         self.lock().recorder.take().map(|recorder| recorder.trace).unwrap_or_default()
     }
 
-    /// How many events the record has so far.
-    pub fn recorded_events(&self) -> usize {
-        self.lock().recorder.as_ref().map_or(0, |recorder| recorder.trace.events.len())
-    }
-
     fn over(heap: HeapMedia, granularity: Granularity, seed: u64) -> CrashMedia {
         let state = State {
             durable: Vec::new(),

@@ -70,12 +70,6 @@ pub fn integer(text: &[u8]) -> Option<Short> {
     Some(Short::new(0xc2, &value.to_le_bytes()))
 }
 
-/// Bytes of a string of `len` bytes, its length included.
-#[must_use]
-pub fn string_bytes(len: u64) -> u64 {
-    u64::from(length(len).len) + len
-}
-
 /// Appends a string.
 pub fn push_string(out: &mut Vec<u8>, text: &[u8]) {
     out.extend_from_slice(length(text.len() as u64).as_bytes());
