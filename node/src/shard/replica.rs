@@ -60,7 +60,7 @@ use self::feed::Feed;
 pub(crate) use self::feed::Reading;
 pub use self::feed::decode as decode_happening;
 use self::filling::Filling;
-pub use self::full_disk::BEHIND;
+pub use self::full_disk::Unready;
 use self::in_flight::InFlight;
 use self::leadership::Leadership;
 pub use self::leadership::Role;

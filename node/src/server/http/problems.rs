@@ -11,7 +11,7 @@ use crate::ops::config::Settings;
 use crate::ops::units::human_bytes;
 use crate::server::stats::info::Snapshot;
 use crate::server::stats::readiness::STALLED;
-use crate::shard::replica::{BEHIND, Role};
+use crate::shard::replica::{Role, Unready};
 
 /// How full memory may be before it is worth a word, and before it is urgent, in percent.
 const FULL_SOON: u64 = 85;
@@ -118,20 +118,24 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
             "Wait before you stop another node. If the number stays, its log says why.",
         );
     }
-    if s.unready == BEHIND {
+    if let Some(why @ Unready::Behind) = &s.unready {
         say(
             Level::Note,
-            format!("It is not ready: {BEHIND}."),
+            format!("It is not ready: {}.", why.text()),
             "Wait before you stop another node.",
         );
-    } else if !s.unready.is_empty() && s.stopped.is_empty() && s.is_member && s.is_voter {
+    } else if let Some(Unready::Other(why)) = &s.unready
+        && s.stopped.is_empty()
+        && s.is_member
+        && s.is_voter
+    {
         let remedy = match Duration::from_millis(s.write_wait_ms) >= STALLED {
             true => {
                 "See whether its disk and the leader's answer, and whether a long command runs."
             }
             false => "Mend what is named there: the node goes on by itself.",
         };
-        say(Level::Bad, format!("It takes no writes: {}", s.unready), remedy);
+        say(Level::Bad, format!("It takes no writes: {why}"), remedy);
     }
     memory(s, &mut say);
     if s.scrub_damaged > 0 {
@@ -348,8 +352,11 @@ mod tests {
     fn a_sound_node_has_none_and_each_fault_is_told() {
         assert_eq!(levels(|_| {}), []);
         assert_eq!(levels(|s| s.stopped = "the disk failed".into()), [Level::Bad]);
-        assert_eq!(levels(|s| s.unready = "the disk is full".into()), [Level::Bad]);
-        assert_eq!(levels(|s| s.unready = BEHIND.into()), [Level::Note]);
+        assert_eq!(
+            levels(|s| s.unready = Some(Unready::Other("the disk is full".into()))),
+            [Level::Bad]
+        );
+        assert_eq!(levels(|s| s.unready = Some(Unready::Behind)), [Level::Note]);
         assert_eq!(levels(|s| (s.is_member, s.is_taken_out) = (false, true)), [Level::Bad]);
         let joins = |s: &mut Snapshot| (s.is_member, s.is_voter) = (false, false);
         assert_eq!(levels(joins), [Level::Note]);

@@ -158,7 +158,7 @@ static FAMILIES: &[Family] = &[
         |s| one(!s.stopped.is_empty()),
     ),
     gauge("cairn_ready", "1 when the node knows of no reason not to be ready.", |s| {
-        one(s.unready.is_empty())
+        one(s.unready.is_none())
     }),
     gauge("cairn_write_wait_seconds", "The longest wait of a write that is not over yet.", |s| {
         one(milliseconds(s.write_wait_ms))

@@ -27,7 +27,7 @@ use crate::server::clients::registry::Names;
 use crate::server::clients::role::is_master;
 use crate::server::messages::tracking::TrackingCounts;
 use crate::server::net::certificate::Certificate;
-use crate::shard::replica::{GroupMember, GroupStatus, Replica, Role};
+use crate::shard::replica::{GroupMember, GroupStatus, Replica, Role, Unready};
 use crate::transport::{Class, LinkState, PeerStatus, RefusedCounts};
 
 /// Content from which on it is told how much of the pool it takes.
@@ -172,8 +172,8 @@ pub struct Snapshot {
     pub stopped: String,
     /// An operation that was void, and why: the last one of the first shard that has any.
     pub last_voided: String,
-    /// Why nobody should count on this node; empty when it is ready.
-    pub unready: String,
+    /// Why nobody should count on this node; None when it is ready.
+    pub unready: Option<Unready>,
     /// The longest wait of a write that is not over.
     pub write_wait_ms: u64,
     pub role: Role,
@@ -263,7 +263,7 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
             .iter()
             .find_map(|at| at.replica().last_void())
             .unwrap_or_default(),
-        unready: readiness::unready(shared).unwrap_or_default(),
+        unready: readiness::unready(shared),
         write_wait_ms: clock::millis(shared.waits.longest(clock::now())),
         troubles: shared.keeper.troubles(),
         role: shared.first_replica().role(),
@@ -693,7 +693,7 @@ fn replication(s: &Snapshot, lines: &mut Lines) {
     // One that was taken out hears of nothing any more.
     lines.field("raft_member", u8::from(s.is_member));
     lines.field("raft_voter", u8::from(s.is_voter));
-    lines.field("unready", plain(&s.unready));
+    lines.field("unready", plain(s.unready.as_ref().map_or("", Unready::text)));
     lines.field("stale_ms", s.raft.stale_ms.map_or(-1, number));
 }
 

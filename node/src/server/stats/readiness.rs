@@ -13,7 +13,7 @@ use crate::ops::metrics::Shard as Stats;
 use crate::routing::client::ShardClient;
 use crate::server::Shared;
 use crate::shard::batch::{Submission, error_code};
-use crate::shard::replica::BEHIND;
+use crate::shard::replica::Unready;
 
 /// How long a read through the leader may take, as `cairn health` has it.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -76,18 +76,18 @@ pub async fn watch_waits(shared: &Shared) {
 /// Why nobody should count on this node, as far as it knows by itself: for the first shard, for another that it
 /// votes on or that has stopped here, or because writes wait. A shard that it is only being filled with has enough
 /// members without it.
-pub fn unready(shared: &Shared) -> Option<String> {
+pub fn unready(shared: &Shared) -> Option<Unready> {
     let here = shared.shards.here();
     let others = here.iter().skip(1).map(|shard| shard.replica());
     let others = others.filter(|replica| replica.is_voter() || replica.stop_reason().is_some());
     let reasons = [shared.first_replica()].into_iter().chain(others).filter_map(|replica| {
-        replica.unready().or_else(|| shared.artifacts.is_behind(replica).then(|| BEHIND.to_owned()))
+        replica.unready().or_else(|| shared.artifacts.is_behind(replica).then_some(Unready::Behind))
     });
     let waited = shared.waits.longest(clock::now());
     let stalled =
         (waited >= STALLED).then(|| format!("writes have waited for {} s", waited.as_secs()));
     // A reason that passes by itself must not hide one that does not.
-    reasons.chain(stalled).min_by_key(|why| why == BEHIND)
+    reasons.chain(stalled.map(Unready::Other)).min_by_key(|why| *why == Unready::Behind)
 }
 
 /// Why this node cannot do what clients ask of one; None when it can. `stats` are the calling thread's.
@@ -96,7 +96,7 @@ pub async fn why_not_ready(shared: &Shared, stats: &Stats) -> Option<String> {
         return Some("it is stopping".to_owned());
     }
     if let Some(why) = unready(shared) {
-        return Some(why);
+        return Some(why.text().to_owned());
     }
     // A cheap read, which is only answered by who leads or reaches who does.
     let spec = CommandId::DbSize.spec();

@@ -10,8 +10,24 @@ use crate::shard::replica::Replica;
 const MAKING_WAY: Duration = Duration::from_secs(1);
 const MAKE_WAY_AGAIN: Duration = Duration::from_secs(30);
 
-/// Why a node is not ready that will be soon, by itself.
-pub const BEHIND: &str = "it has yet to catch up with the others";
+/// The reason why nobody should count on a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unready {
+    /// It will be ready soon, by itself.
+    Behind,
+    /// Any other reason, in words.
+    Other(String),
+}
+
+impl Unready {
+    /// The reason for people.
+    pub fn text(&self) -> &str {
+        match self {
+            Unready::Behind => "it has yet to catch up with the others",
+            Unready::Other(why) => why,
+        }
+    }
+}
 
 impl Replica {
     /// Whether the pool's medium has no room for it to grow into.
@@ -45,7 +61,11 @@ impl Replica {
 
     /// Why nobody should count on this node: it takes no writes, has no vote that counts, or lacks what the
     /// others have agreed on. None when it is ready.
-    pub fn unready(&self) -> Option<String> {
+    pub fn unready(&self) -> Option<Unready> {
+        self.hindrance().map(Unready::Other).or_else(|| self.is_behind().then_some(Unready::Behind))
+    }
+
+    fn hindrance(&self) -> Option<String> {
         if let Some(stopped) = self.stop_reason() {
             return Some(stopped.reason.clone());
         }
@@ -61,7 +81,7 @@ impl Replica {
         let full =
             if self.is_medium_full() || self.log.is_short() { self.full_medium() } else { None };
         let missed = || self.is_missed().then(|| "it leads, and no majority answers it".to_owned());
-        full.or_else(missed).or_else(|| self.is_behind().then(|| BEHIND.to_owned()))
+        full.or_else(missed)
     }
 
     /// Has another voter lead, if one has all that is applied here: its disk may have room. False when
