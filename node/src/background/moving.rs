@@ -26,10 +26,12 @@ use cairn_protocol::resp::{Argv, Proto};
 use cairn_protocol::slot_map::{Run, ShardMap, Unit};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::Db;
+use futures_util::future::join;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, channel};
 
 use crate::ops::metrics::{Metrics, Shard as Stats};
-use crate::ops::{clock, entropy};
+use crate::raft::runtime::Executor;
 use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
 use crate::routing::several::Asker;
@@ -114,8 +116,8 @@ impl Mover {
     pub async fn keep(mut self) {
         let mut last_error = String::new();
         loop {
-            let is_here = self.shards.by_id(self.replica().shard()).is_some();
-            if !is_here || self.replica().stop_reason().is_some() {
+            // A replica that is out of the table may be put back, and gets no new mover then.
+            if self.replica().stop_reason().is_some() {
                 return;
             }
             let pause = match self.turn().await {
@@ -130,12 +132,16 @@ impl Mover {
                     AGAIN
                 }
             };
-            tokio::time::sleep(pause).await;
+            self.executor().rest(pause).await;
         }
     }
 
     fn replica(&self) -> &Arc<Replica> {
         self.shard.replica()
+    }
+
+    fn executor(&self) -> &Executor {
+        self.replica().executor()
     }
 
     /// Moves some; false when there is nothing to be moved.
@@ -223,7 +229,7 @@ impl Mover {
             self.tell_settings(&way).await?;
             self.told.push(to);
         }
-        let attempt = entropy::random_u64();
+        let attempt = self.executor().seeds().next_seed();
         if self.change(&way, UnitsChange::Await(attempt), run, 0).await? == 0 {
             let told = match arrival {
                 Arrival::First => Some(self.tell_definitions(&way, attempt, run).await?),
@@ -238,12 +244,13 @@ impl Mover {
                     break;
                 }
             }
-            let start = clock::now();
+            let start = self.executor().now();
             self.give(run, to).await?;
             // If the definitions have changed meanwhile, all is copied anew behind those that count.
             let before = before.filter(|_| told.is_none_or(|told| told == self.definitions()));
             self.bring(run, to, before.map(|before| (attempt, before, term))).await?;
-            tracing::debug!("{run} went to shard {to}; nobody had it for {:?}", start.elapsed());
+            let gap = self.executor().now() - start;
+            tracing::debug!("{run} went to shard {to}; nobody had it for {gap:?}");
             return Ok(());
         }
         // It has them already, and this shard only thought that it still had.
@@ -272,7 +279,7 @@ impl Mover {
             }
             return self.arrive(&way, run, attempt, Some(&before)).await;
         }
-        let attempt = entropy::random_u64();
+        let attempt = self.executor().seeds().next_seed();
         match self.change(&way, UnitsChange::Await(attempt), run, 0).await? {
             0 => {
                 match self.arrival(&way, run).await? {
@@ -386,17 +393,25 @@ impl Mover {
     ) -> Result<usize, String> {
         let (send, bodies) = channel(4);
         let body_bytes = BODY_BYTES / self.weight() as usize;
-        let reading = tokio::task::spawn_blocking(move || {
+        let cut = move || {
             let put =
                 &mut |body| send.blocking_send(body).map_err(|_| "it was given up".to_owned());
             let mut cutter =
                 Cutter { body: Body::begin(attempt, run), body_bytes, attempt, run, put };
             read(&mut cutter)?;
             if cutter.body.count > 0 { (cutter.put)(cutter.body) } else { Ok(()) }
-        });
-        let copied = self.send(way, bodies, may_rest).await?;
-        reading.await.map_err(|error| error.to_string())??;
-        Ok(copied)
+        };
+        let reading = async {
+            match Handle::try_current() {
+                Ok(runtime) => {
+                    runtime.spawn_blocking(cut).await.map_err(|error| error.to_string())?
+                }
+                // A simulation has one thread. Its few bodies fit in the channel.
+                Err(_) => self.executor().aside(cut).await.ok_or("reading has panicked")?,
+            }
+        };
+        let (read, copied) = join(reading, self.send(way, bodies, may_rest)).await;
+        copied.and_then(|copied| read.map(|()| copied))
     }
 
     async fn send(
@@ -407,7 +422,7 @@ impl Mover {
     ) -> Result<usize, String> {
         let mut copied = 0;
         while let Some(Body { ops, count }) = bodies.recv().await {
-            let start = clock::now();
+            let start = self.executor().now();
             let mut left = vec![ops];
             while let Some(ops) = left.pop() {
                 match self.put(way, &ops).await {
@@ -421,7 +436,7 @@ impl Mover {
             }
             copied += count;
             if may_rest && self.metrics.instantaneous().ops >= BUSY_OPS {
-                tokio::time::sleep(start.elapsed() * RESTS).await;
+                self.executor().rest((self.executor().now() - start) * RESTS).await;
             }
         }
         Ok(copied)

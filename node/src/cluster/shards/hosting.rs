@@ -2,23 +2,26 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_engine::system::SHARD_MAP;
 use cairn_engine::{decode_shard_map, read_shard_map};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::slot_map::Placed;
+use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 
 use super::Keeper;
 use super::plan::is_given_up;
-use crate::ops::clock;
 use crate::ops::metrics::Shard as Stats;
+use crate::raft::runtime::Instant;
 use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
 use crate::shard::batch::Submission;
-use crate::shard::replica::Replica;
+use crate::shard::host::Host;
+use crate::shard::recovery::Member;
+use crate::shard::replica::{Replica, ReplicaConfig};
 
 /// How long a replica that is not reached any more goes on at the least, and at most while somebody waits for
 /// its answer.
@@ -29,6 +32,61 @@ const LOOK: Duration = Duration::from_millis(20);
 const LOOK_AT_FIRST: Duration = Duration::from_millis(100);
 /// After a replica could not be begun.
 const AGAIN: Duration = Duration::from_secs(2);
+
+/// The pools and threads of a node's replicas: a [`Host`], or a simulated one.
+pub trait ReplicaHost: Send + Sync {
+    /// As [`Host::has_pool`].
+    fn has_pool(&self, shard: ShardId) -> bool;
+    /// As [`Host::begin`].
+    ///
+    /// # Errors
+    /// The reason why the replica does not start.
+    fn begin(
+        &self,
+        shard: ShardId,
+        member: Option<Member>,
+        config: ReplicaConfig,
+    ) -> Result<Arc<Replica>, String>;
+    /// As [`Host::end`].
+    fn end(&self, replica: Arc<Replica>) -> BoxFuture<'_, ()>;
+    /// As [`Host::remove_pools`].
+    fn remove_pools(&self, is_over: &dyn Fn(ShardId) -> bool);
+    /// As [`Host::finish_ends`].
+    fn finish_ends(&self);
+    /// As [`Host::replayed_entries`].
+    fn replayed_entries(&self) -> u64;
+}
+
+impl ReplicaHost for Host {
+    fn has_pool(&self, shard: ShardId) -> bool {
+        Host::has_pool(self, shard)
+    }
+
+    fn begin(
+        &self,
+        shard: ShardId,
+        member: Option<Member>,
+        config: ReplicaConfig,
+    ) -> Result<Arc<Replica>, String> {
+        Host::begin(self, shard, member, config)
+    }
+
+    fn end(&self, replica: Arc<Replica>) -> BoxFuture<'_, ()> {
+        Box::pin(Host::end(self, replica))
+    }
+
+    fn remove_pools(&self, is_over: &dyn Fn(ShardId) -> bool) {
+        Host::remove_pools(self, is_over);
+    }
+
+    fn finish_ends(&self) {
+        Host::finish_ends(self);
+    }
+
+    fn replayed_entries(&self) -> u64 {
+        self.replayed_entries.load(Ordering::Relaxed)
+    }
+}
 
 impl Keeper {
     /// Takes note of what the cluster has agreed on, as far as this node knows; false when that is nothing new.
@@ -112,7 +170,7 @@ impl Keeper {
                 let table = self.shards.table();
                 if swept_at.replace(table.map.revision) != Some(table.map.revision) {
                     // A replica that runs is ended below.
-                    self.host.remove_pools(|shard| {
+                    self.host.remove_pools(&|shard| {
                         is_given_up(&table.map, shard) && self.shards.by_id(shard).is_none()
                     });
                 }
@@ -133,7 +191,7 @@ impl Keeper {
                 }
             }
             self.shards.here().into_iter().for_each(|router| self.attend_to(router));
-            tokio::time::sleep(if self.shards.is_spread() { LOOK } else { LOOK_AT_FIRST }).await;
+            self.rest(if self.shards.is_spread() { LOOK } else { LOOK_AT_FIRST }).await;
         }
     }
 
@@ -142,7 +200,7 @@ impl Keeper {
         // Opening a pool takes some milliseconds, in which this thread's other tasks wait.
         if let Err(why) = self.begin(shard, is_seed) {
             tracing::error!("this node has no replica of shard {shard}, and should: {why}");
-            tokio::time::sleep(AGAIN).await;
+            self.rest(AGAIN).await;
         }
     }
 
@@ -171,7 +229,7 @@ impl Keeper {
     }
 
     async fn end(&self, router: Arc<Router>) {
-        let (replica, start) = (Arc::clone(router.replica()), clock::now());
+        let (replica, start) = (Arc::clone(router.replica()), self.now());
         let shard = replica.shard();
         // From here on its group does not reach it. What was heard before is some moments old: the group may have
         // taken the replica in again since, and count on what that has acknowledged.
@@ -184,9 +242,9 @@ impl Keeper {
         (self.lose)();
         // Clients' commands that are on their way end first, however busy the machine is: their clients would lose
         // their connections, for nobody could say what became of the commands.
-        tokio::time::sleep(LEAVE.0).await;
-        while (router.is_serving() || replica.owes_answers()) && start.elapsed() < LEAVE.1 {
-            tokio::time::sleep(LOOK).await;
+        self.rest(LEAVE.0).await;
+        while (router.is_serving() || replica.owes_answers()) && self.now() - start < LEAVE.1 {
+            self.rest(LOOK).await;
         }
         drop(router);
         self.host.end(replica).await;

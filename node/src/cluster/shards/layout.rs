@@ -26,7 +26,7 @@ impl Keeper {
         if self.peers.is_none() || !self.shards.is_spread() {
             return troubles;
         }
-        let (table, led) = (self.shards.table(), self.standings.all_led(ANSWERS));
+        let (table, led) = (self.shards.table(), self.standings.all_led(self.now(), ANSWERS));
         let members = self.shards.first().replica().members();
         let answering: Vec<NodeId> =
             members.iter().map(|member| member.node).filter(|node| self.answers(*node)).collect();
@@ -70,7 +70,7 @@ impl Keeper {
     fn node_layout(&self, map: &ShardMap, member: &GroupMember) -> Value {
         let standings = self.standings.all();
         let (heard, standing) = standings.get(&member.node).cloned().unzip();
-        let answers = heard.is_some_and(|at| at.elapsed() < ANSWERS);
+        let answers = heard.is_some_and(|at| self.now() - at < ANSWERS);
         let standing = standing.unwrap_or_default();
         let (host, port) = match &self.peers {
             Some(_) => member.for_clients(),

@@ -41,7 +41,7 @@ impl Keeper {
         let mut held: BTreeMap<ShardId, (u64, u64)> = BTreeMap::new();
         loop {
             self.shards.are_spread().await;
-            tokio::time::sleep(LOOK).await;
+            self.rest(LOOK).await;
             let here = self.shards.here();
             for router in &here {
                 let bytes = router.replica().read().store().content_bytes();

@@ -22,28 +22,29 @@ mod tending;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_protocol::cluster::Reply;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::ShardMap;
-use futures_util::future::join;
+use futures_util::future::{join, select};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use crate::ops::clock;
 use crate::ops::metrics::Shard as Stats;
+use crate::raft::runtime::Instant;
 use crate::routing::Shards;
 use crate::routing::router::Router;
-use crate::shard::host::Host;
 use crate::shard::recovery::{LONE_NODE, Member};
 use crate::shard::replica::{Replica, ReplicaConfig};
 use crate::transport::SharedTransport;
 pub use backup::SpreadBackup;
+pub use hosting::ReplicaHost;
 pub use layout::Troubles;
 pub use moment::SnapshotOrder;
 use standing::{Standing, Standings};
@@ -62,6 +63,7 @@ pub type Attend = Box<dyn Fn(Arc<Router>, &mut JoinSet<()>) + Send + Sync>;
 pub type Lose = Box<dyn Fn() + Send + Sync>;
 
 /// What a node is to its shards.
+#[derive(Default)]
 pub struct Settings {
     /// What it may hold (`--memory`).
     pub capacity_bytes: u64,
@@ -81,7 +83,7 @@ pub struct Settings {
 
 /// A node's part in what is said above.
 pub struct Keeper {
-    host: Arc<Host>,
+    host: Arc<dyn ReplicaHost>,
     shards: Shards,
     settings: Settings,
     /// The way to the other nodes, and who this one is to them; None of a lone one.
@@ -112,7 +114,7 @@ impl fmt::Debug for Keeper {
 impl Keeper {
     /// Of a node with that host. Nothing is done before [`Keeper::begin`].
     pub fn new(
-        host: Arc<Host>,
+        host: Arc<impl ReplicaHost + 'static>,
         shards: Shards,
         settings: Settings,
         peers: Option<(SharedTransport, Member)>,
@@ -145,6 +147,15 @@ impl Keeper {
         self.peers.as_ref().map_or(LONE_NODE, |(transport, _)| transport.node())
     }
 
+    /// The time comes from an executor, so that a simulation can replace it.
+    fn now(&self) -> Instant {
+        self.shards.first().replica().executor().now()
+    }
+
+    async fn rest(&self, duration: Duration) {
+        self.shards.first().replica().executor().rest(duration).await;
+    }
+
     /// How this node stands.
     pub fn standing(&self) -> Standing {
         Standing::of(&self.shards, &self.settings)
@@ -170,7 +181,7 @@ impl Keeper {
 
     /// Log entries that this node has replayed for other shards than the first.
     pub fn replayed_entries(&self) -> u64 {
-        self.host.replayed_entries.load(Ordering::Relaxed)
+        self.host.replayed_entries()
     }
 
     /// What the cluster has agreed on; None while one shard has all keys.
@@ -192,29 +203,27 @@ impl Keeper {
         loop {
             self.ask_all().await;
             tokio::select! {
-                () = self.shards.are_spread() => tokio::time::sleep(HEAR).await,
-                () = tokio::time::sleep(HEAR_OF_ONE) => {}
+                biased;
+                () = self.shards.are_spread() => self.rest(HEAR).await,
+                () = self.rest(HEAR_OF_ONE) => {}
             }
         }
     }
 
     /// Asks all nodes how they stand.
     async fn ask_all(&self) {
-        self.standings.note(self.node(), self.standing(), clock::now());
+        self.standings.note(self.node(), self.standing(), self.now());
         if let Some((transport, _)) = &self.peers {
             let members = self.shards.first().replica().members();
             let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();
-            self.standings.ask(transport, &nodes).await;
+            self.standings.ask(transport, &nodes, self.now()).await;
         }
     }
 
-    async fn keep(&self) {
+    /// Does the node's part, and never returns.
+    pub async fn keep(&self) {
         let groups = join(self.tend(), self.share_memory());
-        let all = join(join(self.host_all(), self.hear()), join(groups, self.steer()));
-        tokio::select! {
-            _ = all => {}
-            () = self.stop.notified() => {}
-        }
+        join(join(self.host_all(), self.hear()), join(groups, self.steer())).await;
     }
 }
 
@@ -239,7 +248,7 @@ impl KeeperThread {
         let kept = Arc::clone(&keeper);
         let thread = std::thread::Builder::new().name("cairn-shards".into());
         let handle = thread.spawn(move || {
-            runtime.block_on(kept.keep());
+            runtime.block_on(select(pin!(kept.stop.notified()), pin!(kept.keep())));
             // What is under way in the background ends here.
             kept.tasks.lock().clear();
             runtime.shutdown_timeout(Duration::from_secs(1));

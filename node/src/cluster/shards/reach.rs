@@ -32,7 +32,8 @@ impl Keeper {
 
     /// Whether a node has answered lately.
     pub fn answers(&self, node: NodeId) -> bool {
-        node == self.node() || self.standings.heard(node).is_some_and(|(ago, _)| ago < ANSWERS)
+        node == self.node()
+            || self.standings.heard(node).is_some_and(|(at, _)| self.now() - at < ANSWERS)
     }
 
     /// Host and port at which clients of Redis Cluster reach a node; None where it has not said so. Without a

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_engine::{Census, Holding};
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::Settings;
-use crate::ops::clock;
+use crate::raft::runtime::Instant;
 use crate::routing::Shards;
 use crate::shard::replica::{GroupMember, Replica};
 use crate::transport::{Call, Class, SharedTransport};
@@ -215,10 +215,10 @@ impl Standings {
         self.0.lock().clone()
     }
 
-    /// How long ago a node was heard, and where it said that clients of Redis Cluster reach it.
-    pub fn heard(&self, node: NodeId) -> Option<(Duration, String)> {
+    /// The moment at which a node was heard, and where it said that clients of Redis Cluster reach it.
+    pub fn heard(&self, node: NodeId) -> Option<(Instant, String)> {
         let known = self.0.lock();
-        known.get(&node).map(|(heard, standing)| (heard.elapsed(), standing.direct.clone()))
+        known.get(&node).map(|(heard, standing)| (*heard, standing.direct.clone()))
     }
 
     /// How the leader of a shard knows it, and who that is.
@@ -231,11 +231,11 @@ impl Standings {
 
     /// The best word on each shard: of a leader that a majority answers, if there is one, and else the newest. A
     /// leader that has said nothing for `old` counts as missed.
-    pub fn all_led(&self, old: Duration) -> BTreeMap<ShardId, Led> {
-        let (known, now) = (self.0.lock(), clock::now());
+    pub fn all_led(&self, now: Instant, old: Duration) -> BTreeMap<ShardId, Led> {
+        let known = self.0.lock();
         let mut words = Vec::new();
         for (heard, standing) in known.values() {
-            let is_old = now.duration_since(*heard) >= old;
+            let is_old = now - *heard >= old;
             for (shard, led) in &standing.leads {
                 let is_missed = led.is_missed || is_old;
                 words.push(((!is_missed, *heard), *shard, Led { is_missed, ..led.clone() }));
@@ -263,16 +263,13 @@ impl Standings {
     }
 
     /// Asks all these nodes; forgets those that are none of the cluster's any more.
-    pub async fn ask(&self, transport: &SharedTransport, nodes: &[NodeId]) {
+    pub async fn ask(&self, transport: &SharedTransport, nodes: &[NodeId], now: Instant) {
         self.0.lock().retain(|node, _| nodes.contains(node) || *node == transport.node());
         let others = nodes.iter().filter(|node| **node != transport.node());
-        let told = others.map(|node| async move {
-            let asked = clock::now();
-            (*node, ask(transport, *node).await, asked)
-        });
-        for (node, standing, asked) in join_all(told).await {
+        let told = others.map(|node| async move { (*node, ask(transport, *node).await) });
+        for (node, standing) in join_all(told).await {
             if let Some(standing) = standing {
-                self.note(node, standing, asked);
+                self.note(node, standing, now);
             }
         }
     }
@@ -313,7 +310,7 @@ mod tests {
     #[test]
     fn only_an_answer_to_the_last_question_lets_a_replica_go() {
         let (own, shard) = (NodeId(1), ShardId(2));
-        let (standings, asked) = (Standings::default(), clock::now());
+        let (standings, asked) = (Standings::default(), Instant::from_nanos(0));
         let later = asked + Duration::from_millis(1);
         let leads = |members: &[u64]| {
             let members = members.iter().copied().map(NodeId).collect();

@@ -18,7 +18,6 @@ use super::moment::SnapshotOrder;
 use super::plan::{self, Seen};
 use super::standing::Standing;
 use crate::cluster::placement::{Action, Node, NodeState, place, step};
-use crate::ops::clock;
 use crate::routing::client::ShardClient;
 use crate::shard::batch::Submission;
 use crate::shard::replica::{GroupMember, Role};
@@ -91,7 +90,7 @@ impl Keeper {
             if self.settings.shards < 2 {
                 self.shards.are_spread().await;
             }
-            tokio::time::sleep(LOOK).await;
+            self.rest(LOOK).await;
             if !self.steers() {
                 continue;
             }
@@ -135,7 +134,7 @@ impl Keeper {
             && let Err(why) = self.obey(Order::Shards(self.settings.shards)).await
         {
             tracing::warn!("--shards {}: {why}", self.settings.shards);
-            tokio::time::sleep(OLD).await;
+            self.rest(OLD).await;
         }
     }
 
@@ -187,11 +186,11 @@ impl Keeper {
             Action::Move { to, .. } => *to,
             Action::Lead { to, .. } => Some(*to),
         };
-        let (now, mut due) = (clock::now(), self.due.lock());
+        let (now, mut due) = (self.now(), self.due.lock());
         due.retain(|to, _| actions.iter().any(|action| goal(action) == *to));
         let is_steady = |action: &Action| {
             let since = due.entry(goal(action)).or_insert(now);
-            now.duration_since(*since) >= STEADY
+            now - *since >= STEADY
         };
         actions.into_iter().filter(is_steady).collect()
     }
@@ -199,10 +198,10 @@ impl Keeper {
     /// Whether each node has said how it stands, or is away for a while: who has just come to steer, or to the
     /// cluster, would look as if nobody were there.
     fn knows_all(&self) -> bool {
-        let (now, standings) = (clock::now(), self.standings.all());
+        let (now, standings) = (self.now(), self.standings.all());
         self.shards.first().replica().members().iter().all(|member| {
             let heard = standings.get(&member.node);
-            let is_new = heard.is_some_and(|(at, _)| now.duration_since(*at) < OLD);
+            let is_new = heard.is_some_and(|(at, _)| now - *at < OLD);
             let is_away = member.missing_ms.is_some_and(|ms| ms >= OLD.as_millis() as u64);
             member.is_there() && is_new || is_away && !member.is_there()
         })
@@ -211,14 +210,14 @@ impl Keeper {
     /// Waits until that is so: shards that are placed while others are silent for a moment would all lie on this
     /// node.
     async fn await_all(&self) -> Result<(), String> {
-        let start = clock::now();
+        let start = self.now();
         while self.peers.is_some() && !self.knows_all() {
-            if start.elapsed() > KNOWN_WITHIN {
+            if self.now() - start > KNOWN_WITHIN {
                 return Err("some nodes have not said for a moment how they stand: try again once CAIRN.CLUSTER \
                             STATUS shows all that are there"
                     .to_owned());
             }
-            tokio::time::sleep(LOOK).await;
+            self.rest(LOOK).await;
             self.ask_all().await;
         }
         Ok(())
@@ -226,13 +225,13 @@ impl Keeper {
 
     /// The cluster as this node sees it now.
     fn seen(&self, map: &ShardMap) -> Seen {
-        let now = clock::now();
+        let now = self.now();
         self.standings.note(self.node(), self.standing(), now);
         let standings = self.standings.all();
         let members = self.shards.first().replica().members();
         let node = |member: &GroupMember| {
             let heard = standings.get(&member.node);
-            let is_new = heard.is_some_and(|(at, _)| now.duration_since(*at) < OLD);
+            let is_new = heard.is_some_and(|(at, _)| now - *at < OLD);
             let standing = heard.map_or_else(Standing::default, |(_, standing)| standing.clone());
             let state = match () {
                 () if member.is_gone() => NodeState::Gone,
@@ -250,7 +249,7 @@ impl Keeper {
         Seen {
             nodes: members.iter().map(node).collect(),
             silent: members.iter().filter(is_silent).map(|member| member.node).collect(),
-            led: self.standings.all_led(OLD),
+            led: self.standings.all_led(now, OLD),
             grain_bytes: capacities.min().unwrap_or_default() / GRAINS,
         }
     }
@@ -260,8 +259,8 @@ impl Keeper {
     /// # Errors
     /// Why not.
     pub async fn order(&self, order: Order) -> Result<String, String> {
-        let start = clock::now();
-        while start.elapsed() < ORDER_WITHIN {
+        let start = self.now();
+        while self.now() - start < ORDER_WITHIN {
             let first = self.shards.first().replica();
             let leader = match first.role() {
                 Role::Leader if first.is_in_term() => return self.obey(order).await,
@@ -290,7 +289,7 @@ impl Keeper {
                     _ => {}
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            self.rest(LOOK).await;
         }
         Err("nobody leads the cluster: a majority of its nodes cannot be reached".to_owned())
     }

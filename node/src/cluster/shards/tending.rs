@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::Placed;
 
 use super::Keeper;
 use super::standing::is_half_way;
-use crate::ops::clock;
+use crate::raft::runtime::Instant;
 use crate::shard::replica::{GroupMember, Replica};
 
 /// Between two looks.
@@ -65,14 +65,14 @@ impl Keeper {
         let mut handed_over = BTreeMap::new();
         loop {
             self.shards.are_spread().await;
-            tokio::time::sleep(LOOK).await;
+            self.rest(LOOK).await;
             let table = self.shards.table();
             for router in self.shards.here() {
                 let replica = router.replica();
                 if let Some(placed) = table.map.shards.get(&replica.shard())
                     && replica.leads()
                 {
-                    let last = handed_over.entry(replica.shard()).or_insert_with(clock::now);
+                    let last = handed_over.entry(replica.shard()).or_insert_with(|| self.now());
                     self.tend_group(replica, placed, last).await;
                 }
             }
@@ -105,8 +105,8 @@ impl Keeper {
                 Ok(()) => tracing::info!("node {node} has no replica of shard {shard} any more"),
                 Err(why) => tracing::debug!("node {node} stays a member of shard {shard}: {why}"),
             },
-            Some(Step::HandOver(to)) if handed_over.elapsed() >= HAND_OVER => {
-                *handed_over = clock::now();
+            Some(Step::HandOver(to)) if self.now() - *handed_over >= HAND_OVER => {
+                *handed_over = self.now();
                 replica.hand_over(to).await;
             }
             Some(Step::HandOver(_)) | None => {}
