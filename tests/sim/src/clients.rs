@@ -5,10 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_node::routing::client::ShardClient;
-use cairn_node::shard::batch::{Batch, Submission};
+use cairn_engine::Touch;
+use cairn_node::routing::Way;
+use cairn_node::routing::several::Asker;
+use cairn_node::routing::target::{self, Target};
+use cairn_node::shard::batch::Batch;
 use cairn_protocol::command::{AnsweredBy, resolve};
-use cairn_protocol::resp::Argv;
+use cairn_protocol::ids::ShardId;
+use cairn_protocol::resp::{Argv, Proto};
+use cairn_protocol::slot_map::Unit;
 use cairn_tests::history::{Operation, State, Value};
 use parking_lot::Mutex;
 
@@ -80,7 +85,8 @@ enum Does {
 
 /// What came of a command.
 pub(crate) enum Answer {
-    Reply(String),
+    /// The reply, and the shard that gave it.
+    Reply(String, ShardId),
     /// Nobody knows.
     Unknown,
 }
@@ -142,36 +148,31 @@ async fn operate(
     };
     world.note(Event::Asked(client, format!("{command} of {}", member.machine.id)));
     let invoked = world.now();
-    match does {
-        Does::Read => world.invariants(|all| all.fresh_reads.ask(value, all.acknowledged.count())),
-        _ => history.begin(Operation::write(client, key, value, invoked, 0)),
+    if does != Does::Read {
+        history.begin(Operation::write(client, key, value, invoked, 0));
     }
     let answer = call(world, member, value, &command).await;
     let returned = world.now();
-    if does == Does::Read {
-        world.invariants(|all| match &answer {
-            Answer::Reply(reply) if state(reply).is_some() => all.fresh_reads.answer(value),
-            _ => all.fresh_reads.give_up(value),
-        });
-    }
     let told = match &answer {
-        Answer::Reply(reply) => reply.trim_end().replace("\r\n", " "),
+        Answer::Reply(reply, _) => reply.trim_end().replace("\r\n", " "),
         Answer::Unknown => "nothing".to_owned(),
     };
     world.note(Event::Answered(client, told));
     world.count("operations");
-    let reply = match answer {
+    let (reply, shard) = match answer {
         Answer::Unknown => {
             world.count("operations without an answer");
             return false;
         }
         // Nothing was done: nobody leads, or there is no room until a commit has freed some.
-        Answer::Reply(reply) if reply.starts_with("-CLUSTERDOWN") || reply.starts_with("-OOM") => {
+        Answer::Reply(reply, _)
+            if reply.starts_with("-CLUSTERDOWN") || reply.starts_with("-OOM") =>
+        {
             history.take_back(value);
             world.count("operations refused");
             return false;
         }
-        Answer::Reply(reply) => reply,
+        Answer::Reply(reply, shard) => (reply, shard),
     };
     let operation = match (does, reply.as_str()) {
         (Does::Write, "+OK\r\n") => Operation::write(client, key, value, invoked, returned),
@@ -190,9 +191,10 @@ async fn operate(
             return false;
         }
     };
-    if does != Does::Read {
-        world.invariants(|invariants| invariants.acknowledged.note(text(value)));
-    }
+    world.invariants(shard, |all| match does {
+        Does::Read => all.fresh_reads.answer(value),
+        _ => all.acknowledged.note(text(value)),
+    });
     history.answered(operation);
     true
 }
@@ -231,26 +233,53 @@ pub(crate) async fn call(
         AnsweredBy::Read => batch.push_read(spec, 0, argv, false),
         _ => batch.push_write(spec, 0, argv, false),
     };
-    submit(world, member, session, fill).await
+    let unit = match target::of(spec, 0, argv) {
+        Ok(Target::Unit(unit)) => unit,
+        // Only runs with one shard have such commands.
+        _ => Unit::default(),
+    };
+    submit(world, member, session, unit, fill).await
 }
 
-/// The same for any batch.
+/// The same for any batch about `unit`. It follows keys that move, as a connection does.
 pub(crate) async fn submit(
     world: &Arc<World>,
     member: &Arc<Member>,
     session: u64,
-    fill: impl FnOnce(&mut Batch),
+    unit: Unit,
+    fill: impl Fn(&mut Batch) + Sync,
 ) -> Answer {
-    let mut submission = Submission::new();
-    fill(&mut submission.batch());
-    let mut way = ShardClient::new(&member.router, session, &member.stats, &mut submission);
-    let ran = mortal(world, member, PATIENCE, on_behalf_of(world, session, way.run())).await;
-    if ran.is_none() || way.is_lost() {
-        return Answer::Unknown;
+    let (shards, stats) = (&member.shards, &*member.stats);
+    let (proto, touch) = (Proto::Resp2, Touch::Use);
+    let asker = Asker {
+        shards,
+        stats,
+        session,
+        db: 0,
+        proto,
+        touch,
+        takes_stale: false,
+        means_led_here: false,
+    };
+    let ask = async {
+        loop {
+            let (table, first) = (shards.table(), Way::Here(Arc::clone(shards.first())));
+            let way = table.way(table.holder(unit)).unwrap_or(&first);
+            world.invariants(way.shard(), |all| {
+                all.fresh_reads.ask(session, all.acknowledged.count())
+            });
+            let asked = asker.ask(way, &fill).await.ok()?;
+            if !asked.is_elsewhere {
+                return Some((String::from_utf8(asked.reply).expect("text"), way.shard()));
+            }
+            table.note_elsewhere(unit, way.shard());
+            world.count("keys that were elsewhere");
+            world.sleep_us(world.draw(50_000)).await;
+        }
+    };
+    match mortal(world, member, PATIENCE, on_behalf_of(world, session, ask)).await.flatten() {
+        // A replica that stopped meanwhile does not say whether it executed the batch.
+        Some((reply, shard)) if !reply.starts_with("-MISCONF") => Answer::Reply(reply, shard),
+        _ => Answer::Unknown,
     }
-    let mut replies = Vec::new();
-    way.batch().take_replies(&mut replies);
-    let reply = String::from_utf8(replies).expect("text");
-    // What stopped in the middle of it says so, and not whether it was executed.
-    if reply.starts_with("-MISCONF") { Answer::Unknown } else { Answer::Reply(reply) }
 }

@@ -1,11 +1,12 @@
 //! A cluster in one process, from a seed.
 //!
 //! The product's groups, logs and pools run on media that lose what was not synced ([`machine`]),
-//! over a network that loses, delays and doubles ([`network`]), driven by hand ([`member`]) in a time
+//! over a network that loses, delays and doubles ([`network`]), driven by hand ([`host`]) in a time
 //! of their own ([`world`]): one thread, and one thing after the other. [`nemesis`] has things go
 //! wrong by chance, [`scenes`] on purpose, [`clients`] write and read meanwhile, [`invariants`] judge
 //! at every step. All that happens follows from the seed, so a run that fails can be repeated
-//! ([`plan`], [`trace`]). [`bugs`] are put in to see that they are caught.
+//! ([`plan`], [`trace`]). [`bugs`] are put in to see that they are caught. In some runs an operator
+//! adds [`shards`], so that keys and replicas move during the faults.
 //!
 //! The other tests and benches that link the server lie in this crate too. So an edit in the server
 //! compiles nothing of `cairn-tests` again.
@@ -13,6 +14,7 @@
 
 pub mod bugs;
 pub mod clients;
+pub mod host;
 pub mod invariants;
 pub mod machine;
 pub mod member;
@@ -20,6 +22,7 @@ pub mod nemesis;
 pub mod network;
 pub mod plan;
 pub mod scenes;
+pub mod shards;
 pub mod trace;
 pub mod workloads;
 pub mod world;
@@ -30,7 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_protocol::ids::NodeId;
 use cairn_tests::linearize;
 use cairn_tests::rng::Rng;
 
@@ -68,13 +71,18 @@ pub(crate) fn new_machine(world: &World, id: NodeId, address: String) -> Arc<Mac
 
 /// Runs a plan to its end.
 pub fn run(plan: Plan) -> Outcome {
+    // The router gathers commands per thread. Those of a dead node must not reach the next run.
+    std::thread::spawn(|| run_here(plan)).join().expect("a run catches its panics")
+}
+
+fn run_here(plan: Plan) -> Outcome {
     let keeps_events = plan.keeps_events;
     let world = World::new(plan);
     let history = History::default();
     let ran = catch_unwind(AssertUnwindSafe(|| live(&world, &history)));
     let violation = match ran {
         Ok(()) => world.violation(),
-        Err(panic) => Some(Violation { invariant: "nothing panics", what: text_of(&*panic) }),
+        Err(panic) => Some(panicked(&*panic)),
     };
     let failure = violation.map(|violation| {
         let seed = world.plan().seed;
@@ -83,11 +91,14 @@ pub fn run(plan: Plan) -> Outcome {
     });
     let mut counts = world.counts();
     counts.extend(world.links.lock().counts().iter().map(|(what, count)| (*what, *count)));
-    world.invariants(|invariants| {
-        counts.insert("terms in which somebody led", invariants.terms_led() as u64);
-        counts.insert("entries applied", invariants.entries() as u64);
-        counts.insert("writes acknowledged", invariants.acknowledged.count() as u64);
-        counts.insert("reads judged", invariants.fresh_reads.count() as u64);
+    world.judge_each(|_, invariants| {
+        let mut add = |what, count: usize| *counts.entry(what).or_default() += count as u64;
+        add("shards", 1);
+        add("terms in which somebody led", invariants.terms_led());
+        add("entries applied", invariants.entries());
+        add("writes acknowledged", invariants.acknowledged.count());
+        add("reads judged", invariants.fresh_reads.count());
+        Ok(())
     });
     let digest = world.trace(|trace| trace.digest());
     let events = match keeps_events {
@@ -101,10 +112,10 @@ pub fn run(plan: Plan) -> Outcome {
     Outcome { digest, events, counts, failure }
 }
 
-fn text_of(panic: &(dyn std::any::Any + Send)) -> String {
+fn panicked(panic: &(dyn std::any::Any + Send)) -> Violation {
     let text = panic.downcast_ref::<String>().cloned();
     let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-    text.unwrap_or_else(|| "something panicked".to_owned())
+    Violation { invariant: "nothing panics", what: text.unwrap_or_default() }
 }
 
 /// Birth, a time in which things go wrong, a time in which all must become well, judgement.
@@ -122,6 +133,15 @@ fn live(world: &Arc<World>, history: &History) {
         world.spawn(clients::run(Arc::clone(world), history.clone(), client, until));
     }
     let jobs = workloads::start(world, history, until);
+    if plan.shards > 1 {
+        world.spawn(shards::operate(Arc::clone(world), until));
+        // Shards are born slowly among faults. Most runs keep the faults for the moving keys.
+        if world.draw(4) > 0 {
+            world.run_until(until, |world| {
+                world.leader().is_some_and(|it| it.shards.table().is_moving)
+            });
+        }
+    }
     world.spawn(nemesis::run(Arc::clone(world), until));
     world.spawn(nemesis::tend(Arc::clone(world), until));
     if let Some(scene) = plan.scene {
@@ -159,6 +179,7 @@ fn recover(world: &Arc<World>, history: &History) {
         task.sleep(Duration::from_secs(1)).await;
         while !task.is_over() {
             if !task.is_changing()
+                && shards::are_settled(&task)
                 && clients::settle(Arc::clone(&task), history.clone(), client).await
             {
                 return done.store(true, Ordering::Relaxed);
@@ -169,26 +190,31 @@ fn recover(world: &Arc<World>, history: &History) {
     world.run_until(end, |world| settled.load(Ordering::Relaxed) && is_in_step(world));
     if world.now() >= end && world.violation().is_none() {
         let stands: Vec<String> = world
-            .members()
+            .replicas()
             .iter()
             .map(|member| {
                 let group = &member.group;
                 let (role, status, stop) = (group.role(), group.status(), group.stop_reason());
                 let applied = group.read().store().applied();
                 let (id, members) = (member.machine.id, group.members());
-                format!("{id}: {role:?} {status:?} applied {applied:?} {stop:?}\n  {members:?}")
+                let shard = group.shard();
+                format!(
+                    "{id}/{shard}: {role:?} {status:?} applied {applied:?} {stop:?}\n  {members:?}"
+                )
             })
             .collect();
         world.violated(Violation {
             invariant: "all is well once nothing goes wrong any more",
             what: format!(
-                "after {RECOVERY:?} {}:\n{}",
+                "after {RECOVERY:?} {}:\n{}\n{}",
                 match (world.is_changing(), settled.load(Ordering::Relaxed)) {
                     (true, _) => "a change of members has not come to its end",
                     (_, true) => "not all members have applied all",
+                    _ if !shards::are_settled(world) => "keys or replicas have not arrived",
                     (_, false) => "clients are not answered",
                 },
-                stands.join("\n")
+                stands.join("\n"),
+                shards::map(world).map(|map| map.encode()).unwrap_or_default()
             ),
         });
     }
@@ -196,15 +222,13 @@ fn recover(world: &Arc<World>, history: &History) {
 
 /// Whether all members have applied all that there is.
 fn is_in_step(world: &World) -> bool {
-    let members = world.members();
-    let standing = |member: &Arc<member::Member>| {
-        (member.group.read().store().applied(), member.group.log().last(ShardId::FIRST))
+    let has_all = |replica: &Arc<host::Hosted>| {
+        let (shard, (term, index)) =
+            (replica.group.shard(), replica.group.read().store().applied());
+        let last = world.leader_of(shard).and_then(|leader| leader.group.log().last(shard));
+        last.is_some_and(|last| (last.term, last.index) == (term, index))
     };
-    let Some(leader) = world.leader() else { return false };
-    let (applied, last) = standing(&leader);
-    last.is_some_and(|last| last.index == applied.1)
-        && members.iter().all(|member| standing(member).0 == applied)
-        && members.len() == world.machines().len()
+    world.members().len() == world.machines().len() && world.replicas().iter().all(has_all)
 }
 
 /// What can be said at the end only.
@@ -214,14 +238,12 @@ fn judge(world: &Arc<World>, history: &History) {
     }
     world.look_at_disks();
     for machine in world.machines() {
-        if let Err(violation) = machine.look_at_durable_pool() {
+        if let Err(violation) = machine.look_at_durable_pools() {
             return world.violated(violation);
         }
         (0..machine.installs()).for_each(|_| world.count("pools of peers installed"));
     }
-    if let Err(violation) = world.invariants(|invariants| invariants.judge()) {
-        return world.violated(violation);
-    }
+    world.judge_each(|_, invariants| invariants.judge());
     if let Err(violation) = linearize::check(&history.operations()) {
         world.violated(Violation { invariant: "linearizability", what: violation.to_string() });
     }

@@ -1,16 +1,17 @@
-//! What a node runs on: a disk for its log, memory for its pool, a clock, and the power that may
+//! What a node runs on: a disk for its log, memory for its pools, a clock, and the power that may
 //! fail at any moment, also in the midst of a write.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 
 use cairn_node::shard::pool_file::{Applied, PoolLocation};
-use cairn_protocol::ids::NodeId;
+use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_store::log::crash_disk::{self, CrashDisk, Stash, Sync, Unit};
 use cairn_store::log::{Log, LogKind, LogOptions, Recovered};
-use cairn_store::media::{CrashMedia, Granularity, Media};
+use cairn_store::media::{CrashMedia, Granularity};
 use cairn_store::persist::Mem;
 use cairn_store::{Committer, Head, Import, Imported, Opened, PoolOptions, Store};
 use cairn_tests::rng::Rng;
@@ -36,19 +37,35 @@ pub enum End {
 /// What holds bytes.
 struct Hardware {
     disk: CrashDisk,
-    pool: Arc<CrashMedia>,
+    pools: BTreeMap<ShardId, Pool<Arc<CrashMedia>>>,
+}
+
+/// The files of one replica: as media, or as the bytes that a failure left.
+struct Pool<M> {
+    own: M,
     /// A peer's pool that is arriving.
-    incoming: Option<Arc<CrashMedia>>,
+    incoming: Option<M>,
     /// Which entry the pool brought that was last put in the place of another.
     note: Option<Applied>,
+    is_filling: bool,
+}
+
+/// The same files in another form.
+fn convert<A, B>(
+    pools: &BTreeMap<ShardId, Pool<A>>,
+    mut file: impl FnMut(&A) -> B,
+) -> BTreeMap<ShardId, Pool<B>> {
+    let converted = pools.iter().map(|(shard, pool)| {
+        let (own, incoming) = (file(&pool.own), pool.incoming.as_ref().map(&mut file));
+        (*shard, Pool { own, incoming, note: pool.note, is_filling: pool.is_filling })
+    });
+    converted.collect()
 }
 
 /// What was there when the power failed.
 struct Left {
     disk: Stash,
-    pool: Vec<u8>,
-    incoming: Option<Vec<u8>>,
-    note: Option<Applied>,
+    pools: BTreeMap<ShardId, Pool<Vec<u8>>>,
 }
 
 /// A machine, which outlives the node that runs on it again and again.
@@ -111,12 +128,8 @@ impl Machine {
         mut rng: Rng,
     ) -> Arc<Machine> {
         let ignored = (bug == Some(Bug::SyncIgnored)).then_some(Sync::Batch);
-        let hardware = Hardware {
-            disk: CrashDisk::new(ignored, Unit::of(kind)),
-            pool: Arc::new(CrashMedia::new(CAPACITY_BYTES, Granularity::Page, rng.bits())),
-            incoming: None,
-            note: None,
-        };
+        let hardware =
+            Hardware { disk: CrashDisk::new(ignored, Unit::of(kind)), pools: BTreeMap::new() };
         let fast_ppm = rng.below(100_001) as i64 - 50_000;
         let ahead_nanos = AtomicU64::new(rng.below(100_000_000_000));
         let machine = Arc::new_cyclic(|itself| Machine {
@@ -276,8 +289,11 @@ impl Machine {
             move || itself.upgrade().iter().for_each(|machine| point(machine))
         };
         hardware.disk.on_point(point(Machine::point));
-        hardware.pool.on_point(point(Machine::pool_point));
-        hardware.incoming.iter().for_each(|pool| pool.on_point(point(Machine::pool_point)));
+        for media in
+            hardware.pools.values().flat_map(|pool| pool.incoming.iter().chain([&pool.own]))
+        {
+            media.on_point(point(Machine::pool_point));
+        }
     }
 
     fn pool_point(&self) {
@@ -313,26 +329,38 @@ impl Machine {
         self.starts.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Looks through the pool that lies there, which no node has open.
-    ///
-    /// # Errors
-    /// What is wrong with it.
-    pub fn look_at_pool(&self) -> Result<(), Violation> {
-        let pool = Arc::clone(&self.hardware.lock().pool);
-        if pool.is_empty() { Ok(()) } else { whole_pools::look(self.id, mem(&pool)) }
+    /// The pools that lie there.
+    pub fn pools(&self) -> BTreeMap<ShardId, Arc<CrashMedia>> {
+        self.hardware
+            .lock()
+            .pools
+            .iter()
+            .map(|(shard, pool)| (*shard, Arc::clone(&pool.own)))
+            .collect()
     }
 
-    /// The same for what a failure at this moment would leave of it.
+    /// Deletes the files of a replica.
+    pub fn remove_pool(&self, shard: ShardId) {
+        self.hardware.lock().pools.remove(&shard);
+    }
+
+    /// Looks through the pools, which no node has open.
     ///
     /// # Errors
-    /// What is wrong with it.
-    pub fn look_at_durable_pool(&self) -> Result<(), Violation> {
-        let pool = Arc::clone(&self.hardware.lock().pool);
-        if pool.is_empty() || !self.survives_power_loss() {
-            return Ok(());
-        }
-        let left = CrashMedia::from_image(&pool.crash(), CAPACITY_BYTES, Granularity::Page, 1);
-        whole_pools::look(self.id, mem(&Arc::new(left)))
+    /// The first fault in one.
+    pub fn look_at_pools(&self) -> Result<(), Violation> {
+        self.pools().values().try_for_each(|pool| whole_pools::look(self.id, mem(pool)))
+    }
+
+    /// The same for what a failure at this moment would leave of them.
+    ///
+    /// # Errors
+    /// The first fault in one.
+    pub fn look_at_durable_pools(&self) -> Result<(), Violation> {
+        self.pools().values().filter(|_| self.survives_power_loss()).try_for_each(|pool| {
+            let left = CrashMedia::from_image(&pool.crash(), CAPACITY_BYTES, Granularity::Page, 1);
+            whole_pools::look(self.id, mem(&Arc::new(left)))
+        })
     }
 
     /// Opens the log that lies there.
@@ -374,18 +402,15 @@ impl Machine {
         opened.map(|(log, _)| log).map_err(|error| error.to_string())
     }
 
-    /// Where its pool lies.
-    pub fn home(&self) -> Arc<dyn PoolLocation> {
-        Arc::new(SimHome(self.itself.upgrade().expect("whoever asks holds it")))
+    /// The place of a shard's pool. `is_filling` counts only for a new one.
+    pub fn home(self: &Arc<Self>, shard: ShardId, is_filling: bool) -> Arc<dyn PoolLocation> {
+        let new = || Pool { own: self.new_media(), incoming: None, note: None, is_filling };
+        self.hardware.lock().pools.entry(shard).or_insert_with(new);
+        Arc::new(SimHome(Arc::clone(self), shard))
     }
 
     fn new_media(&self) -> Arc<CrashMedia> {
-        let seed = self.rng.lock().bits();
-        let media = CrashMedia::new(CAPACITY_BYTES, Granularity::Page, seed);
-        if self.bug == Some(Bug::SnapshotHalf) {
-            media.lose_flush_every(2);
-        }
-        Arc::new(media)
+        Arc::new(CrashMedia::new(CAPACITY_BYTES, Granularity::Page, self.rng.lock().bits()))
     }
 }
 
@@ -393,29 +418,32 @@ impl Left {
     fn of(hardware: &Hardware) -> Left {
         Left {
             disk: hardware.disk.stash_now(),
-            pool: hardware.pool.crash(),
-            incoming: hardware.incoming.as_ref().map(|incoming| incoming.crash()),
-            note: hardware.note,
+            pools: convert(&hardware.pools, |media| media.crash()),
         }
     }
 
     fn come_back(mut self, rng: &mut Rng, bug: Option<Bug>) -> Hardware {
         if bug == Some(Bug::EpochReused) {
-            forget_epochs(&mut self.pool);
+            self.pools.values_mut().for_each(|pool| forget_epochs(&mut pool.own));
         }
         let ignored = (bug == Some(Bug::SyncIgnored)).then_some(Sync::Batch);
         let disk = self.disk.image(&mut crash_disk::Rng(rng.bits()), ignored);
-        let mut media = |bytes: Vec<u8>| {
-            let seed = rng.bits();
-            Arc::new(CrashMedia::from_image(&bytes, CAPACITY_BYTES, Granularity::Page, seed))
-        };
-        let (pool, incoming) = (media(self.pool), self.incoming.map(&mut media));
-        Hardware { disk, pool, incoming, note: self.note }
+        let pools = convert(&self.pools, |bytes| {
+            Arc::new(CrashMedia::from_image(bytes, CAPACITY_BYTES, Granularity::Page, rng.bits()))
+        });
+        Hardware { disk, pools }
     }
 }
 
-/// The pool of a machine.
-struct SimHome(Arc<Machine>);
+/// The pool of a shard on a machine.
+struct SimHome(Arc<Machine>, ShardId);
+
+impl SimHome {
+    /// Uses the files, unless the replica has left.
+    fn with<T>(&self, work: impl FnOnce(&mut Pool<Arc<CrashMedia>>) -> T) -> Option<T> {
+        self.0.hardware.lock().pools.get_mut(&self.1).map(work)
+    }
+}
 
 fn mem(media: &Arc<CrashMedia>) -> Arc<Mem> {
     Arc::new(Mem::new(Box::new(Arc::clone(media))))
@@ -423,16 +451,18 @@ fn mem(media: &Arc<CrashMedia>) -> Arc<Mem> {
 
 impl PoolLocation for SimHome {
     fn place(&self) -> String {
-        format!("the pool of node {}", self.0.id)
+        format!("the pool of shard {} at node {}", self.1, self.0.id)
     }
 
     fn open(&self, options: &PoolOptions) -> Result<(Store, Committer, Opened), String> {
-        let pool = Arc::clone(&self.0.hardware.lock().pool);
-        Store::open(mem(&pool), options).map_err(|error| error.to_string())
+        let opened = Store::open(mem(&self.0.pools()[&self.1]), options);
+        // A new pool meets failures only once it is made.
+        self.0.watch(&self.0.hardware.lock());
+        opened.map_err(|error| error.to_string())
     }
 
     fn arrive(&self, head: Head, options: &PoolOptions) -> Result<Import, String> {
-        let there = self.0.hardware.lock().incoming.clone();
+        let there = self.with(|pool| pool.incoming.clone()).flatten();
         if let Some(there) = there {
             let resumed = Import::resume_on(mem(&there), head.clone(), options);
             if let Some(import) = resumed.map_err(|error| error.to_string())? {
@@ -440,15 +470,16 @@ impl PoolLocation for SimHome {
             }
         }
         let media = self.0.new_media();
-        let mut hardware = self.0.hardware.lock();
-        hardware.incoming = Some(Arc::clone(&media));
-        self.0.watch(&hardware);
-        drop(hardware);
+        if self.0.bug == Some(Bug::SnapshotHalf) {
+            media.lose_flush_every(2);
+        }
+        self.with(|pool| pool.incoming = Some(Arc::clone(&media)));
+        self.0.watch(&self.0.hardware.lock());
         Import::begin_on(mem(&media), head, options).map_err(|error| error.to_string())
     }
 
     fn discard_arriving(&self) {
-        self.0.hardware.lock().incoming = None;
+        self.with(|pool| pool.incoming = None);
     }
 
     fn check_replaceable(&self) -> Result<(), String> {
@@ -456,28 +487,34 @@ impl PoolLocation for SimHome {
     }
 
     fn put(&self, imported: Imported) -> Result<(), String> {
-        let mut hardware = self.0.hardware.lock();
-        hardware.note = Some(imported.head().applied());
-        drop(hardware);
+        self.with(|pool| pool.note = Some(imported.head().applied()));
         self.0.point();
         if !self.0.is_up() {
             return Err("the machine has failed".into());
         }
-        let mut hardware = self.0.hardware.lock();
-        hardware.pool = hardware.incoming.take().ok_or("nothing has arrived")?;
-        // What is committed to it later is nobody's bug.
-        hardware.pool.lose_no_more();
-        drop(hardware);
+        let arrived =
+            self.with(|pool| pool.incoming.take()).flatten().ok_or("nothing has arrived")?;
+        // Later commits are no part of the bug.
+        arrived.lose_no_more();
+        self.with(|pool| pool.own = arrived);
         self.0.installs.fetch_add(1, Ordering::Relaxed);
         self.0.point();
         Ok(())
     }
 
     fn has_brought(&self, applied: Applied) -> bool {
-        self.0.hardware.lock().note == Some(applied)
+        self.with(|pool| pool.note).flatten() == Some(applied)
     }
 
     fn forget(&self) {
-        self.0.hardware.lock().note = None;
+        self.with(|pool| pool.note = None);
+    }
+
+    fn is_filling(&self) -> bool {
+        self.with(|pool| pool.is_filling) == Some(true)
+    }
+
+    fn end_filling(&self) {
+        self.with(|pool| pool.is_filling = false);
     }
 }

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use cairn_protocol::ids::NodeId;
 
+use super::host::Hosted;
 use super::machine::{End, Machine};
 use super::member::Member;
 use super::network::Weather;
+use super::shards;
 use super::world::{World, mortal};
 
 /// For how long one way of handing over is waited for.
@@ -55,14 +57,15 @@ fn ids(world: &World) -> Vec<NodeId> {
     world.machines().iter().map(|machine| machine.id).collect()
 }
 
-/// One of the nodes, the leader oftener than others.
+/// The leader of any shard.
+fn some_leader(world: &World) -> Option<Arc<Hosted>> {
+    world.leader_of(world.pick(world.replicas())?.group.shard())
+}
+
+/// One of the nodes, a leader oftener than others.
 fn somebody(world: &World) -> Option<Arc<Machine>> {
-    let leader = world.leader().filter(|_| world.draw(3) == 0);
-    let machines = world.machines();
-    leader.map(|member| Arc::clone(&member.machine)).or_else(|| {
-        let at = world.draw(machines.len().max(1) as u64) as usize;
-        machines.get(at).cloned()
-    })
+    let leader = some_leader(world).filter(|_| world.draw(3) == 0);
+    leader.map(|it| Arc::clone(&it.machine)).or_else(|| world.pick(world.machines()))
 }
 
 /// Closes ways between the nodes: between two parts of them, around one, or in one direction.
@@ -166,7 +169,7 @@ pub async fn tend(world: Arc<World>, until: u64) {
 
 /// What a member forgets as it starts matters when the others cannot see each other.
 fn cut_one_and_restart_another(world: &Arc<World>) {
-    let Some(leader) = world.leader() else { return };
+    let Some(leader) = some_leader(world) else { return };
     let others: Vec<_> =
         world.machines().into_iter().filter(|m| m.id != leader.machine.id).collect();
     if others.len() < 2 {
@@ -209,9 +212,10 @@ fn stand_still(world: &World) {
 }
 
 async fn hand_over(world: Arc<World>) {
-    let Some(leader) = world.leader() else { return };
+    let Some(leader) = some_leader(&world) else { return };
+    let Some(member) = world.member(leader.machine.id) else { return };
     world.tell(format!("{} is to hand over", leader.machine.id));
-    mortal(&world, &leader, HAND_OVER, leader.group.hand_over(None)).await;
+    mortal(&world, &member, HAND_OVER, leader.group.hand_over(None)).await;
     world.count("hand-overs");
 }
 
@@ -222,7 +226,10 @@ fn change_members(world: &Arc<World>) {
     }
     let machines = world.machines();
     let replaced = machines.iter().find(|_| world.draw(machines.len() as u64) == 0);
-    let replaced = replaced.or(machines.last()).filter(|_| world.draw(3) > 0).cloned();
+    let replaced = replaced
+        .or(machines.last())
+        .filter(|_| world.draw(3) > 0 && shards::are_placed(world))
+        .cloned();
     if replaced.is_none() && machines.len() as u64 > world.plan().members {
         return world.end_change();
     }

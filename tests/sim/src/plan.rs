@@ -18,6 +18,8 @@ pub struct Plan {
     pub seed: u64,
     /// How many members the group is born with.
     pub members: u64,
+    /// The keys are spread over so many shards during the run. With 1 they stay in the first.
+    pub shards: usize,
     /// What their logs lie on.
     pub kind: LogKind,
     /// For how long things go wrong.
@@ -109,6 +111,7 @@ impl Plan {
         Plan {
             seed,
             members: *rng.pick(&[3, 3, 3, 5]),
+            shards: 1,
             kind: *rng.pick(&[LogKind::File, LogKind::File, LogKind::File, LogKind::Memory]),
             chaos: Duration::from_secs(2 + rng.below(7)),
             reads: *rng.pick(&[Reads::Lease, Reads::Lease, Reads::Index]),
@@ -130,6 +133,19 @@ impl Plan {
             scene: if rng.once_in(3) { Some(*rng.pick(&Scene::ALL)) } else { None },
             bug: None,
             keeps_events: false,
+        }
+    }
+
+    /// The same run with keys that move to several shards.
+    pub fn spread(self) -> Plan {
+        let rng = &mut Rng::new(self.seed ^ 0x7368_6172);
+        Plan {
+            shards: *rng.pick(&[2, 3]),
+            keys: 4 + rng.below(5),
+            // The shards take about so long to be born.
+            chaos: self.chaos + Duration::from_secs(1),
+            workload: rng.once_in(4).then_some(Workload::Scripts),
+            ..self
         }
     }
 

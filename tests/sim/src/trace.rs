@@ -6,7 +6,7 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use cairn_node::transport::mem::{Fate, Flight};
-use cairn_protocol::ids::NodeId;
+use cairn_protocol::ids::{NodeId, ShardId};
 
 /// Events that are kept.
 const KEPT: usize = 50_000;
@@ -19,7 +19,7 @@ pub enum Event {
     /// A message met its fate.
     Sent(Flight, Fate),
     /// A node's replica stands like this now: term, whether it leads, last entry of its log, applied.
-    Stands(NodeId, u64, bool, u64, u64),
+    Stands(NodeId, ShardId, u64, bool, u64, u64),
     /// A client sent something.
     Asked(u64, String),
     /// And that is what came of it.
@@ -33,7 +33,7 @@ impl Event {
         match self {
             Event::Sent(flight, fate) => {
                 (flight.from, flight.to, flight.kind as u16, flight.is_reply).hash(hasher);
-                flight.len_bytes.hash(hasher);
+                (flight.shard, flight.len_bytes).hash(hasher);
                 match fate {
                     Fate::Deliver(after) => after.hash(hasher),
                     Fate::Twice(first, second) => (first, second).hash(hasher),
@@ -41,8 +41,8 @@ impl Event {
                     Fate::Cut => 2.hash(hasher),
                 }
             }
-            Event::Stands(node, term, leads, last, applied) => {
-                (node, term, leads, last, applied).hash(hasher);
+            Event::Stands(node, shard, term, leads, last, applied) => {
+                (node, shard, term, leads, last, applied).hash(hasher);
             }
             Event::Asked(client, text) | Event::Answered(client, text) => {
                 (client, text).hash(hasher);
@@ -57,11 +57,15 @@ impl fmt::Display for Event {
         match self {
             Event::Sent(flight, fate) => {
                 let (way, kind) = (if flight.is_reply { "reply to" } else { "asks" }, flight.kind);
-                write!(f, "{} {way} {}: {kind:?}, {fate:?}", flight.from, flight.to)
+                let Flight { from, to, shard, .. } = flight;
+                write!(f, "{from} {way} {to}: {kind:?} of shard {shard}, {fate:?}")
             }
-            Event::Stands(node, term, leads, last, applied) => {
+            Event::Stands(node, shard, term, leads, last, applied) => {
                 let leads = if *leads { ", leads" } else { "" };
-                write!(f, "{node} in term {term}{leads}, log to {last}, applied {applied}")
+                write!(
+                    f,
+                    "{node} in shard {shard}, term {term}{leads}, log to {last}, applied {applied}"
+                )
             }
             Event::Asked(client, text) => write!(f, "client {client}: {text}"),
             Event::Answered(client, text) => write!(f, "client {client} hears: {text}"),

@@ -11,6 +11,7 @@ use cairn_node::routing::blocking::{Asked, Waited};
 use cairn_node::shard::batch::Batch;
 use cairn_protocol::command::{CommandId, blocking};
 use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_protocol::slot_map::Unit;
 use cairn_store::Db;
 use futures_util::future::{Either, select};
 use parking_lot::Mutex;
@@ -95,14 +96,14 @@ async fn change_documents(world: Arc<World>, history: History, until: u64) {
             ),
         };
         let answer = call(&world, &member, history.next_value(), &command).await;
-        if matches!(answer, Answer::Reply(reply) if !reply.starts_with('-')) {
+        if matches!(answer, Answer::Reply(reply, _) if !reply.starts_with('-')) {
             world.count("documents and indexes changed");
         }
     }
 }
 
 async fn overflow(world: Arc<World>, history: History, until: u64) {
-    let is_ok = |answer| matches!(answer, Answer::Reply(reply) if reply == "+OK\r\n");
+    let is_ok = |answer| matches!(answer, Answer::Reply(reply, _) if reply == "+OK\r\n");
     let (mut has_limit, mut written_bytes) = (false, 0);
     while let Some(member) = next_member(&world, until).await {
         let number = history.next_value();
@@ -110,7 +111,7 @@ async fn overflow(world: Arc<World>, history: History, until: u64) {
             let spec = CommandId::InternalMemory.spec();
             let fill =
                 |batch: &mut Batch| batch.push_encoded(spec, |out| encode_memory(out, CACHE_BYTES));
-            has_limit = is_ok(submit(&world, &member, number, fill).await);
+            has_limit = is_ok(submit(&world, &member, number, Unit::default(), fill).await);
             continue;
         }
         // An entry has to fit in the short segments of a simulated log.
@@ -134,7 +135,7 @@ async fn push_jobs(world: Arc<World>, history: History, jobs: Arc<Mutex<Jobs>>, 
     while let Some(member) = next_member(&world, until).await {
         let number = history.next_value();
         let answer = call(&world, &member, number, &format!("RPUSH queue job{number}")).await;
-        if matches!(answer, Answer::Reply(reply) if reply.starts_with(':')) {
+        if matches!(answer, Answer::Reply(reply, _) if reply.starts_with(':')) {
             jobs.lock().acknowledged.insert(format!("job{number}"));
         }
     }

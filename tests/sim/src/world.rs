@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
@@ -10,17 +11,18 @@ use std::time::Duration;
 use cairn_node::raft::runtime::{Executor, Instant};
 use cairn_node::transport::BoxFuture;
 use cairn_node::transport::mem::{Fate, Flight, MemNetwork, Scheduler};
-use cairn_protocol::ids::NodeId;
+use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_tests::rng::Rng;
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 
-use super::invariants::{Invariants, Violation};
+use super::host::Hosted;
+use super::invariants::{Invariants, Violation, leases};
 use super::machine::Machine;
 use super::member::Member;
 use super::network::Links;
 use super::plan::Plan;
 use super::trace::{Event, Trace};
-use super::workloads::Workload;
 
 /// Everything there is.
 pub struct World {
@@ -34,8 +36,8 @@ pub struct World {
     machines: Mutex<BTreeMap<NodeId, Arc<Machine>>>,
     members: Mutex<BTreeMap<NodeId, Arc<Member>>>,
     trace: Mutex<Trace>,
-    invariants: Mutex<Invariants>,
-    violation: Mutex<Option<Violation>>,
+    invariants: Mutex<BTreeMap<ShardId, Invariants>>,
+    violation: Arc<Mutex<Option<Violation>>>,
     counts: Mutex<BTreeMap<&'static str, u64>>,
     /// The operation that somebody executes at this moment; 0: none.
     asking: AtomicU64,
@@ -74,7 +76,7 @@ impl World {
             members: Mutex::default(),
             trace: Mutex::default(),
             invariants: Mutex::default(),
-            violation: Mutex::default(),
+            violation: Arc::default(),
             counts: Mutex::default(),
             asking: AtomicU64::new(0),
             traps: Mutex::default(),
@@ -106,6 +108,12 @@ impl World {
     /// A number below `end`.
     pub fn draw(&self, end: u64) -> u64 {
         self.rng.lock().below(end)
+    }
+
+    /// Draws one of `all`.
+    pub fn pick<T>(&self, all: impl IntoIterator<Item = T>) -> Option<T> {
+        let mut all: Vec<T> = all.into_iter().collect();
+        (!all.is_empty()).then(|| all.swap_remove(self.draw(all.len() as u64) as usize))
     }
 
     /// Draws something.
@@ -147,9 +155,21 @@ impl World {
         look(&self.trace.lock())
     }
 
-    /// Everything to be judged at the end.
-    pub fn invariants<T>(&self, look: impl FnOnce(&mut Invariants) -> T) -> T {
-        look(&mut self.invariants.lock())
+    /// The judges of one shard.
+    pub fn invariants<T>(&self, shard: ShardId, look: impl FnOnce(&mut Invariants) -> T) -> T {
+        look(self.invariants.lock().entry(shard).or_default())
+    }
+
+    /// Judges each shard that has ever had a replica.
+    pub fn judge_each(
+        &self,
+        mut look: impl FnMut(ShardId, &mut Invariants) -> Result<(), Violation>,
+    ) {
+        for (shard, invariants) in &mut *self.invariants.lock() {
+            if let Err(Violation { invariant, what }) = look(*shard, invariants) {
+                self.violated(Violation { invariant, what: format!("in shard {shard}, {what}") });
+            }
+        }
     }
 
     /// Something is wrong: the first such is what counts.
@@ -209,7 +229,13 @@ impl World {
 
     /// Starts something that goes on beside all else.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        drop(self.executor.spawn(task));
+        let violation = Arc::clone(&self.violation);
+        // The executor would swallow a panic.
+        drop(self.executor.spawn(AssertUnwindSafe(task).catch_unwind().map(move |ran| {
+            if let Err(panic) = ran {
+                violation.lock().get_or_insert(super::panicked(&*panic));
+            }
+        })));
     }
 
     /// Ends after so long.
@@ -258,11 +284,23 @@ impl World {
         self.members.lock().get(&id).filter(|member| member.runs()).cloned()
     }
 
-    /// A node that leads, as far as it knows.
-    pub fn leader(&self) -> Option<Arc<Member>> {
+    /// All replicas that run.
+    pub fn replicas(&self) -> Vec<Arc<Hosted>> {
+        let members = self.members.lock();
+        members.values().flat_map(|member| member.host.replicas()).filter(|it| it.runs()).collect()
+    }
+
+    /// A replica that leads a shard, as far as it knows.
+    pub fn leader_of(&self, shard: ShardId) -> Option<Arc<Hosted>> {
         // The one of the latest term: another may not know yet that it was unseated.
-        let leaders = self.members().into_iter().filter(|member| member.group.leads());
-        leaders.max_by_key(|member| member.group.status().term)
+        let leaders =
+            self.replicas().into_iter().filter(|it| it.group.shard() == shard && it.group.leads());
+        leaders.max_by_key(|replica| replica.group.status().term)
+    }
+
+    /// The node that leads the first shard.
+    pub fn leader(&self) -> Option<Arc<Member>> {
+        self.member(self.leader_of(ShardId::FIRST)?.machine.id)
     }
 
     /// Whether the node on that machine leads, as far as it knows.
@@ -276,15 +314,11 @@ impl World {
         let first = (machine.id.0 <= self.plan.members).then(|| first.collect());
         machine.power_up();
         machine.set_clock(self.now());
-        if let Err(violation) = machine.look_at_pool() {
+        if let Err(violation) = machine.look_at_pools() {
             return self.violated(violation);
         }
         match Member::start(self, machine, first) {
             Ok(member) => {
-                self.spawn(Arc::clone(&member).commit_for_ever(Arc::clone(self)));
-                if self.plan.workload == Some(Workload::Jobs) {
-                    self.spawn(Arc::clone(&member).tend_waits(Arc::clone(self)));
-                }
                 self.members.lock().insert(machine.id, member);
                 self.tell(format!("{} starts", machine.id));
             }
@@ -309,52 +343,35 @@ impl World {
     /// Does one thing that is ready, whichever it is; false when nothing is.
     fn step(self: &Arc<Self>) -> bool {
         let now = self.now();
-        let members = self.members().into_iter();
-        let mut ready: Vec<_> = members.filter(|member| member.is_ready(now)).map(Some).collect();
-        if self.executor.has_ready() {
-            ready.push(None);
-        }
-        if ready.is_empty() {
-            return false;
-        }
-        let at = self.draw(ready.len() as u64) as usize;
-        match ready.swap_remove(at) {
-            Some(member) => member.step(),
-            None => drop(self.executor.run_one()),
+        let ready = self.replicas().into_iter().filter(|replica| replica.is_ready(now)).map(Some);
+        match self.pick(ready.chain(self.executor.has_ready().then_some(None))) {
+            Some(Some(replica)) => replica.group.attend(),
+            Some(None) => drop(self.executor.run_one()),
+            None => return false,
         }
         // A clock that showed something else for a moment.
         self.machines.lock().values().for_each(|machine| machine.set_clock(now));
-        let members = self.members();
-        for member in &members {
-            member.write_log(self);
-            self.look_at(member);
-        }
-        if let Err(violation) = self.invariants.lock().look_at_leases(&members) {
-            self.violated(violation);
-        }
+        self.members().iter().for_each(|member| member.write_log(self));
+        let replicas = self.replicas();
+        self.judge_each(|shard, invariants| {
+            let group = replicas.iter().map(|it| &**it).filter(|it| it.group.shard() == shard);
+            for replica in group.clone() {
+                invariants.look(replica)?.into_iter().for_each(|event| self.note(event));
+            }
+            leases::look(group)
+        });
         true
-    }
-
-    fn look_at(&self, member: &Member) {
-        let mut invariants = self.invariants.lock();
-        match invariants.look(member) {
-            Ok(Some(event)) => self.note(event),
-            Ok(None) => {}
-            Err(violation) => self.violated(violation),
-        }
     }
 
     /// Looks at what is durable on the machines.
     pub fn look_at_disks(&self) {
-        if let Err(violation) = self.invariants.lock().look_at_disks(&self.machines()) {
-            self.violated(violation);
-        }
+        self.judge_each(|shard, invariants| invariants.look_at_disks(shard, &self.machines()));
     }
 
     /// Moves time to when something happens next; false when that is not before `end`.
     fn advance(&self, end: u64) -> bool {
-        let members = self.members();
-        let next = members.iter().filter_map(|member| member.next_timer());
+        let replicas: Vec<_> = self.members().iter().flat_map(|it| it.host.replicas()).collect();
+        let next = replicas.iter().filter_map(|replica| replica.next_timer());
         let next = next.chain(self.executor.next_timer().map(Instant::nanos)).min();
         let next = next.unwrap_or(u64::MAX).max(self.now());
         let to = next.min(end);
@@ -364,9 +381,9 @@ impl World {
             return false;
         }
         self.executor.fire();
-        for member in members {
-            if member.machine.stands_until() <= to {
-                member.executor.fire();
+        for replica in replicas {
+            if replica.machine.stands_until() <= to {
+                replica.executor.fire();
             }
         }
         true
@@ -377,7 +394,6 @@ impl World {
         let dead: Vec<_> = self.members.lock().extract_if(.., |_, member| !member.runs()).collect();
         for (id, member) in dead {
             self.tell(format!("{id} is gone"));
-            self.invariants.lock().forget(id);
             member.bury();
             member.machine.wake_watchers();
         }

@@ -47,8 +47,9 @@ fn a_calm_cluster_elects_once_and_answers_everything() {
 
 #[test]
 fn two_runs_of_a_seed_are_the_same() {
-    for seed in seeds(5) {
-        let plan = Plan { keeps_events: true, ..Plan::draw(seed) };
+    let spread = fixed(wanted().unwrap_or(1)).into_iter().map(|seed| Plan::draw(seed).spread());
+    for plan in seeds(3).into_iter().map(Plan::draw).chain(spread) {
+        let (seed, plan) = (plan.seed, Plan { keeps_events: true, ..plan });
         let (one, other) = (run(plan.clone()), run(plan));
         let differs = one.events.iter().zip(&other.events).find(|(one, other)| one != other);
         assert_eq!(differs, None, "seed {seed}");
@@ -57,11 +58,11 @@ fn two_runs_of_a_seed_are_the_same() {
 }
 
 /// Runs the plans of many seeds; fails if one of them does.
-fn run_all(usual: u64, usual_time: Duration, plan: impl Fn(u64) -> Plan) {
+fn run_all(seeds: fn(u64) -> Vec<u64>, usual_time: Duration, plan: impl Fn(u64) -> Plan) {
     let start = Instant::now();
     let (mut runs, mut total, mut failures) = (0, BTreeMap::new(), Vec::new());
     let wanted = wanted();
-    for seed in seeds(wanted.unwrap_or(usual)) {
+    for seed in seeds(wanted.unwrap_or(USUAL)) {
         let keeps_events = std::env::var_os("CAIRN_SEED").is_some();
         let outcome = run(Plan { keeps_events, ..plan(seed) });
         outcome.events.iter().for_each(|event| println!("{event}"));
@@ -85,7 +86,14 @@ fn run_all(usual: u64, usual_time: Duration, plan: impl Fn(u64) -> Plan) {
 // Promise: consistency.md#in-a-cluster
 #[test]
 fn nothing_acknowledged_is_lost_whatever_goes_wrong() {
-    run_all(USUAL, USUAL_TIME, Plan::draw);
+    run_all(seeds, USUAL_TIME / 2, Plan::draw);
+}
+
+#[test]
+fn nothing_acknowledged_is_lost_while_keys_move_between_shards() {
+    // These runs are long, so the usual test has time for few. It takes the same ones each time.
+    let seeds: fn(u64) -> Vec<u64> = if wanted().is_some() { seeds } else { |_| fixed(4) };
+    run_all(seeds, USUAL_TIME / 4, |seed| Plan::draw(seed).spread());
 }
 
 // Promise: consistency.md#in-a-cluster
@@ -93,7 +101,7 @@ fn nothing_acknowledged_is_lost_whatever_goes_wrong() {
 fn nothing_is_lost_where_one_promise_counts() {
     for scene in Scene::ALL.into_iter().filter(|scene| is_named("CAIRN_SCENE", scene)) {
         println!("{scene:?}");
-        run_all(USUAL, USUAL_TIME / 10, |seed| Plan::staged(seed, scene));
+        run_all(seeds, USUAL_TIME / 10, |seed| Plan::staged(seed, scene));
     }
 }
 
@@ -126,7 +134,7 @@ fn run_with(workload: Workload, done: &str) {
     let [one, other] = [(); 2].map(|()| run(Plan { workload, think_us: 50_000, ..Plan::calm(1) }));
     assert_eq!((one.failure, one.digest), (None, other.digest));
     assert!(one.counts.get(done).is_some_and(|count| *count > 5), "{:?}", one.counts);
-    run_all(USUAL, USUAL_TIME / 2, |seed| Plan { workload, tail_bytes: 0, ..Plan::draw(seed) });
+    run_all(seeds, USUAL_TIME / 2, |seed| Plan { workload, tail_bytes: 0, ..Plan::draw(seed) });
 }
 
 /// Puts a bug in and says by what it is caught in the run of a seed.
@@ -145,13 +153,13 @@ fn hunt(bug: Bug, plan: Plan) -> Option<String> {
 }
 
 /// The seeds from zero on, or the one that is asked for.
-fn hunted(runs: u64) -> Vec<u64> {
+fn fixed(runs: u64) -> Vec<u64> {
     if std::env::var_os("CAIRN_SEED").is_some() { seeds(1) } else { (0..runs).collect() }
 }
 
 /// A bug must be caught within so many runs, and by what it breaks.
 fn is_caught(bug: Bug, runs: u64, by: &str) {
-    let (start, runs) = (Instant::now(), hunted(runs));
+    let (start, runs) = (Instant::now(), fixed(runs));
     let caught = runs.iter().find_map(|seed| hunt(bug, plan(bug, *seed)));
     let what = caught.unwrap_or_else(|| panic!("{bug:?} is not caught in the runs {runs:?}"));
     assert!(what.contains(by), "{bug:?} is caught by something else: {what}");
@@ -220,7 +228,7 @@ fn how_often_bugs_are_caught() {
         let plans: [(&str, &dyn Fn(u64) -> Plan); 2] =
             [("by chance", &Plan::draw), ("in its scene", &|seed| plan(bug, seed))];
         for (how, plan) in plans {
-            let (start, runs) = (Instant::now(), hunted(wanted().unwrap_or(100)));
+            let (start, runs) = (Instant::now(), fixed(wanted().unwrap_or(100)));
             let caught = runs.iter().filter(|seed| hunt(bug, plan(**seed)).is_some()).count();
             println!("{bug:?} {how}: in {caught} of {} runs, {:?}", runs.len(), start.elapsed());
             assert!(caught > 0 || how == "by chance", "{bug:?} is not caught");

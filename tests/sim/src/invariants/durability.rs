@@ -21,13 +21,15 @@ impl Durability {
     pub(super) fn note(&mut self, look: &Look<'_>) {
         let newest = self.applied.as_ref().map(|(id, _)| id.index);
         if newest.is_none_or(|newest| newest < look.applied.index) {
-            let members = look.member.group.members().into_iter();
+            // Other shards than the first take in several voters at once, which had no say in this entry.
+            let are_known = look.group.shard() == ShardId::FIRST || look.group.are_members_agreed();
+            let members = look.group.members().into_iter().filter(|_| are_known);
             let voters = members.filter(|member| member.is_voter).map(|member| member.node);
             self.applied = Some((look.applied, voters.collect()));
         }
     }
 
-    pub(super) fn look(&mut self, machines: &[Arc<Machine>]) -> Result {
+    pub(super) fn look(&mut self, shard: ShardId, machines: &[Arc<Machine>]) -> Result {
         let Some((applied, voters)) = &self.applied else { return Ok(()) };
         if self.judged == Some(*applied) || voters.is_empty() {
             return Ok(());
@@ -40,7 +42,7 @@ impl Durability {
                     machine.id
                 ))
             })?;
-            if has(&log, *applied) {
+            if has(&log, shard, *applied) {
                 having.push(machine.id);
             }
         }
@@ -60,13 +62,13 @@ impl Durability {
     }
 }
 
-fn has(log: &Log, id: LogId) -> bool {
-    let state = log.shard(ShardId::FIRST);
+fn has(log: &Log, shard: ShardId, id: LogId) -> bool {
+    let state = log.shard(shard);
     if state.purged.is_some_and(|purged| purged.index >= id.index) {
         return true;
     }
     let next = LogIndex(id.index.0 + 1);
-    let entry = log.read(ShardId::FIRST, id.index..next, usize::MAX);
+    let entry = log.read(shard, id.index..next, usize::MAX);
     entry.is_ok_and(|entry| entry.first().is_some_and(|entry| entry.term == id.term))
 }
 

@@ -51,7 +51,7 @@ impl FreshReads {
         self.open.insert(operation, Open { acknowledged, readings: Vec::new() });
     }
 
-    /// Somebody reads for it, after so many. What is not asked any more nobody hears.
+    /// Somebody reads for it, after so many.
     pub fn read(&mut self, operation: u64, reading: Reading, acknowledged: usize) {
         if let Some(open) = self.open.get_mut(&operation) {
             let acknowledged = if reading.by_lease { acknowledged } else { open.acknowledged };
@@ -63,11 +63,6 @@ impl FreshReads {
     pub fn answer(&mut self, operation: u64) {
         let open = self.open.remove(&operation);
         self.answered.extend(open.map(|open| (operation, open.readings)));
-    }
-
-    /// The client waits no more.
-    pub fn give_up(&mut self, operation: u64) {
-        self.open.remove(&operation);
     }
 
     /// How many were answered.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_protocol::ids::{LogIndex, NodeId, ShardId, Term};
+use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::log::{LogId, OwnedEntry};
 
 use super::{Look, Result, Violation};
@@ -90,8 +90,7 @@ impl LogMatching {
 
 /// Reads a part of a node's log.
 pub(super) fn read(look: &Look<'_>, first: LogIndex, last: LogIndex) -> Result<Vec<OwnedEntry>> {
-    let read =
-        look.member.group.log().read(ShardId::FIRST, first..LogIndex(last.0 + 1), usize::MAX);
+    let read = look.group.log().read(look.group.shard(), first..LogIndex(last.0 + 1), usize::MAX);
     read.map_err(|error| Violation {
         invariant: INVARIANT,
         what: format!("the log of {} cannot be read: {error}", look.id),

@@ -6,7 +6,7 @@ mod durability;
 mod election_safety;
 mod fresh_reads;
 mod leader_completeness;
-mod leases;
+pub mod leases;
 mod log_matching;
 mod state_machine_safety;
 pub mod whole_pools;
@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use cairn_node::shard::replica::Replica;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_store::log::{LogId, ShardState};
 
@@ -25,8 +26,8 @@ pub use self::fresh_reads::{FreshReads, Reading};
 use self::leader_completeness::LeaderCompleteness;
 use self::log_matching::LogMatching;
 use self::state_machine_safety::StateMachineSafety;
+use super::host::Hosted;
 use super::machine::Machine;
-use super::member::Member;
 use super::trace::Event;
 
 /// Something that must not be.
@@ -48,7 +49,7 @@ type Result<T = ()> = std::result::Result<T, Violation>;
 
 /// A node's replica at a moment.
 struct Look<'a> {
-    member: &'a Member,
+    group: &'a Replica,
     id: NodeId,
     term: u64,
     leads: bool,
@@ -57,9 +58,9 @@ struct Look<'a> {
 }
 
 /// What was seen of a node the last time.
-type Seen = (u64, u64, bool, Option<LogId>, Option<LogId>, LogId);
+type Seen = (u64, bool, Option<LogId>, Option<LogId>, LogId);
 
-/// All of them.
+/// All of them, for one shard.
 #[derive(Default)]
 pub struct Invariants {
     seen: BTreeMap<NodeId, Seen>,
@@ -79,46 +80,35 @@ impl Invariants {
     ///
     /// # Errors
     /// What does not hold.
-    pub fn look(&mut self, member: &Member) -> Result<Option<Event>> {
-        if !member.runs() {
-            return Ok(None);
-        }
-        let id = member.machine.id;
-        let log = member.group.log().shard(ShardId::FIRST);
-        let (term, leads) = (member.group.status().term.0, member.group.leads());
-        let (applied_term, index) = member.group.read().store().applied();
+    pub fn look(&mut self, replica: &Hosted) -> Result<Option<Event>> {
+        let (id, group) = (replica.machine.id, &*replica.group);
+        let log = group.log().shard(group.shard());
+        let (term, leads) = (group.status().term.0, group.leads());
+        let (applied_term, index) = group.read().store().applied();
         let applied = LogId::new(applied_term, index);
-        let seen = (member.start, term, leads, log.last, log.purged, applied);
+        let seen = (term, leads, log.last, log.purged, applied);
         if self.seen.insert(id, seen) == Some(seen) {
             return Ok(None);
         }
-        let look = Look { member, id, term, leads, log: &log, applied };
+        let look = Look { group, id, term, leads, log: &log, applied };
         self.election_safety.look(&look)?;
         self.log_matching.look(&look)?;
         self.state_machine_safety.look(&look)?;
         self.leader_completeness.look(&look, &self.state_machine_safety)?;
         self.durability.note(&look);
         let last = log.last.map_or(0, |last| last.index.0);
-        Ok(Some(Event::Stands(id, term, leads, last, index.0)))
-    }
-
-    /// Judges who leads beside whom.
-    ///
-    /// # Errors
-    /// What does not hold.
-    pub fn look_at_leases(&self, members: &[Arc<Member>]) -> Result {
-        leases::look(members)
+        Ok(Some(Event::Stands(id, group.shard(), term, leads, last, index.0)))
     }
 
     /// Judges what is durable.
     ///
     /// # Errors
     /// What does not hold.
-    pub fn look_at_disks(&mut self, machines: &[Arc<Machine>]) -> Result {
-        self.durability.look(machines)
+    pub fn look_at_disks(&mut self, shard: ShardId, machines: &[Arc<Machine>]) -> Result {
+        self.durability.look(shard, machines)
     }
 
-    /// That node is gone; another may come under its name.
+    /// The node's replica starts anew.
     pub fn forget(&mut self, id: NodeId) {
         self.seen.remove(&id);
         self.log_matching.forget(id);

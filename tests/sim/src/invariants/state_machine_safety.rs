@@ -66,7 +66,7 @@ impl StateMachineSafety {
 
     fn compare_states(&mut self, look: &Look<'_>) -> Result {
         let (node, index) = (look.id, look.applied.index);
-        let hash = state_hash(look.member.group.read().store().view());
+        let hash = state_hash(look.group.read().store().view());
         let hash = hash.map_err(|error| Violation {
             invariant: INVARIANT,
             what: format!("the state of {node} cannot be read: {error}"),

@@ -24,8 +24,8 @@ pub(super) async fn stage(stage: &Stage) -> Option<()> {
     stage.pause_us(100, 20_000).await?;
     stage.start(machine);
     let commits = 1 + world.draw(2);
-    let member = world.member(machine.id)?;
-    let has_committed = || (member.committed() >= commits || !member.runs()).then_some(());
+    let replica = world.member(machine.id)?.host.replicas().pop()?;
+    let has_committed = || (replica.committed() >= commits || !replica.runs()).then_some(());
     stage.wait_for(second, has_committed).await;
     stage.fail(machine);
     stage.done("scenes of torn commits");

@@ -1,0 +1,300 @@
+//! The replicas of a node, driven by hand. They share its log, and each has its own pool and executor.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use cairn_node::cluster::shards::ReplicaHost;
+use cairn_node::ops::config::Durability;
+use cairn_node::ops::metrics::Metrics;
+use cairn_node::raft::runtime::{self, Executor, PausePoint};
+use cairn_node::shard::commits::Commits;
+use cairn_node::shard::recovery::{self, Options, Pair};
+use cairn_node::shard::replica::{Replica, ReplicaConfig};
+use cairn_node::shard::start::start;
+use cairn_protocol::ids::ShardId;
+use cairn_store::PoolOptions;
+use cairn_store::log::{Log, Recovered};
+use cairn_store::media::Medium;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use super::bugs::Bug;
+use super::invariants::Reading;
+use super::machine::{CAPACITY_BYTES, Machine};
+use super::world::{Trap, World};
+
+/// The cluster's.
+pub const HASH_KEY: [u64; 2] = [3, 5];
+
+/// Stands in for the product's host, which needs files and threads.
+pub struct Host {
+    /// The node's machine.
+    pub machine: Arc<Machine>,
+    /// The node's counters.
+    pub metrics: Arc<Metrics>,
+    world: Arc<World>,
+    log: Arc<Log>,
+    replicas: Mutex<Vec<Arc<Hosted>>>,
+}
+
+impl Host {
+    /// Opens the machine's log.
+    ///
+    /// # Errors
+    /// The log's fault.
+    pub fn open(world: &Arc<World>, machine: &Arc<Machine>) -> Result<Arc<Host>, String> {
+        let (world, machine) = (Arc::clone(world), Arc::clone(machine));
+        let (log, metrics) = (Arc::new(machine.open_log()?.0), Metrics::new(0).into());
+        Ok(Arc::new(Host { machine, metrics, world, log, replicas: Mutex::default() }))
+    }
+
+    /// All replicas since the node's start. One that has left stays, since routers may sleep on its timers.
+    pub fn replicas(&self) -> Vec<Arc<Hosted>> {
+        self.replicas.lock().clone()
+    }
+
+    fn replica(&self, shard: ShardId) -> Option<Arc<Hosted>> {
+        self.replicas().into_iter().rfind(|replica| replica.group.shard() == shard)
+    }
+
+    fn new_executor(&self, shard: ShardId) -> Arc<Executor> {
+        let (world, machine) = (Arc::clone(&self.world), Arc::clone(&self.machine));
+        let is_counted = world.plan().bug != Some(Bug::PauseUnseen);
+        let ticks = if is_counted { machine.ticks() } else { machine.clock() };
+        let [clock, ticks] = [machine.clock(), ticks].map(Arc::clone);
+        let executor = Executor::simulated_with(clock, ticks, world.draw(u64::MAX));
+        let (log, looked_at) = (Arc::clone(&self.log), Mutex::default());
+        executor.set_machine(Box::new(Surroundings { shard, log, world, machine, looked_at }));
+        executor
+    }
+
+    fn forget(&self, shard: ShardId) {
+        self.log.forget(shard).and_then(|()| self.log.flush()).expect("a simulated disk works");
+    }
+}
+
+impl ReplicaHost for Host {
+    fn has_pool(&self, shard: ShardId) -> bool {
+        self.machine.pools().contains_key(&shard)
+    }
+
+    fn begin(
+        &self,
+        shard: ShardId,
+        member: Option<recovery::Member>,
+        config: ReplicaConfig,
+    ) -> Result<Arc<Replica>, String> {
+        let (machine, capacity_bytes) = (Arc::clone(&self.machine), CAPACITY_BYTES);
+        if shard != ShardId::FIRST && !self.has_pool(shard) {
+            // The power may have failed while an earlier replica left.
+            self.forget(shard);
+        }
+        let joins = matches!(config, ReplicaConfig::Member { first: None, .. });
+        let location = machine.home(shard, joins && shard != ShardId::FIRST);
+        let new_uuid = [machine.id.0 as u8; 16];
+        let pool =
+            location.open(&PoolOptions { capacity_bytes, new_hash_key: HASH_KEY, new_uuid })?;
+        let shards = [(shard, self.log.shard(shard))].into();
+        let log = (Arc::clone(&self.log), Recovered { shards, ..Recovered::default() });
+        let (dir, durability) = (Path::new("simulated"), Durability::Always);
+        let options = Options { dir, shard, durability, capacity_bytes, member };
+        let recovery =
+            recovery::resume(&options, Pair { location, pool, log, log_medium: Medium::File })?;
+
+        let executor = self.new_executor(shard);
+        let stats = [self.metrics.shard(), self.metrics.shard()];
+        let (group, committer, _) = start(
+            recovery,
+            Arc::clone(&executor),
+            config,
+            capacity_bytes,
+            stats,
+            Box::new(|_| ()),
+        )?;
+        let commits = Commits::new(Arc::clone(&group), committer);
+        let (start, (committed, has_left)) = (machine.starts(), Default::default());
+        let replica = Arc::new(Hosted { machine, start, group, executor, committed, has_left });
+        self.world.spawn(Arc::clone(&replica).commit_for_ever(Arc::clone(&self.world), commits));
+        self.replicas.lock().push(Arc::clone(&replica));
+        self.world.invariants(shard, |all| all.forget(self.machine.id));
+        Ok(Arc::clone(&replica.group))
+    }
+
+    fn end(&self, group: Arc<Replica>) -> BoxFuture<'_, ()> {
+        let replica = self.replica(group.shard()).expect("it was begun here");
+        group.stop("the replica has left".to_owned());
+        replica.has_left.store(true, Ordering::Relaxed);
+        replica.executor.abandon();
+        self.remove_pools(&|shard| shard == group.shard());
+        Box::pin(async {})
+    }
+
+    fn remove_pools(&self, is_over: &dyn Fn(ShardId) -> bool) {
+        for shard in self.machine.pools().into_keys().filter(|shard| is_over(*shard)) {
+            self.world.tell(format!("{} leaves shard {shard}", self.machine.id));
+            self.world.count("replicas that have left");
+            self.machine.remove_pool(shard);
+            self.forget(shard);
+        }
+    }
+
+    fn finish_ends(&self) {}
+
+    fn replayed_entries(&self) -> u64 {
+        0
+    }
+}
+
+/// A replica on its machine.
+pub struct Hosted {
+    /// The machine.
+    pub machine: Arc<Machine>,
+    start: u64,
+    /// The product's replica.
+    pub group: Arc<Replica>,
+    /// Runs its openraft.
+    pub executor: Arc<Executor>,
+    committed: AtomicU64,
+    has_left: AtomicBool,
+}
+
+impl Hosted {
+    /// Whether its node runs, and still has it.
+    pub fn runs(&self) -> bool {
+        self.machine.runs(self.start) && !self.has_left.load(Ordering::Relaxed)
+    }
+
+    /// Whether it has something to do, and its machine moves.
+    pub fn is_ready(&self, now: u64) -> bool {
+        self.executor.has_ready() && self.machine.stands_until() <= now
+    }
+
+    /// When its next timer is due, in the world's time.
+    pub fn next_timer(&self) -> Option<u64> {
+        let due = self.executor.next_timer()?;
+        let counted = self.machine.ticks().load(Ordering::Relaxed);
+        // Where it does not know that it stood still its timers are late by that.
+        let late = counted.saturating_sub(self.executor.now().nanos());
+        Some(self.machine.world_time(due.nanos() + late).max(self.machine.stands_until()))
+    }
+
+    /// Commits the pool again and again, until the machine fails.
+    async fn commit_for_ever(self: Arc<Self>, world: Arc<World>, mut commits: Commits) {
+        loop {
+            world.sleep_us(world.plan().disk.commit_us(&world)).await;
+            world.while_standing(&self.machine).await;
+            if !self.runs() || world.is_over() {
+                return;
+            }
+            let Some(sealed) = commits.seal() else { continue };
+            // Others go on while the pages are written.
+            world.sleep_us(world.plan().disk.delay_us(&world)).await;
+            if !self.runs() {
+                return;
+            }
+            let published = commits.publish(sealed);
+            if let Err(error) = published {
+                return self.group.stop(format!("the pool could not be committed: {error}"));
+            }
+            commits.resume();
+            self.committed.fetch_add(1, Ordering::Relaxed);
+            world.count("commits of a pool");
+        }
+    }
+
+    /// How often its pool was committed since it was started.
+    pub fn committed(&self) -> u64 {
+        self.committed.load(Ordering::Relaxed)
+    }
+}
+
+/// The simulation around a replica's executor.
+struct Surroundings {
+    shard: ShardId,
+    log: Arc<Log>,
+    world: Arc<World>,
+    machine: Arc<Machine>,
+    /// What the clock showed when an operation's lease was looked at.
+    looked_at: Mutex<BTreeMap<u64, [u64; 2]>>,
+}
+
+impl runtime::Machine for Surroundings {
+    fn work(&self) {
+        self.log.write_next();
+    }
+
+    /// One thread stands still, or all of the machine at that place: heartbeats too, so that others
+    /// may come to lead meanwhile.
+    fn pause(&self, at: PausePoint) -> Duration {
+        if let PausePoint::AfterRead { by_lease } = at {
+            self.note_reading(by_lease);
+        }
+        if self.world.plan().bug == Some(Bug::LeaseLookedAtBefore) && self.look_only_before(at) {
+            return Duration::ZERO;
+        }
+        let trap = (at == PausePoint::BeforeRead).then(|| self.world.spring_trap(self.machine.id));
+        if let Some(pause) = trap.flatten() {
+            return match pause {
+                Trap::Seen(pause) => self.stand_still(pause),
+                Trap::Unseen(pause) => self.stop(pause),
+            };
+        }
+        let pause = self.world.draw_pause();
+        if !pause.is_zero() && self.world.draw(2) == 0 {
+            return self.stand_still(pause);
+        }
+        pause
+    }
+}
+
+impl Surroundings {
+    fn stand_still(&self, pause: Duration) -> Duration {
+        let nanos = u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX);
+        self.machine.stand_until(self.world.now() + nanos);
+        pause
+    }
+
+    /// The host stops the machine, and its clock with it: it goes on as if nothing had been.
+    fn stop(&self, pause: Duration) -> Duration {
+        let now = self.world.now();
+        self.machine.hold_clock(now, now + pause.as_nanos() as u64);
+        self.stand_still(pause);
+        Duration::from_micros(1)
+    }
+
+    /// A state has just been read, to answer somebody.
+    fn note_reading(&self, by_lease: bool) {
+        let replica = self.world.member(self.machine.id).and_then(|it| it.host.replica(self.shard));
+        let (Some(operation), Some(replica)) = (self.world.asking(), replica) else { return };
+        let applied = replica.group.read().store().applied().1;
+        let reading = Reading { node: self.machine.id, applied, by_lease };
+        self.world.invariants(self.shard, |all| {
+            all.fresh_reads.read(operation, reading, all.acknowledged.count());
+        });
+    }
+
+    /// The bug: the look at the lease after a read is shown what the clock showed at the one before.
+    /// Says whether it is.
+    fn look_only_before(&self, at: PausePoint) -> bool {
+        let Some(operation) = self.world.asking() else { return false };
+        let (clock, ticks) = (self.machine.clock(), self.machine.ticks());
+        match at {
+            PausePoint::BeforeRead => {
+                let now = [clock, ticks].map(|of| of.load(Ordering::Relaxed));
+                self.looked_at.lock().insert(operation, now);
+                false
+            }
+            PausePoint::AfterRead { by_lease } => {
+                let then = self.looked_at.lock().remove(&operation).filter(|_| by_lease);
+                let show = |[then, counted]: &[u64; 2]| {
+                    clock.store(*then, Ordering::Relaxed);
+                    ticks.store(*counted, Ordering::Relaxed);
+                };
+                then.inspect(show).is_some()
+            }
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! An operator who adds shards and moves replicas. The product's keepers and movers do the rest.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_engine::read_shard_map;
+use cairn_node::cluster::shards::Order;
+use cairn_protocol::ids::NodeId;
+use cairn_protocol::slot_map::ShardMap;
+
+use super::world::{World, mortal};
+
+/// Each shard is to have so many. A larger cluster has nodes without a replica.
+pub const REPLICAS: u16 = 3;
+
+/// The map of the node that steers; None without such a node, or with one shard.
+pub fn map(world: &World) -> Option<ShardMap> {
+    world.leader()?.keeper.map()
+}
+
+/// Gives orders until a moment of the world.
+pub async fn operate(world: Arc<World>, until: u64) {
+    while world.now() < until && !world.is_over() {
+        if let Some((leader, order)) = world.leader().zip(next_order(&world)) {
+            let done = mortal(&world, &leader, Duration::from_secs(3), leader.keeper.order(order));
+            if let Some(Ok(done)) = done.await {
+                world.tell(done);
+                world.count("orders about shards");
+                world.sleep_us(world.draw(2_000_000)).await;
+            }
+        }
+        world.sleep_us(100_000).await;
+    }
+}
+
+fn next_order(world: &World) -> Option<Order> {
+    let Some(map) = map(world) else { return Some(Order::Shards(2)) };
+    if map.shards.len() < world.plan().shards {
+        return Some(Order::Shards(map.shards.len() + 1));
+    }
+    let (shard, placed) = world.pick(&map.shards)?;
+    let to = world
+        .pick(world.machines().iter().map(|it| it.id).filter(|id| !placed.nodes.contains(id)))?;
+    Some(Order::Move(*shard, *world.pick(&placed.nodes)?, to))
+}
+
+/// Whether each shard has all its replicas where the map says. Only then a disk may be lost for good.
+pub fn are_placed(world: &World) -> bool {
+    // A new leader may not have applied the last map yet.
+    let Some(leader) = world.leader().filter(|it| it.group.has_caught_up()) else {
+        return world.plan().shards == 1;
+    };
+    let machines = world.machines();
+    let exists = |id: &NodeId| machines.iter().any(|machine| machine.id == *id);
+    let map = read_shard_map(&leader.group.read().store().view()).unwrap_or_default();
+    map.shards.iter().all(|(shard, placed)| {
+        let Some(leader) = world.leader_of(*shard) else { return false };
+        let voters = leader.group.agreed_voters();
+        leader.group.are_members_agreed()
+            && voters == placed.nodes.iter().copied().collect()
+            && voters.iter().filter(|id| exists(id)).count() == usize::from(REPLICAS)
+    })
+}
+
+/// Whether all replicas and all keys have arrived.
+pub fn are_settled(world: &World) -> bool {
+    let has_divided =
+        |map: ShardMap| !map.is_moving() && map.shards_of(0).iter().eq(map.shards.keys());
+    map(world).is_none_or(has_divided) && are_placed(world)
+}
