@@ -187,7 +187,9 @@ impl Mover {
     /// What is to be moved next, and where to.
     fn next_chunk(&self, map: &ShardMap, is_own: impl Fn(Unit) -> bool) -> Option<(Run, ShardId)> {
         let own = self.replica().shard();
-        let owned = map.owned().iter().filter(|owned| owned.shard != own);
+        // Units only go to newer shards, which have higher numbers. A map that names an older one is out of date: this
+        // node's replica of the first shard may lag.
+        let owned = map.owned().iter().filter(|owned| owned.shard > own);
         let mut units = owned.flat_map(|owned| owned.run.units().map(|unit| (unit, owned.shard)));
         let (first, to) = units.find(|(unit, _)| is_own(*unit))?;
         let weight = self.weight();
