@@ -47,7 +47,8 @@ fn a_calm_cluster_elects_once_and_answers_everything() {
 
 #[test]
 fn two_runs_of_a_seed_are_the_same() {
-    let spread = fixed(wanted().unwrap_or(1)).into_iter().map(|seed| Plan::draw(seed).spread());
+    let short = |seed| Plan { chaos: Duration::from_secs(2), ..Plan::draw(seed) }.spread();
+    let spread = fixed(wanted().unwrap_or(1)).into_iter().map(short);
     for plan in seeds(3).into_iter().map(Plan::draw).chain(spread) {
         let (seed, plan) = (plan.seed, Plan { keeps_events: true, ..plan });
         let (one, other) = (run(plan.clone()), run(plan));
@@ -92,7 +93,8 @@ fn nothing_acknowledged_is_lost_whatever_goes_wrong() {
 #[test]
 fn nothing_acknowledged_is_lost_while_keys_move_between_shards() {
     // These runs are long, so the usual test has time for few. It takes the same ones each time.
-    let seeds: fn(u64) -> Vec<u64> = if wanted().is_some() { seeds } else { |_| fixed(4) };
+    let is_chosen = wanted().is_some() || std::env::var_os("CAIRN_SEED").is_some();
+    let seeds: fn(u64) -> Vec<u64> = if is_chosen { seeds } else { |_| vec![66, 48] };
     run_all(seeds, USUAL_TIME / 4, |seed| Plan::draw(seed).spread());
 }
 

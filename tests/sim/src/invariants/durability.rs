@@ -46,8 +46,10 @@ impl Durability {
                 having.push(machine.id);
             }
         }
-        // A member whose machine is gone for good had what it had.
-        let is_there = |id: &NodeId| machines.iter().any(|machine| machine.id == *id);
+        // A member whose machine is gone for good had what it had. So had one of a new shard that was given up.
+        let is_there = |id: &NodeId| {
+            machines.iter().any(|machine| machine.id == *id && machine.pools().contains_key(&shard))
+        };
         let lost = voters.iter().filter(|voter| !is_there(voter)).count();
         let have = voters.iter().filter(|voter| having.contains(voter)).count();
         // While members change there may be one voter more than those who agreed on it were.
