@@ -1,23 +1,28 @@
 //! The handle that callers hold.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use cairn_protocol::resp::Value;
-use tokio::sync::Mutex;
 use tokio::time::timeout;
+use tracing::{Instrument, debug_span};
 
 use crate::cmd::Cmd;
-use crate::connect::establish;
 use crate::connection::Connection;
 use crate::dedicated::Idle;
 use crate::error::Error;
+use crate::hosts::Hosts;
+use crate::link::Link;
 use crate::options::Options;
 use crate::pipeline::Pipeline;
 use crate::reply::{FromValue, read};
+use crate::retry::{Attempts, Effect, blames_node};
+
+const NO_SESSION: &str = "WATCH, MULTI, SELECT, AUTH and RESET are not supported on a connection that \
+    the client may change";
 
 /// A connection shared by all clones of the handle. Requests of concurrent callers are written
 /// together and answered in order. A lost connection fails what was in flight, and the next request
-/// makes a new one.
+/// makes a new one. With [`Options::failover`] requests are sent again where that is safe.
 ///
 /// Blocking commands ([`commands::blocking`](crate::commands::blocking)) and each
 /// [`Subscription`](crate::Subscription) have a connection of their own, so that they hold up nobody.
@@ -31,31 +36,43 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Shared {
-    options: Options,
-    current: RwLock<Connection>,
-    /// Held while a lost connection is replaced, so that one caller does it for all.
-    replacing: Mutex<()>,
+    hosts: Arc<Hosts>,
+    link: Link,
     /// Connections for requests that wait on the server.
     idle: Idle,
 }
 
+/// The facts about commands that are sent together.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Request {
+    pub(crate) replies: usize,
+    pub(crate) effect: Effect,
+    pub(crate) is_transaction: bool,
+}
+
 impl Client {
-    /// Connects to `host:port` with the defaults of [`Options::new`].
+    /// Connects to a URL ([`Options::from_url`]) or to `host:port` ([`Options::new`]).
     ///
     /// # Errors
     /// [`Error::Connect`]; or whatever the server answers to the introduction.
     pub async fn connect(address: impl Into<String>) -> Result<Self, Error> {
-        Self::open(Options::new(address)).await
+        let address = address.into();
+        let options = if address.contains("://") {
+            Options::from_url(&address)?
+        } else {
+            Options::new(address)
+        };
+        Self::open(options).await
     }
 
-    /// Connects.
+    /// Connects. Each host is tried once.
     ///
     /// # Errors
     /// As [`Client::connect`]: a wrong password is an [`Error::Server`] whose code is WRONGPASS.
     pub async fn open(options: Options) -> Result<Self, Error> {
-        let current = RwLock::new(connect(&options).await?);
-        let (replacing, idle) = (Mutex::new(()), Idle::default());
-        Ok(Self { shared: Arc::new(Shared { options, current, replacing, idle }) })
+        let hosts = Hosts::new(options);
+        let link = Link::open(hosts.clone()).await?;
+        Ok(Self { shared: Arc::new(Shared { hosts, link, idle: Idle::default() }) })
     }
 
     /// Sends a request and reads its reply as a `T`.
@@ -63,9 +80,9 @@ impl Client {
     /// # Errors
     /// See [`Error`]; [`Error::action`] says what may be done.
     pub async fn call<T: FromValue>(&self, cmd: Cmd) -> Result<T, Error> {
-        let mut bytes = Vec::new();
-        cmd.encode(&mut bytes);
-        let mut replies = self.send(bytes, 1).await?;
+        let request = Request { replies: 1, effect: Effect::of(&cmd), is_transaction: false };
+        let span = debug_span!("command", command = cmd.name());
+        let mut replies = self.send(request, || cmd.to_bytes()).instrument(span).await?;
         read(replies.pop().unwrap_or(Value::Null))
     }
 
@@ -74,47 +91,68 @@ impl Client {
         Pipeline::new(self)
     }
 
-    /// Sends `wanted` encoded requests and waits for as many replies.
-    pub(crate) async fn send(&self, bytes: Vec<u8>, wanted: usize) -> Result<Vec<Value>, Error> {
-        let connection = self.connection().await?;
+    /// Sends a request until it is answered or may not be repeated. Each attempt calls `encode`, so
+    /// that a request keeps no copy for a retry.
+    pub(crate) async fn send(
+        &self,
+        request: Request,
+        mut encode: impl FnMut() -> Vec<u8>,
+    ) -> Result<Vec<Value>, Error> {
+        if request.effect == Effect::Session && self.options().has_failover() {
+            return Err(Error::Usage(NO_SESSION.into()));
+        }
+        let mut attempts = Attempts::new(self.options(), request.effect, request.is_transaction);
+        loop {
+            let outcome = match self.connection().await {
+                Ok(connection) => self.send_on(&connection, encode(), request.replies).await,
+                Err(error) => Err(error),
+            };
+            if !attempts.again(outcome.as_deref()).await {
+                return outcome;
+            }
+        }
+    }
+
+    /// Sends `wanted` encoded requests once, and waits for as many replies.
+    pub(crate) async fn send_on(
+        &self,
+        connection: &Connection,
+        bytes: Vec<u8>,
+        wanted: usize,
+    ) -> Result<Vec<Value>, Error> {
         let replies = connection.send(bytes, wanted);
-        match self.shared.options.reply_timeout {
+        let replies = match self.options().reply_timeout {
             None => replies.await,
             Some(limit) => timeout(limit, replies).await.unwrap_or(Err(Error::Timeout)),
+        }?;
+        replies.iter().for_each(|reply| self.leave_if_blamed(connection, reply));
+        Ok(replies)
+    }
+
+    /// Another node may be able to execute what this one refuses.
+    pub(crate) fn leave_if_blamed(&self, connection: &Connection, reply: &Value) {
+        if blames_node(reply) && self.options().has_failover() && connection.is_usable() {
+            let address = self.hosts().address(connection.host);
+            tracing::warn!(address, "leaving a node that cannot serve");
+            self.hosts().leave(connection.host);
+            connection.retire();
         }
     }
 
     pub(crate) fn options(&self) -> &Options {
-        &self.shared.options
+        &self.shared.hosts.options
+    }
+
+    pub(crate) fn hosts(&self) -> &Arc<Hosts> {
+        &self.shared.hosts
     }
 
     pub(crate) fn idle(&self) -> &Idle {
         &self.shared.idle
     }
 
-    /// The connection, or a new one when it was lost.
+    /// The shared connection.
     pub(crate) async fn connection(&self) -> Result<Connection, Error> {
-        let current = self.current();
-        if !current.is_lost() {
-            return Ok(current);
-        }
-        let _replacing = self.shared.replacing.lock().await;
-        // Someone may have replaced it while this caller waited.
-        let current = self.current();
-        if !current.is_lost() {
-            return Ok(current);
-        }
-        let fresh = connect(&self.shared.options).await?;
-        *self.shared.current.write().unwrap_or_else(PoisonError::into_inner) = fresh.clone();
-        Ok(fresh)
+        self.shared.link.connection().await
     }
-
-    fn current(&self) -> Connection {
-        self.shared.current.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-}
-
-/// A new connection that requests can share.
-pub(crate) async fn connect(options: &Options) -> Result<Connection, Error> {
-    Ok(Connection::start(establish(options).await?, options.queue_capacity))
 }

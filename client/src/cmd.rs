@@ -1,10 +1,13 @@
 //! One request under construction.
 
-use cairn_protocol::number::IntText;
+use std::fmt;
+
+use cairn_protocol::command::{Spec, lookup, lookup_subcommand};
+use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Proto, Writer};
 
 /// A request: a command's name and its arguments, encoded as they are added.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Cmd {
     /// The arguments as bulk strings, without the count that goes before them.
     body: Vec<u8>,
@@ -51,11 +54,48 @@ impl Cmd {
         if present { self.arg(word) } else { self }
     }
 
+    /// The name and the arguments.
+    pub(crate) fn words(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.body[..];
+        std::iter::from_fn(move || {
+            let head = rest.iter().position(|byte| *byte == b'\r')?;
+            let (word, tail) = rest[head + 2..].split_at(parse_u64(&rest[1..head])? as usize);
+            rest = &tail[2..];
+            Some(word)
+        })
+    }
+
+    /// Its row in the command table.
+    pub(crate) fn spec(&self) -> Option<&'static Spec> {
+        let mut words = self.words();
+        let spec = lookup(words.next()?)?;
+        if spec.has_subcommands { lookup_subcommand(spec.id, words.next()?) } else { Some(spec) }
+    }
+
+    /// Its name for logs.
+    pub(crate) fn name(&self) -> &'static str {
+        self.spec().map_or("unknown", |spec| spec.name)
+    }
+
+    /// The whole request.
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        bytes
+    }
+
     /// Appends the whole request to `out`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(self.body.len() + 16);
         Writer::new(out, Proto::Resp2).array(self.count);
         out.extend_from_slice(&self.body);
+    }
+}
+
+/// Arguments are left out, since they may be passwords.
+impl fmt::Debug for Cmd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Cmd").field(&self.name()).finish_non_exhaustive()
     }
 }
 

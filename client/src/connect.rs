@@ -1,4 +1,4 @@
-//! From addresses to a socket whose server knows the client.
+//! From an address to a socket whose server knows the client.
 
 use std::io;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::error::{Action, Error};
+use crate::error::Error;
 use crate::handshake;
 use crate::options::Options;
 use crate::socket::Socket;
@@ -19,30 +19,23 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// After so many questions without an answer the connection is lost.
 const KEEPALIVE_RETRIES: u32 = 3;
 
-/// Connects to the first of the addresses where a server takes the client in.
-pub(crate) async fn establish(options: &Options) -> Result<Socket, Error> {
-    let mut outcome = establish_at(&options.address, options).await;
-    for address in &options.other_addresses {
-        match &outcome {
-            Err(error) if error.action() != Action::GiveUp => {
-                outcome = establish_at(address, options).await;
-            }
-            _ => break,
-        }
-    }
-    outcome
-}
-
 /// Connects and introduces the client, within the time allowed for both.
-async fn establish_at(address: &str, options: &Options) -> Result<Socket, Error> {
+pub(crate) async fn establish(address: &str, options: &Options) -> Result<Socket, Error> {
+    // The error of a failed connection would print the URL's password.
+    if address.contains("://") {
+        return Err(Error::Usage(
+            "an address is host:port; use Options::from_url for a URL".into(),
+        ));
+    }
+    if address.starts_with('/') && options.tls.is_some() {
+        return Err(Error::Usage("TLS over a Unix socket is not supported".into()));
+    }
     let failed = |source: io::Error| Error::Connect {
         address: address.to_owned(),
         source: Arc::new(source),
     };
     let connecting = async {
-        let stream = TcpStream::connect(address).await.map_err(failed)?;
-        prepare(&stream).map_err(failed)?;
-        let mut socket = Socket::new(stream, options.limits);
+        let mut socket = open(address, options).await.map_err(failed)?;
         match handshake::introduce(&mut socket, options).await {
             Ok(()) => Ok(socket),
             // Nothing of the caller's was sent yet.
@@ -56,6 +49,23 @@ async fn establish_at(address: &str, options: &Options) -> Result<Socket, Error>
         Ok(outcome) => outcome,
         Err(_) => Err(failed(io::ErrorKind::TimedOut.into())),
     }
+}
+
+/// Connects, and sends no command.
+pub(crate) async fn open(address: &str, options: &Options) -> io::Result<Socket> {
+    #[cfg(unix)]
+    if address.starts_with('/') {
+        let stream = tokio::net::UnixStream::connect(address).await?;
+        return Ok(Socket::new(stream.into_split(), options.limits));
+    }
+    let stream = TcpStream::connect(address).await?;
+    prepare(&stream)?;
+    let Some(tls) = &options.tls else {
+        return Ok(Socket::new(stream.into_split(), options.limits));
+    };
+    // The box keeps kilobytes of TLS state out of the callers' futures.
+    let stream = Box::pin(tls.connect(address, stream)).await?;
+    Ok(Socket::new(tokio::io::split(stream), options.limits))
 }
 
 /// A client that waits for a message or an element may hear nothing for hours. Only the system can then

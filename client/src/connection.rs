@@ -1,24 +1,28 @@
 //! One connection: a task that writes what callers submit, together where it can, and one that
 //! reads replies and hands them out in order.
 
-use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fmt, io};
 
 use cairn_protocol::resp::{Value, ValueDecoder};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::AsyncReadExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
+use crate::cmd::Cmd;
 use crate::error::Error;
+use crate::heartbeat::silence;
+use crate::hosts::Hosts;
 use crate::inflight::{Inflight, Received};
-use crate::socket::{READ_BYTES, Socket};
+use crate::socket::{READ_BYTES, Reader, Socket, Writer, write};
 
 /// A write holds at most about this many bytes of small requests.
 const WRITE_BYTES: usize = 64 << 10;
 
 /// A handle to a connection; the connection closes when the last one is dropped.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Connection {
+    /// The position of its node among the client's hosts.
+    pub(crate) host: usize,
     submit: mpsc::UnboundedSender<Submission>,
     /// Bounds what waits to be sent or answered, so the channel need not.
     room: Arc<Semaphore>,
@@ -46,31 +50,46 @@ struct State {
     inflight: Inflight<Owner>,
     /// Set once; from then on nothing is awaited any more.
     lost: Option<Error>,
+    is_retired: bool,
     capacity: u32,
 }
 
 impl Connection {
+    /// Connects to any of the hosts.
+    pub(crate) async fn open(hosts: &Arc<Hosts>) -> Result<Self, Error> {
+        Ok(Self::start(hosts.connect().await?, hosts.options.queue_capacity))
+    }
+
     /// Takes over a socket. Must be called within a tokio runtime, whose tasks it uses.
     pub(crate) fn start(socket: Socket, capacity: usize) -> Self {
         let capacity = capacity.clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
-        let state = State { inflight: Inflight::new(), lost: None, capacity: capacity as u32 };
+        let state = State {
+            inflight: Inflight::new(),
+            lost: None,
+            is_retired: false,
+            capacity: capacity as u32,
+        };
         let state = Arc::new(Mutex::new(state));
         let (submit, submissions) = mpsc::unbounded_channel();
-        let (stream, decoder, buf) = socket.into_parts();
-        let (read_half, write_half) = stream.into_split();
-        let reader = tokio::spawn(read_replies(read_half, decoder, buf, state.clone()));
-        let written = write_requests(write_half, submissions, state.clone());
-        tokio::spawn(async move {
-            written.await;
-            // Nobody holds a handle any more, or the connection is lost: nobody awaits a reply.
-            reader.abort();
-        });
-        Self { submit, room: Arc::new(Semaphore::new(capacity)), state }
+        let host = socket.host;
+        tokio::spawn(run(socket, submissions, state.clone()));
+        Self { host, submit, room: Arc::new(Semaphore::new(capacity)), state }
     }
 
-    /// Whether it was lost.
-    pub(crate) fn is_lost(&self) -> bool {
-        lock(&self.state).lost.is_some()
+    /// Whether new requests should use it.
+    pub(crate) fn is_usable(&self) -> bool {
+        let state = lock(&self.state);
+        state.lost.is_none() && !state.is_retired
+    }
+
+    /// Has new requests go elsewhere. Requests in flight still get their replies.
+    pub(crate) fn retire(&self) {
+        lock(&self.state).is_retired = true;
+    }
+
+    /// Sends one request.
+    pub(crate) async fn ask(&self, cmd: &Cmd) -> Result<Value, Error> {
+        Ok(self.send(cmd.to_bytes(), 1).await?.pop().unwrap_or(Value::Null))
     }
 
     /// Sends `wanted` encoded requests, at least one, and waits for their replies. Waits first until
@@ -86,29 +105,64 @@ impl Connection {
     }
 }
 
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").field("host", &self.host).finish_non_exhaustive()
+    }
+}
+
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Writes until every handle is gone or the connection is lost.
-async fn write_requests(
-    mut stream: OwnedWriteHalf,
+/// Serves a socket until it ends. Its reader has a task of its own, so that both can run at once.
+async fn run(
+    mut socket: Socket,
     mut submissions: mpsc::UnboundedReceiver<Submission>,
     state: Arc<Mutex<State>>,
+) {
+    let heartbeat = socket.heartbeat.take();
+    let (reader, writer, decoder, buf) = socket.into_parts();
+    let reading = tokio::spawn(read_replies(reader, decoder, buf, state.clone()));
+    let reader = reading.abort_handle();
+    // This third task keeps the heartbeat's lock off the path of requests.
+    let ended = tokio::spawn({
+        let state = state.clone();
+        async move {
+            tokio::select! {
+                _ = reading => {}
+                error = silence(heartbeat) => lose(&state, error),
+            }
+        }
+    });
+    // A write to a silent node may never return.
+    tokio::select! {
+        biased;
+        () = write_requests(writer, &mut submissions, &state) => {}
+        _ = ended => {}
+    }
+    refuse(&mut submissions);
+    reader.abort();
+}
+
+/// Writes until every handle is gone or the connection is lost.
+async fn write_requests(
+    mut stream: Writer,
+    submissions: &mut mpsc::UnboundedReceiver<Submission>,
+    state: &Mutex<State>,
 ) {
     let mut buf = Vec::new();
     while let Some(first) = submissions.recv().await {
         buf.clear();
         let mut next = Some(first);
         while let Some(submission) = next {
-            if !expect(&state, submission, &mut buf) {
-                return refuse(&mut submissions);
+            if !expect(state, submission, &mut buf) {
+                return;
             }
             next = if buf.len() < WRITE_BYTES { submissions.try_recv().ok() } else { None };
         }
-        if let Err(error) = stream.write_all(&buf).await {
-            lose(&state, Error::ConnectionLost(Arc::new(error)));
-            return refuse(&mut submissions);
+        if let Err(error) = write(&mut stream, &buf).await {
+            return lose(state, error);
         }
         buf.shrink_to(WRITE_BYTES * 2);
     }
@@ -137,6 +191,7 @@ fn refuse(submissions: &mut mpsc::UnboundedReceiver<Submission>) {
 
 /// Fails everyone who waits for a reply.
 fn lose(state: &Mutex<State>, error: Error) {
+    tracing::info!(%error, "a connection has ended");
     let mut state = lock(state);
     let error = state.lost.get_or_insert(error).clone();
     for owner in state.inflight.abandon() {
@@ -146,7 +201,7 @@ fn lose(state: &Mutex<State>, error: Error) {
 
 /// Reads until the connection ends, however it does.
 async fn read_replies(
-    mut stream: OwnedReadHalf,
+    mut stream: Reader,
     mut decoder: ValueDecoder,
     mut buf: Vec<u8>,
     state: Arc<Mutex<State>>,

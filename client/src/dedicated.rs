@@ -12,12 +12,14 @@ use cairn_protocol::resp::Value;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
+use tracing::{Instrument, debug_span};
 
-use crate::client::{Client, connect};
+use crate::client::Client;
 use crate::cmd::Cmd;
 use crate::connection::Connection;
 use crate::error::{Action, Error};
 use crate::reply::{FromValue, read};
+use crate::retry::{Attempts, Effect};
 
 /// A connection that nobody has used for so long is closed when the next one is taken or returned.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -45,7 +47,7 @@ impl Idle {
     fn current(&self) -> MutexGuard<'_, Vec<(Dedicated, Instant)>> {
         let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|(dedicated, since)| {
-            !dedicated.connection.is_lost() && since.elapsed() < IDLE_MAX
+            dedicated.connection.is_usable() && since.elapsed() < IDLE_MAX
         });
         idle
     }
@@ -69,8 +71,8 @@ struct Identity {
 
 impl Dedicated {
     async fn open(client: &Client) -> Result<Self, Error> {
-        let connection = connect(client.options()).await?;
-        let id = ask(&connection, &Cmd::new("CLIENT ID")).await.and_then(read::<i64>);
+        let connection = Connection::open(client.hosts()).await?;
+        let id = connection.ask(&Cmd::new("CLIENT ID")).await.and_then(read::<i64>);
         let identity = match (id, run_id(&connection).await) {
             (Ok(id), Some(server)) => Some(Identity { server, id }),
             _ => None,
@@ -89,7 +91,10 @@ impl Dedicated {
         mut reply: Pin<&mut impl Future<Output = Result<Value, Error>>>,
     ) -> Result<Value, Error> {
         let Some(identity) = &self.identity else { return Err(Error::NotSent) };
-        let shared = client.connection().await?;
+        let mut shared = client.connection().await?;
+        if shared.host != self.connection.host {
+            shared = Connection::start(client.hosts().connect_to(self.connection.host).await?, 1);
+        }
         if run_id(&shared).await.as_ref() != Some(&identity.server) {
             return Err(Error::NotSent);
         }
@@ -98,7 +103,7 @@ impl Dedicated {
         // next is sent: none may come late and end the wait of who has the connection next.
         let mut pause = Duration::from_millis(1);
         for _ in 0..TRIES {
-            read::<i64>(ask(&shared, &unblock).await?)?;
+            read::<i64>(shared.ask(&unblock).await?)?;
             if let Ok(reply) = timeout(pause, &mut reply).await {
                 return reply;
             }
@@ -108,15 +113,9 @@ impl Dedicated {
     }
 }
 
-async fn ask(connection: &Connection, cmd: &Cmd) -> Result<Value, Error> {
-    let mut bytes = Vec::new();
-    cmd.encode(&mut bytes);
-    Ok(connection.send(bytes, 1).await?.pop().unwrap_or(Value::Null))
-}
-
 /// The name that a server has from its start to its end.
 async fn run_id(connection: &Connection) -> Option<String> {
-    let info = ask(connection, &Cmd::new("INFO server")).await.and_then(read::<String>).ok()?;
+    let info = connection.ask(&Cmd::new("INFO server")).await.and_then(read::<String>).ok()?;
     info.lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned)
 }
 
@@ -129,6 +128,25 @@ impl Client {
         limit: Option<Duration>,
         undo: Undo,
     ) -> Result<T, Error> {
+        let mut attempts = Attempts::new(self.options(), Effect::of(&cmd), false);
+        let span = debug_span!("command", command = cmd.name());
+        let calling = async {
+            loop {
+                let outcome = self.wait_once(cmd.clone(), limit, undo).await;
+                if !attempts.again(outcome.as_ref().map(std::slice::from_ref)).await {
+                    return outcome;
+                }
+            }
+        };
+        read(calling.instrument(span).await?)
+    }
+
+    async fn wait_once(
+        &self,
+        cmd: Cmd,
+        limit: Option<Duration>,
+        undo: Undo,
+    ) -> Result<Value, Error> {
         let (answer, answered) = oneshot::channel();
         tokio::spawn(request(self.clone(), cmd, undo, answer));
         let answer = match limit {
@@ -136,7 +154,7 @@ impl Client {
             Some(limit) => timeout(limit, answered).await.map_err(|_| Error::Timeout)?,
         };
         match answer {
-            Ok(delivery) => read(delivery?.take()),
+            Ok(delivery) => Ok(delivery?.take()),
             // The runtime ends, and its tasks first.
             Err(_) => Err(Error::ConnectionLost(Arc::new(std::io::ErrorKind::Interrupted.into()))),
         }
@@ -150,24 +168,22 @@ async fn request(
     undo: Undo,
     mut answer: oneshot::Sender<Result<Delivery, Error>>,
 ) {
-    let outcome = tokio::select! {
-        biased;
-        () = answer.closed() => return,
-        outcome = take_or_open(&client) => outcome,
-    };
-    let dedicated = match outcome {
+    // Connecting goes on without the caller, so that the next one gets past a silent host.
+    let dedicated = match take_or_open(&client).await {
+        Ok(dedicated) if answer.is_closed() => return client.idle().put(dedicated),
         Ok(dedicated) => dedicated,
         Err(error) => return drop(answer.send(Err(error))),
     };
     let outcome = {
-        let mut reply = pin!(ask(&dedicated.connection, &cmd));
+        let mut reply = pin!(dedicated.connection.ask(&cmd));
         tokio::select! {
             biased;
             outcome = &mut reply => outcome,
             () = answer.closed() => dedicated.end(&client, reply).await,
         }
     };
-    if outcome.is_ok() {
+    if let Ok(reply) = &outcome {
+        client.leave_if_blamed(&dedicated.connection, reply);
         client.idle().put(dedicated);
     }
     let runtime = Handle::current();
@@ -208,7 +224,8 @@ impl Drop for Delivery {
 
 /// Repeats a request for as long as it is certain that it was not executed.
 async fn insist(client: Client, cmd: Cmd) {
-    for _ in 0..TRIES {
+    let tries = if client.options().retry_for.is_some() { 1 } else { TRIES };
+    for _ in 0..tries {
         match client.call::<Value>(cmd.clone()).await {
             Err(error) if error.action() != Action::GiveUp => sleep(PAUSE).await,
             _ => return,

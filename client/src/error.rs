@@ -35,6 +35,8 @@ pub enum Error {
         /// What came, in short.
         got: String,
     },
+    /// The program asked for something invalid or unsupported; nothing was executed.
+    Usage(String),
 }
 
 /// What a caller may do after an error.
@@ -68,6 +70,7 @@ impl Error {
             Self::ConnectionLost(_)
             | Self::Timeout
             | Self::Protocol(_)
+            | Self::Usage(_)
             | Self::UnexpectedReply { .. } => Action::GiveUp,
         }
     }
@@ -107,7 +110,7 @@ impl fmt::Display for Error {
             }
             Self::Timeout => f.write_str("no reply in time, the request may have been executed"),
             Self::Protocol(error) => write!(f, "the server does not speak RESP: {error}"),
-            Self::Server(text) => f.write_str(text),
+            Self::Server(text) | Self::Usage(text) => f.write_str(text),
             Self::UnexpectedReply { wanted, got } => write!(f, "expected {wanted}, got {got}"),
         }
     }

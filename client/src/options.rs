@@ -1,14 +1,17 @@
 //! How to connect.
 
+use std::fmt;
 use std::time::Duration;
 
 use cairn_protocol::resp::Limits;
 
+use crate::tls::Tls;
+
 /// Where to connect and as whom, and the bounds of the connection.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct Options {
-    /// `host:port`.
+    /// `host:port`, or the absolute path of a Unix socket.
     pub address: String,
     /// Where to connect instead when `address` cannot be reached, tried in order.
     pub other_addresses: Vec<String>,
@@ -30,10 +33,17 @@ pub struct Options {
     pub queue_capacity: usize,
     /// Bounds on replies.
     pub limits: Limits,
+    /// `None` connects without TLS.
+    pub tls: Option<Tls>,
+    /// For how long after its first failure a request is sent again, [where that is safe](crate#failures).
+    pub retry_for: Option<Duration>,
+    /// A node that does not answer a ping within this time is left.
+    pub silence_timeout: Option<Duration>,
 }
 
 impl Options {
-    /// The defaults for `host:port`: database 0, 5 s to connect, no reply timeout, 4096 requests.
+    /// The defaults for `host:port`: database 0, 5 s to connect, no reply timeout, 4096 requests,
+    /// and no [`Options::failover`].
     #[must_use]
     pub fn new(address: impl Into<String>) -> Self {
         Self {
@@ -49,7 +59,29 @@ impl Options {
             queue_capacity: 4096,
             // KEYS may answer more elements than any request has arguments.
             limits: Limits { max_args: u32::MAX as usize, ..Limits::AUTHENTICATED },
+            tls: None,
+            retry_for: None,
+            silence_timeout: None,
         }
+    }
+
+    /// Retries for 30 s, and leaves a node after 5 s of silence. See [failures](crate#failures).
+    #[must_use]
+    pub fn failover(mut self) -> Self {
+        self.retry_for = Some(Duration::from_secs(30));
+        self.silence_timeout = Some(Duration::from_secs(5));
+        self
+    }
+
+    pub(crate) fn has_failover(&self) -> bool {
+        self.retry_for.is_some() || self.silence_timeout.is_some()
+    }
+
+    /// Connects with TLS.
+    #[must_use]
+    pub fn tls(mut self, tls: Tls) -> Self {
+        self.tls = Some(tls);
+        self
     }
 
     /// Another node of the same cluster, where to connect when those named before cannot be reached.
@@ -106,5 +138,26 @@ impl Options {
     pub fn queue_capacity(mut self, requests: usize) -> Self {
         self.queue_capacity = requests.max(1);
         self
+    }
+}
+
+impl fmt::Debug for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Options")
+            .field("address", &self.address)
+            .field("other_addresses", &self.other_addresses)
+            .field("username", &self.username)
+            .field("password", &self.password.as_ref().map(|_| "***"))
+            .field("database", &self.database)
+            .field("database_number", &self.database_number)
+            .field("name", &self.name)
+            .field("connect_timeout", &self.connect_timeout)
+            .field("reply_timeout", &self.reply_timeout)
+            .field("queue_capacity", &self.queue_capacity)
+            .field("limits", &self.limits)
+            .field("tls", &self.tls)
+            .field("retry_for", &self.retry_for)
+            .field("silence_timeout", &self.silence_timeout)
+            .finish()
     }
 }

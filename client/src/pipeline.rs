@@ -1,31 +1,37 @@
 //! Requests that are sent together.
 
-use cairn_protocol::resp::Value;
+use std::{fmt, mem};
 
-use crate::client::Client;
+use cairn_protocol::resp::Value;
+use tracing::{Instrument, debug_span};
+
+use crate::client::{Client, Request};
 use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::read;
+use crate::retry::Effect;
 
 /// Collects requests, then sends them in one write and waits for all replies. Requests of others may
 /// be executed in between, except with [`Pipeline::execute_atomically`].
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[must_use = "a pipeline does nothing until it is executed"]
 pub struct Pipeline<'a> {
     client: &'a Client,
     bytes: Vec<u8>,
     count: usize,
+    effect: Effect,
 }
 
 impl<'a> Pipeline<'a> {
     pub(crate) fn new(client: &'a Client) -> Self {
-        Self { client, bytes: Vec::new(), count: 0 }
+        Self { client, bytes: Vec::new(), count: 0, effect: Effect::Read }
     }
 
     /// Adds a request.
     pub fn cmd(mut self, cmd: Cmd) -> Self {
         cmd.encode(&mut self.bytes);
         self.count += 1;
+        self.effect = self.effect.max(Effect::of(&cmd));
         self
     }
 
@@ -49,16 +55,30 @@ impl<'a> Pipeline<'a> {
         if self.count == 0 {
             return Ok(Vec::new());
         }
-        let replies = self.client.send(self.bytes, self.count).await?;
+        let replies = self.send(false).await?;
         Ok(replies.into_iter().map(read).collect())
     }
 
-    /// Sends the requests between MULTI and EXEC; the replies to all of those.
-    pub(crate) async fn send_as_transaction(self) -> Result<Vec<Value>, Error> {
-        let mut bytes = Vec::with_capacity(self.bytes.len() + 32);
+    /// Puts the requests between MULTI and EXEC.
+    pub(crate) fn into_transaction(self) -> Self {
+        let mut bytes = Vec::with_capacity(self.bytes.len() + 64);
         Cmd::new("MULTI").encode(&mut bytes);
         bytes.extend_from_slice(&self.bytes);
         Cmd::new("EXEC").encode(&mut bytes);
-        self.client.send(bytes, self.count + 2).await
+        Self { bytes, count: self.count + 2, ..self }
+    }
+
+    pub(crate) async fn send(mut self, is_transaction: bool) -> Result<Vec<Value>, Error> {
+        let request = Request { replies: self.count, effect: self.effect, is_transaction };
+        let may_retry = self.client.options().retry_for.is_some();
+        let encode = || if may_retry { self.bytes.clone() } else { mem::take(&mut self.bytes) };
+        let span = debug_span!("pipeline", commands = self.count, is_transaction);
+        self.client.send(request, encode).instrument(span).await
+    }
+}
+
+impl fmt::Debug for Pipeline<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pipeline").field("len", &self.count).finish_non_exhaustive()
     }
 }

@@ -4,19 +4,25 @@ use std::io;
 use std::sync::Arc;
 
 use cairn_protocol::resp::{Limits, Value, ValueDecoder};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::cmd::Cmd;
 use crate::error::Error;
+use crate::heartbeat::Heartbeat;
 
 /// The receive buffer grows by at least this much at a time.
 pub(crate) const READ_BYTES: usize = 16 << 10;
 
+pub(crate) type Reader = Box<dyn AsyncRead + Send + Sync + Unpin>;
+pub(crate) type Writer = Box<dyn AsyncWrite + Send + Sync + Unpin>;
+
 /// A socket, and what it received that nobody has taken yet.
-#[derive(Debug)]
 pub(crate) struct Socket {
-    stream: TcpStream,
+    /// The position of its node among the client's hosts.
+    pub(crate) host: usize,
+    pub(crate) heartbeat: Option<Arc<Heartbeat>>,
+    reader: Reader,
+    writer: Writer,
     decoder: ValueDecoder,
     buf: Vec<u8>,
     /// How much of `buf` was taken.
@@ -24,14 +30,26 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    pub(crate) fn new(stream: TcpStream, limits: Limits) -> Self {
-        Self { stream, decoder: ValueDecoder::new(limits), buf: Vec::new(), taken: 0 }
+    pub(crate) fn new<R, W>((reader, writer): (R, W), limits: Limits) -> Self
+    where
+        R: AsyncRead + Send + Sync + Unpin + 'static,
+        W: AsyncWrite + Send + Sync + Unpin + 'static,
+    {
+        Self {
+            host: 0,
+            heartbeat: None,
+            reader: Box::new(reader),
+            writer: Box::new(writer),
+            decoder: ValueDecoder::new(limits),
+            buf: Vec::new(),
+            taken: 0,
+        }
     }
 
     /// The socket, what decodes its replies, and the bytes that are the next to be decoded.
-    pub(crate) fn into_parts(mut self) -> (TcpStream, ValueDecoder, Vec<u8>) {
+    pub(crate) fn into_parts(mut self) -> (Reader, Writer, ValueDecoder, Vec<u8>) {
         self.buf.drain(..self.taken);
-        (self.stream, self.decoder, self.buf)
+        (self.reader, self.writer, self.decoder, self.buf)
     }
 
     /// Sends requests and waits for as many replies. What the server pushes in between is dropped.
@@ -51,7 +69,7 @@ impl Socket {
     pub(crate) async fn send(&mut self, cmds: &[Cmd]) -> Result<(), Error> {
         let mut bytes = Vec::new();
         cmds.iter().for_each(|cmd| cmd.encode(&mut bytes));
-        self.stream.write_all(&bytes).await.map_err(lost)
+        write(&mut self.writer, &bytes).await
     }
 
     /// Waits for the next reply or push. Dropping the future loses nothing.
@@ -69,13 +87,19 @@ impl Socket {
                 self.buf.shrink_to(READ_BYTES * 4);
             }
             self.buf.reserve(READ_BYTES);
-            if self.stream.read_buf(&mut self.buf).await.map_err(lost)? == 0 {
+            if self.reader.read_buf(&mut self.buf).await.map_err(lost)? == 0 {
                 return Err(lost(io::ErrorKind::UnexpectedEof.into()));
             }
         }
     }
 }
 
-fn lost(error: io::Error) -> Error {
+pub(crate) async fn write(writer: &mut Writer, bytes: &[u8]) -> Result<(), Error> {
+    writer.write_all(bytes).await.map_err(lost)?;
+    // TLS keeps the bytes that the socket did not take at once.
+    writer.flush().await.map_err(lost)
+}
+
+pub(crate) fn lost(error: io::Error) -> Error {
     Error::ConnectionLost(Arc::new(error))
 }

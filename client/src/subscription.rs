@@ -12,9 +12,9 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::cmd::Cmd;
-use crate::connect::establish;
 use crate::error::{Action, Error};
-use crate::options::Options;
+use crate::heartbeat::silence;
+use crate::hosts::Hosts;
 use crate::reply::FromValue;
 use crate::socket::Socket;
 
@@ -60,14 +60,14 @@ pub struct Message {
 
 impl Subscription {
     /// Connects and subscribes: what is published after this returned comes.
-    pub(crate) async fn open(options: &Options, topics: Topics) -> Result<Self, Error> {
-        let (socket, early) = listen(options, &topics).await?;
+    pub(crate) async fn open(hosts: &Arc<Hosts>, topics: Topics) -> Result<Self, Error> {
+        let (socket, early) = listen(hosts, &topics).await?;
         let (sender, events) = mpsc::channel(QUEUED_EVENTS);
-        let options = options.clone();
+        let hosts = hosts.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = sender.closed() => {}
-                () = feed(&options, &topics, socket, early, &sender) => {}
+                () = feed(&hosts, &topics, socket, early, &sender) => {}
             }
         });
         Ok(Self { events })
@@ -117,8 +117,8 @@ impl Topics {
 
 /// Connects and subscribes. Also returns what was published on the first of the channels before the
 /// last was confirmed.
-async fn listen(options: &Options, topics: &Topics) -> Result<(Socket, Vec<Message>), Error> {
-    let mut socket = establish(options).await?;
+async fn listen(hosts: &Arc<Hosts>, topics: &Topics) -> Result<(Socket, Vec<Message>), Error> {
+    let mut socket = hosts.connect().await?;
     let subscribing = async {
         socket.send(std::slice::from_ref(&topics.subscribe)).await?;
         let (mut confirmed, mut early) = (0, Vec::new());
@@ -133,15 +133,18 @@ async fn listen(options: &Options, topics: &Topics) -> Result<(Socket, Vec<Messa
         Ok(early)
     };
     let early =
-        timeout(options.connect_timeout, subscribing).await.unwrap_or(Err(Error::Timeout))?;
+        timeout(hosts.options.connect_timeout, subscribing).await.unwrap_or(Err(Error::Timeout))?;
     Ok((socket, early))
 }
 
 /// The same again, until it succeeds or fails for good.
-async fn listen_again(options: &Options, topics: &Topics) -> Result<(Socket, Vec<Message>), Error> {
+async fn listen_again(
+    hosts: &Arc<Hosts>,
+    topics: &Topics,
+) -> Result<(Socket, Vec<Message>), Error> {
     let mut pause = PAUSE;
     loop {
-        let error = match listen(options, topics).await {
+        let error = match listen(hosts, topics).await {
             Err(error) => error,
             listening => return listening,
         };
@@ -157,7 +160,7 @@ async fn listen_again(options: &Options, topics: &Topics) -> Result<(Socket, Vec
 
 /// Passes on what comes, until nobody wants it any more or the server refuses.
 async fn feed(
-    options: &Options,
+    hosts: &Arc<Hosts>,
     topics: &Topics,
     mut socket: Socket,
     mut early: Vec<Message>,
@@ -170,9 +173,13 @@ async fn feed(
             }
         }
         // The remedy is another connection, whatever ended this one.
-        let _ended = forward(&mut socket, events).await;
+        let heartbeat = socket.heartbeat.take();
+        tokio::select! {
+            _ = forward(&mut socket, events) => {}
+            _ = silence(heartbeat) => {}
+        }
         drop(socket);
-        let event = match listen_again(options, topics).await {
+        let event = match listen_again(hosts, topics).await {
             Ok(listening) => {
                 (socket, early) = listening;
                 Ok(Event::Gap)

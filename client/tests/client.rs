@@ -275,3 +275,64 @@ async fn a_wait_is_ended_by_id_only_on_the_server_that_gave_it() {
         }
     }
 }
+
+#[tokio::test]
+async fn no_password_is_printed() {
+    let (address, _) = serve(|_| None).await;
+    let url = format!("redis://me:secret@{address}");
+    let client = Client::connect(&url).await.unwrap();
+    let auth = Cmd::new("AUTH secret");
+    let mistake = Client::open(Options::new(url)).await;
+    let text = format!("{client:?} {auth:?} {:?} {mistake:?}", client.pipeline().cmd(auth.clone()));
+    assert!(!text.contains("secret") && !text.contains("115, 101, 99"), "{text}");
+}
+
+#[tokio::test]
+async fn requests_are_repeated_only_on_request_and_where_that_is_safe() {
+    let refusal = Some("-TRYAGAIN later\r\n");
+    let rows = [
+        ("redis://", "GET k", None, true),
+        ("redis://", "INCR k", None, false),
+        ("redis://", "INCR k", refusal, true),
+        ("redis://", "EVAL s 0", refusal, false),
+        ("", "GET k", None, false),
+        ("", "INCR k", refusal, false),
+    ];
+    for (scheme, cmd, first_reply, is_repeated) in rows {
+        let seen = AtomicUsize::new(0);
+        let (address, _) = serve(move |request| {
+            let fails =
+                request.eq_ignore_ascii_case(cmd) && seen.fetch_add(1, Ordering::SeqCst) == 0;
+            if fails { first_reply.map(Vec::from) } else { Some(b":1\r\n".to_vec()) }
+        })
+        .await;
+        let client = Client::connect(format!("{scheme}{address}")).await.unwrap();
+        assert_eq!(client.call::<i64>(Cmd::new(cmd)).await.is_ok(), is_repeated, "{scheme} {cmd}");
+    }
+}
+
+#[tokio::test]
+async fn retries_end_with_the_last_error() {
+    let (address, _) = serve(|request| (request == "get k").then(|| b"-BUSY\r\n".to_vec())).await;
+    let client = Client::connect(format!("redis://{address}?retry_for=0.05")).await.unwrap();
+    assert_eq!(client.get("k").await.unwrap_err().code(), Some("BUSY"));
+}
+
+#[tokio::test]
+async fn impatient_callers_get_past_a_silent_host() {
+    let hellos = AtomicUsize::new(0);
+    let (first, _) = serve(move |request| {
+        (request == "hello 3" && hellos.fetch_add(1, Ordering::SeqCst) > 0).then(Vec::new)
+    })
+    .await;
+    let (second, _) = serve(|_| Some(b"+PONG\r\n".to_vec())).await;
+    let mut options = Options::new(first).or_at(second);
+    options.connect_timeout = Duration::from_secs(1);
+    let client = Client::open(options).await.unwrap();
+    for _ in 0..1000 {
+        if let Ok(Ok(())) = tokio::time::timeout(Duration::from_millis(20), client.ping()).await {
+            return;
+        }
+    }
+    panic!("the second host was never reached");
+}

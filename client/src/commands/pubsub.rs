@@ -48,7 +48,7 @@ impl Client {
         &self,
         channels: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Subscription, Error> {
-        Subscription::open(self.options(), Topics::new(Kind::Channels, channels)).await
+        Subscription::open(self.hosts(), Topics::new(Kind::Channels, channels)).await
     }
 
     /// PSUBSCRIBE: what is published on the channels whose names match one of these patterns.
@@ -56,7 +56,7 @@ impl Client {
         &self,
         patterns: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Subscription, Error> {
-        Subscription::open(self.options(), Topics::new(Kind::Patterns, patterns)).await
+        Subscription::open(self.hosts(), Topics::new(Kind::Patterns, patterns)).await
     }
 
     /// SSUBSCRIBE: what is published by [`Client::spublish`] on these channels, which must belong to
@@ -65,6 +65,6 @@ impl Client {
         &self,
         channels: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Subscription, Error> {
-        Subscription::open(self.options(), Topics::new(Kind::ShardChannels, channels)).await
+        Subscription::open(self.hosts(), Topics::new(Kind::ShardChannels, channels)).await
     }
 }

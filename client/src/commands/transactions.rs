@@ -43,7 +43,7 @@ impl Pipeline<'_> {
     /// When a request is no command, nothing is executed and this tells why; when the connection
     /// fails, so does the whole.
     pub async fn execute_atomically(self) -> Result<Option<Vec<Result<Value, Error>>>, Error> {
-        let mut replies = self.send_as_transaction().await?;
+        let mut replies = self.into_transaction().send(true).await?;
         let outcome = replies.pop().unwrap_or(Value::Null);
         match outcome {
             Value::Array(replies) => Ok(Some(replies.into_iter().map(read).collect())),

@@ -37,6 +37,7 @@ mod pipelines;
 mod pubsub;
 mod refusals;
 mod replicas;
+mod rust_client;
 mod scripts;
 mod search;
 mod shards;

@@ -1,0 +1,73 @@
+//! Notices a node that keeps its connections open and answers nothing.
+//!
+//! The pings have a connection of their own. So a slow or blocked command does not count as silence,
+//! and a request needs no timer.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::cmd::Cmd;
+use crate::connect::open;
+use crate::error::Error;
+use crate::handshake::introduce;
+use crate::hosts::Hosts;
+use crate::options::Options;
+use crate::socket::{Socket, lost};
+
+const PINGS_PER_TIMEOUT: u32 = 5;
+
+/// The pings end when this is dropped. The channel closes when the node is silent.
+#[derive(Debug)]
+pub(crate) struct Heartbeat(watch::Receiver<()>);
+
+impl Heartbeat {
+    pub(crate) fn start(hosts: Arc<Hosts>, host: usize, limit: Duration) -> Arc<Self> {
+        let (alive, receiver) = watch::channel(());
+        tokio::spawn(async move {
+            let address = hosts.address(host);
+            tokio::select! {
+                () = alive.closed() => {}
+                () = ping_until_silent(address, &hosts.options, limit) => {
+                    tracing::warn!(address, "leaving a silent node");
+                    hosts.leave(host);
+                }
+            }
+        });
+        Arc::new(Self(receiver))
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.0.has_changed().is_ok()
+    }
+}
+
+/// Waits until the node is silent, which is for ever without a heartbeat.
+pub(crate) async fn silence(heartbeat: Option<Arc<Heartbeat>>) -> Error {
+    let Some(heartbeat) = heartbeat else { return std::future::pending().await };
+    let _closed = heartbeat.0.clone().changed().await;
+    lost(io::Error::new(io::ErrorKind::TimedOut, "the node is silent"))
+}
+
+async fn ping_until_silent(address: &str, options: &Options, limit: Duration) {
+    let mut socket = None;
+    while let Ok(answered) = timeout(limit, ping(socket, address, options)).await {
+        // A refusal is no silence: a node that is stopping or full still answers its clients.
+        socket = answered;
+        sleep(limit / PINGS_PER_TIMEOUT).await;
+    }
+}
+
+/// Returns the socket for the next ping.
+async fn ping(socket: Option<Socket>, address: &str, options: &Options) -> Option<Socket> {
+    if let Some(mut socket) = socket {
+        return socket.ask(&[Cmd::new("PING")]).await.ok().map(|_| socket);
+    }
+    let mut socket = open(address, options).await.ok()?;
+    // A password that has changed gets errors, and those show life as well.
+    let _ = introduce(&mut socket, options).await;
+    Some(socket)
+}

@@ -1,0 +1,152 @@
+//! Decides whether a request is sent again, and when.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use cairn_protocol::command::spec::Shards;
+use cairn_protocol::command::{AnsweredBy, CommandId as Id, Flags};
+use cairn_protocol::error::{Retry, code_of, retry_of};
+use cairn_protocol::resp::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::cmd::Cmd;
+use crate::error::Error;
+use crate::options::Options;
+
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The effect of a request on the server. A pipeline has the greatest of its commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Effect {
+    /// A second execution does no harm.
+    Read,
+    /// A refusal proves that nothing was executed.
+    Write,
+    /// A refusal proves nothing: a script may answer one after its writes, and one shard may refuse
+    /// its part while another executes its own.
+    Unknown,
+    /// Later commands depend on the connection's state, which a new connection lacks.
+    Session,
+}
+
+impl Effect {
+    pub(crate) fn of(cmd: &Cmd) -> Self {
+        let Some(spec) = cmd.spec() else { return Self::Unknown };
+        match (spec.id, spec.answered_by, spec.shards) {
+            (Id::Watch | Id::Multi | Id::Select | Id::Auth | Id::Reset, ..) => Self::Session,
+            (Id::Ping | Id::Echo | Id::Info | Id::Time, ..) => Self::Read,
+            // FT.CURSOR has the flag of a read, and moves its cursor.
+            (_, AnsweredBy::Server, _) => Self::Unknown,
+            _ if spec.flags.contains(Flags::READONLY) => Self::Read,
+            (_, AnsweredBy::Script, _) => Self::Unknown,
+            (.., Shards::One) => Self::Write,
+            (.., Shards::Split(_)) if cmd.words().nth(2).is_none() => Self::Write,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+/// The attempts at one request.
+#[derive(Debug)]
+pub(crate) struct Attempts {
+    effect: Effect,
+    is_transaction: bool,
+    retry_for: Option<Duration>,
+    first_failure: Option<Instant>,
+    pause: Duration,
+}
+
+impl Attempts {
+    pub(crate) fn new(options: &Options, effect: Effect, is_transaction: bool) -> Self {
+        let retry_for = options.retry_for;
+        Self { effect, is_transaction, retry_for, first_failure: None, pause: PAUSE_MIN }
+    }
+
+    /// Whether the request is to be sent again. If so, this returns after a pause.
+    pub(crate) async fn again(&mut self, outcome: Result<&[Value], &Error>) -> bool {
+        let Some(limit) = self.retry_for.filter(|_| self.may_repeat(outcome)) else { return false };
+        let spent = self.first_failure.get_or_insert_with(Instant::now).elapsed();
+        let Some(left) = limit.checked_sub(spent).filter(|left| !left.is_zero()) else {
+            return false;
+        };
+        // Clients that lost the same node must not come back in step.
+        let percent = 50 + RandomState::new().hash_one(()) % 51;
+        let pause = (self.pause * percent as u32 / 100).min(left);
+        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        tracing::debug!(?pause, error = outcome.err().map(tracing::field::display), "retrying");
+        sleep(pause).await;
+        true
+    }
+
+    /// True if another attempt may succeed, and can execute no write twice.
+    fn may_repeat(&self, outcome: Result<&[Value], &Error>) -> bool {
+        let is_refusal = |reply: &Value| matches!(reply, Value::Error(text) if is_passing(text));
+        match outcome {
+            Err(Error::NotSent | Error::Connect { .. }) => true,
+            // The server refused the handshake.
+            Err(Error::Server(text)) => is_passing(text),
+            Err(Error::ConnectionLost(_)) => self.effect == Effect::Read,
+            Err(_) => false,
+            Ok(replies) if self.effect == Effect::Read => replies.iter().any(is_refusal),
+            // MULTI was accepted and EXEC was not.
+            Ok(replies @ [Value::Simple(_), .., Value::Error(_)]) if self.is_transaction => {
+                replies.iter().any(is_refusal)
+            }
+            Ok(replies) => self.effect == Effect::Write && replies.iter().all(is_refusal),
+        }
+    }
+}
+
+fn is_passing(error: &str) -> bool {
+    matches!(retry_of(code_of(error)), Retry::Later | Retry::Refresh)
+}
+
+/// Whether a reply says that its node is cut off, or is a replica.
+pub(crate) fn blames_node(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if retry_of(code_of(text)) == Retry::Refresh)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Effect::{Read, Session, Unknown, Write};
+    use super::*;
+
+    #[test]
+    fn the_command_table_tells_the_effect() {
+        let rows: [(_, &[&str]); 4] = [
+            (Read, &["get k", "PING", "EVAL_RO s 0", "XINFO STREAM k", "XREAD STREAMS k 0"]),
+            (Write, &["INCR k", "GETEX k", "DEL k", "BLPOP k 0", "XREADGROUP", "XGROUP CREATE"]),
+            (Unknown, &["", "NEW", "EVAL s 0", "DEL a b", "PUBLISH c m", "FT.CURSOR READ i 1"]),
+            (Session, &["WATCH k", "SELECT 1"]),
+        ];
+        for (wanted, cmds) in rows {
+            cmds.iter().for_each(|cmd| assert_eq!(Effect::of(&Cmd::new(cmd)), wanted, "{cmd}"));
+        }
+    }
+
+    #[test]
+    fn replies_allow_a_repetition_only_if_no_write_was_executed() {
+        let rows = [
+            (Read, false, "OK -LOADING", true),
+            (Read, false, "-WRONGTYPE", false),
+            (Write, false, "-TRYAGAIN -CLUSTERDOWN", true),
+            (Write, false, "OK -TRYAGAIN", false),
+            (Write, false, "-MOVED", false),
+            (Unknown, false, "-TRYAGAIN", false),
+            (Unknown, true, "OK QUEUED -CLUSTERDOWN", true),
+            (Write, true, "OK -READONLY -EXECABORT", true),
+            (Write, true, "OK -ERR -EXECABORT", false),
+            (Write, true, "-BUSY OK -ERR", false),
+        ];
+        let reply = |word: &str| match word.strip_prefix('-') {
+            Some(code) => Value::Error(code.into()),
+            None => Value::Simple(word.into()),
+        };
+        for (effect, is_transaction, words, wanted) in rows {
+            let replies: Vec<_> = words.split(' ').map(reply).collect();
+            let attempts = Attempts::new(&Options::new(""), effect, is_transaction);
+            assert_eq!(attempts.may_repeat(Ok(&replies)), wanted, "{effect:?} {words}");
+        }
+    }
+}

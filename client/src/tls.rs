@@ -1,0 +1,106 @@
+//! The authorities that the client trusts, and the certificate that it shows.
+
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{env, fmt, io};
+
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use crate::error::Error;
+
+/// The bundles of Debian, Fedora, SUSE, and of Alpine and macOS.
+const SYSTEM_BUNDLES: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+/// The settings of TLS. Files are in PEM, and are read once. For anything else, convert a
+/// [`rustls::ClientConfig`].
+pub struct Tls {
+    /// The wrapper keeps `Options` usable in `catch_unwind`.
+    config: AssertUnwindSafe<Arc<ClientConfig>>,
+}
+
+/// # Errors
+/// All methods: [`Error::Usage`] names the file that cannot be used.
+impl Tls {
+    /// Trusts the authorities in `SSL_CERT_FILE`, or else in the system's bundle.
+    pub fn system() -> Result<Self, Error> {
+        let bundle = || SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
+        let file = env::var_os("SSL_CERT_FILE").map(PathBuf::from).or_else(bundle);
+        let missing = "this system has no known bundle of authorities: set SSL_CERT_FILE";
+        Self::trusting(file.ok_or_else(|| Error::Usage(missing.into()))?)
+    }
+
+    /// Trusts only the authorities in this file.
+    pub fn trusting(file: impl AsRef<Path>) -> Result<Self, Error> {
+        let (file, mut roots) = (file.as_ref(), RootCertStore::empty());
+        roots.add_parsable_certificates(certificates(file)?);
+        if roots.is_empty() {
+            return Err(unusable(file, "it has no valid certificate"));
+        }
+        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions");
+        Ok(builder.with_root_certificates(roots).with_no_client_auth().into())
+    }
+
+    /// Shows this certificate to servers that ask for one.
+    pub fn identity(self, chain: impl AsRef<Path>, key: impl AsRef<Path>) -> Result<Self, Error> {
+        let (chain, key) = (chain.as_ref(), key.as_ref());
+        let mut config = Arc::unwrap_or_clone(self.config.0);
+        let key = PrivateKeyDer::from_pem_file(key).map_err(|error| unusable(key, error))?;
+        let identity = CertifiedKey::from_der(certificates(chain)?, key, config.crypto_provider())
+            .map_err(|error| unusable(chain, error))?;
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
+        Ok(config.into())
+    }
+
+    /// The server's certificate must name the host of `address`.
+    pub(crate) async fn connect(
+        &self,
+        address: &str,
+        stream: TcpStream,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let name = ServerName::try_from(host.trim_matches(['[', ']'])).map_err(io::Error::other)?;
+        TlsConnector::from(self.config.clone()).connect(name.to_owned(), stream).await
+    }
+}
+
+impl From<ClientConfig> for Tls {
+    fn from(config: ClientConfig) -> Self {
+        Self { config: AssertUnwindSafe(Arc::new(config)) }
+    }
+}
+
+impl Clone for Tls {
+    fn clone(&self) -> Self {
+        Self { config: AssertUnwindSafe(self.config.clone()) }
+    }
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tls").finish_non_exhaustive()
+    }
+}
+
+fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let all = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
+    all.map_err(|error| unusable(file, error))
+}
+
+fn unusable(file: &Path, why: impl fmt::Display) -> Error {
+    Error::Usage(format!("cannot use {} for TLS: {why}", file.display()))
+}

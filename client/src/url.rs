@@ -1,0 +1,181 @@
+//! From a URL to options. Errors repeat no part of it: a badly escaped password may stand anywhere.
+
+use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
+use std::str::FromStr;
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::options::Options;
+use crate::tls::Tls;
+
+const DEFAULT_PORT: &str = "6379";
+const SUPPORTED: &str = "db, client_name, connect_timeout, reply_timeout, retry_for, silence_timeout, \
+    and with rediss:// ssl_ca_certs, ssl_certfile, ssl_keyfile";
+
+type Query<'a> = BTreeMap<&'a str, String>;
+
+impl Options {
+    /// Reads `redis://user:password@host:port,host:port/db?option=value`, the same with `rediss://`,
+    /// or `unix:///path`. [`Options::failover`] is on. The [manual](crate#connect) lists the options.
+    ///
+    /// # Errors
+    /// [`Error::Usage`] for a malformed URL, an unsupported option, or an unusable certificate.
+    pub fn from_url(url: &str) -> Result<Self, Error> {
+        let (scheme, rest) = url.split_once("://").unwrap_or_default();
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let mut options = match scheme {
+            "redis" | "rediss" => at_hosts(hosts, path)?,
+            "unix" if hosts.is_empty() && !path.is_empty() => {
+                Self::new(format!("/{}", unescape(path)?))
+            }
+            _ => return Err(bad("it must begin with redis://, rediss:// or unix:///path")),
+        };
+        let (username, password) = login.split_once(':').unwrap_or((login, ""));
+        options.username = Some(unescape(username)?).filter(|name| !name.is_empty());
+        // A user without a password must log in too, or the client would act as the default user.
+        options.password =
+            Some(unescape(password)?).filter(|it| !it.is_empty() || !username.is_empty());
+        let mut query = parse_query(query)?;
+        if scheme == "rediss" {
+            options.tls = Some(take_tls(&mut query)?);
+        }
+        query.into_iter().try_fold(options.failover(), with_option)
+    }
+}
+
+fn at_hosts(hosts: &str, database: &str) -> Result<Options, Error> {
+    let mut addresses = hosts.split(',').map(address).collect::<Result<Vec<_>, _>>()?;
+    let mut options = Options::new(addresses.remove(0));
+    options.other_addresses = addresses;
+    if database.is_empty() { Ok(options) } else { with_database(options, database) }
+}
+
+fn address(text: &str) -> Result<String, Error> {
+    let (host, port) =
+        text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, DEFAULT_PORT));
+    let is_valid = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        Some(ip) => ip.parse::<Ipv6Addr>().is_ok(),
+        None => host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)),
+    };
+    if host.is_empty() || !is_valid {
+        return Err(bad("a host must be a name, an IPv4 address, or an IPv6 address in brackets"));
+    }
+    Ok(format!("{host}:{}", number::<u16>("a port", port)?))
+}
+
+/// A small number goes where a later [`Options::database`] can replace it.
+fn with_database(mut options: Options, text: &str) -> Result<Options, Error> {
+    let database: u64 = number("the database", text)?;
+    options.database_number = None;
+    Ok(match u16::try_from(database) {
+        Ok(small) => options.database(small),
+        Err(_) => options.database_number(database),
+    })
+}
+
+fn parse_query(text: &str) -> Result<Query<'_>, Error> {
+    let pairs = text.split('&').filter(|pair| !pair.is_empty());
+    let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.map(|(name, value)| Ok((name, unescape(value)?))).collect()
+}
+
+fn take_tls(query: &mut Query<'_>) -> Result<Tls, Error> {
+    let tls = query.remove("ssl_ca_certs").map_or_else(Tls::system, Tls::trusting)?;
+    match (query.remove("ssl_certfile"), query.remove("ssl_keyfile")) {
+        (Some(chain), key) => tls.identity(&chain, key.as_ref().unwrap_or(&chain)),
+        (None, Some(_)) => Err(bad("ssl_keyfile needs ssl_certfile")),
+        (None, None) => Ok(tls),
+    }
+}
+
+fn with_option(mut options: Options, (name, value): (&str, String)) -> Result<Options, Error> {
+    match name {
+        "db" => return with_database(options, &value),
+        "client_name" => options.name = Some(value),
+        "connect_timeout" => {
+            options.connect_timeout = seconds(name, &value)?.unwrap_or(Duration::MAX);
+        }
+        "reply_timeout" => options.reply_timeout = seconds(name, &value)?,
+        "retry_for" => options.retry_for = seconds(name, &value)?,
+        "silence_timeout" => options.silence_timeout = seconds(name, &value)?,
+        _ => return Err(bad(&format!("an option is not supported; there are {SUPPORTED}"))),
+    }
+    Ok(options)
+}
+
+/// Zero turns an option off.
+fn seconds(name: &str, text: &str) -> Result<Option<Duration>, Error> {
+    let time = Duration::try_from_secs_f64(number(name, text)?);
+    let time = time.map_err(|_| bad(&format!("{name} is out of range")))?;
+    Ok((!time.is_zero()).then_some(time))
+}
+
+fn number<T: FromStr>(name: &str, text: &str) -> Result<T, Error> {
+    text.parse().map_err(|_| bad(&format!("{name} is no valid number")))
+}
+
+fn unescape(text: &str) -> Result<String, Error> {
+    let mut parts = text.split('%').map(str::as_bytes);
+    let mut bytes = parts.next().unwrap_or_default().to_vec();
+    for part in parts {
+        let digit = |at: usize| char::from(*part.get(at)?).to_digit(16);
+        let (high, low) = digit(0).zip(digit(1)).ok_or_else(|| bad("write % as %25"))?;
+        bytes.push((high * 16 + low) as u8);
+        bytes.extend(&part[2..]);
+    }
+    String::from_utf8(bytes).map_err(|_| bad("escaped bytes must be UTF-8"))
+}
+
+fn bad(why: &str) -> Error {
+    Error::Usage(format!("bad URL: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_give_options() {
+        let at = |address| Options::new(address).failover();
+        let rows = [
+            ("redis://a", at("a:6379")),
+            ("redis://a:1,[::1],[::1]:2/", at("a:1").or_at("[::1]:6379").or_at("[::1]:2")),
+            ("redis://:p%2f@:,@a:1/3", at("a:1").password("p/@:,").database(3)),
+            ("redis://u@a:1", at("a:1").username("u").password("")),
+            ("redis://a:1/4294967296", at("a:1").database_number(1 << 32)),
+            ("unix://u:p@/a%20b?db=2", at("/a b").username("u").password("p").database(2)),
+            ("redis://a:1?retry_for=0&silence_timeout=0", Options::new("a:1")),
+            ("redis://a:1?reply_timeout=0.5", at("a:1").reply_timeout(Duration::from_millis(500))),
+        ];
+        for (url, wanted) in rows {
+            let got = Options::from_url(url).unwrap();
+            assert_eq!(format!("{got:?}"), format!("{wanted:?}"));
+            assert_eq!(got.password, wanted.password);
+        }
+    }
+
+    #[test]
+    fn errors_name_the_fault_and_not_the_password() {
+        let rows = [
+            ("http://:secret@a", "must begin"),
+            ("unix://relative/path", "must begin"),
+            ("redis://a,", "a host"),
+            ("redis://::1", "a host"),
+            ("redis://a:65536", "a port"),
+            ("redis://u:secret/x@a", "a port"),
+            ("redis://u:1/secret@a", "the database"),
+            ("redis://u:1?secret@a", "not supported"),
+            ("redis://:secret%é@a", "%25"),
+            ("redis://a?ssl_ca_certs=ca.pem", "not supported"),
+            ("redis://a?retry_for=-1", "out of range"),
+            ("rediss://a?ssl_ca_certs=missing.pem", "missing.pem"),
+        ];
+        for (url, wanted) in rows {
+            let error = Options::from_url(url).unwrap_err().to_string();
+            assert!(error.contains(wanted) && !error.contains("secret"), "{url}: {error}");
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The Rust library against real nodes.
+
+use std::time::Duration;
+
+use cairn_client::{Client, Error, Event};
+use cairn_tests::authority::Authority;
+use cairn_tests::cluster::Cluster;
+use cairn_tests::node::NodeOptions;
+use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::{ports, process};
+use tokio::time::timeout;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+async fn in_time<T>(future: impl Future<Output = T>) -> T {
+    timeout(PATIENCE, future).await.expect("it ends")
+}
+
+/// The leader stands first.
+fn hosts(cluster: &Cluster, leader: usize) -> String {
+    [0, 1, 2].map(|at| cluster.node((leader + at) % 3).address().to_string()).join(",")
+}
+
+#[tokio::test]
+async fn urls_reach_a_node_by_tls_and_by_its_socket() -> Result<(), Error> {
+    let (scratch, stranger) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
+    let (dir, port) = (scratch.path().display(), ports::claim(2));
+    let authority = Authority::new(scratch.path());
+    authority.issue("node", &["127.0.0.1"]);
+    authority.issue_local("me");
+    Authority::new(stranger.path());
+    let node = NodeOptions::new(&scratch.path().join("data"))
+        .set("port", &(port + 1).to_string())
+        .set("tls-port", &port.to_string())
+        .set("tls-cert-file", &format!("{dir}/node.pem"))
+        .set("tls-key-file", &format!("{dir}/node.key"))
+        .set("tls-ca-cert-file", &format!("{dir}/ca.pem"))
+        .set("unixsocket", &format!("{dir}/socket"))
+        .set("requirepass", "a/b")
+        .start();
+    let anonymous = format!("rediss://:a%2Fb@127.0.0.1:{port}/3?ssl_ca_certs={dir}/ca.pem");
+    let url = format!("{anonymous}&ssl_certfile={dir}/me.pem&ssl_keyfile={dir}/me.key");
+    let client = Client::connect(&url).await?;
+    let long = vec![7; 8 << 20];
+    in_time(client.set("k", &long)).await?;
+    let _node = node.kill9().start();
+    assert!(client.get("k").await? == Some(long));
+    let local = Client::connect(format!("unix://:a%2Fb@{dir}/socket?db=3")).await?;
+    assert_eq!(local.del(["k"]).await?, 1);
+
+    let refused = [
+        (anonymous, "cannot connect"),
+        (url.replace("a%2Fb", "wrong"), "WRONGPASS"),
+        (url.replace("127.0.0.1", "localhost"), "not valid for name"),
+        (url.replace("me.key", "node.key"), "KeyMismatch"),
+        (format!("{url}&ssl_ca_certs={}/ca.pem", stranger.path().display()), "invalid peer"),
+    ];
+    for (url, wanted) in refused {
+        let error = Client::connect(url).await.expect_err(wanted).to_string();
+        assert!(error.contains(wanted), "{error}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_paused_node_and_a_killed_one_are_left() -> Result<(), Error> {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start(scratch.path());
+    let leader = cluster.leader();
+    let url = format!("redis://{}?silence_timeout=2", hosts(&cluster, leader));
+    let client = Client::connect(url).await?;
+    client.set("k", "v").await?;
+    let mut news = client.subscribe(["news"]).await?;
+
+    process::pause(cluster.node(leader).pid());
+    // The long value fills the socket, so the client's write never returns.
+    let all = async {
+        tokio::join!(biased; client.get("k"), client.set("long", vec![0; 16 << 20]), news.next())
+    };
+    let (read, write, event) = in_time(all).await;
+    assert_eq!(read?, Some(b"v".to_vec()));
+    assert!(matches!(write, Err(Error::ConnectionLost(_))), "{write:?}");
+    assert_eq!(event.transpose()?, Some(Event::Gap));
+
+    process::signal(cluster.node(leader).pid(), "CONT");
+    cluster.kill9((leader + 1) % 3);
+    assert_eq!(in_time(client.get("k")).await?, Some(b"v".to_vec()));
+    Ok(())
+}
