@@ -18,7 +18,7 @@ use crate::reply::{FromValue, read};
 use crate::retry::{Attempts, Effect, blames_node};
 
 const NO_SESSION: &str = "WATCH, MULTI, SELECT, AUTH and RESET are not supported on a connection that \
-    the client may change";
+    the client may change: use Client::watching, a pipeline, Client::database or Options";
 
 /// A connection shared by all clones of the handle. Requests of concurrent callers are written
 /// together and answered in order. A lost connection fails what was in flight, and the next request
@@ -28,10 +28,12 @@ const NO_SESSION: &str = "WATCH, MULTI, SELECT, AUTH and RESET are not supported
 /// [`Subscription`](crate::Subscription) have a connection of their own, so that they hold up nobody.
 ///
 /// Commands that change how the connection answers (`SELECT`, `CLIENT REPLY`, `MONITOR`) would change
-/// it for everyone: set the database in [`Options`], and use a client of their own for the rest.
+/// it for everyone: use [`Client::database`] or [`Options`] for a database, and use a client of their own for the rest.
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,
+    /// `None` is the database that the connections have selected.
+    pub(crate) database: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -72,7 +74,7 @@ impl Client {
     pub async fn open(options: Options) -> Result<Self, Error> {
         let hosts = Hosts::new(options);
         let link = Link::open(hosts.clone()).await?;
-        Ok(Self { shared: Arc::new(Shared { hosts, link, idle: Idle::default() }) })
+        Ok(Self { database: None, shared: Arc::new(Shared { hosts, link, idle: Idle::default() }) })
     }
 
     /// Sends a request and reads its reply as a `T`.
@@ -82,7 +84,8 @@ impl Client {
     pub async fn call<T: FromValue>(&self, cmd: Cmd) -> Result<T, Error> {
         let request = Request { replies: 1, effect: Effect::of(&cmd), is_transaction: false };
         let span = debug_span!("command", command = cmd.name());
-        let mut replies = self.send(request, || cmd.to_bytes()).instrument(span).await?;
+        let mut replies =
+            self.send(request, || cmd.to_bytes(self.database)).instrument(span).await?;
         read(replies.pop().unwrap_or(Value::Null))
     }
 
@@ -125,7 +128,10 @@ impl Client {
             None => replies.await,
             Some(limit) => timeout(limit, replies).await.unwrap_or(Err(Error::Timeout)),
         }?;
-        replies.iter().for_each(|reply| self.leave_if_blamed(connection, reply));
+        for reply in &replies {
+            self.check_prefix(reply)?;
+            self.leave_if_blamed(connection, reply);
+        }
         Ok(replies)
     }
 

@@ -78,10 +78,21 @@ impl Cmd {
     }
 
     /// The whole request.
-    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+    pub(crate) fn to_bytes(&self, database: Option<u64>) -> Vec<u8> {
         let mut bytes = Vec::new();
-        self.encode(&mut bytes);
+        self.encode_in(database, &mut bytes);
         bytes
+    }
+
+    /// Appends the request for `database`, or for the connection's own.
+    pub(crate) fn encode_in(&self, database: Option<u64>, out: &mut Vec<u8>) {
+        let Some(database) = database else { return self.encode(out) };
+        out.reserve(self.body.len() + 64);
+        let mut writer = Writer::new(out, Proto::Resp2);
+        writer.array(self.count + 2);
+        writer.bulk(b"CAIRN.IN");
+        writer.bulk(IntText::unsigned(database).as_bytes());
+        out.extend_from_slice(&self.body);
     }
 
     /// Appends the whole request to `out`.

@@ -89,7 +89,12 @@ impl Connection {
 
     /// Sends one request.
     pub(crate) async fn ask(&self, cmd: &Cmd) -> Result<Value, Error> {
-        Ok(self.send(cmd.to_bytes(), 1).await?.pop().unwrap_or(Value::Null))
+        self.ask_in(None, cmd).await
+    }
+
+    /// Sends one request for `database`.
+    pub(crate) async fn ask_in(&self, database: Option<u64>, cmd: &Cmd) -> Result<Value, Error> {
+        Ok(self.send(cmd.to_bytes(database), 1).await?.pop().unwrap_or(Value::Null))
     }
 
     /// Sends `wanted` encoded requests, at least one, and waits for their replies. Waits first until

@@ -40,7 +40,7 @@ impl Idle {
         self.current().pop().map(|(dedicated, _)| dedicated)
     }
 
-    fn put(&self, dedicated: Dedicated) {
+    pub(crate) fn put(&self, dedicated: Dedicated) {
         self.current().push((dedicated, Instant::now()));
     }
 
@@ -55,8 +55,8 @@ impl Idle {
 
 /// A connection for one request at a time.
 #[derive(Debug)]
-struct Dedicated {
-    connection: Connection,
+pub(crate) struct Dedicated {
+    pub(crate) connection: Connection,
     /// `None`: the server does not say.
     identity: Option<Identity>,
 }
@@ -138,7 +138,9 @@ impl Client {
                 }
             }
         };
-        read(calling.instrument(span).await?)
+        let reply = calling.instrument(span).await?;
+        self.check_prefix(&reply)?;
+        read(reply)
     }
 
     async fn wait_once(
@@ -175,7 +177,7 @@ async fn request(
         Err(error) => return drop(answer.send(Err(error))),
     };
     let outcome = {
-        let mut reply = pin!(dedicated.connection.ask(&cmd));
+        let mut reply = pin!(dedicated.connection.ask_in(client.database, &cmd));
         tokio::select! {
             biased;
             outcome = &mut reply => outcome,
@@ -192,7 +194,7 @@ async fn request(
     drop(answer.send(outcome));
 }
 
-async fn take_or_open(client: &Client) -> Result<Dedicated, Error> {
+pub(crate) async fn take_or_open(client: &Client) -> Result<Dedicated, Error> {
     match client.idle().take() {
         Some(dedicated) => Ok(dedicated),
         None => Dedicated::open(client).await,

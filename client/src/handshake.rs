@@ -22,7 +22,7 @@ pub(crate) async fn introduce(socket: &mut Socket, options: &Options) -> Result<
     if refused {
         required.extend(old_hello(options));
     }
-    let database = options.database_number.unwrap_or(options.database.into());
+    let database = options.selected();
     if database != 0 {
         required.push(Cmd::new("SELECT").uint(database));
     }

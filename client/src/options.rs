@@ -73,6 +73,10 @@ impl Options {
         self
     }
 
+    pub(crate) fn selected(&self) -> u64 {
+        self.database_number.unwrap_or(self.database.into())
+    }
+
     pub(crate) fn has_failover(&self) -> bool {
         self.retry_for.is_some() || self.silence_timeout.is_some()
     }

@@ -7,7 +7,9 @@ use tracing::{Instrument, debug_span};
 
 use crate::client::{Client, Request};
 use crate::cmd::Cmd;
+use crate::connection::Connection;
 use crate::error::Error;
+use crate::replies::FromReplies;
 use crate::reply::read;
 use crate::retry::Effect;
 
@@ -16,10 +18,10 @@ use crate::retry::Effect;
 #[derive(Clone)]
 #[must_use = "a pipeline does nothing until it is executed"]
 pub struct Pipeline<'a> {
-    client: &'a Client,
+    pub(crate) client: &'a Client,
     bytes: Vec<u8>,
     count: usize,
-    effect: Effect,
+    pub(crate) effect: Effect,
 }
 
 impl<'a> Pipeline<'a> {
@@ -29,7 +31,7 @@ impl<'a> Pipeline<'a> {
 
     /// Adds a request.
     pub fn cmd(mut self, cmd: Cmd) -> Self {
-        cmd.encode(&mut self.bytes);
+        cmd.encode_in(self.client.database, &mut self.bytes);
         self.count += 1;
         self.effect = self.effect.max(Effect::of(&cmd));
         self
@@ -52,11 +54,29 @@ impl<'a> Pipeline<'a> {
     /// # Errors
     /// When the connection fails, all of them do.
     pub async fn execute(self) -> Result<Vec<Result<Value, Error>>, Error> {
-        if self.count == 0 {
-            return Ok(Vec::new());
-        }
         let replies = self.send(false).await?;
         Ok(replies.into_iter().map(read).collect())
+    }
+
+    /// Sends the requests, and reads their replies as a tuple or a `Vec`.
+    ///
+    /// # Errors
+    /// The first error among the replies; the other requests were executed all the same. A tuple of
+    /// the wrong length is an [`Error::Usage`], and nothing is sent.
+    pub async fn query<T: FromReplies>(self) -> Result<T, Error> {
+        T::from_replies(self.fitting::<T>()?.send(false).await?)
+    }
+
+    pub(crate) fn fitting<T: FromReplies>(self) -> Result<Self, Error> {
+        match T::COUNT.filter(|types| *types != self.count) {
+            Some(types) => Err(Error::Usage(format!("{types} types for {} commands", self.count))),
+            None => Ok(self),
+        }
+    }
+
+    /// Sends the requests once, on this connection.
+    pub(crate) async fn send_on(self, connection: &Connection) -> Result<Vec<Value>, Error> {
+        self.client.send_on(connection, self.bytes, self.count).await
     }
 
     /// Puts the requests between MULTI and EXEC.
@@ -69,6 +89,9 @@ impl<'a> Pipeline<'a> {
     }
 
     pub(crate) async fn send(mut self, is_transaction: bool) -> Result<Vec<Value>, Error> {
+        if self.count == 0 {
+            return Ok(Vec::new());
+        }
         let request = Request { replies: self.count, effect: self.effect, is_transaction };
         let may_retry = self.client.options().retry_for.is_some();
         let encode = || if may_retry { self.bytes.clone() } else { mem::take(&mut self.bytes) };

@@ -2,18 +2,27 @@
 
 use std::time::Duration;
 
-use cairn_client::{Client, Error, Event};
+use cairn_client::{Client, Cmd, Error, Event};
 use cairn_tests::authority::Authority;
 use cairn_tests::cluster::Cluster;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::{ports, process};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn in_time<T>(future: impl Future<Output = T>) -> T {
     timeout(PATIENCE, future).await.expect("it ends")
+}
+
+async fn until(mut condition: impl AsyncFnMut() -> Result<bool, Error>) {
+    let polling = async {
+        while !condition().await.expect("the node answers") {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    in_time(polling).await;
 }
 
 /// The leader stands first.
@@ -85,5 +94,35 @@ async fn a_paused_node_and_a_killed_one_are_left() -> Result<(), Error> {
     process::signal(cluster.node(leader).pid(), "CONT");
     cluster.kill9((leader + 1) % 3);
     assert_eq!(in_time(client.get("k")).await?, Some(b"v".to_vec()));
+    Ok(())
+}
+
+#[tokio::test]
+async fn handles_reach_databases_snapshots_and_branches() -> Result<(), Error> {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).start();
+    let client = Client::connect(node.address().to_string()).await?;
+    let agent = client.database(4711);
+    agent.incr("n").await?;
+    agent.db_snapshot("one").await?;
+    let branch = agent.new_branch(None).await?;
+    let incr = || branch.pipeline().cmd(Cmd::new("INCR n"));
+    assert_eq!(incr().query_atomically::<(i64,)>().await?, (2,));
+    assert!(client.info(Some("clients")).await?.contains("connected_clients:1\r"));
+    let watch = branch.watching(["n"]).await?;
+    incr().query::<()>().await?;
+    assert_eq!(watch.commit::<()>(incr()).await?, None);
+    agent.db_adopt(branch.database_number()).await?;
+    assert_eq!(agent.incr("n").await?, 4);
+    assert_eq!(agent.open_snapshot("one").await?.get("n").await?, Some(b"1".to_vec()));
+
+    // The element of a cancelled pop returns to the handle's database.
+    let mut pop = Box::pin(agent.blpop(["jobs"], None));
+    assert!(timeout(Duration::ZERO, &mut pop).await.is_err());
+    agent.rpush("jobs", ["one"]).await?;
+    until(async || Ok(agent.llen("jobs").await? == 0)).await;
+    drop(pop);
+    until(async || Ok(agent.llen("jobs").await? == 1)).await;
+    assert_eq!(client.call::<u64>(Cmd::new("DBSIZE")).await?, 0);
     Ok(())
 }
