@@ -1,24 +1,4 @@
-//! Who asks: an async client for Cairn and other servers that speak RESP.
-//!
-//! A [`Client`] is one multiplexed connection behind a handle that is cheap to clone: requests of
-//! many tasks are written together and answered in order. [Blocking commands](commands::blocking)
-//! and [subscriptions](commands::pubsub) have connections of their own.
-//! [Scripts](commands::scripts) are sent once and called by their hash. The crate imports
-//! `cairn-protocol`, tokio and little else; it never knows what a server does with a command beyond
-//! the shape of the reply.
-//!
-//! ```no_run
-//! # async fn example() -> Result<(), cairn_client::Error> {
-//! use cairn_client::{Client, Options};
-//!
-//! // Any node of a cluster takes any command. The others are there for when this one is not.
-//! let options = Options::new("10.0.0.1:6379").or_at("10.0.0.2:6379").or_at("10.0.0.3:6379");
-//! let client = Client::open(options).await?;
-//! client.set("greeting", "hello").await?;
-//! assert_eq!(client.get("greeting").await?, Some(b"hello".to_vec()));
-//! # Ok(())
-//! # }
-//! ```
+#![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
 
 mod client;
@@ -33,6 +13,9 @@ mod handshake;
 mod heartbeat;
 mod hosts;
 mod inflight;
+mod items;
+#[cfg(feature = "serde")]
+mod json;
 mod link;
 mod options;
 mod pipeline;
@@ -50,6 +33,9 @@ pub use client::Client;
 pub use cmd::Cmd;
 pub use commands::scripts::Script;
 pub use error::{Action, Error};
+pub use items::Items;
+#[cfg(feature = "serde")]
+pub use json::Json;
 pub use options::Options;
 pub use pipeline::Pipeline;
 pub use replies::FromReplies;

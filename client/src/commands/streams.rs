@@ -1,6 +1,6 @@
 //! Stream commands.
 //!
-//! Reads here do not wait. For one that does, call XREAD or XREADGROUP with BLOCK through
+//! Reads here do not wait. [`Client::xread_follow`] does, and so does XREADGROUP with BLOCK through
 //! [`Client::call_blocking`].
 
 use cairn_protocol::resp::Value;
@@ -135,7 +135,7 @@ pub struct Consumer<'a> {
 /// Streams with what was found of each.
 type Found = Vec<(Vec<u8>, Vec<Entry>)>;
 
-fn found(streams: Option<Pairs<Vec<u8>, List<Entry>>>) -> Found {
+pub(crate) fn found(streams: Option<Pairs<Vec<u8>, List<Entry>>>) -> Found {
     let streams = streams.map(|streams| streams.0).unwrap_or_default();
     streams.into_iter().map(|(key, entries)| (key, entries.0)).collect()
 }

@@ -2,6 +2,7 @@
 
 mod blocking;
 mod failover;
+mod items;
 mod pipelines;
 mod scripts;
 mod subscriptions;

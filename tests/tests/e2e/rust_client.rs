@@ -1,5 +1,6 @@
 //! The Rust library against real nodes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_client::{Client, Cmd, Error, Event};
@@ -80,6 +81,12 @@ async fn a_paused_node_and_a_killed_one_are_left() -> Result<(), Error> {
     let client = Client::connect(url).await?;
     client.set("k", "v").await?;
     let mut news = client.subscribe(["news"]).await?;
+    let other = client.database(20);
+    other.mset((0..300).map(|i| (i.to_string(), ""))).await?;
+    let (mut scan, mut keys) = (other.scan_all(Default::default()), BTreeSet::new());
+    while keys.len() < 150 {
+        keys.insert(scan.next().await.expect("a key")?);
+    }
 
     process::pause(cluster.node(leader).pid());
     // The long value fills the socket, so the client's write never returns.
@@ -90,6 +97,10 @@ async fn a_paused_node_and_a_killed_one_are_left() -> Result<(), Error> {
     assert_eq!(read?, Some(b"v".to_vec()));
     assert!(matches!(write, Err(Error::ConnectionLost(_))), "{write:?}");
     assert_eq!(event.transpose()?, Some(Event::Gap));
+    while let Some(key) = scan.next().await {
+        keys.insert(key?);
+    }
+    assert_eq!(keys.len(), 300);
 
     process::signal(cluster.node(leader).pid(), "CONT");
     cluster.kill9((leader + 1) % 3);
@@ -124,5 +135,20 @@ async fn handles_reach_databases_snapshots_and_branches() -> Result<(), Error> {
     drop(pop);
     until(async || Ok(agent.llen("jobs").await? == 1)).await;
     assert_eq!(client.call::<u64>(Cmd::new("DBSIZE")).await?, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn rust_values_are_stored_as_json() -> Result<(), Error> {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).start();
+    let client = Client::connect(node.address().to_string()).await?;
+    let value = (7, [Some('é'), None]);
+    client.set_value("v", value).await?;
+    client.set_document("d", value).await?;
+    assert_eq!(client.get_value("v").await?, Some(value));
+    assert_eq!(client.get_document("d").await?, Some(value));
+    assert_eq!(client.get_document::<bool>("missing").await?, None);
+    assert!(matches!(client.get_value::<bool>("v").await, Err(Error::UnexpectedReply { .. })));
     Ok(())
 }

@@ -1,0 +1,150 @@
+//! Commands with a cursor, as streams.
+
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
+
+use crate::client::Client;
+use crate::cmd::Cmd;
+use crate::commands::MemberScanOptions;
+use crate::commands::hashes::Field;
+use crate::commands::keys::ScanOptions;
+use crate::commands::streams::{Entry, found};
+use crate::commands::zsets::Scored;
+use crate::error::Error;
+use crate::reply::List;
+
+/// The wait is finite, so that failures hours apart each get the whole time for retries.
+const XREAD: &str = "XREAD COUNT 256 BLOCK 5000 STREAMS";
+
+/// A [`Stream`] that fetches the next page when the last is used up. It ends after an error.
+#[must_use = "a stream fetches nothing until it is read"]
+pub struct Items<'a, T>(BoxStream<'a, Result<T, Error>>);
+
+impl<'a, T: Send + 'a> Items<'a, T> {
+    /// `fetch` returns the page at a cursor, and the next cursor unless the page is the last.
+    fn new<C: Send + 'a, F>(first: C, fetch: impl Fn(C) -> F + Send + 'a) -> Self
+    where
+        F: Future<Output = Result<(Vec<T>, Option<C>), Error>> + Send + 'a,
+    {
+        let pages = stream::try_unfold(Some(first), move |cursor| {
+            let page = cursor.map(&fetch);
+            async move {
+                match page {
+                    Some(page) => page.await.map(Some),
+                    None => Ok(None),
+                }
+            }
+        });
+        Self(pages.map_ok(|page| stream::iter(page).map(Ok)).try_flatten().boxed())
+    }
+
+    /// The next item. Dropping the future loses nothing.
+    pub async fn next(&mut self) -> Option<Result<T, Error>> {
+        self.0.next().await
+    }
+}
+
+impl<T> Stream for Items<'_, T> {
+    type Item = Result<T, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next_unpin(cx)
+    }
+}
+
+impl<T> fmt::Debug for Items<'_, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Items").finish_non_exhaustive()
+    }
+}
+
+impl Client {
+    /// SCAN to its end: all keys. As with SCAN, a key may come twice.
+    pub fn scan_all<'a>(&self, options: ScanOptions<'a>) -> Items<'a, Vec<u8>> {
+        self.scanning(
+            b"",
+            move |client, _, cursor| async move { client.scan(cursor, options).await },
+        )
+    }
+
+    /// HSCAN to its end: all fields with their values.
+    pub fn hscan_all<'a>(
+        &self,
+        key: impl AsRef<[u8]>,
+        options: MemberScanOptions<'a>,
+    ) -> Items<'a, Field> {
+        self.scanning(key.as_ref(), move |client, key, cursor| async move {
+            client.hscan(key, cursor, options).await
+        })
+    }
+
+    /// SSCAN to its end: all members.
+    pub fn sscan_all<'a>(
+        &self,
+        key: impl AsRef<[u8]>,
+        options: MemberScanOptions<'a>,
+    ) -> Items<'a, Vec<u8>> {
+        self.scanning(key.as_ref(), move |client, key, cursor| async move {
+            client.sscan(key, cursor, options).await
+        })
+    }
+
+    /// ZSCAN to its end: all members with their scores.
+    pub fn zscan_all<'a>(
+        &self,
+        key: impl AsRef<[u8]>,
+        options: MemberScanOptions<'a>,
+    ) -> Items<'a, Scored> {
+        self.scanning(key.as_ref(), move |client, key, cursor| async move {
+            client.zscan(key, cursor, options).await
+        })
+    }
+
+    /// XREAD without end: the entries after the id `after`, each once and in order. `"0"` gives all
+    /// entries, and `"$"` those that are added after this call.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn xread_follow(
+        &self,
+        key: impl AsRef<[u8]>,
+        after: &str,
+    ) -> Result<Items<'static, Entry>, Error> {
+        // A repeated `$` would skip the entries that came between two reads.
+        let after = if after == "$" { self.last_id(key.as_ref()).await? } else { after.to_owned() };
+        let (client, xread) = (self.clone(), Cmd::new(XREAD).arg(key));
+        Ok(Items::new(after, move |after| {
+            let (client, cmd) = (client.clone(), xread.clone().arg(&after));
+            async move {
+                let (_, entries) =
+                    found(client.call_blocking(cmd).await?).pop().unwrap_or_default();
+                let next = entries.last().map_or(after, |entry| entry.id.clone());
+                Ok((entries, Some(next)))
+            }
+        }))
+    }
+
+    async fn last_id(&self, key: &[u8]) -> Result<String, Error> {
+        let cmd = Cmd::new("XREVRANGE").arg(key).args(["+", "-", "COUNT", "1"]);
+        let last = self.call::<List<Entry>>(cmd).await?.0.pop();
+        Ok(last.map_or_else(|| "0".into(), |entry| entry.id))
+    }
+
+    fn scanning<'a, T: Send + 'a, F>(
+        &self,
+        key: &[u8],
+        scan: impl Fn(Client, Vec<u8>, u64) -> F + Send + 'a,
+    ) -> Items<'a, T>
+    where
+        F: Future<Output = Result<(u64, Vec<T>), Error>> + Send + 'a,
+    {
+        let (client, key) = (self.clone(), key.to_vec());
+        Items::new(0, move |cursor| {
+            let page = scan(client.clone(), key.clone(), cursor);
+            async move { page.await.map(|(next, items)| (items, (next != 0).then_some(next))) }
+        })
+    }
+}

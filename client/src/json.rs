@@ -1,0 +1,71 @@
+//! Rust values as JSON, by serde.
+
+use cairn_protocol::resp::Value;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::client::Client;
+use crate::cmd::Cmd;
+use crate::error::Error;
+use crate::reply::FromValue;
+
+/// A value that travels as JSON text, in any argument or reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Json<T>(pub T);
+
+impl<T: Serialize> Json<T> {
+    /// The text for an argument.
+    ///
+    /// # Errors
+    /// [`Error::Usage`] if JSON cannot hold the value.
+    pub fn encode(&self) -> Result<String, Error> {
+        serde_json::to_string(&self.0)
+            .map_err(|why| Error::Usage(format!("cannot write JSON: {why}")))
+    }
+}
+
+impl<T: DeserializeOwned> FromValue for Json<T> {
+    fn from_value(value: Value) -> Result<Self, Error> {
+        let wanted = std::any::type_name::<T>();
+        let parsed = serde_json::from_slice(&Vec::from_value(value)?);
+        parsed.map(Self).map_err(|why| Error::UnexpectedReply { wanted, got: why.to_string() })
+    }
+}
+
+/// # Errors
+/// All methods: see [`Error`]. JSON that does not fit the type is an [`Error::UnexpectedReply`].
+impl Client {
+    /// SET: stores a value as a string of JSON.
+    pub async fn set_value(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl Serialize,
+    ) -> Result<(), Error> {
+        self.set(key, Json(value).encode()?).await
+    }
+
+    /// GET: reads a string of JSON.
+    pub async fn get_value<T: DeserializeOwned>(
+        &self,
+        key: impl AsRef<[u8]>,
+    ) -> Result<Option<T>, Error> {
+        Ok(self.call::<Option<Json<T>>>(Cmd::new("GET").arg(key)).await?.map(|json| json.0))
+    }
+
+    /// JSON.SET: stores a value as a document, which paths and indexes can look into.
+    pub async fn set_document(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl Serialize,
+    ) -> Result<(), Error> {
+        self.call(Cmd::new("JSON.SET").arg(key).arg("$").arg(Json(value).encode()?)).await
+    }
+
+    /// JSON.GET: reads a whole document.
+    pub async fn get_document<T: DeserializeOwned>(
+        &self,
+        key: impl AsRef<[u8]>,
+    ) -> Result<Option<T>, Error> {
+        Ok(self.call::<Option<Json<T>>>(Cmd::new("JSON.GET").arg(key)).await?.map(|json| json.0))
+    }
+}
