@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_protocol::resp::Value;
+use cairn_protocol::slot_map::Unit;
 use tokio::time::timeout;
 use tracing::{Instrument, debug_span};
 
@@ -11,6 +12,7 @@ use crate::connection::Connection;
 use crate::dedicated::Idle;
 use crate::error::Error;
 use crate::hosts::Hosts;
+use crate::leaders::Leaders;
 use crate::link::Link;
 use crate::options::Options;
 use crate::pipeline::Pipeline;
@@ -40,6 +42,7 @@ pub struct Client {
 struct Shared {
     hosts: Arc<Hosts>,
     link: Link,
+    leaders: Option<Leaders>,
     /// Connections for requests that wait on the server.
     idle: Idle,
 }
@@ -50,6 +53,8 @@ pub(crate) struct Request {
     pub(crate) replies: usize,
     pub(crate) effect: Effect,
     pub(crate) is_transaction: bool,
+    /// The place of the first key, if the client routes by it.
+    pub(crate) unit: Option<Unit>,
 }
 
 impl Client {
@@ -74,7 +79,12 @@ impl Client {
     pub async fn open(options: Options) -> Result<Self, Error> {
         let hosts = Hosts::new(options);
         let link = Link::open(hosts.clone()).await?;
-        Ok(Self { database: None, shared: Arc::new(Shared { hosts, link, idle: Idle::default() }) })
+        let leaders =
+            if hosts.options.route_to_leaders { Some(Leaders::start(&hosts).await?) } else { None };
+        Ok(Self {
+            database: None,
+            shared: Arc::new(Shared { hosts, link, leaders, idle: Idle::default() }),
+        })
     }
 
     /// Sends a request and reads its reply as a `T`.
@@ -82,7 +92,12 @@ impl Client {
     /// # Errors
     /// See [`Error`]; [`Error::action`] says what may be done.
     pub async fn call<T: FromValue>(&self, cmd: Cmd) -> Result<T, Error> {
-        let request = Request { replies: 1, effect: Effect::of(&cmd), is_transaction: false };
+        let request = Request {
+            replies: 1,
+            effect: Effect::of(&cmd),
+            is_transaction: false,
+            unit: self.unit_of(&cmd),
+        };
         let span = debug_span!("command", command = cmd.name());
         let mut replies =
             self.send(request, || cmd.to_bytes(self.database)).instrument(span).await?;
@@ -106,7 +121,7 @@ impl Client {
         }
         let mut attempts = Attempts::new(self.options(), request.effect, request.is_transaction);
         loop {
-            let outcome = match self.connection().await {
+            let outcome = match self.connection_for(request).await {
                 Ok(connection) => self.send_on(&connection, encode(), request.replies).await,
                 Err(error) => Err(error),
             };
@@ -155,6 +170,18 @@ impl Client {
 
     pub(crate) fn idle(&self) -> &Idle {
         &self.shared.idle
+    }
+
+    pub(crate) fn unit_of(&self, cmd: &Cmd) -> Option<Unit> {
+        self.shared.leaders.as_ref()?;
+        Some(Unit::of(self.database_number(), cmd.first_key()?))
+    }
+
+    async fn connection_for(&self, request: Request) -> Result<Connection, Error> {
+        match request.unit.and_then(|unit| self.shared.leaders.as_ref()?.connection(unit)) {
+            Some(leader) => Ok(leader),
+            None => self.connection().await,
+        }
     }
 
     /// The shared connection.

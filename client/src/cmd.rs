@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use cairn_protocol::command::spec::{Begin, Find};
 use cairn_protocol::command::{Spec, lookup, lookup_subcommand};
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Proto, Writer};
@@ -70,6 +71,17 @@ impl Cmd {
         let mut words = self.words();
         let spec = lookup(words.next()?)?;
         if spec.has_subcommands { lookup_subcommand(spec.id, words.next()?) } else { Some(spec) }
+    }
+
+    /// Its first key, if that has a fixed position.
+    pub(crate) fn first_key(&self) -> Option<&[u8]> {
+        let keys = self.spec()?.keys.first()?;
+        let at = match (keys.begin, keys.find) {
+            (Begin::Index(at), Find::Range { .. }) => at,
+            (Begin::Index(at), Find::Count { first, .. }) => at + first,
+            _ => return None,
+        };
+        self.words().nth(at.into())
     }
 
     /// Its name for logs.

@@ -16,6 +16,7 @@ mod inflight;
 mod items;
 #[cfg(feature = "serde")]
 mod json;
+mod leaders;
 mod link;
 mod options;
 mod pipeline;

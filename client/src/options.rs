@@ -39,6 +39,8 @@ pub struct Options {
     pub retry_for: Option<Duration>,
     /// A node that does not answer a ping within this time is left.
     pub silence_timeout: Option<Duration>,
+    /// Whether commands go [straight to their shard's leader](crate#straight-to-the-leader).
+    pub route_to_leaders: bool,
 }
 
 impl Options {
@@ -62,6 +64,7 @@ impl Options {
             tls: None,
             retry_for: None,
             silence_timeout: None,
+            route_to_leaders: false,
         }
     }
 
@@ -78,7 +81,7 @@ impl Options {
     }
 
     pub(crate) fn has_failover(&self) -> bool {
-        self.retry_for.is_some() || self.silence_timeout.is_some()
+        self.retry_for.is_some() || self.silence_timeout.is_some() || self.route_to_leaders
     }
 
     /// Connects with TLS.
@@ -162,6 +165,7 @@ impl fmt::Debug for Options {
             .field("tls", &self.tls)
             .field("retry_for", &self.retry_for)
             .field("silence_timeout", &self.silence_timeout)
+            .field("route_to_leaders", &self.route_to_leaders)
             .finish()
     }
 }

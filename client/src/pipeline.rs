@@ -3,6 +3,7 @@
 use std::{fmt, mem};
 
 use cairn_protocol::resp::Value;
+use cairn_protocol::slot_map::Unit;
 use tracing::{Instrument, debug_span};
 
 use crate::client::{Client, Request};
@@ -22,17 +23,19 @@ pub struct Pipeline<'a> {
     bytes: Vec<u8>,
     count: usize,
     pub(crate) effect: Effect,
+    unit: Option<Unit>,
 }
 
 impl<'a> Pipeline<'a> {
     pub(crate) fn new(client: &'a Client) -> Self {
-        Self { client, bytes: Vec::new(), count: 0, effect: Effect::Read }
+        Self { client, bytes: Vec::new(), count: 0, effect: Effect::Read, unit: None }
     }
 
     /// Adds a request.
     pub fn cmd(mut self, cmd: Cmd) -> Self {
         cmd.encode_in(self.client.database, &mut self.bytes);
         self.count += 1;
+        self.unit = self.unit.or_else(|| self.client.unit_of(&cmd));
         self.effect = self.effect.max(Effect::of(&cmd));
         self
     }
@@ -92,7 +95,8 @@ impl<'a> Pipeline<'a> {
         if self.count == 0 {
             return Ok(Vec::new());
         }
-        let request = Request { replies: self.count, effect: self.effect, is_transaction };
+        let request =
+            Request { replies: self.count, effect: self.effect, unit: self.unit, is_transaction };
         let may_retry = self.client.options().retry_for.is_some();
         let encode = || if may_retry { self.bytes.clone() } else { mem::take(&mut self.bytes) };
         let span = debug_span!("pipeline", commands = self.count, is_transaction);

@@ -11,7 +11,7 @@ use crate::tls::Tls;
 
 const DEFAULT_PORT: &str = "6379";
 const SUPPORTED: &str = "db, client_name, connect_timeout, reply_timeout, retry_for, silence_timeout, \
-    and with rediss:// ssl_ca_certs, ssl_certfile, ssl_keyfile";
+    route=leader, and with rediss:// ssl_ca_certs, ssl_certfile, ssl_keyfile";
 
 type Query<'a> = BTreeMap<&'a str, String>;
 
@@ -94,6 +94,7 @@ fn take_tls(query: &mut Query<'_>) -> Result<Tls, Error> {
 fn with_option(mut options: Options, (name, value): (&str, String)) -> Result<Options, Error> {
     match name {
         "db" => return with_database(options, &value),
+        "route" if value == "leader" => options.route_to_leaders = true,
         "client_name" => options.name = Some(value),
         "connect_timeout" => {
             options.connect_timeout = seconds(name, &value)?.unwrap_or(Duration::MAX);

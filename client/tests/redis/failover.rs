@@ -22,5 +22,6 @@ async fn writes_leave_a_replica_for_its_master() -> Result<(), Error> {
     at_master.rpush("jobs", ["one"]).await?;
     assert!(connect().await?.blpop(["jobs"], None).await?.is_some());
     assert!(matches!(connect().await?.watch(["n"]).await, Err(Error::Usage(_))));
+    assert!(matches!(Client::connect(url + "?route=leader").await, Err(Error::Usage(_))));
     Ok(())
 }

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_client::{Client, Cmd, Error, Event};
+use cairn_protocol::slot_map::Unit;
 use cairn_tests::authority::Authority;
-use cairn_tests::cluster::Cluster;
+use cairn_tests::cluster::{Cluster, await_spread};
 use cairn_tests::node::NodeOptions;
+use cairn_tests::resp::Reply;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::{ports, process};
 use tokio::time::{sleep, timeout};
@@ -26,9 +28,8 @@ async fn until(mut condition: impl AsyncFnMut() -> Result<bool, Error>) {
     in_time(polling).await;
 }
 
-/// The leader stands first.
-fn hosts(cluster: &Cluster, leader: usize) -> String {
-    [0, 1, 2].map(|at| cluster.node((leader + at) % 3).address().to_string()).join(",")
+fn hosts(cluster: &Cluster, first: usize) -> String {
+    [0, 1, 2].map(|at| cluster.node((first + at) % 3).address().to_string()).join(",")
 }
 
 #[tokio::test]
@@ -150,5 +151,46 @@ async fn rust_values_are_stored_as_json() -> Result<(), Error> {
     assert_eq!(client.get_document("d").await?, Some(value));
     assert_eq!(client.get_document::<bool>("missing").await?, None);
     assert!(matches!(client.get_value::<bool>("v").await, Err(Error::UnexpectedReply { .. })));
+    Ok(())
+}
+
+/// Whether each read arrives at its key's leader. A node counts the commands of its own clients.
+async fn goes_straight(client: &Client, cluster: &Cluster) -> Result<bool, Error> {
+    let nodes: Vec<_> = cluster.nodes.iter().flatten().collect();
+    let ranges = nodes[0].connect().call(&["CLUSTER", "SLOTS"]).expect("slots");
+    for (db, key) in [(0, "a"), (0, "b"), (0, "c"), (16, "a"), (17, "a"), (18, "a")] {
+        let slot = Some(Unit::of(db, key.as_bytes()).get().into());
+        let mut ranges = ranges.items().iter().map(Reply::items);
+        let range = ranges.find(|range| range[0].int() <= slot && slot <= range[1].int());
+        let port = range.map(|range| range[2].items()[1].text());
+        let Some(leader) = nodes.iter().find(|node| Some(node.info("direct_port")) == port) else {
+            return Ok(false);
+        };
+        client.database(db).get(key).await?;
+        client.database(db).pipeline().cmd(Cmd::new("STRLEN").arg(key)).query::<()>().await?;
+        let mut conn = leader.connect();
+        let stats = conn.call(&["INFO", "commandstats"]).expect("counts").text();
+        conn.call(&["CONFIG", "RESETSTAT"]).expect("a reply");
+        if !stats.contains("cmdstat_get:calls=1,") || !stats.contains("cmdstat_strlen:calls=1,") {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+#[tokio::test]
+async fn commands_follow_the_leaders_of_their_shards() -> Result<(), Error> {
+    let scratch = Scratch::new(Medium::Memory);
+    let (mut cluster, direct) = (Cluster::plan(scratch.path()), ports::claim(3));
+    for at in 0..3 {
+        cluster.set_for(at.into(), "direct-port", &(direct + at).to_string());
+    }
+    cluster.set("shards", "3");
+    let mut cluster = cluster.started();
+    await_spread(cluster.node(0).address(), 3, PATIENCE);
+    let client = Client::connect(format!("redis://{}?route=leader", hosts(&cluster, 0))).await?;
+    until(async || goes_straight(&client, &cluster).await).await;
+    cluster.kill9(0);
+    until(async || goes_straight(&client, &cluster).await).await;
     Ok(())
 }

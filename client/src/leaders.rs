@@ -1,0 +1,146 @@
+//! Learns which of the hosts leads which slots.
+//!
+//! The connections go to client ports, where any node takes any command. So an outdated table costs a
+//! hop and never an error, and no request waits for the table.
+
+use std::ops::RangeInclusive;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use cairn_protocol::ids::NodeId;
+use cairn_protocol::resp::Value;
+use cairn_protocol::slot::SLOTS;
+use cairn_protocol::slot_map::Unit;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::cmd::Cmd;
+use crate::connection::Connection;
+use crate::error::Error;
+use crate::hosts::Hosts;
+use crate::link::Link;
+use crate::reply::{FromValue, List, read, unexpected};
+
+const REFRESH: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct Leaders {
+    table: Arc<RwLock<Table>>,
+    /// The tasks end when this is dropped.
+    _tasks: JoinSet<()>,
+}
+
+#[derive(Debug)]
+struct Table {
+    /// In the order of the slots.
+    ranges: Vec<Range>,
+    /// One for each host.
+    nodes: Vec<Option<(NodeId, Connection)>>,
+}
+
+#[derive(Debug)]
+struct Range {
+    slots: RangeInclusive<u16>,
+    leader: NodeId,
+}
+
+impl Leaders {
+    pub(crate) async fn start(hosts: &Arc<Hosts>) -> Result<Self, Error> {
+        // CLUSTER SLOTS waits during an election, so it must not share a connection with commands.
+        let link = Link::open(hosts.clone()).await?;
+        let first = async {
+            node_of(&link.connection().await?).await?;
+            ranges(&link).await
+        };
+        let ranges = match timeout(hosts.options.connect_timeout, first).await {
+            Ok(Err(Error::Server(why))) => return Err(unsupported(&why)),
+            outcome => outcome.unwrap_or(Err(Error::Timeout))?,
+        };
+        let table = Arc::new(RwLock::new(Table { ranges, nodes: vec![None; hosts.count()] }));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(follow_ranges(link, table.clone()));
+        for host in 0..hosts.count() {
+            tasks.spawn(stay_connected(hosts.clone(), host, table.clone()));
+        }
+        Ok(Self { table, _tasks: tasks })
+    }
+
+    /// The connection to the leader of `unit`, if there is one now.
+    pub(crate) fn connection(&self, unit: Unit) -> Option<Connection> {
+        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        let leader = table.leader(unit.get())?;
+        let (_, connection) = table.nodes.iter().flatten().find(|(node, _)| *node == leader)?;
+        connection.is_usable().then(|| connection.clone())
+    }
+}
+
+impl Table {
+    fn leader(&self, unit: u16) -> Option<NodeId> {
+        let range = match &self.ranges[..] {
+            // The databases 1 to 15 lie in no slot, but an only shard has them too.
+            [all] if all.slots == (0..=SLOTS - 1) => return Some(all.leader),
+            ranges => ranges.get(ranges.partition_point(|range| *range.slots.end() < unit))?,
+        };
+        range.slots.contains(&unit).then_some(range.leader)
+    }
+}
+
+impl Range {
+    /// Reads `[first, last, [host, port, id], ...]`. An id begins with the node's number.
+    fn parse(value: &Value) -> Option<Self> {
+        let Value::Array(parts) = value else { return None };
+        let [Value::Int(first), Value::Int(last), Value::Array(node), ..] = &parts[..] else {
+            return None;
+        };
+        let digits = str::from_utf8(node.get(2)?.as_bytes()?.get(..16)?).ok()?;
+        let leader = NodeId(u64::from_str_radix(digits, 16).ok()?);
+        Some(Self { slots: u16::try_from(*first).ok()?..=u16::try_from(*last).ok()?, leader })
+    }
+}
+
+impl FromValue for Range {
+    fn from_value(value: Value) -> Result<Self, Error> {
+        Self::parse(&value).map_or_else(|| unexpected("a range of slots", &value), Ok)
+    }
+}
+
+async fn ranges(link: &Link) -> Result<Vec<Range>, Error> {
+    read(link.connection().await?.ask(&Cmd::new("CLUSTER SLOTS")).await?).map(|List(all)| all)
+}
+
+async fn node_of(connection: &Connection) -> Result<NodeId, Error> {
+    let info: String = read(connection.ask(&Cmd::new("INFO replication")).await?)?;
+    let number = info.lines().find_map(|line| line.strip_prefix("raft_node:")?.parse().ok());
+    number.map(NodeId).ok_or_else(|| unsupported("the server is no member of one"))
+}
+
+fn unsupported(why: &str) -> Error {
+    Error::Usage(format!(
+        "routing to leaders needs INFO and CLUSTER SLOTS of a Cairn cluster: {why}"
+    ))
+}
+
+async fn follow_ranges(link: Link, table: Arc<RwLock<Table>>) {
+    loop {
+        sleep(REFRESH).await;
+        let ranges = ranges(&link).await.unwrap_or_default();
+        table.write().unwrap_or_else(PoisonError::into_inner).ranges = ranges;
+    }
+}
+
+/// Each host has its own task, so that a silent one delays no other.
+async fn stay_connected(hosts: Arc<Hosts>, host: usize, table: Arc<RwLock<Table>>) {
+    let mut known: Option<(NodeId, Connection)> = None;
+    loop {
+        if !known.as_ref().is_some_and(|(_, connection)| connection.is_usable()) {
+            known = identify(&hosts, host).await.ok();
+            table.write().unwrap_or_else(PoisonError::into_inner).nodes[host] = known.clone();
+        }
+        sleep(REFRESH).await;
+    }
+}
+
+async fn identify(hosts: &Arc<Hosts>, host: usize) -> Result<(NodeId, Connection), Error> {
+    let connection = Connection::start(hosts.connect_to(host).await?, hosts.options.queue_capacity);
+    Ok((node_of(&connection).await?, connection))
+}
