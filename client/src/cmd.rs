@@ -66,6 +66,11 @@ impl Cmd {
         })
     }
 
+    /// Bytes that only equal requests share.
+    pub(crate) fn body(&self) -> &[u8] {
+        &self.body
+    }
+
     /// Its row in the command table.
     pub(crate) fn spec(&self) -> Option<&'static Spec> {
         let mut words = self.words();

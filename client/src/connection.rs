@@ -8,6 +8,7 @@ use cairn_protocol::resp::{Value, ValueDecoder};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
+use crate::cache_store::CacheStore;
 use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::heartbeat::silence;
@@ -50,6 +51,8 @@ struct State {
     inflight: Inflight<Owner>,
     /// Set once; from then on nothing is awaited any more.
     lost: Option<Error>,
+    /// The replies end with the connection, since their invalidations do.
+    cache: Option<CacheStore>,
     is_retired: bool,
     capacity: u32,
 }
@@ -57,7 +60,9 @@ struct State {
 impl Connection {
     /// Connects to any of the hosts.
     pub(crate) async fn open(hosts: &Arc<Hosts>) -> Result<Self, Error> {
-        Ok(Self::start(hosts.connect().await?, hosts.options.queue_capacity))
+        let connection = Self::start(hosts.connect().await?, hosts.options.queue_capacity);
+        lock(&connection.state).cache = hosts.options.cache_bytes.map(CacheStore::new);
+        Ok(connection)
     }
 
     /// Takes over a socket. Must be called within a tokio runtime, whose tasks it uses.
@@ -66,6 +71,7 @@ impl Connection {
         let state = State {
             inflight: Inflight::new(),
             lost: None,
+            cache: None,
             is_retired: false,
             capacity: capacity as u32,
         };
@@ -85,6 +91,11 @@ impl Connection {
     /// Has new requests go elsewhere. Requests in flight still get their replies.
     pub(crate) fn retire(&self) {
         lock(&self.state).is_retired = true;
+    }
+
+    /// Uses the cache, if the connection has one.
+    pub(crate) fn with_cache<T>(&self, f: impl FnOnce(&mut CacheStore) -> T) -> Option<T> {
+        lock(&self.state).cache.as_mut().map(f)
     }
 
     /// Sends one request.
@@ -198,6 +209,7 @@ fn refuse(submissions: &mut mpsc::UnboundedReceiver<Submission>) {
 fn lose(state: &Mutex<State>, error: Error) {
     tracing::info!(%error, "a connection has ended");
     let mut state = lock(state);
+    state.cache = None;
     let error = state.lost.get_or_insert(error).clone();
     for owner in state.inflight.abandon() {
         let _ = owner.reply.send(Err(error.clone()));
@@ -238,6 +250,9 @@ fn deliver(
         let (taken, value) = decoder.decode(&buf[at..]).map_err(Error::Protocol)?;
         at += taken;
         let Some(value) = value else { break };
+        if let (Value::Push(push), Some(cache)) = (&value, &mut state.cache) {
+            cache.invalidate(push);
+        }
         match state.inflight.receive(value) {
             Received::Complete(owner, values) => drop(owner.reply.send(Ok(values))),
             Received::Partial | Received::Pushed => {}

@@ -26,6 +26,12 @@ pub(crate) async fn introduce(socket: &mut Socket, options: &Options) -> Result<
     if database != 0 {
         required.push(Cmd::new("SELECT").uint(database));
     }
+    if options.cache_bytes.is_some() {
+        if refused {
+            return Err(Error::Usage("a cache needs a server that speaks RESP3".into()));
+        }
+        required.push(Cmd::new("CLIENT TRACKING ON"));
+    }
     let required_count = required.len();
     // Servers before 7.2 refuse these; nothing depends on them.
     let optional = [

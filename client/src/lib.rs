@@ -1,6 +1,8 @@
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
 
+mod cache;
+mod cache_store;
 mod client;
 mod cmd;
 pub mod commands;
@@ -29,6 +31,7 @@ mod tls;
 mod url;
 mod watch;
 
+pub use cache::Cache;
 pub use cairn_protocol::resp::Value;
 pub use client::Client;
 pub use cmd::Cmd;

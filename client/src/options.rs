@@ -41,6 +41,8 @@ pub struct Options {
     pub silence_timeout: Option<Duration>,
     /// Whether commands go [straight to their shard's leader](crate#straight-to-the-leader).
     pub route_to_leaders: bool,
+    /// The size of the cache for which the connections track keys.
+    pub(crate) cache_bytes: Option<usize>,
 }
 
 impl Options {
@@ -65,6 +67,7 @@ impl Options {
             retry_for: None,
             silence_timeout: None,
             route_to_leaders: false,
+            cache_bytes: None,
         }
     }
 

@@ -1,6 +1,7 @@
 //! The client against redis-server: the typed methods here, what waits or listens in modules.
 
 mod blocking;
+mod cache;
 mod failover;
 mod items;
 mod pipelines;

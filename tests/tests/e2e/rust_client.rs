@@ -13,7 +13,8 @@ use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::{ports, process};
 use tokio::time::{sleep, timeout};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A cached reply lives longer, so its age cannot stand in for an invalidation.
+const PATIENCE: Duration = Duration::from_secs(50);
 
 async fn in_time<T>(future: impl Future<Output = T>) -> T {
     timeout(PATIENCE, future).await.expect("it ends")
@@ -127,6 +128,13 @@ async fn handles_reach_databases_snapshots_and_branches() -> Result<(), Error> {
     agent.db_adopt(branch.database_number()).await?;
     assert_eq!(agent.incr("n").await?, 4);
     assert_eq!(agent.open_snapshot("one").await?.get("n").await?, Some(b"1".to_vec()));
+
+    let cache = agent.open_cache(1 << 20).await?;
+    assert_eq!(cache.get("n").await?, Some(b"4".to_vec()));
+    agent.db_rollback("one").await?;
+    until(async || Ok(cache.get("n").await? == Some(b"1".to_vec()))).await;
+    agent.incr("n").await?;
+    until(async || Ok(cache.get("n").await? == Some(b"2".to_vec()))).await;
 
     // The element of a cancelled pop returns to the handle's database.
     let mut pop = Box::pin(agent.blpop(["jobs"], None));

@@ -1,0 +1,91 @@
+//! Reads that are answered from memory until the server invalidates their keys.
+
+use std::time::{Duration, Instant};
+
+use cairn_protocol::command::CommandId as Id;
+use cairn_protocol::resp::Value;
+
+use crate::client::Client;
+use crate::cmd::Cmd;
+use crate::error::Error;
+use crate::options::Options;
+use crate::reply::{FromValue, read};
+use crate::retry::{Attempts, Effect};
+
+/// A node that is cut off from its cluster answers pings, and hears of no changes.
+const AGE_MAX: Duration = Duration::from_secs(60);
+
+/// A [cache](crate#a-cache-in-the-client) of one database. Its clones share the replies.
+#[derive(Clone, Debug)]
+pub struct Cache {
+    client: Client,
+}
+
+impl Client {
+    /// Opens a cache of about `bytes_max` for this handle's database, on a connection of its own.
+    ///
+    /// # Errors
+    /// As [`Client::open`]. The server must speak RESP3 and allow CLIENT TRACKING.
+    pub async fn open_cache(&self, bytes_max: usize) -> Result<Cache, Error> {
+        let options = self.options().clone().database_number(self.database_number());
+        let options = Options { cache_bytes: Some(bytes_max), route_to_leaders: false, ..options };
+        Ok(Cache { client: Client::open(options).await? })
+    }
+}
+
+/// # Errors
+/// All methods: see [`Error`].
+impl Cache {
+    /// GET.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
+        self.call(Cmd::new("GET").arg(key)).await
+    }
+
+    /// Answers a read of one key. A command that cannot be cached is an [`Error::Usage`].
+    pub async fn call<T: FromValue>(&self, cmd: Cmd) -> Result<T, Error> {
+        let key = cmd.first_key().filter(|_| cmd.spec().is_some_and(|spec| is_cacheable(spec.id)));
+        let key = key.ok_or_else(|| Error::Usage(format!("{} cannot be cached", cmd.name())))?;
+        let mut attempts = Attempts::new(self.client.options(), Effect::Read, false);
+        loop {
+            let outcome = self.look_up(key, &cmd).await;
+            if !attempts.again(outcome.as_ref().map(std::slice::from_ref)).await {
+                return read(outcome?);
+            }
+        }
+    }
+
+    /// Has the next read of this key ask the server. A write's reply may come before its invalidation.
+    pub async fn forget(&self, key: impl AsRef<[u8]>) {
+        if let Ok(connection) = self.client.connection().await {
+            connection.with_cache(|store| store.forget(key.as_ref()));
+        }
+    }
+
+    async fn look_up(&self, key: &[u8], cmd: &Cmd) -> Result<Value, Error> {
+        let (connection, now) = (self.client.connection().await?, Instant::now());
+        let found = connection
+            .with_cache(|store| store.get(key, cmd.body(), now).ok_or_else(|| store.ticket(key)));
+        let ticket = match found.ok_or(Error::NotSent)? {
+            Ok(reply) => return Ok(reply),
+            Err(ticket) => ticket,
+        };
+        // A server announces an expiry only when it removes the key, which may be much later.
+        let mut bytes = Cmd::new("PTTL").arg(key).to_bytes(None);
+        cmd.encode(&mut bytes);
+        let mut replies = self.client.send_on(&connection, bytes, 2).await?;
+        let reply: Value = read(replies.pop().unwrap_or(Value::Null))?;
+        let ttl_ms: i64 = read(replies.pop().unwrap_or(Value::Null))?;
+        let ttl = u64::try_from(ttl_ms).map_or(AGE_MAX, Duration::from_millis).min(AGE_MAX);
+        connection.with_cache(|store| store.put(ticket, cmd.body(), &reply, now + ttl));
+        Ok(reply)
+    }
+}
+
+/// The replies of these commands depend on one key, and neither on the time nor on chance.
+fn is_cacheable(id: Id) -> bool {
+    matches!(id, Id::Get | Id::GetRange | Id::StrLen | Id::JsonGet)
+        || matches!(id, Id::HGet | Id::HMGet | Id::HGetAll | Id::HExists | Id::HLen)
+        || matches!(id, Id::LIndex | Id::LRange | Id::LLen)
+        || matches!(id, Id::SIsMember | Id::SMembers | Id::SCard)
+        || matches!(id, Id::ZScore | Id::ZRange | Id::ZCard)
+}

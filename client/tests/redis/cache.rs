@@ -1,0 +1,41 @@
+//! The cache in the client.
+
+use std::time::Duration;
+
+use cairn_client::{Cache, Client, Cmd, Error};
+use cairn_needs::needs;
+use tokio::time::sleep;
+
+use crate::Redis;
+
+async fn comes_to_hold(cache: &Cache, wanted: Option<&[u8]>) {
+    for _ in 0..1000 {
+        if cache.get("k").await.unwrap().as_deref() == wanted {
+            return;
+        }
+        sleep(Duration::from_millis(10)).await;
+    }
+    panic!("the cache never holds {wanted:?}");
+}
+
+#[needs(redis)]
+#[tokio::test]
+async fn replies_stay_until_a_change_or_the_end_of_their_connection() -> Result<(), Error> {
+    let redis = Redis::start();
+    let writer = redis.client().await;
+    let cache = Client::open(redis.options().failover()).await?.open_cache(1 << 20).await?;
+    assert_eq!((cache.get("k").await?, cache.get("k").await?), (None, None));
+    cache.forget("k").await;
+    cache.get("k").await?;
+    assert!(writer.info(Some("commandstats")).await?.contains("cmdstat_get:calls=2,"));
+    assert!(matches!(cache.call::<i64>(Cmd::new("TTL k")).await, Err(Error::Usage(_))));
+
+    writer.set("k", "1").await?;
+    comes_to_hold(&cache, Some(b"1")).await;
+    writer.call::<u64>(Cmd::new("CLIENT KILL TYPE normal")).await?;
+    writer.set("k", "2").await?;
+    comes_to_hold(&cache, Some(b"2")).await;
+    writer.call::<()>(Cmd::new("FLUSHALL")).await?;
+    comes_to_hold(&cache, None).await;
+    Ok(())
+}
