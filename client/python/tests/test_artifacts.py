@@ -110,7 +110,7 @@ import cairn_kv, os, sys
 client, key = cairn_kv.connect(sys.argv[1]), sys.argv[2]
 client.reads_in_place()
 if sys.argv[3] == "another user" and os.getuid() == 0:
-    wires = client._local
+    wires = client._nodes.run(lambda node: node.local)
     opened = wires._open(is_patient=True)
     wires._open = lambda is_patient: opened
     os.seteuid(65534)

@@ -12,7 +12,7 @@ import redis.asyncio
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from cairn_kv._connect import aconnect, connect
+from cairn_kv import aconnect, connect
 from cairn_kv.langgraph import AsyncCairnSaver, AsyncCairnStore, CairnSaver, CairnStore
 
 from .conftest import free_port
@@ -30,6 +30,9 @@ from .conftest import free_port
         "redis://:s3cret@localhost?db=s3cret",
         "http://:s3cret@localhost",
         "s3cret",
+        "redis://:s3cret@localhost,",
+        "redis://:s3cret@localhost,localhost:port",
+        "redis://ada:1,s3/cret@localhost,localhost",
     ],
 )
 @pytest.mark.parametrize("open", [connect, aconnect])

@@ -33,6 +33,7 @@ class Reader:
     def __init__(self, url: str, direct_port: int) -> None:
         self.url = url
         self._ports = {"6379": str(urlsplit(url).port), "7381": str(direct_port)}
+        self._ports |= dict.fromkeys(("6380", "6381"), self._ports["6379"])
         # The manual leaves this function to its reader.
         self.names: dict[str, Any] = {"embed": lambda texts: [[len(t)] * 384 for t in texts]}
 
@@ -41,7 +42,9 @@ class Reader:
         addresses = re.findall(r"Redis\w*\(|rediss?://", block)
         assert len(ports) == len(addresses), f"this block must name its ports:\n{block}"
         assert set(ports) <= self._ports.keys(), f"this test has no node for:\n{block}"
-        exec(re.sub(r"\b(6379|7381)\b", lambda port: self._ports[port[0]], block), self.names)
+        exec(
+            re.sub(r"\b(6379|638[01]|7381)\b", lambda port: self._ports[port[0]], block), self.names
+        )
 
 
 @pytest.fixture

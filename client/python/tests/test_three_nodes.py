@@ -14,7 +14,7 @@ import pytest
 import redis
 
 import cairn_kv
-from cairn_kv.langgraph import AsyncCairnSaver
+from cairn_kv.langgraph import AsyncCairnSaver, AsyncCairnStore, CairnStore
 
 from .conftest import until
 from .test_conformance import passed
@@ -78,3 +78,15 @@ def test_a_model_from_one_node_is_read_on_all(nodes: list[str]) -> None:
         assert [read(other.model(model.name)) for other in clients] == [2, 2, 2]
         model.rollback()
         assert [read(other.model(model.name)) for other in clients] == [1, 1, 1]
+
+
+async def test_stores_outlive_their_own_node(nodes: list[str]) -> None:
+    url = "redis://" + ",".join(node.removeprefix("redis://") for node in nodes)
+    with cairn_kv.connect(url) as client:
+        async with AsyncCairnStore.from_conn_string(url) as store:
+            await store.aput(("n",), "before", {})
+            client.put_artifact("file", b"x")
+            os.kill(client.info("server")["process_id"], signal.SIGKILL)
+            await store.aput(("n",), "after", {})
+        assert client.array("file").tobytes() == b"x"
+        assert [item.key for item in CairnStore(client).search(("n",))] == ["after", "before"]

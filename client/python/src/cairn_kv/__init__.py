@@ -1,23 +1,29 @@
 """Memory for agents that outlives their processes, in Cairn or another Redis-compatible server."""
 
+from ._async_client import AsyncClient, AsyncModel
 from ._client import Client
-from ._connect import connect
+from ._connect import aconnect, connect
 from ._databases import Difference
 from ._drafts import Draft
 from ._mapping import Artifact, directory
 from ._models import Model, Version, VersionInfo
+from ._repeats import OutcomeUnknownError
 from ._safetensors import Place
 from ._server import server
 
 __all__ = [
     "Artifact",
+    "AsyncClient",
+    "AsyncModel",
     "Client",
     "Difference",
     "Draft",
     "Model",
+    "OutcomeUnknownError",
     "Place",
     "Version",
     "VersionInfo",
+    "aconnect",
     "connect",
     "directory",
     "server",

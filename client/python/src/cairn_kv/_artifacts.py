@@ -7,26 +7,24 @@ import os
 import stat
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import cached_property, partial
 from typing import Any, BinaryIO, Literal
 
 import redis
-from redis.backoff import NoBackoff
-from redis.retry import Retry
 
 from ._databases import Databases, fields
 from ._drafts import PIECE_BYTES, Draft
 from ._mapping import Artifact
+from ._nodes import Node, Nodes
 from ._pages import map_file
+from ._repeats import unrepeatable
 from ._safetensors import encode, parse
 from ._wire import Key, Wire, Wires
 
 FilePath = str | os.PathLike[str]
 Adoption = Literal["adopted", "copied", "exists"]
 
-_THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
-_SHARED_OPTIONS = ("username", "password", "socket_timeout")
 _READ_BYTES = 16 << 20
 _DOWNLOADS_MAX = 3
 # TYPE answers text or bytes, as the client was told.
@@ -36,14 +34,15 @@ _ARTIFACT_OR_GONE = ("artifact", b"artifact", "none", b"none")
 class Artifacts(Databases):
     """The methods of a client that are about artifacts.
 
-    A write returns when a majority of the nodes has the bytes, and has no timeout. With `nx` it
-    leaves a key that exists alone. It is not repeated when its connection breaks.
+    A write returns when a majority of the nodes has the bytes, however long that takes. With `nx`
+    it leaves a key that exists alone. It is never executed twice.
     """
 
     def put_artifact(self, key: Key, data: Any, *, nx: bool = False) -> bool:
         """Store bytes, or any contiguous buffer. False if `nx` kept them out."""
         view = memoryview(data)
-        return self._put(key, view.nbytes, [view.cast("B")] if view.nbytes else [], nx)
+        pieces = [view.cast("B")] if view.nbytes else []
+        return self._nodes.run(lambda node: _put(node, key, view.nbytes, pieces, nx))
 
     def put_safetensors(
         self,
@@ -54,14 +53,12 @@ class Artifacts(Databases):
         nx: bool = False,
     ) -> bool:
         """Store NumPy arrays or PyTorch tensors as one safetensors file."""
-        return self._put(key, *encode(arrays, metadata), nx)
+        return self._nodes.run(lambda node: _put(node, key, *encode(arrays, metadata), nx))
 
     def put_file(self, key: Key, path: FilePath, *, nx: bool = False) -> bool:
         """Store a copy of a file. A file named *.safetensors must keep that format's rules."""
         check_file(path)
-        with open(path, "rb") as file:
-            pieces = (memoryview(piece) for piece in iter(partial(file.read, PIECE_BYTES), b""))
-            return self._put(key, os.fstat(file.fileno()).st_size, pieces, nx)
+        return self._nodes.run(lambda node: _put_file(node, key, path, nx))
 
     def adopt_file(
         self, key: Key, path: FilePath, *, copy: bool = True, nx: bool = False
@@ -74,7 +71,8 @@ class Artifacts(Databases):
         """
         check_file(path)
         try:
-            return "adopted" if self._adopt(key, path, nx) else "exists"
+            is_adopted = self._nodes.run(lambda node: _adopt(node, key, path, nx))
+            return "adopted" if is_adopted else "exists"
         except redis.ResponseError as error:
             if not (copy and str(error).startswith("NOADOPT")):
                 raise
@@ -86,7 +84,8 @@ class Artifacts(Databases):
 
         The key gets it at the end of the block. An exception leaves the key as it was.
         """
-        with self._draft(key, size) as draft:
+        with ExitStack() as stack:
+            draft = self._nodes.run(lambda node: stack.enter_context(_draft(node, key, size)))
             yield draft
             draft._seal(nx=False)
 
@@ -105,54 +104,23 @@ class Artifacts(Databases):
 
     def reads_in_place(self) -> bool:
         """Whether arrays and artifacts share the node's memory, or are copies."""
-        return self._local is not None
+        return self._nodes.run(lambda node: node.local is not None)
 
     def close(self) -> None:
         """Close all connections. Arrays and open artifacts stay."""
-        for name in ("_local", "_remote"):
-            if (wires := vars(self).get(name)) is not None:
-                wires.close()
+        if "_nodes" in vars(self):
+            self._nodes.close()
         super().close()
-
-    def _put(self, key: Key, size: int, pieces: Iterable[memoryview], nx: bool) -> bool:
-        with self._draft(key, size) as draft:
-            offset = 0
-            for piece in pieces:
-                draft._write(offset, piece[: size - offset])
-                if (offset := offset + len(piece)) > size:
-                    break
-            if offset != size:
-                raise OSError(f"The source of {key!r} changed its size. Put it when it is whole.")
-            return draft._seal(nx)
-
-    @contextmanager
-    def _draft(self, key: Key, size: int) -> Iterator[Draft]:
-        with (self._local or self._remote).patient() as wire:
-            draft = Draft(wire, key, size)
-            try:
-                yield draft
-            finally:
-                draft._close()
-
-    def _adopt(self, key: Key, path: FilePath, nx: bool) -> bool:
-        if self._local is None:
-            raise redis.ResponseError(
-                "NOADOPT This client does not reach the node's Unix socket. Run it on the node's "
-                "machine as the node's user, or allow a copy."
-            )
-        # The node has another working directory.
-        whole = os.fsencode(os.path.join(os.getcwd(), path))
-        with self._local.patient() as wire:
-            return wire.call("CAIRN.ADOPT", key, whole, *(["NX"] if nx else [])) is not None
 
     def _fetch(self, key: Key) -> Artifact | bytes:
         """A key's bytes. A string that crosses TCP needs no file."""
-        found = self._local.run(partial(_map, self._local, key)) if self._local else self._get(key)
-        if found is None:
+        if (found := self._nodes.run(partial(self._get, key))) is None:
             raise KeyError(key)
         return found
 
-    def _get(self, key: Key) -> Artifact | bytes | None:
+    def _get(self, key: Key, node: Node) -> Artifact | bytes | None:
+        if node.local is not None:
+            return node.local.run(partial(_map, node.local, key))
         try:
             value: bytes | None = self.execute_command("GET", key, NEVER_DECODE=True)  # type: ignore[no-untyped-call]
         except redis.ResponseError as error:
@@ -163,65 +131,16 @@ class Artifacts(Databases):
         for _ in range(_DOWNLOADS_MAX):
             if (about := self.stat_artifact(key)) is None:
                 return None
-            if copy := self._download(key, about["id"], about["bytes"]):
+            if copy := _download(node, key, about["id"], about["bytes"]):
                 return copy
         raise redis.ResponseError(
             f"CHANGED {key!r} was replaced during each of {_DOWNLOADS_MAX} downloads. Give each "
             "version a key of its own, as model() does."
         )
 
-    def _download(self, key: Key, identity: str, size: int) -> Artifact | None:
-        """A copy of one artifact. None if the key has lost it meanwhile."""
-
-        def read(offset: int, wire: Wire) -> bool:
-            wire.send([["CAIRN.READ", key, offset, _READ_BYTES, "ID", identity]])
-            wire.wait(partial(_is_artifact, self._remote, key))
-            return wire.reply_into([copy[offset : offset + _READ_BYTES]])
-
-        file, is_whole = _memory_file(size), False
-        try:
-            copy = map_file(file.fileno(), size, mmap.ACCESS_WRITE)
-            offsets = range(0, size, _READ_BYTES)
-            is_whole = all(self._remote.run(partial(read, offset)) for offset in offsets)
-        except redis.ResponseError as error:
-            if not str(error).startswith("CHANGED"):
-                raise
-        finally:
-            if not is_whole:
-                file.close()
-        return Artifact(key, file, size) if is_whole else None
-
     @cached_property
-    def _remote(self) -> Wires:
-        return Wires(self.connection_pool.connection_class, self.connection_pool.connection_kwargs)
-
-    @cached_property
-    def _local(self) -> Wires | None:
-        """Connections to the node's Unix socket, if this process can reach it."""
-        options = self.connection_pool.connection_kwargs
-        # Another machine must not choose the socket that the password goes to.
-        if "path" not in options and options.get("host") not in _THIS_MACHINE:
-            return None
-        try:
-            server: Any = self.info("server")
-        except redis.exceptions.NoPermissionError:
-            # Without INFO only a URL with the socket's path leads there.
-            server = {"unixsocket": options.get("path")}
-        path = server.get("unixsocket") and options.get("path", server["unixsocket"])
-        if not path or not os.access(path, os.W_OK):
-            return None
-        # An option that the URL leaves out has redis-py's default, which None would lift.
-        same = {name: options[name] for name in _SHARED_OPTIONS if name in options}
-        if "path" not in options:
-            # A node in a container may name a path at which another node listens here.
-            with redis.Redis(unix_socket_path=path, retry=Retry(NoBackoff(), 0), **same) as there:
-                try:
-                    theirs: Any = there.info("server")
-                except redis.RedisError:
-                    return None
-            if theirs["run_id"] != server["run_id"]:
-                return None
-        return Wires(redis.UnixDomainSocketConnection, {"path": path, "db": self.number, **same})
+    def _nodes(self) -> Nodes:
+        return Nodes(self.connection_pool)
 
 
 def check_file(path: FilePath, name: str = "") -> None:
@@ -232,6 +151,68 @@ def check_file(path: FilePath, name: str = "") -> None:
     if any(one.endswith(".safetensors") for one in (os.fspath(path), name)):
         with open(path, "rb") as file:
             parse(map_file(file.fileno(), about.st_size, mmap.ACCESS_READ), os.fspath(path))
+
+
+def _put(node: Node, key: Key, size: int, pieces: Iterable[memoryview], nx: bool) -> bool:
+    with _draft(node, key, size) as draft:
+        offset = 0
+        for piece in pieces:
+            draft._write(offset, piece[: size - offset])
+            if (offset := offset + len(piece)) > size:
+                break
+        if offset != size:
+            raise OSError(f"The source of {key!r} changed its size. Put it when it is whole.")
+        return draft._seal(nx)
+
+
+@contextmanager
+def _draft(node: Node, key: Key, size: int) -> Iterator[Draft]:
+    with (node.local or node.remote).patient() as wire:
+        draft = Draft(wire, key, size)
+        try:
+            yield draft
+        finally:
+            draft._close()
+
+
+def _adopt(node: Node, key: Key, path: FilePath, nx: bool) -> bool:
+    if node.local is None:
+        raise redis.ResponseError(
+            "NOADOPT This client does not reach the node's Unix socket. Run it on the node's "
+            "machine as the node's user, or allow a copy."
+        )
+    # The node has another working directory.
+    whole = os.fsencode(os.path.join(os.getcwd(), path))
+    with node.local.patient() as wire, unrepeatable():
+        return wire.call("CAIRN.ADOPT", key, whole, *(["NX"] if nx else [])) is not None
+
+
+def _put_file(node: Node, key: Key, path: FilePath, nx: bool) -> bool:
+    with open(path, "rb") as file:
+        pieces = (memoryview(piece) for piece in iter(partial(file.read, PIECE_BYTES), b""))
+        return _put(node, key, os.fstat(file.fileno()).st_size, pieces, nx)
+
+
+def _download(node: Node, key: Key, identity: str, size: int) -> Artifact | None:
+    """A copy of one artifact. None if the key has lost it meanwhile."""
+
+    def read(offset: int, wire: Wire) -> bool:
+        wire.send([["CAIRN.READ", key, offset, _READ_BYTES, "ID", identity]])
+        wire.wait(partial(_is_artifact, node.remote, key))
+        return wire.reply_into([copy[offset : offset + _READ_BYTES]])
+
+    file, is_whole = _memory_file(size), False
+    try:
+        copy = map_file(file.fileno(), size, mmap.ACCESS_WRITE)
+        offsets = range(0, size, _READ_BYTES)
+        is_whole = all(node.remote.run(partial(read, offset)) for offset in offsets)
+    except redis.ResponseError as error:
+        if not str(error).startswith("CHANGED"):
+            raise
+    finally:
+        if not is_whole:
+            file.close()
+    return Artifact(key, file, size) if is_whole else None
 
 
 def _map(wires: Wires, key: Key, wire: Wire) -> Artifact | None:

@@ -28,7 +28,7 @@ class Client(Artifacts):
         """A named set of files in versions, to publish or to read."""
         return Model(self, name)
 
-    def put_array(self, key: Key, array: Any, **options: Any) -> None:
+    def put_array(self, /, key: Key, array: Any, **options: Any) -> None:
         """Store a NumPy array or a PyTorch tensor with its type and shape.
 
         The value is a safetensors file. `options` are those of `set`, such as `ex`.

@@ -3,44 +3,55 @@
 from __future__ import annotations
 
 import re
-from typing import cast
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar, cast
 from urllib.parse import SplitResult, parse_qs, unquote, urlsplit
 
 import redis
 import redis.asyncio
-from redis.asyncio.retry import Retry as AsyncRetry
-from redis.backoff import ExponentialWithJitterBackoff
-from redis.retry import Retry
 
+from ._async_client import AsyncClient
 from ._client import Client
+from ._hosts import Hosts
+from ._pools import asyncio_pool, blocking_pool
 
-_FORM = "redis://[user:password@]host[:port][/database]"
+T = TypeVar("T")
 
-# When a leader dies, or a server is started anew, that is a delay and no error. redis-py does the
-# same for clients that are not made of URLs.
-_RETRIES = 10
-_BACKOFF = ExponentialWithJitterBackoff(base=0.01, cap=1)
-# A thread uses one connection at a time, so the number of threads is limit enough.
-_CONNECTIONS_MAX = 2**31
+_FORM = "redis://[user:password@]host[:port][,host[:port]...][/database]"
+_AROUND_HOSTS = re.compile(r"(rediss?://(?:[^/?#]*@)?)([^/?#]*)(.*)", re.DOTALL)
+_PORT = 6379
 
 
 def connect(url: str) -> Client:
-    """A blocking client, which also reads arrays in place."""
-    _check(url)
+    """A blocking client. With several hosts in the URL it goes on when one of them fails."""
+    return cast(Client, Client.from_pool(_pool(url, redis.connection.parse_url, blocking_pool)))
+
+
+def aconnect(url: str) -> AsyncClient:
+    """The same for asyncio. It connects at its first use."""
+    pool = _pool(url, redis.asyncio.connection.parse_url, asyncio_pool)
+    return cast(AsyncClient, AsyncClient.from_pool(pool))
+
+
+def _pool(
+    url: str, parse: Callable[[str], Mapping[str, Any]], make: Callable[[dict[str, Any]], T]
+) -> T:
+    urls = _one_for_each_host(url)
+    for one in urls:
+        _check(one)
     try:
-        retry = Retry(_BACKOFF, _RETRIES)
-        return cast(Client, Client.from_url(url, retry=retry, max_connections=_CONNECTIONS_MAX))
-    except ValueError:
+        each = [dict(parse(one)) for one in urls]
+        if len(each) > 1:
+            each[0]["hosts"] = Hosts([(one["host"], int(one.get("port", _PORT))) for one in each])
+        return make(each[0])
+    except (KeyError, ValueError):
         raise _refusal() from None
 
 
-def aconnect(url: str) -> redis.asyncio.Redis:
-    """An asyncio client."""
-    _check(url)
-    try:
-        return redis.asyncio.Redis.from_url(url, retry=AsyncRetry(_BACKOFF, _RETRIES))
-    except ValueError:
-        raise _refusal() from None
+def _one_for_each_host(url: str) -> list[str]:
+    if (parts := _AROUND_HOSTS.fullmatch(url)) is None:
+        return [url]
+    return [parts[1] + host.strip() + parts[3] for host in parts[2].split(",")]
 
 
 def _check(url: str) -> None:

@@ -9,6 +9,7 @@ from contextlib import suppress
 import redis
 
 from . import _forks
+from ._repeats import unrepeatable
 from ._wire import Key, Wire
 
 PIECE_BYTES = 4 << 20
@@ -97,7 +98,8 @@ class Draft:
             self._wire.call("CAIRN.WRITE", self._key, offset, [piece])
 
     def _ask_to_seal(self, nx: bool) -> bool:
-        return self._wire.call("CAIRN.SEAL", self._key, *(["NX"] if nx else [])) is not None
+        with unrepeatable():
+            return self._wire.call("CAIRN.SEAL", self._key, *(["NX"] if nx else [])) is not None
 
     def _close(self) -> None:
         self._is_closed = True

@@ -31,14 +31,21 @@ T = TypeVar("T")
 # A file's bytes: a path, the bytes themselves, or the arrays of a safetensors file.
 Source = FilePath | bytes | Mapping[str, Any]
 
-# Replaces the catalog if it is still ARGV[1], and deletes the other keys with it.
+# Replaces the catalog if it is still ARGV[1], and deletes the keys from the third on with it.
 # They go first, because a full server refuses a script that begins with SET.
+# KEYS[2] keeps the reply for ARGV[3] milliseconds, so that a late copy changes nothing.
 _REPLACE = Script("""
-if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
-for i = 2, #KEYS do redis.call('DEL', KEYS[i]) end
-if ARGV[2] == '' then redis.call('DEL', KEYS[1]) else redis.call('SET', KEYS[1], ARGV[2]) end
-return 1
+local reply = redis.call('GET', KEYS[2])
+if reply then return tonumber(reply) end
+reply = (redis.call('GET', KEYS[1]) or '') == ARGV[1] and 1 or 0
+if reply == 1 then
+    for i = 3, #KEYS do redis.call('DEL', KEYS[i]) end
+    if ARGV[2] == '' then redis.call('DEL', KEYS[1]) else redis.call('SET', KEYS[1], ARGV[2]) end
+end
+if ARGV[3] ~= '0' then redis.pcall('SET', KEYS[2], reply, 'PX', ARGV[3]) end
+return reply
 """)
+_REPLY_TTL_MS = 300_000
 
 
 class _Entry(TypedDict):
@@ -278,11 +285,14 @@ class Model:
 
         `edit` runs again if another write came first. That may be its own, whose reply was lost.
         """
+        # A silent host may wake and execute its copy after a rollback has restored the catalog.
+        ttl_ms = _REPLY_TTL_MS if "hosts" in self._client.get_connection_kwargs() else 0
         while True:
             before, catalog = self._read()
             result = edit(catalog)
             after = json.dumps(catalog, separators=(",", ":")) if catalog["versions"] else ""
-            if run(self._client, _REPLACE.call([self._key, *deleted], [before, after])):
+            keys = [self._key, f"{self._key}:write:{token_hex(8)}", *deleted]
+            if run(self._client, _REPLACE.call(keys, [before, after, ttl_ms])):
                 return result
 
 

@@ -107,7 +107,7 @@ class AsyncRunner:
             )
         own = redis.asyncio.ConnectionPool(pool.connection_class, **pool.connection_kwargs)
         async with redis.asyncio.Redis.from_pool(own) as client:
-            return await arun(client, steps, asyncio.Semaphore())
+            return await arun(client, steps)
 
 
 async def _disconnect_in_the_end(

@@ -10,11 +10,16 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import time
-from collections.abc import Awaitable, Callable, Generator
-from typing import Any, Protocol, TypeVar, cast
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import nullcontext
+from functools import wraps
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
 from redis.exceptions import MaxConnectionsError, NoScriptError
 
+from ._repeats import Idempotent
+
+P = ParamSpec("P")
 T = TypeVar("T")
 
 Word = bytes | str | int | float
@@ -33,10 +38,10 @@ class Client(Protocol):
 
 
 class Call:
-    """One command."""
+    """One command, with options for redis-py's `execute_command`."""
 
-    def __init__(self, *words: Word) -> None:
-        self.words = words
+    def __init__(self, *words: Word, **options: Any) -> None:
+        self.words, self.options = words, options
 
 
 class Keys:
@@ -59,7 +64,7 @@ Steps = Generator[Request, Any, T]
 
 
 class Script:
-    """A Lua script, sent once and then called by its hash."""
+    """A Lua script, sent once and then called by its hash. A second execution must do no harm."""
 
     def __init__(self, source: str) -> None:
         self.source = source
@@ -67,10 +72,10 @@ class Script:
 
     def call(self, keys: list[str], words: list[Word]) -> Steps[Any]:
         try:
-            return (yield Call("EVALSHA", self.sha, len(keys), *keys, *words))
+            return (yield Call(Idempotent("EVALSHA"), self.sha, len(keys), *keys, *words))
         except NoScriptError:
             # EVAL has the server keep it, on the node that has these keys.
-            return (yield Call("EVAL", self.source, len(keys), *keys, *words))
+            return (yield Call(Idempotent("EVAL"), self.source, len(keys), *keys, *words))
 
 
 def ping() -> Steps[None]:
@@ -98,7 +103,7 @@ def run(client: Client, steps: Steps[T]) -> T:
         return cast(T, end.value)
 
 
-async def arun(client: Client, steps: Steps[T], turns: asyncio.Semaphore) -> T:
+async def arun(client: Client, steps: Steps[T], turns: asyncio.Semaphore | None = None) -> T:
     """Carry out `steps` over an asyncio client. Each request takes one of `turns`."""
     try:
         request = next(steps)
@@ -107,7 +112,7 @@ async def arun(client: Client, steps: Steps[T], turns: asyncio.Semaphore) -> T:
                 if isinstance(request, Local):
                     reply = await request.ado()
                 else:
-                    async with turns:
+                    async with turns or nullcontext():
                         reply = await _aask(client, request)
             except Exception as error:
                 request = steps.throw(error)
@@ -115,6 +120,30 @@ async def arun(client: Client, steps: Steps[T], turns: asyncio.Semaphore) -> T:
                 request = steps.send(reply)
     except StopIteration as end:
         return cast(T, end.value)
+
+
+def blocking(
+    operation: Callable[Concatenate[Any, P], Steps[T]],
+) -> Callable[Concatenate[Any, P], T]:
+    """An operation as a method of a blocking client."""
+
+    @wraps(operation)
+    def method(self: Client, /, *args: P.args, **options: P.kwargs) -> T:
+        return run(self, operation(self, *args, **options))
+
+    return method
+
+
+def awaited(
+    operation: Callable[Concatenate[Any, P], Steps[T]],
+) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
+    """An operation as a method of an asyncio client."""
+
+    @wraps(operation)
+    async def method(self: Client, /, *args: P.args, **options: P.kwargs) -> T:
+        return await arun(self, operation(self, *args, **options))
+
+    return method
 
 
 def _ask(client: Client, request: Call | Keys) -> Any:
@@ -145,4 +174,4 @@ async def _aask(client: Client, request: Call | Keys) -> Any:
 def _send(client: Client, request: Call | Keys) -> Any:
     if isinstance(request, Keys):
         return client.scan_iter(match=request.pattern, count=1000)
-    return client.execute_command(*request.words)
+    return client.execute_command(*request.words, **request.options)

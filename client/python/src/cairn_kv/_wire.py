@@ -10,7 +10,7 @@ import array
 import os
 import socket
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
 import redis
@@ -36,10 +36,13 @@ class Wire:
         self._unread = bytearray()
         self._files: list[int] = []
         self.is_local = self._socket.family == socket.AF_UNIX
+        # A call waits beyond the timeout for as long as this says so.
+        self.is_working: Callable[[], bool] = lambda: False
 
     def call(self, *words: Word) -> Any:
         """Send a command, and read its reply."""
         self.send([words])
+        self.wait(self.is_working)
         return self.reply()
 
     def send(self, commands: Iterable[Sequence[Word]]) -> None:
@@ -142,8 +145,10 @@ class Wire:
 class Wires:
     """Connections to one server. Each thread takes its own, so a slow reply holds up no other."""
 
-    def __init__(self, kind: Callable[..., Any], options: dict[str, Any]) -> None:
-        self._kind, self._options = kind, options
+    def __init__(
+        self, kind: Callable[..., Any], options: dict[str, Any], *, is_watched: bool = False
+    ) -> None:
+        self._kind, self._options, self._is_watched = kind, options, is_watched
         self._idle: list[Wire] = []
         self._pid = os.getpid()
 
@@ -162,8 +167,12 @@ class Wires:
 
     @contextmanager
     def patient(self) -> Iterator[Wire]:
-        """A new connection without a timeout, which ends with the block."""
-        wire = self._open(is_patient=True)
+        """A new connection for slow commands, which ends with the block.
+
+        A watched server is waited for while it answers other connections, and any other for ever.
+        """
+        wire = self._open(is_patient=not self._is_watched)
+        wire.is_working = self._answers
         try:
             yield wire
         finally:
@@ -173,6 +182,12 @@ class Wires:
         """Close the connections that are not in use."""
         while idle := self._take():
             idle.close()
+
+    def _answers(self) -> bool:
+        # A refusal is an answer too: the user may lack the right to PING.
+        with suppress(redis.ResponseError):
+            self.run(lambda wire: wire.call("PING"))
+        return True
 
     def _open(self, *, is_patient: bool) -> Wire:
         return Wire(self._kind(**self._options), is_patient=is_patient)

@@ -19,6 +19,7 @@ from langgraph.store.base import IndexConfig, PutOp, ensure_embeddings, get_text
 from redis.exceptions import ResponseError
 
 from .._names import glob
+from .._repeats import Idempotent
 from .._steps import Call, Keys, Local, Steps, Word, pause
 from ._items import Namespace, all_vectors, as_stored, name_of_vectors
 
@@ -66,7 +67,8 @@ class Vectors:
         vector = ["VECTOR", "FLAT", "6", "TYPE", "FLOAT32", "DIM", str(self._dims)]
         try:
             yield Call(
-                *("FT.CREATE", self._index, "ON", "JSON", "PREFIX", 1, all_vectors(self._prefix)),
+                Idempotent("FT.CREATE"),
+                *(self._index, "ON", "JSON", "PREFIX", 1, all_vectors(self._prefix)),
                 *("SCHEMA", "$.within[*]", "AS", "within", "TAG"),
                 *("$.vectors[*]", "AS", "vectors", *vector, "DISTANCE_METRIC", "COSINE"),
             )

@@ -1,0 +1,98 @@
+"""The client for asyncio.
+
+Commands, snapshots and branches run in the event loop. Arrays, artifacts and models read files,
+copy memory and receive descriptors, which would hold it up. A blocking client does that in threads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import ExitStack, asynccontextmanager
+from functools import cached_property, wraps
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+
+from ._client import Client
+from ._databases import AsyncDatabases
+from ._drafts import Draft
+from ._models import Model
+from ._pools import blocking_pool_like
+from ._wire import Key
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _in_thread(
+    blocking: Callable[Concatenate[Any, P], T],
+) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
+    """A method of an object's `_blocking`, as a coroutine of that object."""
+
+    @wraps(blocking)
+    async def method(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
+        return await asyncio.to_thread(blocking, self._blocking, *args, **options)
+
+    return method
+
+
+class AsyncModel:
+    """`Model` for asyncio. `AsyncClient.model` makes it."""
+
+    def __init__(self, model: Model) -> None:
+        self._blocking, self.name = model, model.name
+
+    load = _in_thread(Model.load)
+    switch = _in_thread(Model.switch)
+    rollback = _in_thread(Model.rollback)
+    current = _in_thread(Model.current)
+    versions = _in_thread(Model.versions)
+    open = _in_thread(Model.open)
+    drop = _in_thread(Model.drop)
+
+
+class AsyncClient(AsyncDatabases):
+    """All of `redis.asyncio.Redis`, and all that `Client` adds to `redis.Redis`.
+
+    A call about arrays, artifacts or models runs to its end even if its task is cancelled.
+    """
+
+    put_array = _in_thread(Client.put_array)
+    array = _in_thread(Client.array)
+    tensor = _in_thread(Client.tensor)
+    put_artifact = _in_thread(Client.put_artifact)
+    put_safetensors = _in_thread(Client.put_safetensors)
+    put_file = _in_thread(Client.put_file)
+    adopt_file = _in_thread(Client.adopt_file)
+    artifact = _in_thread(Client.artifact)
+    stat_artifact = _in_thread(Client.stat_artifact)
+    reads_in_place = _in_thread(Client.reads_in_place)
+
+    def model(self, name: str) -> AsyncModel:
+        """A named set of files in versions, to publish or to read."""
+        return AsyncModel(self._blocking.model(name))
+
+    @asynccontextmanager
+    async def write_artifact(self, key: Key, size: int) -> AsyncIterator[Draft]:
+        """Fill an artifact in place, through the draft's `buffer`.
+
+        The key gets it at the end of the block. An exception or a cancellation within the block
+        leaves the key as it was.
+        """
+        writing = self._blocking.write_artifact(key, size)
+        draft = await asyncio.to_thread(writing.__enter__)
+        with ExitStack() as on_error:
+            # Dropping a draft waits for nothing, so it needs no thread.
+            on_error.push(writing)
+            yield draft
+            on_error.pop_all()
+        await asyncio.to_thread(writing.__exit__, None, None, None)
+
+    async def aclose(self, close_connection_pool: bool | None = None) -> None:
+        """Close all connections. Arrays and open artifacts stay."""
+        if "_blocking" in vars(self):
+            self._blocking.close()
+        await super().aclose(close_connection_pool)
+
+    @cached_property
+    def _blocking(self) -> Client:
+        return cast(Client, Client.from_pool(blocking_pool_like(self.connection_pool)))

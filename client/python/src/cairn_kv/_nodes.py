@@ -1,0 +1,109 @@
+"""The node that a client's artifacts go to and come from. A transfer stays with one node."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from ._hosts import Hosts
+from ._pools import tcp_kind
+from ._repeats import BREAKS, Repeat
+from ._wire import Wires
+
+T = TypeVar("T")
+
+_THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
+_SHARED_OPTIONS = ("username", "password", "socket_timeout")
+
+
+class Node:
+    """The connections to one node. `local` leads to its Unix socket, if that can be reached."""
+
+    def __init__(self, kind: Any, options: dict[str, Any], *, is_watched: bool) -> None:
+        self.remote = Wires(kind, options, is_watched=is_watched)
+        self.local: Wires | None = None
+        if (local := _local_options(kind, options)) is not None:
+            self.local = Wires(redis.UnixDomainSocketConnection, local, is_watched=is_watched)
+
+    def close(self) -> None:
+        self.remote.close()
+        if self.local is not None:
+            self.local.close()
+
+
+class Nodes:
+    """Follows a pool from host to host."""
+
+    def __init__(self, pool: redis.ConnectionPool) -> None:
+        self._pool = pool
+        self._hosts: Hosts | None = pool.connection_kwargs.get("hosts")
+        self._last: tuple[int, Node] | None = None
+
+    def run(self, transfer: Callable[[Node], T]) -> T:
+        """Have `transfer` use the current node. If that fails, it begins anew at the next."""
+        if self._hosts is None:
+            return transfer(self._node(0))
+        retries = len(self._hosts.addresses)
+        while True:
+            epoch = self._hosts.epoch
+            try:
+                return transfer(self._node(epoch))
+            except redis.RedisError as error:
+                if not (isinstance(error, BREAKS) or str(error).startswith("CLUSTERDOWN")):
+                    raise
+                self._hosts.leave(epoch)
+                if not retries or Repeat.ALWAYS.final_error(error):
+                    raise
+            retries -= 1
+
+    def close(self) -> None:
+        if self._last is not None:
+            self._last[1].close()
+
+    def _node(self, epoch: int) -> Node:
+        if (last := self._last) is None or last[0] != epoch:
+            self.close()
+            last = self._last = epoch, self._open(epoch)
+        return last[1]
+
+    def _open(self, epoch: int) -> Node:
+        kind, options = self._pool.connection_class, self._pool.connection_kwargs
+        if self._hosts is None:
+            return Node(kind, options, is_watched=False)
+        host, port = self._hosts.address(epoch)
+        options = {**options, "host": host, "port": port, "retry": None}
+        del options["hosts"]
+        return Node(tcp_kind(kind), options, is_watched=True)
+
+
+def _local_options(kind: Any, options: dict[str, Any]) -> dict[str, Any] | None:
+    """The options for a node's Unix socket, if this process can reach it."""
+    # Another machine must not choose the socket that the password goes to.
+    if "path" not in options and options.get("host") not in _THIS_MACHINE:
+        return None
+    try:
+        with redis.Redis.from_pool(redis.ConnectionPool(kind, **options)) as client:
+            server: Any = client.info("server")
+    except redis.exceptions.NoPermissionError:
+        # Without INFO only a URL with the socket's path leads there.
+        server = {"unixsocket": options.get("path")}
+    path = server.get("unixsocket") and options.get("path", server["unixsocket"])
+    if not path or not os.access(path, os.W_OK):
+        return None
+    # An option that the URL leaves out has redis-py's default, which None would lift.
+    same = {name: options[name] for name in _SHARED_OPTIONS if name in options}
+    if "path" not in options:
+        # A node in a container may name a path at which another node listens here.
+        with redis.Redis(unix_socket_path=path, retry=Retry(NoBackoff(), 0), **same) as there:
+            try:
+                theirs: Any = there.info("server")
+            except redis.RedisError:
+                return None
+        if theirs["run_id"] != server["run_id"]:
+            return None
+    return {"path": path, "db": options.get("db", 0), **same}
