@@ -25,7 +25,9 @@ impl LeaderCompleteness {
         }
         let Some(first) = look.log.first.filter(|first| *first <= last) else { return Ok(()) };
         let held = read(look, first, last)?;
-        for id in chosen.chosen().filter(|id| id.index >= first && id.index <= last) {
+        // A node that stood still may learn of its election when a later term has begun.
+        let earlier = chosen.chosen().filter(|id| id.term.0 <= look.term);
+        for id in earlier.filter(|id| id.index >= first && id.index <= last) {
             if held[(id.index.0 - first.0) as usize].term != id.term {
                 return Err(self.violation(look, id.index));
             }
