@@ -175,7 +175,8 @@ impl Host {
     fn finish_end(&self, shard: ShardId) -> Result<(), String> {
         let pool = PoolFile::new(pool_path(&self.shared.dir, shard));
         if pool.is_left() {
-            self.log.forget(shard).map_err(|error| error.to_string())?;
+            let forgotten = self.log.forget(shard).and_then(|()| self.log.flush());
+            forgotten.map_err(|error| error.to_string())?;
             pool.remove_left()?;
         }
         Ok(())
