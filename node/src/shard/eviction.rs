@@ -66,14 +66,14 @@ pub(crate) struct Reserve {
     newest_snapshot: Epoch,
     /// The most that was free since that was taken.
     free_bytes_max: u64,
-    /// Keys have gone for the writes that come next. These may wait for several entries, and must not pay in each.
-    is_paid: bool,
+    /// Keys of so many bytes were evicted for it. Their trees count as live until the committer takes them apart.
+    unfreed_bytes: u64,
 }
 
 impl Reserve {
-    /// Takes note that writes have got their turn.
-    pub(crate) fn note_written(&mut self) {
-        self.is_paid = false;
+    /// Takes note of evictions for it that are proposed.
+    pub(crate) fn note_evicted(&mut self, bytes: u64) {
+        self.unfreed_bytes += bytes;
     }
 
     /// What is missing of it behind entries that add `coming` bytes and free `going`.
@@ -82,11 +82,17 @@ impl Reserve {
         let torn = TORN_BYTES + store.usage().capacity_bytes / TORN_PART;
         let free = store.free_bytes().saturating_add(going).saturating_sub(coming + torn);
         if newest == Epoch(0) || newest != self.newest_snapshot {
-            *self = Reserve { newest_snapshot: newest, free_bytes_max: free, is_paid: false };
+            *self = Reserve { newest_snapshot: newest, free_bytes_max: free, unfreed_bytes: 0 };
             return 0;
         }
         self.free_bytes_max = self.free_bytes_max.max(free);
-        (self.free_bytes_max / 2).saturating_sub(free)
+        let dropped_bytes_max = match store.has_dropped() {
+            true => store.usage().live_bytes.saturating_sub(store.content_bytes()),
+            false => 0,
+        };
+        self.unfreed_bytes = self.unfreed_bytes.min(dropped_bytes_max + going);
+        let soon_free = store.free_bytes().saturating_add(going.max(self.unfreed_bytes));
+        (self.free_bytes_max / 2).saturating_sub(soon_free.saturating_sub(coming + torn))
     }
 }
 
@@ -99,6 +105,8 @@ pub(crate) struct Wanted {
     pub short: u64,
     /// Keys that hold those and some more, as far as there are such.
     pub victims: Victims,
+    /// The bytes of those that go for the [`Reserve`].
+    pub for_reserve: u64,
 }
 
 /// What must go for the operations in `writes`, ahead of which are the entries `in_flight`.
@@ -122,9 +130,6 @@ pub(crate) fn choose<'a>(
     wanted.short = store.overflow_bytes(store.limit_bytes(), more).saturating_sub(going);
     let space_bytes = match reserve.short_bytes(store, coming, going) {
         0 => 0,
-        _ if std::mem::replace(&mut reserve.is_paid, true) => 0,
-        // The trees of evicted keys count as live until they are taken apart, so less may be missing.
-        short_bytes if store.has_dropped() => short_bytes.min(wanted.need),
         short_bytes => short_bytes + AHEAD_BYTES,
     };
     if wanted.short == 0 && space_bytes == 0 {
@@ -136,6 +141,7 @@ pub(crate) fn choose<'a>(
     if space_bytes > 0 {
         let victims = engine.choose_for_space(rules, space_bytes, (now_ms, seed), &but);
         wanted.victims = victims.unwrap_or_default();
+        wanted.for_reserve = wanted.victims.bytes();
         if wanted.victims.is_empty() {
             // All that could go is seen by the snapshot: what was to be left is for writes now.
             reserve.free_bytes_max = 0;

@@ -397,16 +397,17 @@ fn a_full_cache_keeps_new_keys_beside_a_snapshot() {
 #[test]
 fn a_cache_of_long_values_stays_full_beside_a_snapshot() {
     let value = "x".repeat(30_000);
-    for set in [&["SET"][..], &["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "1"]] {
+    let forty = "for i = 1, 40 do redis.call('SET', KEYS[1] .. ':' .. i, ARGV[1]) end return 'OK'";
+    for (set, each, least) in [(&["SET"][..], 1, 1450), (&["EVAL", forty, "1"], 40, 1200)] {
         let (_scratch, node) = node_with(Medium::Memory, "64mb", "allkeys-lru");
         let mut conn = node.connect();
-        for n in 0..5500 {
-            if n == 2500 {
+        for n in (0..5000).step_by(each) {
+            if n == 2400 {
                 assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "full"]), "OK");
             }
             assert_eq!(text(&mut conn, &[set, &[&n.to_string(), &value]].concat()), "OK");
             let keys = int(&mut conn, &["DBSIZE"]);
-            assert!(n < 2500 || keys > 1450, "{keys} keys of 2,000 after {} {n}", set[0]);
+            assert!(n < 2400 || keys > least, "{keys} keys of 2,000 after {} {n}", set[0]);
         }
     }
 }

@@ -284,7 +284,7 @@ impl Run<'_> {
     }
 
     /// Executes what is left of an entry, ends it and answers it: every entry takes effect here. After a failure
-    /// the engine is closed to all until the replica [has gone back](Self::go_back).
+    /// the engine is closed to all until the replica [has gone back](go_back).
     fn attempt(
         &mut self,
         replica: &Replica,

@@ -126,7 +126,7 @@ impl Failures {
         }
     }
 
-    /// Locks the engine against all others until [`go_back`](Self::go_back) is done, if that can help. The caller
+    /// Locks the engine against all others until [`go_back`] is done, if that can help. The caller
     /// holds the write lock.
     pub(super) fn begin(
         &self,

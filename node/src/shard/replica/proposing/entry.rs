@@ -140,7 +140,6 @@ impl Proposer {
                     break;
                 }
             }
-            self.reserve.note_written();
             bytes += batch.write_bytes();
             count += batch.write_count();
             work += batch.work();
@@ -179,7 +178,8 @@ impl Proposer {
         if !rules.is_on() && !engine.is_crowded() {
             return Some(MadeRoom::default());
         }
-        let Wanted { need, short, victims } = self.choose_victims(replica, &engine, rules);
+        let Wanted { need, short, victims, for_reserve } =
+            self.choose_victims(replica, &engine, rules);
         let foreseen = Foreseen { need, ..Foreseen::default() };
         let nothing = MadeRoom { foreseen, ..MadeRoom::default() };
         if victims.is_empty() {
@@ -204,6 +204,7 @@ impl Proposer {
         // The writes are weighed like all others where none can go.
         let Ok((evicting, mut foreseen)) = evicted else { return Some(nothing) };
         self.patience.renew();
+        self.reserve.note_evicted(for_reserve.min(foreseen.freed));
         // The writes come when the rest is gone too.
         let goes_alone = foreseen.freed < short;
         foreseen.need = if goes_alone { 0 } else { need };

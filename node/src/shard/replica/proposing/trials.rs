@@ -65,7 +65,7 @@ impl Proposer {
         // A script that was cut off has left some of its writes in the trial.
         let is_whole = stopped.is_none() && fatal.is_none();
         if is_whole && let Some(applying) = log_to_keep(replica, &engine, &mut tried) {
-            self.note_rehearsed();
+            self.script_evictions = 0;
             self.patience.renew();
             keep(replica, engine, applying, tried, dead_bytes);
             return Some((entry(Vec::new()), 0));
@@ -101,7 +101,7 @@ impl Proposer {
                 (Some(Stopped::Again), _) | (None, None) => Some((entry(submissions), 0)),
             };
         }
-        self.note_rehearsed();
+        self.script_evictions = 0;
         Some(self.conclude(replica, engine, submissions, at, taken))
     }
 
@@ -231,7 +231,7 @@ impl Proposer {
             How::Rehearsed(taken) if leads => taken,
             _ => return submission.end(Outcome::NotLeader),
         };
-        self.note_rehearsed();
+        self.script_evictions = 0;
         let engine = replica.engine.write();
         let (entry, count) = self.conclude(replica, engine, vec![submission], at, taken);
         if !entry.submissions.is_empty() {
@@ -254,12 +254,6 @@ impl Proposer {
             Some(_) => {}
             None => self.wait_for_room(replica),
         }
-    }
-
-    /// The next scripts have keys evicted for themselves.
-    fn note_rehearsed(&mut self) {
-        self.script_evictions = 0;
-        self.reserve.note_written();
     }
 
     /// Whether keys may be evicted (once more) for the script that comes next.
@@ -306,6 +300,7 @@ impl Proposer {
             self.script_evictions = EVICTIONS;
             return Some((InFlight::new(now_ms, seed, Vec::new()), 0));
         };
+        self.reserve.note_evicted(wanted.for_reserve.min(foreseen.freed));
         let count = evicting.batch().write_count();
         Some((InFlight { foreseen, ..InFlight::new(now_ms, seed, vec![evicting]) }, count))
     }
