@@ -5,7 +5,7 @@
 
 use super::Proto;
 use crate::error::WireError;
-use crate::number::{MAX_INT_TEXT, push_f64, write_before};
+use crate::number::{IntText, MAX_INT_TEXT, push_f64, write_before};
 
 /// Appends replies to a buffer, or to nothing.
 ///
@@ -210,6 +210,11 @@ impl<'a> Writer<'a> {
         self.end_bulk();
     }
 
+    /// An integer as a bulk string, as INCRBYFLOAT's and CONFIG GET's replies are.
+    pub fn bulk_int(&mut self, value: i64) {
+        self.bulk(IntText::signed(value).as_bytes());
+    }
+
     fn aggregate(&mut self, kind: u8, n: usize) {
         self.header(kind, false, n as u64);
     }
@@ -278,7 +283,7 @@ mod tests {
     #[test]
     fn replies_look_as_each_protocol_wants_them() {
         type Row = (fn(&mut Writer<'_>), &'static str, &'static str);
-        let rows: [Row; 23] = [
+        let rows: [Row; 24] = [
             (|w| w.ok(), "+OK|", "+OK|"),
             (|w| w.simple("PONG"), "+PONG|", "+PONG|"),
             (|w| w.error(&WireError::Syntax), "-ERR syntax error|", "-ERR syntax error|"),
@@ -301,6 +306,7 @@ mod tests {
             (|w| w.bool(false), ":0|", "#f|"),
             (|w| w.big_number("123"), "$3|123|", "(123|"),
             (|w| w.verbatim(b"txt", "hi"), "$2|hi|", "=6|txt:hi|"),
+            (|w| w.bulk_int(-5), "$2|-5|", "$2|-5|"),
             (
                 |w| (w.bulk_header(3), w.raw(b"a"), w.raw(b"bc"), w.end_bulk()).3,
                 "$3|abc|",
