@@ -252,6 +252,8 @@ impl Replica {
     pub(crate) fn room_wanted(&self) -> Option<Demand> {
         let wanted = self.pool_room.take_wanted();
         let mut engine = self.engine.write();
+        let evicts = engine.evicts();
+        engine.store_mut().set_is_cache(evicts);
         engine.store_mut().want_room(wanted.is_some());
         if wanted.is_some() {
             // A node that has just started has applied no entry yet.

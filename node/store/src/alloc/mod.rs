@@ -234,6 +234,8 @@ pub struct Alloc {
     pub(crate) promised_bytes: u64,
     /// Slabs that are left to the dropping of snapshots.
     pub(crate) held_slabs: u64,
+    /// Keys are evicted for room.
+    pub(crate) is_cache: bool,
     /// What is written now was agreed on: it must find room.
     pub(crate) is_agreed: bool,
     /// What has died and cannot be given back.
@@ -301,6 +303,7 @@ impl Alloc {
             epoch_dead_bytes: 0,
             promised_bytes: 0,
             held_slabs: 0,
+            is_cache: false,
             is_agreed: false,
             leaked: Leaked::default(),
             freed: None,
@@ -896,9 +899,12 @@ impl Alloc {
         if self.extents() > lent { self.extents_meanwhile + EXTENTS_LENT } else { lent }
     }
 
-    /// Whether agreed writes have left no room for deletes, and neither a commit nor a dropped snapshot gives any.
+    /// Whether agreed writes have left no room for deletes, and no commit gives any. A dropped snapshot would, but a
+    /// cache must go on without an operator.
     fn is_stuck_full(&self) -> bool {
-        !self.has_slabs_for_deletes() && self.held_slabs == 0 && self.dead_bytes < SLAB
+        !self.has_slabs_for_deletes()
+            && (self.held_slabs == 0 || self.is_cache)
+            && self.dead_bytes < SLAB
     }
 
     /// An extent beyond what is allowed, for evacuation to begin with where the last slabs are gone: it

@@ -91,6 +91,11 @@ impl Store {
             && self.usage().kept_bytes > self.free_bytes()
     }
 
+    /// Says whether keys are evicted for room. Then room for deletes is lent beside snapshots too.
+    pub fn set_is_cache(&mut self, is_cache: bool) {
+        self.heap.alloc.is_cache = is_cache;
+    }
+
     /// Has commits free what has died as soon as they can, be there little room or much.
     pub fn want_room(&mut self, wanted: bool) {
         self.room_wanted = wanted;
