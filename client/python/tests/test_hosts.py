@@ -91,7 +91,7 @@ def test_a_url_names_its_hosts() -> None:
         ([("CAIRN.DB", "INFO")], Repeat.ALWAYS),
         ([(Idempotent("EVAL"), "")], Repeat.ALWAYS),
         ([("MULTI",), ("GET", "k"), ("EXEC",)], Repeat.ALWAYS),
-        ([("EVAL", "")], Repeat.IF_REFUSED),
+        ([("EVAL", "")], Repeat.NEVER),
         ([("SET", "GET", "v")], Repeat.IF_REFUSED),
         ([("CAIRN.DB", "BRANCH")], Repeat.IF_REFUSED),
         ([("DEL", "a", "b")], Repeat.NEVER),

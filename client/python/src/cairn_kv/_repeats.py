@@ -36,6 +36,8 @@ _READS = """
 _HARMLESS = frozenset(_READS.split())
 # One shard may refuse its part of these commands after another has executed its own.
 _OVER_SHARDS = ("DEL", "UNLINK", "MSET", "JSON.MSET", "FLUSH", "SWAPDB", "FT.", "CAIRN.")
+# A script may answer with any error after it has written.
+_SCRIPTS = ("EVAL", "FCALL")
 
 
 class OutcomeUnknownError(redis.ConnectionError):
@@ -62,7 +64,7 @@ class Repeat(Enum):
         if len(commands) > 1:
             return Repeat.NEVER
         name = _name(commands[0][0])
-        is_whole = name == "CAIRN.DB" or not name.startswith(_OVER_SHARDS)
+        is_whole = name == "CAIRN.DB" or not name.startswith(_OVER_SHARDS + _SCRIPTS)
         return Repeat.IF_REFUSED if is_whole else Repeat.NEVER
 
     def final_error(self, error: Exception) -> Exception | None:
