@@ -22,7 +22,7 @@ const KEEPALIVE_RETRIES: u32 = 3;
 /// Connects and introduces the client, within the time allowed for both.
 pub(crate) async fn establish(address: &str, options: &Options) -> Result<Socket, Error> {
     // The error of a failed connection would print the URL's password.
-    if address.contains("://") {
+    if address.contains("://") || address.contains('@') && !address.starts_with('/') {
         return Err(Error::Usage(
             "an address is host:port; use Options::from_url for a URL".into(),
         ));

@@ -47,7 +47,7 @@ impl Hosts {
     pub(crate) async fn connect_to(self: &Arc<Self>, host: usize) -> Result<Socket, Error> {
         let address = self.address(host);
         let mut socket = establish(address, &self.options).await.inspect_err(|error| {
-            tracing::debug!(address, %error, "cannot connect");
+            tracing::debug!(host, %error, "cannot connect");
             self.leave(host);
         })?;
         tracing::debug!(address, "connected");

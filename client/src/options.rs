@@ -153,9 +153,11 @@ impl Options {
 
 impl fmt::Debug for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A URL in the place of an address has its password before the `@`.
+        let host = |address: &String| address.rsplit('@').next().unwrap_or_default().to_owned();
         f.debug_struct("Options")
-            .field("address", &self.address)
-            .field("other_addresses", &self.other_addresses)
+            .field("address", &host(&self.address))
+            .field("other_addresses", &self.other_addresses.iter().map(host).collect::<Vec<_>>())
             .field("username", &self.username)
             .field("password", &self.password.as_ref().map(|_| "***"))
             .field("database", &self.database)
