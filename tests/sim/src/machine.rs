@@ -1,4 +1,4 @@
-//! What a node runs on: a disk for its log, memory for its pools, a clock, and the power that may
+//! A node's machine: a disk for its log, memory for its pools, a clock, and the power that may
 //! fail at any moment, also in the midst of a write.
 
 use std::collections::BTreeMap;

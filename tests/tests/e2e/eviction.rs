@@ -412,25 +412,6 @@ fn a_cache_of_long_values_stays_full_beside_a_snapshot() {
     }
 }
 
-/// The scripts may find no room, and must leave some.
-#[test]
-fn large_scripts_beside_a_snapshot_leave_a_cache_writable() {
-    let (_scratch, node) = node_with(Medium::Memory, "64mb", "allkeys-lru");
-    let (mut conn, value) = (node.connect(), "x".repeat(30_000));
-    let script =
-        "for i = 1, 600 do redis.call('SET', KEYS[1] .. ':' .. i, ARGV[1]) end return 'OK'";
-    for n in 0..12 {
-        if n == 4 {
-            assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "full"]), "OK");
-        }
-        let reply = text(&mut conn, &["EVAL", script, "1", &n.to_string(), &value]);
-        assert!(reply == "OK" || n >= 4 && reply.contains("OOM"), "{reply}");
-    }
-    assert!(process::eventually(Duration::from_secs(10), || {
-        text(&mut conn, &["SET", "after", &value]) == "OK"
-    }));
-}
-
 /// Where no key may go that would give room, the error names what does, and so does MEMORY DOCTOR.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]

@@ -449,7 +449,7 @@ impl Alloc {
 
 #[cfg(test)]
 mod tests {
-    use crate::alloc::room::{Demand, Spare};
+    use crate::alloc::room::{Demand, SLABS_FOR_SNAPSHOTS, Spare};
     use crate::heap::Heap;
     use crate::heap::testing::heap;
     use crate::layout::pool::kind;
@@ -475,8 +475,11 @@ mod tests {
 
     #[test]
     fn deletes_find_room_in_a_pool_that_agreed_writes_have_overfilled() {
-        for extents in 9..16 {
+        for (extents, is_cache) in (9..16).flat_map(|extents| [(extents, false), (extents, true)]) {
             let mut heap = heap();
+            // The cache has a snapshot.
+            heap.alloc.is_cache = is_cache;
+            heap.alloc.held_slabs = if is_cache { SLABS_FOR_SNAPSHOTS } else { 0 };
             heap.alloc.set_capacity(17 << 20);
             heap.alloc.is_agreed = true;
             while heap.alloc.extents() < extents || heap.alloc.slabs_at_hand() > 0 {
