@@ -271,7 +271,8 @@ pub(super) fn lolwut(argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireError
 fn cairn(seed: u64) -> String {
     let stones = 5 + seed % 4;
     let (mut text, mut width) = (String::new(), 3 + (seed >> 8 & 1) as usize);
-    let mut middle = 20;
+    // The widest stone reaches 20 columns to the left, and the middle drifts by 7 at most.
+    let mut middle = 27;
     for stone in 0..stones {
         let draw = (seed >> (10 + 6 * stone)) as usize;
         let left = middle - width / 2 - 1;
@@ -286,6 +287,12 @@ fn cairn(seed: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_widest_cairn_that_leans_left_fits_the_page() {
+        let seed = (0..8).fold(0x103, |seed, stone| seed | 0b10_1100 << (10 + 6 * stone));
+        assert!(cairn(seed).ends_with(&format!("\n({})\n", "_".repeat(39))));
+    }
 
     #[test]
     fn counts_add_up_bucket_by_bucket() {
