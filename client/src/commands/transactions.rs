@@ -68,7 +68,7 @@ pub(crate) fn executed(mut replies: Vec<Value>) -> Result<Option<Vec<Value>>, Er
         Value::Array(replies) => Ok(Some(replies)),
         Value::Null => Ok(None),
         outcome => {
-            // What was wrong with a request says more than that nothing was done.
+            // A request's own error says more than that nothing was done.
             let refused = replies.into_iter().find(|reply| matches!(reply, Value::Error(_)));
             match refused.unwrap_or(outcome) {
                 Value::Error(text) => Err(Error::Server(text)),

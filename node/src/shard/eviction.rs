@@ -106,7 +106,7 @@ pub(crate) struct Wanted {
     /// Keys that hold those and some more, as far as there are such.
     pub victims: Victims,
     /// The bytes of those that go for the [`Reserve`].
-    pub for_reserve: u64,
+    pub for_reserve_bytes: u64,
 }
 
 /// What must go for the operations in `writes`, ahead of which are the entries `in_flight`.
@@ -141,7 +141,7 @@ pub(crate) fn choose<'a>(
     if space_bytes > 0 {
         let victims = engine.choose_for_space(rules, space_bytes, (now_ms, seed), &but);
         wanted.victims = victims.unwrap_or_default();
-        wanted.for_reserve = wanted.victims.bytes();
+        wanted.for_reserve_bytes = wanted.victims.bytes();
         if wanted.victims.is_empty() {
             // All that could go is seen by the snapshot: what was to be left is for writes now.
             reserve.free_bytes_max = 0;

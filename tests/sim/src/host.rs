@@ -217,7 +217,7 @@ struct Surroundings {
     log: Arc<Log>,
     world: Arc<World>,
     machine: Arc<Machine>,
-    /// What the clock showed when an operation's lease was looked at.
+    /// The clock's time when an operation's lease was looked at.
     looked_at: Mutex<BTreeMap<u64, [u64; 2]>>,
 }
 

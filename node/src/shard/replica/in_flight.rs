@@ -17,7 +17,7 @@ pub(super) struct InFlight {
     pub(super) now_ms: u64,
     /// The engine that it needs.
     pub(super) engine_version: u16,
-    /// What its operations draw from; no other entry of this node's has it.
+    /// The source of its operations' chance; no other entry of this node's has it.
     pub(super) seed: u64,
     /// Those whose operations it holds, in order.
     pub(super) submissions: Vec<Arc<Submission>>,
@@ -77,7 +77,7 @@ impl Replica {
         in_flight.remove(at)
     }
 
-    /// What is agreed on here, or about to be, and not applied yet, may take of the pool.
+    /// The room that this node's entries may take, until they are applied.
     pub(super) fn in_flight_demand(&self) -> Demand {
         let in_flight = self.in_flight.lock();
         let demands = in_flight.iter().map(|entry| entry.foreseen.demand);

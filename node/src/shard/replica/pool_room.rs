@@ -19,7 +19,7 @@ pub(super) struct PoolRoom {
     is_scarce: AtomicBool,
     /// The pool's medium has no room for it to grow into.
     is_medium_full: AtomicBool,
-    /// What writers wait for the pool to have room for.
+    /// The room that writers wait for.
     wanted: Mutex<Option<Demand>>,
     /// Commits that are over, for who waits for room.
     commits: (Mutex<u64>, Condvar),

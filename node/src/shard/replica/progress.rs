@@ -51,7 +51,7 @@ impl Replica {
     /// Takes note of the last entry applied, for those who do not want to wait for the engine.
     pub(crate) fn note_applied(&self, term: Term, index: LogIndex) {
         let before = self.progress.term.swap(term.0, Ordering::AcqRel);
-        // Who reads that an entry is applied finds there what it has found for clients that wait.
+        // A thread that sees an entry applied also sees its deliveries for clients that wait.
         let has_found = self.waiters.note_applied(index);
         self.progress.index.store(index.0, Ordering::Release);
         if has_found {

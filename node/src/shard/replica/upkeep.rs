@@ -247,7 +247,7 @@ impl Replica {
         self.pool_room.is_scarce()
     }
 
-    /// What writers wait for the pool to have room for, if they do. Until they do not, commits free
+    /// The room that writers wait for, if they do. Until they do not, commits free
     /// what has died as soon as they can.
     pub(crate) fn room_wanted(&self) -> Option<Demand> {
         let wanted = self.pool_room.take_wanted();

@@ -1,4 +1,4 @@
-//! What openraft has agreed on is done to the engine, whoever proposed it, and answered if that was
+//! An entry that openraft has agreed on is done to the engine, whoever proposed it, and answered if that was
 //! this node.
 
 mod pull;
@@ -36,7 +36,7 @@ use crate::shard::write_guard::WriteGuard;
 const ROOM_ROUNDS: u32 = 2;
 const ROOM_WAIT: Duration = Duration::from_millis(500);
 
-/// What is done aside with an entry.
+/// The part of an entry that is done aside.
 enum Work {
     /// All of it; these are its bytes in the log.
     Begin(Bytes),
@@ -161,7 +161,7 @@ fn await_room(replica: &Replica, operations: &Operations<'_>) {
         let lacks_room = || {
             let Err(wanted) = room::fit(&replica.engine.read(), operations) else { return false };
             replica.pool_room.want(wanted);
-            // What finds none in the end makes the pool larger than it should be.
+            // An entry that finds no room in the end makes the pool larger than it should be.
             replica.pace.hurry();
             replica.pace.has_begun()
         };

@@ -15,11 +15,11 @@ use super::Proposer;
 use crate::shard::batch::{Batch, Outcome, Submission};
 use crate::shard::eviction;
 use crate::shard::eviction::Foreseen;
-use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::InFlight;
+use crate::shard::replica::{Replica, refuse};
 use crate::shard::room;
 
-/// What becomes of a submission that is about to be proposed.
+/// The verdict on a submission that is about to be proposed.
 pub(super) enum Admission {
     /// Its operations find room; that is what they may take.
     Fits(Demand),
@@ -64,7 +64,7 @@ impl Proposer {
         }
         replica.pace.pause();
         if replica.stopped.load(Ordering::Acquire) {
-            // Whoever stopped the replica may have looked through the queue before.
+            // The thread that stopped the replica may have looked through the queue before.
             replica.pace.resume();
             let queued = std::mem::take(&mut *replica.queue.lock());
             return queued.iter().for_each(|submission| replica.refuse(submission));
@@ -72,7 +72,7 @@ impl Proposer {
         replica.pace.hurry();
     }
 
-    /// What becomes of what is about to be proposed while the log has no segment to go on in: a commit
+    /// Deals with the batches that wait while the log has no segment to go on in: a commit
     /// may free one; else another member takes it, or nobody.
     pub(super) fn await_segment(&mut self, replica: &Replica, refusal: &LogError) {
         let usage = replica.read().store().usage();
@@ -87,12 +87,11 @@ impl Proposer {
                 submission.end(Outcome::NotLeader);
                 continue;
             }
-            submission.batch().fail(&format!("MISCONF {refusal}"));
-            submission.finish();
+            refuse(&submission, &format!("MISCONF {refusal}"));
         }
     }
 
-    /// What a batch may take, if there is so much room that it need not be weighed.
+    /// A batch's demand, if there is so much room that it need not be weighed.
     pub(super) fn glance(
         &mut self,
         replica: &Replica,

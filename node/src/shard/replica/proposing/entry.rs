@@ -15,7 +15,7 @@ use crate::shard::replica::in_flight::InFlight;
 use crate::shard::replica::refuse;
 use crate::shard::room;
 
-/// What is done for the room of an entry, before its writes.
+/// The evictions for an entry, before its writes.
 #[derive(Debug, Default)]
 struct MadeRoom {
     evicting: Option<Arc<Submission>>,
@@ -54,11 +54,11 @@ impl Proposer {
                 if submissions.is_empty() {
                     return self.rehearse(replica);
                 }
-                // What stands before them goes first.
+                // The batches before them go first.
                 break;
             }
             if let Some(guard) = batch.guard() {
-                // What is applied now may have a batch locked and want the engine.
+                // The entry that is applied now may have a batch locked and want the engine.
                 drop(held.take());
                 if self.is_broken(replica, guard, &submissions) {
                     batch.abort();
@@ -178,7 +178,7 @@ impl Proposer {
         if !rules.is_on() && !engine.is_crowded() {
             return Some(MadeRoom::default());
         }
-        let Wanted { need, short, victims, for_reserve } =
+        let Wanted { need, short, victims, for_reserve_bytes } =
             self.choose_victims(replica, &engine, rules);
         let foreseen = Foreseen { need, ..Foreseen::default() };
         let nothing = MadeRoom { foreseen, ..MadeRoom::default() };
@@ -204,14 +204,14 @@ impl Proposer {
         // The writes are weighed like all others where none can go.
         let Ok((evicting, mut foreseen)) = evicted else { return Some(nothing) };
         self.patience.renew();
-        self.reserve.note_evicted(for_reserve.min(foreseen.freed));
+        self.reserve.note_evicted(for_reserve_bytes.min(foreseen.freed));
         // The writes come when the rest is gone too.
         let goes_alone = foreseen.freed < short;
         foreseen.need = if goes_alone { 0 } else { need };
         Some(MadeRoom { evicting: Some(evicting), foreseen, goes_alone })
     }
 
-    /// What must go for the next entry, as `stamp` will take it.
+    /// The keys that must go for the next entry, as `stamp` will take it.
     fn choose_victims(&mut self, replica: &Replica, engine: &Engine, rules: Eviction) -> Wanted {
         let draw = (self.now_ms, self.seeds.next_seed());
         let (mut bytes, mut work) = (0, 0);

@@ -33,7 +33,7 @@ const ENTRY_BYTES: usize = 1 << 20;
 /// Operations after which it takes none, so that an epoch ends about when it should.
 const ENTRY_OPS: u32 = 1024;
 
-/// What operations of so many encoded bytes may add to the content, by and large.
+/// The bytes that operations of so many encoded bytes may add to the content, by and large.
 fn content_bytes(bytes: usize, ops: u32) -> u64 {
     2 * (bytes as u64 + u64::from(ops) * room::SHORT_BYTES)
 }
@@ -48,17 +48,17 @@ pub(super) struct Proposer {
     /// From when on to ask (again) whether all members have the newest engine; None after the switch to it.
     upgrade_due: Option<Instant>,
     seeds: Seeds,
-    /// What was taken from the queue and has no entry yet.
+    /// Batches that were taken from the queue and have no entry yet.
     taken: VecDeque<Arc<Submission>>,
     /// With what finds no room in the pool.
     patience: Patience,
-    /// What is left free for the next snapshot under an evicting policy.
+    /// The room that is left free for the next snapshot under an evicting policy.
     reserve: Reserve,
     /// Keys are evicted behind the entry that is made. Its trial goes by the same rule.
     evicts_behind: bool,
     /// How often keys were evicted for the script that comes next.
     script_evictions: u32,
-    /// What is too long for one record, and goes ahead of all others.
+    /// An entry that is too long for one record, and goes ahead of all others.
     long: Option<LongEntry>,
 }
 

@@ -30,19 +30,19 @@ use crate::shard::write_guard::WriteGuard;
 /// is full.
 const EVICTIONS: u32 = 8;
 
-/// What is evicted for them first, beyond what they have added on trial; each time it is twice as much.
+/// The bytes evicted for them first, beyond what they have added on trial; each time it is twice as much.
 const SCRIPT_BYTES: u64 = 64 << 10;
 
 /// A trial that finds no room after so many bytes lacks more than a commit gives.
 const LARGE_BYTES: u64 = 1 << 20;
 
-/// What came of the scripts that were rehearsed together.
+/// The outcome of the scripts that were rehearsed together.
 struct TriedOut {
     /// Those that came to their end.
     submissions: Vec<Arc<Submission>>,
     /// Why the next one did not.
     stopped: Option<Stopped>,
-    /// What kept it from it, if that is no reason to try again.
+    /// The failure that stopped it, if that is no reason to try again.
     fatal: Option<Fatal>,
 }
 
@@ -286,7 +286,7 @@ impl Proposer {
             true => None,
             false => {
                 match eviction::evict(engine, wanted.victims, Demand::default(), Spare::Snapshots) {
-                    // What was evicted before is free again after a commit.
+                    // The room of earlier victims is free again after a commit.
                     Err(short) if self.is_worth_waiting(replica, engine, short) => {
                         self.script_evictions -= 1;
                         return None;
@@ -300,7 +300,7 @@ impl Proposer {
             self.script_evictions = EVICTIONS;
             return Some((InFlight::new(now_ms, seed, Vec::new()), 0));
         };
-        self.reserve.note_evicted(wanted.for_reserve.min(foreseen.freed));
+        self.reserve.note_evicted(wanted.for_reserve_bytes.min(foreseen.freed));
         let count = evicting.batch().write_count();
         Some((InFlight { foreseen, ..InFlight::new(now_ms, seed, vec![evicting]) }, count))
     }

@@ -19,7 +19,7 @@ use crate::shard::replica::Replica;
 
 /// How long scripts may hold up everybody else.
 pub(super) const HOLD: Duration = Duration::from_millis(1);
-/// What the machine that executes scripts may take, the scripts that it has compiled among it.
+/// The memory that the interpreter may take, the scripts that it has compiled among it.
 const MACHINE_BYTES: usize = 256 << 20;
 
 /// How many clients get what is published to a channel, or a shard channel.
@@ -32,7 +32,7 @@ pub type Permit = Box<
         + Sync,
 >;
 
-/// What the server answers to a command of its own that any client is answered alike; None when it is none such.
+/// The server's reply to a command of its own that any client is answered alike; None when it is none such.
 pub type AskServer =
     Box<dyn Fn(&Replica, &'static Spec, Argv<'_>, Proto) -> Option<Vec<u8>> + Send + Sync>;
 
@@ -67,7 +67,7 @@ pub(super) fn lacks_room(fatal: &Fatal) -> bool {
     matches!(fatal.source, StoreError::Full) || fatal.source.is_no_room()
 }
 
-/// What a script says to the node's log.
+/// Writes a script's line to the node's log.
 fn log(level: i64, text: &[u8]) {
     let text = String::from_utf8_lossy(text);
     match level {
@@ -86,7 +86,7 @@ pub struct Scripting {
     long: LongScript,
     count_receivers: OnceLock<CountReceivers>,
     permit: OnceLock<Permit>,
-    /// What the server answers scripts.
+    /// The server's replies to scripts.
     ask_server: OnceLock<AskServer>,
 }
 
@@ -135,7 +135,7 @@ impl Scripting {
         self.count_receivers.get().map_or(0, |count| count(is_sharded, channel))
     }
 
-    /// Who executes scripts here, knowing which there are.
+    /// The interpreter, which knows which scripts there are.
     pub(super) fn scripts(
         &self,
         replica: &Replica,
@@ -169,7 +169,7 @@ impl Scripting {
     }
 }
 
-/// What a client is told whose script could not be executed to its end.
+/// The error for a client whose script could not be executed to its end.
 pub(super) fn why_not(fatal: &Fatal) -> String {
     match &fatal.source {
         StoreError::TooLong { .. } => format!("ERR {}; nothing of it was written", fatal.source),
