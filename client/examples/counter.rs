@@ -11,7 +11,7 @@ async fn main() -> Result<(), Error> {
     loop {
         match client.incr("counter").await {
             Ok(count) => println!("{count}"),
-            // The library never repeats a write that may have been executed.
+            // Only Cairn lets the library repeat a write that may have been executed.
             Err(error @ Error::ConnectionLost(_)) => eprintln!("{error}"),
             Err(error) => return Err(error),
         }

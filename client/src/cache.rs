@@ -10,6 +10,7 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::options::Options;
 use crate::reply::{FromValue, read};
+use crate::request::Request;
 use crate::retry::{Attempts, Effect};
 
 /// A node that is cut off from its cluster answers pings, and hears of no changes.
@@ -27,7 +28,7 @@ impl Client {
     /// # Errors
     /// As [`Client::open`]. The server must speak RESP3 and allow CLIENT TRACKING.
     pub async fn open_cache(&self, bytes_max: usize) -> Result<Cache, Error> {
-        let options = self.options().clone().database_number(self.database_number());
+        let options = self.options().clone().select(self.database_id());
         let options = Options { cache_bytes: Some(bytes_max), route_to_leaders: false, ..options };
         Ok(Cache { client: Client::open(options).await? })
     }
@@ -42,10 +43,11 @@ impl Cache {
     }
 
     /// Answers a read of one key. A command that cannot be cached is an [`Error::Usage`].
-    pub async fn call<T: FromValue>(&self, cmd: Cmd) -> Result<T, Error> {
+    pub async fn call<T: FromValue>(&self, mut cmd: Cmd) -> Result<T, Error> {
+        cmd.unshare();
         let key = cmd.first_key().filter(|_| cmd.spec().is_some_and(|spec| is_cacheable(spec.id)));
         let key = key.ok_or_else(|| Error::Usage(format!("{} cannot be cached", cmd.name())))?;
-        let mut attempts = Attempts::new(self.client.options(), Effect::Read, false);
+        let mut attempts = Attempts::new(self.client.options(), Effect::Read);
         loop {
             let outcome = self.look_up(key, &cmd).await;
             if !attempts.again(outcome.as_ref().map(std::slice::from_ref)).await {
@@ -63,20 +65,20 @@ impl Cache {
 
     async fn look_up(&self, key: &[u8], cmd: &Cmd) -> Result<Value, Error> {
         let (connection, now) = (self.client.connection().await?, Instant::now());
-        let found = connection
-            .with_cache(|store| store.get(key, cmd.body(), now).ok_or_else(|| store.ticket(key)));
+        let found = connection.with_cache(|store| {
+            store.get(key, cmd.identity(), now).ok_or_else(|| store.ticket(key))
+        });
         let ticket = match found.ok_or(Error::NotSent)? {
             Ok(reply) => return Ok(reply),
             Err(ticket) => ticket,
         };
         // A server announces an expiry only when it removes the key, which may be much later.
-        let mut bytes = Cmd::new("PTTL").arg(key).to_bytes(None);
-        cmd.encode(&mut bytes);
-        let mut replies = self.client.send_on(&connection, bytes, 2).await?;
+        let request = Request::pipeline(None, vec![Cmd::new("PTTL").arg(key), cmd.clone()]);
+        let mut replies = self.client.send_on(&connection, request, None).await?;
         let reply: Value = read(replies.pop().unwrap_or(Value::Null))?;
         let ttl_ms: i64 = read(replies.pop().unwrap_or(Value::Null))?;
         let ttl = u64::try_from(ttl_ms).map_or(AGE_MAX, Duration::from_millis).min(AGE_MAX);
-        connection.with_cache(|store| store.put(ticket, cmd.body(), &reply, now + ttl));
+        connection.with_cache(|store| store.put(ticket, cmd.identity(), &reply, now + ttl));
         Ok(reply)
     }
 }

@@ -3,21 +3,25 @@
 use std::sync::Arc;
 
 use cairn_protocol::resp::Value;
-use cairn_protocol::slot_map::Unit;
 use tokio::time::timeout;
 use tracing::{Instrument, debug_span};
 
+use crate::clock::Clock;
 use crate::cmd::Cmd;
 use crate::connection::Connection;
+use crate::database_id::DatabaseId;
 use crate::dedicated::Idle;
 use crate::error::Error;
 use crate::hosts::Hosts;
 use crate::leaders::Leaders;
 use crate::link::Link;
+use crate::once::{Attempt, Next, Outcome};
 use crate::options::Options;
 use crate::pipeline::Pipeline;
 use crate::reply::{FromValue, read};
+use crate::request::Request;
 use crate::retry::{Attempts, Effect, blames_node};
+use crate::stamps::{Stamp, Stamps};
 
 const NO_SESSION: &str = "WATCH, MULTI, SELECT, AUTH and RESET are not supported on a connection that \
     the client may change: use Client::watching, a pipeline, Client::database or Options";
@@ -35,7 +39,7 @@ const NO_SESSION: &str = "WATCH, MULTI, SELECT, AUTH and RESET are not supported
 pub struct Client {
     shared: Arc<Shared>,
     /// `None` is the database that the connections have selected.
-    pub(crate) database: Option<u64>,
+    pub(crate) database: Option<DatabaseId>,
 }
 
 #[derive(Debug)]
@@ -45,16 +49,7 @@ struct Shared {
     leaders: Option<Leaders>,
     /// Connections for requests that wait on the server.
     idle: Idle,
-}
-
-/// The facts about commands that are sent together.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Request {
-    pub(crate) replies: usize,
-    pub(crate) effect: Effect,
-    pub(crate) is_transaction: bool,
-    /// The place of the first key, if the client routes by it.
-    pub(crate) unit: Option<Unit>,
+    stamps: Stamps,
 }
 
 impl Client {
@@ -83,7 +78,13 @@ impl Client {
             if hosts.options.route_to_leaders { Some(Leaders::start(&hosts).await?) } else { None };
         Ok(Self {
             database: None,
-            shared: Arc::new(Shared { hosts, link, leaders, idle: Idle::default() }),
+            shared: Arc::new(Shared {
+                hosts,
+                link,
+                leaders,
+                idle: Idle::default(),
+                stamps: Stamps::default(),
+            }),
         })
     }
 
@@ -92,15 +93,9 @@ impl Client {
     /// # Errors
     /// See [`Error`]; [`Error::action`] says what may be done.
     pub async fn call<T: FromValue>(&self, cmd: Cmd) -> Result<T, Error> {
-        let request = Request {
-            replies: 1,
-            effect: Effect::of(&cmd),
-            is_transaction: false,
-            unit: self.unit_of(&cmd),
-        };
         let span = debug_span!("command", command = cmd.name());
         let mut replies =
-            self.send(request, || cmd.to_bytes(self.database)).instrument(span).await?;
+            self.send(Request::one(self.database.clone(), cmd)).instrument(span).await?;
         read(replies.pop().unwrap_or(Value::Null))
     }
 
@@ -109,36 +104,89 @@ impl Client {
         Pipeline::new(self)
     }
 
-    /// Sends a request until it is answered or may not be repeated. Each attempt calls `encode`, so
-    /// that a request keeps no copy for a retry.
-    pub(crate) async fn send(
-        &self,
-        request: Request,
-        mut encode: impl FnMut() -> Vec<u8>,
-    ) -> Result<Vec<Value>, Error> {
+    /// Sends a request until it is answered or may not be repeated.
+    pub(crate) async fn send(&self, request: Arc<Request>) -> Outcome {
         if request.effect == Effect::Session && self.options().has_failover() {
             return Err(Error::Usage(NO_SESSION.into()));
         }
-        let mut attempts = Attempts::new(self.options(), request.effect, request.is_transaction);
-        loop {
-            let outcome = match self.connection_for(request).await {
-                Ok(connection) => self.send_on(&connection, encode(), request.replies).await,
-                Err(error) => Err(error),
-            };
-            if !attempts.again(outcome.as_deref()).await {
-                return outcome;
-            }
+        match self.attempt_anywhere(&request).await {
+            Attempt { next: Next::Answer, outcome, .. } => outcome,
+            failed => Box::pin(self.retry(request, failed)).await,
         }
     }
 
-    /// Sends `wanted` encoded requests once, and waits for as many replies.
+    /// Goes on after a first attempt.
+    pub(crate) async fn retry(&self, request: Arc<Request>, mut last: Attempt) -> Outcome {
+        let mut attempts = Attempts::new(self.options(), request.effect);
+        let mut in_doubt = None;
+        while last.next != Next::Answer {
+            let goes_on =
+                last.next != Next::GiveUp && attempts.back_off(last.outcome.as_ref().err()).await;
+            match last.next {
+                Next::Repeat if goes_on => in_doubt = Some(last),
+                _ if goes_on => {}
+                Next::Repeat => break,
+                _ => return in_doubt.unwrap_or(last).outcome,
+            }
+            last = match &in_doubt {
+                Some(Attempt { stamp, .. }) => {
+                    Attempt::repetition(&request, *stamp, self.repeat(&request, *stamp).await)
+                }
+                None => self.attempt_anywhere(&request).await,
+            };
+        }
+        last.outcome
+    }
+
+    async fn attempt_anywhere(&self, request: &Arc<Request>) -> Attempt {
+        match self.connection_for(request).await {
+            Ok(connection) => self.attempt(&connection, request).await,
+            Err(error) => Attempt::first(request, None, Err(error)),
+        }
+    }
+
+    /// Sends a request of which no attempt is in doubt, with a new stamp if it can have one.
+    pub(crate) async fn attempt(&self, connection: &Connection, request: &Arc<Request>) -> Attempt {
+        let is_wanted = connection.knows_stamps() && request.wants_stamp();
+        let stamp = is_wanted.then(|| self.shared.stamps.take(connection.time_us()?)).flatten();
+        let outcome = self.send_on(connection, request.clone(), stamp).await;
+        let attempt = Attempt::first(request, stamp, outcome);
+        match (attempt.next, stamp, &attempt.outcome) {
+            (Next::DropStamp, ..) => _ = connection.with_clock(Clock::forget),
+            (Next::Answer | Next::Retry, Some(stamp), Ok(_)) => self.shared.stamps.put(stamp),
+            _ => {}
+        }
+        attempt
+    }
+
+    async fn repeat(&self, request: &Arc<Request>, stamp: Option<Stamp>) -> Outcome {
+        let connection = self.connection_for(request).await?;
+        // Such a server would refuse EXEC with its prefix, and go on queueing the commands of all callers.
+        if !connection.knows_stamps() {
+            return Err(Error::Usage("the server does not know CAIRN.ONCE".into()));
+        }
+        self.send_on(&connection, request.clone(), stamp).await
+    }
+
+    /// Sends a command once, on this connection.
+    pub(crate) async fn call_on<T: FromValue>(
+        &self,
+        connection: &Connection,
+        cmd: Cmd,
+    ) -> Result<T, Error> {
+        let mut replies =
+            self.send_on(connection, Request::one(self.database.clone(), cmd), None).await?;
+        read(replies.pop().unwrap_or(Value::Null))
+    }
+
+    /// Sends a request once, and waits for its replies.
     pub(crate) async fn send_on(
         &self,
         connection: &Connection,
-        bytes: Vec<u8>,
-        wanted: usize,
-    ) -> Result<Vec<Value>, Error> {
-        let replies = connection.send(bytes, wanted);
+        request: Arc<Request>,
+        stamp: Option<Stamp>,
+    ) -> Outcome {
+        let replies = connection.send(request, stamp);
         let replies = match self.options().reply_timeout {
             None => replies.await,
             Some(limit) => timeout(limit, replies).await.unwrap_or(Err(Error::Timeout)),
@@ -172,13 +220,17 @@ impl Client {
         &self.shared.idle
     }
 
-    pub(crate) fn unit_of(&self, cmd: &Cmd) -> Option<Unit> {
-        self.shared.leaders.as_ref()?;
-        Some(Unit::of(self.database_number(), cmd.first_key()?))
+    /// The connection to the leader of the request's first key, if the client routes by it.
+    fn leader_for(&self, request: &Request) -> Option<Connection> {
+        let leaders = self.shared.leaders.as_ref()?;
+        let key = request.callers_cmds().iter().find_map(Cmd::first_key)?;
+        leaders.connection(
+            request.database.clone().unwrap_or_else(|| self.options().selected()).unit(key)?,
+        )
     }
 
-    async fn connection_for(&self, request: Request) -> Result<Connection, Error> {
-        match request.unit.and_then(|unit| self.shared.leaders.as_ref()?.connection(unit)) {
+    async fn connection_for(&self, request: &Request) -> Result<Connection, Error> {
+        match self.leader_for(request) {
             Some(leader) => Ok(leader),
             None => self.connection().await,
         }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bytes::{Buf, BufMut, Bytes};
 use cairn_protocol::command::spec::{Begin, Find};
 use cairn_protocol::command::{Spec, lookup, lookup_subcommand};
 use cairn_protocol::number::{IntText, parse_u64};
@@ -12,6 +13,8 @@ use cairn_protocol::resp::{Proto, Writer};
 pub struct Cmd {
     /// The arguments as bulk strings, without the count that goes before them.
     body: Vec<u8>,
+    /// A last argument that was not copied. `body` then ends with its header.
+    shared: Option<Bytes>,
     count: usize,
 }
 
@@ -19,14 +22,25 @@ impl Cmd {
     /// Starts a request; `name` may hold a subcommand after a space, as in `"CONFIG GET"`.
     #[must_use]
     pub fn new(name: &str) -> Self {
-        let cmd = Self { body: Vec::with_capacity(64), count: 0 };
+        let cmd = Self { body: Vec::with_capacity(128), shared: None, count: 0 };
         name.split(' ').fold(cmd, Self::arg)
     }
 
     /// Adds an argument.
     #[must_use]
     pub fn arg(mut self, arg: impl AsRef<[u8]>) -> Self {
+        self.unshare();
         Writer::new(&mut self.body, Proto::Resp2).bulk(arg.as_ref());
+        self.count += 1;
+        self
+    }
+
+    /// Adds an argument such as a `Vec<u8>` or `Bytes`. It is sent without a copy if it is long, and the last.
+    #[must_use]
+    pub fn arg_owned(mut self, arg: impl Into<Bytes>) -> Self {
+        self.unshare();
+        let len = self.shared.insert(arg.into()).len();
+        Writer::new(&mut self.body, Proto::Resp2).bulk_header(len);
         self.count += 1;
         self
     }
@@ -60,15 +74,33 @@ impl Cmd {
         let mut rest = &self.body[..];
         std::iter::from_fn(move || {
             let head = rest.iter().position(|byte| *byte == b'\r')?;
+            if rest.len() == head + 2 {
+                rest = &[];
+                return self.shared.as_deref();
+            }
             let (word, tail) = rest[head + 2..].split_at(parse_u64(&rest[1..head])? as usize);
             rest = &tail[2..];
             Some(word)
         })
     }
 
-    /// Bytes that only equal requests share.
-    pub(crate) fn body(&self) -> &[u8] {
+    /// Its words as bulk strings.
+    pub(crate) fn body(&self) -> impl Buf {
+        let (shared, end) = self.shared.as_deref().map(|it| (it, &b"\r\n"[..])).unwrap_or_default();
+        self.body.chain(shared).chain(end)
+    }
+
+    /// Bytes that only equal requests share, after [`Cmd::unshare`].
+    pub(crate) fn identity(&self) -> &[u8] {
         &self.body
+    }
+
+    /// Copies the argument of [`Cmd::arg_owned`] to the others.
+    #[inline]
+    pub(crate) fn unshare(&mut self) {
+        if let Some(shared) = self.shared.take() {
+            self.body.put(shared.chain(&b"\r\n"[..]));
+        }
     }
 
     /// Its row in the command table.
@@ -94,29 +126,16 @@ impl Cmd {
         self.spec().map_or("unknown", |spec| spec.name)
     }
 
-    /// The whole request.
-    pub(crate) fn to_bytes(&self, database: Option<u64>) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        self.encode_in(database, &mut bytes);
-        bytes
-    }
-
-    /// Appends the request for `database`, or for the connection's own.
-    pub(crate) fn encode_in(&self, database: Option<u64>, out: &mut Vec<u8>) {
-        let Some(database) = database else { return self.encode(out) };
-        out.reserve(self.body.len() + 64);
-        let mut writer = Writer::new(out, Proto::Resp2);
-        writer.array(self.count + 2);
-        writer.bulk(b"CAIRN.IN");
-        writer.bulk(IntText::unsigned(database).as_bytes());
-        out.extend_from_slice(&self.body);
+    /// The number of its words.
+    pub(crate) fn count(&self) -> usize {
+        self.count
     }
 
     /// Appends the whole request to `out`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(self.body.len() + 16);
         Writer::new(out, Proto::Resp2).array(self.count);
-        out.extend_from_slice(&self.body);
+        out.put(self.body());
     }
 }
 
@@ -130,6 +149,17 @@ impl fmt::Debug for Cmd {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn owned_arguments_are_like_others() {
+        let owned = Cmd::new("X").arg_owned("a").arg("").arg_owned("b").arg_owned("c");
+        let plain = Cmd::new("X a  b c");
+        assert!(owned.words().eq(plain.words()));
+        let (mut got, mut wanted) = (Vec::new(), Vec::new());
+        owned.encode(&mut got);
+        plain.encode(&mut wanted);
+        assert_eq!(got, wanted);
+    }
 
     #[test]
     fn requests_are_encoded_with_their_count() {

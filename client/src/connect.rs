@@ -30,12 +30,21 @@ pub(crate) async fn establish(address: &str, options: &Options) -> Result<Socket
     if address.starts_with('/') && options.tls.is_some() {
         return Err(Error::Usage("TLS over a Unix socket is not supported".into()));
     }
+    establish_by(open(address, options), address, options).await
+}
+
+/// As [`establish`], with a socket of the caller's making.
+pub(crate) async fn establish_by(
+    opening: impl Future<Output = io::Result<Socket>>,
+    address: &str,
+    options: &Options,
+) -> Result<Socket, Error> {
     let failed = |source: io::Error| Error::Connect {
         address: address.to_owned(),
         source: Arc::new(source),
     };
     let connecting = async {
-        let mut socket = open(address, options).await.map_err(failed)?;
+        let mut socket = opening.await.map_err(failed)?;
         match handshake::introduce(&mut socket, options).await {
             Ok(()) => Ok(socket),
             // Nothing of the caller's was sent yet.

@@ -1,22 +1,31 @@
-//! One connection: a task that writes what callers submit, together where it can, and one that
-//! reads replies and hands them out in order.
+//! One connection: a task that writes what callers submit, together where it can, and hands the
+//! replies out in order.
 
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 use std::{fmt, io};
 
-use cairn_protocol::resp::{Value, ValueDecoder};
-use tokio::io::AsyncReadExt;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use bytes::{Buf, BufMut};
+use cairn_protocol::resp::Value;
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::cache_store::CacheStore;
+use crate::clock::Clock;
 use crate::cmd::Cmd;
-use crate::error::Error;
+use crate::database_id::DatabaseId;
+use crate::error::{Error, lost};
 use crate::heartbeat::silence;
 use crate::hosts::Hosts;
+use crate::incoming::Incoming;
 use crate::inflight::{Inflight, Received};
-use crate::socket::{READ_BYTES, Reader, Socket, Writer, write};
+use crate::once::Outcome;
+use crate::request::Request;
+use crate::socket::{Socket, Writer, write};
+use crate::stamps::Stamp;
 
-/// A write holds at most about this many bytes of small requests.
+/// Commands are copied together up to this many bytes. The next one is written from where it lies.
 const WRITE_BYTES: usize = 64 << 10;
 
 /// A handle to a connection; the connection closes when the last one is dropped.
@@ -24,99 +33,128 @@ const WRITE_BYTES: usize = 64 << 10;
 pub(crate) struct Connection {
     /// The position of its node among the client's hosts.
     pub(crate) host: usize,
+    handle: Arc<Handle>,
+}
+
+struct Handle {
     submit: mpsc::UnboundedSender<Submission>,
-    /// Bounds what waits to be sent or answered, so the channel need not.
-    room: Arc<Semaphore>,
-    state: Arc<Mutex<State>>,
+    /// `None` if the connection cannot have `CAIRN.ONCE`.
+    clock: Option<Mutex<Clock>>,
+    shared: Arc<Shared>,
 }
 
-/// Requests that belong together, encoded.
-#[derive(Debug)]
 struct Submission {
-    bytes: Vec<u8>,
-    wanted: usize,
-    owner: Owner,
+    request: Arc<Request>,
+    stamp: Option<Stamp>,
+    /// Dropping it tells the caller that nothing was sent.
+    reply: oneshot::Sender<Outcome>,
 }
 
-/// Who waits for a batch. The permits return when it is answered, not when the caller gives up
-/// waiting: the server still owes the reply.
-#[derive(Debug)]
-struct Owner {
-    reply: oneshot::Sender<Result<Vec<Value>, Error>>,
-    _room: OwnedSemaphorePermit,
+/// The callers and the task share this.
+struct Shared {
+    /// Bounds the commands that wait to be sent or answered, so the channel need not. Permits return
+    /// with the reply, also if the caller has left.
+    room: Semaphore,
+    capacity: usize,
+    is_usable: AtomicBool,
+    /// How many callers the last read has answered.
+    answered: AtomicUsize,
+    state: Mutex<State>,
 }
 
-#[derive(Debug)]
 struct State {
-    inflight: Inflight<Owner>,
-    /// Set once; from then on nothing is awaited any more.
-    lost: Option<Error>,
+    inflight: Inflight<oneshot::Sender<Outcome>>,
     /// The replies end with the connection, since their invalidations do.
     cache: Option<CacheStore>,
-    is_retired: bool,
-    capacity: u32,
 }
 
 impl Connection {
     /// Connects to any of the hosts.
     pub(crate) async fn open(hosts: &Arc<Hosts>) -> Result<Self, Error> {
         let connection = Self::start(hosts.connect().await?, hosts.options.queue_capacity);
-        lock(&connection.state).cache = hosts.options.cache_bytes.map(CacheStore::new);
+        lock(&connection.handle.shared.state).cache =
+            hosts.options.cache_bytes.map(CacheStore::new);
         Ok(connection)
     }
 
     /// Takes over a socket. Must be called within a tokio runtime, whose tasks it uses.
-    pub(crate) fn start(socket: Socket, capacity: usize) -> Self {
+    pub(crate) fn start(mut socket: Socket, capacity: usize) -> Self {
         let capacity = capacity.clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
-        let state = State {
-            inflight: Inflight::new(),
-            lost: None,
-            cache: None,
-            is_retired: false,
-            capacity: capacity as u32,
-        };
-        let state = Arc::new(Mutex::new(state));
+        let shared = Arc::new(Shared {
+            room: Semaphore::new(capacity),
+            capacity,
+            is_usable: AtomicBool::new(true),
+            answered: AtomicUsize::new(0),
+            state: Mutex::new(State { inflight: Inflight::new(), cache: None }),
+        });
         let (submit, submissions) = mpsc::unbounded_channel();
-        let host = socket.host;
-        tokio::spawn(run(socket, submissions, state.clone()));
-        Self { host, submit, room: Arc::new(Semaphore::new(capacity)), state }
+        let (host, clock) = (socket.host, socket.clock.take().map(Mutex::new));
+        tokio::spawn(run(socket, submissions, shared.clone()));
+        Self { host, handle: Arc::new(Handle { submit, clock, shared }) }
     }
 
     /// Whether new requests should use it.
     pub(crate) fn is_usable(&self) -> bool {
-        let state = lock(&self.state);
-        state.lost.is_none() && !state.is_retired
+        self.handle.shared.is_usable.load(Relaxed)
     }
 
     /// Has new requests go elsewhere. Requests in flight still get their replies.
     pub(crate) fn retire(&self) {
-        lock(&self.state).is_retired = true;
+        self.handle.shared.is_usable.store(false, Relaxed);
     }
 
     /// Uses the cache, if the connection has one.
     pub(crate) fn with_cache<T>(&self, f: impl FnOnce(&mut CacheStore) -> T) -> Option<T> {
-        lock(&self.state).cache.as_mut().map(f)
+        lock(&self.handle.shared.state).cache.as_mut().map(f)
+    }
+
+    /// Whether the server understands a stamp.
+    pub(crate) fn knows_stamps(&self) -> bool {
+        self.handle.clock.is_some()
+    }
+
+    pub(crate) fn with_clock<T>(&self, f: impl FnOnce(&mut Clock) -> T) -> Option<T> {
+        self.handle.clock.as_ref().map(|clock| f(&mut lock(clock)))
+    }
+
+    /// The cluster's time, if the node offers `CAIRN.ONCE` now.
+    pub(crate) fn time_us(&self) -> Option<u64> {
+        let now = Instant::now();
+        let (time_us, is_due) = self.with_clock(|it| (it.time_us(now), it.begin_refresh(now)))?;
+        if is_due {
+            // A caller that waited for the time would be overtaken by later ones.
+            let connection = self.clone();
+            tokio::spawn(async move {
+                let reply = connection.ask(&Cmd::new("CAIRN.ONCE")).await.ok()?;
+                connection.with_clock(|clock| clock.set(&reply, Instant::now()))
+            });
+        }
+        time_us
     }
 
     /// Sends one request.
     pub(crate) async fn ask(&self, cmd: &Cmd) -> Result<Value, Error> {
-        self.ask_in(None, cmd).await
+        self.ask_in(None, cmd.clone()).await
     }
 
     /// Sends one request for `database`.
-    pub(crate) async fn ask_in(&self, database: Option<u64>, cmd: &Cmd) -> Result<Value, Error> {
-        Ok(self.send(cmd.to_bytes(database), 1).await?.pop().unwrap_or(Value::Null))
+    pub(crate) async fn ask_in(
+        &self,
+        database: Option<DatabaseId>,
+        cmd: Cmd,
+    ) -> Result<Value, Error> {
+        Ok(self.send(Request::one(database, cmd), None).await?.pop().unwrap_or(Value::Null))
     }
 
-    /// Sends `wanted` encoded requests, at least one, and waits for their replies. Waits first until
-    /// there is room. Dropping the future after that does not take the requests back.
-    pub(crate) async fn send(&self, bytes: Vec<u8>, wanted: usize) -> Result<Vec<Value>, Error> {
-        let permits = u32::try_from(wanted).unwrap_or(u32::MAX).min(lock(&self.state).capacity);
-        let room = self.room.clone().acquire_many_owned(permits).await;
-        let _room = room.map_err(|_| Error::NotSent)?;
+    /// Sends a request of at least one command, and waits for its replies. Waits first until there is
+    /// room. Dropping the future after that does not take the request back.
+    pub(crate) async fn send(&self, request: Arc<Request>, stamp: Option<Stamp>) -> Outcome {
+        let Handle { submit, shared, .. } = &*self.handle;
+        let permits = request.cmds().len().min(shared.capacity) as u32;
+        let room = shared.room.acquire_many(permits).await.map_err(|_| Error::NotSent)?;
         let (reply, replies) = oneshot::channel();
-        let submission = Submission { bytes, wanted, owner: Owner { reply, _room } };
-        self.submit.send(submission).map_err(|_| Error::NotSent)?;
+        submit.send(Submission { request, stamp, reply }).map_err(|_| Error::NotSent)?;
+        room.forget();
         replies.await.unwrap_or(Err(Error::NotSent))
     }
 }
@@ -127,145 +165,100 @@ impl fmt::Debug for Connection {
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Serves a socket until it ends. Its reader has a task of its own, so that both can run at once.
+/// Serves a socket until it ends, or every handle is gone.
 async fn run(
-    mut socket: Socket,
+    socket: Socket,
     mut submissions: mpsc::UnboundedReceiver<Submission>,
-    state: Arc<Mutex<State>>,
+    shared: Arc<Shared>,
 ) {
-    let heartbeat = socket.heartbeat.take();
-    let (reader, writer, decoder, buf) = socket.into_parts();
-    let reading = tokio::spawn(read_replies(reader, decoder, buf, state.clone()));
-    let reader = reading.abort_handle();
-    // This third task keeps the heartbeat's lock off the path of requests.
-    let ended = tokio::spawn({
-        let state = state.clone();
-        async move {
-            tokio::select! {
-                _ = reading => {}
-                error = silence(heartbeat) => lose(&state, error),
-            }
-        }
-    });
-    // A write to a silent node may never return.
-    tokio::select! {
+    // A task of its own keeps the heartbeat's lock off the path of requests.
+    let mut silent = tokio::spawn(silence(socket.heartbeat));
+    let ended = tokio::select! {
         biased;
-        () = write_requests(writer, &mut submissions, &state) => {}
-        _ = ended => {}
+        Ok(error) = &mut silent => Err(error),
+        Err(error) = read_replies(socket.incoming, &shared) => Err(error),
+        ended = write_requests(socket.writer, &mut submissions, &shared) => ended,
+    };
+    silent.abort();
+    let Err(error) = ended else { return };
+    tracing::info!(%error, "a connection has ended");
+    shared.is_usable.store(false, Relaxed);
+    shared.room.close();
+    submissions.close();
+    {
+        let mut state = lock(&shared.state);
+        state.cache = None;
+        state.inflight.abandon().for_each(|reply| drop(reply.send(Err(error.clone()))));
     }
-    refuse(&mut submissions);
-    reader.abort();
+    // Dropping the channel could miss a submission that is just arriving.
+    while submissions.recv().await.is_some() {}
 }
 
-/// Writes until every handle is gone or the connection is lost.
 async fn write_requests(
-    mut stream: Writer,
+    mut writer: Writer,
     submissions: &mut mpsc::UnboundedReceiver<Submission>,
-    state: &Mutex<State>,
-) {
+    shared: &Shared,
+) -> Result<(), Error> {
     let mut buf = Vec::new();
     while let Some(first) = submissions.recv().await {
-        buf.clear();
+        // A pause lets more callers share the system call. It pays while the server is busy anyway, or
+        // callers that were answered together are about to ask again.
+        let is_busy = !lock(&shared.state).inflight.is_empty();
+        if shared.answered.swap(0, Relaxed) > submissions.len() + 1 || is_busy {
+            tokio::task::yield_now().await;
+        }
         let mut next = Some(first);
-        while let Some(submission) = next {
-            if !expect(state, submission, &mut buf) {
-                return;
+        while let Some(Submission { request, stamp, reply }) = next {
+            lock(&shared.state).inflight.expect(request.cmds().len(), reply);
+            for (at, cmd) in request.cmds().iter().enumerate() {
+                request.encode_head(at, stamp.as_ref(), &mut buf);
+                if buf.len() + cmd.body().remaining() < WRITE_BYTES {
+                    buf.put(cmd.body());
+                } else {
+                    write(&mut writer, buf.chain(cmd.body())).await?;
+                    buf.clear();
+                }
             }
-            next = if buf.len() < WRITE_BYTES { submissions.try_recv().ok() } else { None };
+            next = submissions.try_recv().ok();
         }
-        if let Err(error) = write(&mut stream, &buf).await {
-            return lose(state, error);
-        }
-        buf.shrink_to(WRITE_BYTES * 2);
+        write(&mut writer, &buf[..]).await?;
+        buf.clear();
     }
+    Ok(())
 }
 
-/// Awaits the replies of a submission and adds its bytes to `buf`; false when the connection is lost.
-/// Under one lock, so that nothing is awaited once `lost` is set.
-fn expect(state: &Mutex<State>, submission: Submission, buf: &mut Vec<u8>) -> bool {
-    let mut state = lock(state);
-    if state.lost.is_some() {
-        let _ = submission.owner.reply.send(Err(Error::NotSent));
-        return false;
-    }
-    state.inflight.expect(submission.wanted, submission.owner);
-    buf.extend_from_slice(&submission.bytes);
-    true
-}
-
-/// Nothing that waits was sent: whoever waits may try elsewhere.
-fn refuse(submissions: &mut mpsc::UnboundedReceiver<Submission>) {
-    submissions.close();
-    while let Ok(submission) = submissions.try_recv() {
-        let _ = submission.owner.reply.send(Err(Error::NotSent));
-    }
-}
-
-/// Fails everyone who waits for a reply.
-fn lose(state: &Mutex<State>, error: Error) {
-    tracing::info!(%error, "a connection has ended");
-    let mut state = lock(state);
-    state.cache = None;
-    let error = state.lost.get_or_insert(error).clone();
-    for owner in state.inflight.abandon() {
-        let _ = owner.reply.send(Err(error.clone()));
-    }
-}
-
-/// Reads until the connection ends, however it does.
-async fn read_replies(
-    mut stream: Reader,
-    mut decoder: ValueDecoder,
-    mut buf: Vec<u8>,
-    state: Arc<Mutex<State>>,
-) {
-    // More may have come already than what was waited for so far.
-    let mut outcome = deliver(&mut buf, &mut decoder, &state);
-    while outcome.is_ok() {
-        buf.reserve(READ_BYTES);
-        outcome = match stream.read_buf(&mut buf).await {
-            Ok(0) => Err(Error::ConnectionLost(Arc::new(io::ErrorKind::UnexpectedEof.into()))),
-            Ok(_) => deliver(&mut buf, &mut decoder, &state),
-            Err(error) => Err(Error::ConnectionLost(Arc::new(error))),
-        };
-    }
-    if let Err(error) = outcome {
-        lose(&state, error);
-    }
-}
-
-/// Hands out all replies that are complete in `buf`, and drops their bytes.
-fn deliver(
-    buf: &mut Vec<u8>,
-    decoder: &mut ValueDecoder,
-    state: &Mutex<State>,
-) -> Result<(), Error> {
-    let mut at = 0;
-    let mut state = lock(state);
+async fn read_replies(mut incoming: Incoming, shared: &Shared) -> Result<Infallible, Error> {
     loop {
-        let (taken, value) = decoder.decode(&buf[at..]).map_err(Error::Protocol)?;
-        at += taken;
-        let Some(value) = value else { break };
+        deliver(&mut incoming, shared)?;
+        incoming.fill().await?;
+    }
+}
+
+/// Hands out all replies that are complete.
+fn deliver(incoming: &mut Incoming, shared: &Shared) -> Result<(), Error> {
+    let (mut state, mut answered, mut permits) = (lock(&shared.state), 0, 0);
+    while let Some(value) = incoming.decode().map_err(Error::Protocol)? {
         if let (Value::Push(push), Some(cache)) = (&value, &mut state.cache) {
             cache.invalidate(push);
         }
         match state.inflight.receive(value) {
-            Received::Complete(owner, values) => drop(owner.reply.send(Ok(values))),
+            Received::Complete(reply, values) => {
+                answered += 1;
+                permits += values.len().min(shared.capacity);
+                drop(reply.send(Ok(values)));
+            }
             Received::Partial | Received::Pushed => {}
             Received::Unasked => {
-                let message = "the server sent a reply that nobody asked for";
-                let error = io::Error::new(io::ErrorKind::InvalidData, message);
-                return Err(Error::ConnectionLost(Arc::new(error)));
+                let why = "the server sent a reply that nobody asked for";
+                return Err(lost(io::Error::new(io::ErrorKind::InvalidData, why)));
             }
         }
     }
-    buf.drain(..at);
-    if buf.is_empty() {
-        buf.shrink_to(READ_BYTES * 4);
-    }
+    shared.answered.store(answered, Relaxed);
+    shared.room.add_permits(permits);
     Ok(())
 }

@@ -128,7 +128,7 @@ impl Client {
         limit: Option<Duration>,
         undo: Undo,
     ) -> Result<T, Error> {
-        let mut attempts = Attempts::new(self.options(), Effect::of(&cmd), false);
+        let mut attempts = Attempts::new(self.options(), Effect::of(&cmd));
         let span = debug_span!("command", command = cmd.name());
         let calling = async {
             loop {
@@ -141,6 +141,21 @@ impl Client {
         let reply = calling.instrument(span).await?;
         self.check_prefix(&reply)?;
         read(reply)
+    }
+
+    /// Takes a connection and sends a command whose effect ends with it, so that retries are safe.
+    pub(crate) async fn begin_dedicated(&self, cmd: Cmd) -> Result<Dedicated, Error> {
+        let mut attempts = Attempts::new(self.options(), Effect::Read);
+        loop {
+            let beginning = async {
+                let dedicated = take_or_open(self).await?;
+                self.call_on(&dedicated.connection, cmd.clone()).await.map(|()| dedicated)
+            };
+            match beginning.await {
+                Err(error) if attempts.again(Err(&error)).await => {}
+                outcome => return outcome,
+            }
+        }
     }
 
     async fn wait_once(
@@ -177,7 +192,7 @@ async fn request(
         Err(error) => return drop(answer.send(Err(error))),
     };
     let outcome = {
-        let mut reply = pin!(dedicated.connection.ask_in(client.database, &cmd));
+        let mut reply = pin!(dedicated.connection.ask_in(client.database.clone(), cmd));
         tokio::select! {
             biased;
             outcome = &mut reply => outcome,
@@ -194,7 +209,7 @@ async fn request(
     drop(answer.send(outcome));
 }
 
-pub(crate) async fn take_or_open(client: &Client) -> Result<Dedicated, Error> {
+async fn take_or_open(client: &Client) -> Result<Dedicated, Error> {
     match client.idle().take() {
         Some(dedicated) => Ok(dedicated),
         None => Dedicated::open(client).await,

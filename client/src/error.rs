@@ -37,6 +37,8 @@ pub enum Error {
     },
     /// The program asked for something invalid or unsupported; nothing was executed.
     Usage(String),
+    /// The program's own file, reader or writer for an artifact has failed.
+    Io(Arc<io::Error>),
 }
 
 /// What a caller may do after an error.
@@ -71,6 +73,7 @@ impl Error {
             | Self::Timeout
             | Self::Protocol(_)
             | Self::Usage(_)
+            | Self::Io(_)
             | Self::UnexpectedReply { .. } => Action::GiveUp,
         }
     }
@@ -83,6 +86,10 @@ impl Error {
             _ => None,
         }
     }
+}
+
+pub(crate) fn lost(error: io::Error) -> Error {
+    Error::ConnectionLost(Arc::new(error))
 }
 
 fn server_action(text: &str) -> Action {
@@ -108,6 +115,7 @@ impl fmt::Display for Error {
             Self::ConnectionLost(source) => {
                 write!(f, "connection lost, the request may have been executed: {source}")
             }
+            Self::Io(source) => write!(f, "local input or output has failed: {source}"),
             Self::Timeout => f.write_str("no reply in time, the request may have been executed"),
             Self::Protocol(error) => write!(f, "the server does not speak RESP: {error}"),
             Self::Server(text) | Self::Usage(text) => f.write_str(text),
@@ -119,7 +127,9 @@ impl fmt::Display for Error {
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
-            Self::Connect { source, .. } | Self::ConnectionLost(source) => Some(&**source),
+            Self::Connect { source, .. } | Self::ConnectionLost(source) | Self::Io(source) => {
+                Some(&**source)
+            }
             Self::Protocol(error) => Some(error),
             _ => None,
         }

@@ -1,8 +1,12 @@
-//! The first words on a connection: protocol, user, name, library, database.
+//! The first words on a connection: protocol, user, name, library, database, time.
+
+use std::time::Instant;
 
 use cairn_protocol::resp::Value;
 
+use crate::clock::Clock;
 use crate::cmd::Cmd;
+use crate::database_id::DatabaseId;
 use crate::error::Error;
 use crate::options::Options;
 use crate::reply::read;
@@ -23,8 +27,8 @@ pub(crate) async fn introduce(socket: &mut Socket, options: &Options) -> Result<
         required.extend(old_hello(options));
     }
     let database = options.selected();
-    if database != 0 {
-        required.push(Cmd::new("SELECT").uint(database));
+    if database != DatabaseId::Number(0) {
+        required.push(database.with_text(|text| Cmd::new("SELECT").arg(text)));
     }
     if options.cache_bytes.is_some() {
         if refused {
@@ -38,8 +42,12 @@ pub(crate) async fn introduce(socket: &mut Socket, options: &Options) -> Result<
         Cmd::new("CLIENT SETINFO LIB-NAME").arg(env!("CARGO_PKG_NAME")),
         Cmd::new("CLIENT SETINFO LIB-VER").arg(env!("CARGO_PKG_VERSION")),
     ];
-    let cmds: Vec<Cmd> = required.into_iter().chain(optional).collect();
+    let wants_time = options.once && options.retry_for.is_some();
+    let time = wants_time.then(|| Cmd::new("CAIRN.ONCE"));
+    let cmds: Vec<Cmd> = required.into_iter().chain(optional).chain(time).collect();
     let replies = socket.ask(&cmds).await?;
+    let time = replies.last().filter(|_| wants_time);
+    socket.clock = time.and_then(|reply| Clock::new(reply, Instant::now()));
     replies.into_iter().take(required_count).try_for_each(|reply| read::<Value>(reply).map(drop))
 }
 

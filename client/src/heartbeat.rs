@@ -12,11 +12,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::cmd::Cmd;
 use crate::connect::open;
-use crate::error::Error;
+use crate::error::{Error, lost};
 use crate::handshake::introduce;
 use crate::hosts::Hosts;
 use crate::options::Options;
-use crate::socket::{Socket, lost};
+use crate::socket::Socket;
 
 const PINGS_PER_TIMEOUT: u32 = 5;
 

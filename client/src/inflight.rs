@@ -38,7 +38,11 @@ impl<T> Inflight<T> {
     /// `wanted` requests, at least one, were or will be sent after all those before.
     pub(crate) fn expect(&mut self, wanted: usize, owner: T) {
         assert!(wanted > 0, "a batch without requests is never answered");
-        self.batches.push_back(Batch { wanted, values: Vec::new(), owner });
+        self.batches.push_back(Batch { wanted, values: Vec::with_capacity(wanted), owner });
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
     }
 
     /// A reply has come.

@@ -36,7 +36,8 @@ impl Link {
     pub(crate) async fn connection(&self) -> Result<Connection, Error> {
         match self.usable() {
             Some(current) => Ok(current),
-            None => self.replace().await,
+            // The box keeps the futures of all requests small.
+            None => Box::pin(self.replace()).await,
         }
     }
 

@@ -1,10 +1,12 @@
 //! How to connect.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_protocol::resp::Limits;
 
+use crate::database_id::DatabaseId;
 use crate::tls::Tls;
 
 /// Where to connect and as whom, and the bounds of the connection.
@@ -23,6 +25,8 @@ pub struct Options {
     pub database: u16,
     /// A database with a higher number, such as a branch. It takes the place of `database`.
     pub database_number: Option<u64>,
+    /// The name of a database or a branch. It takes the place of both.
+    pub database_name: Option<Arc<str>>,
     /// The connection's name, as CLIENT LIST shows it.
     pub name: Option<String>,
     /// How long connecting and introducing oneself may take together, at each address.
@@ -37,6 +41,8 @@ pub struct Options {
     pub tls: Option<Tls>,
     /// For how long after its first failure a request is sent again, [where that is safe](crate#failures).
     pub retry_for: Option<Duration>,
+    /// Whether retries on Cairn cover writes whose connection was lost, [once only](crate#each-write-once).
+    pub once: bool,
     /// A node that does not answer a ping within this time is left.
     pub silence_timeout: Option<Duration>,
     /// Whether commands go [straight to their shard's leader](crate#straight-to-the-leader).
@@ -57,6 +63,7 @@ impl Options {
             password: None,
             database: 0,
             database_number: None,
+            database_name: None,
             name: None,
             connect_timeout: Duration::from_secs(5),
             reply_timeout: None,
@@ -65,6 +72,7 @@ impl Options {
             limits: Limits { max_args: u32::MAX as usize, ..Limits::AUTHENTICATED },
             tls: None,
             retry_for: None,
+            once: true,
             silence_timeout: None,
             route_to_leaders: false,
             cache_bytes: None,
@@ -79,8 +87,19 @@ impl Options {
         self
     }
 
-    pub(crate) fn selected(&self) -> u64 {
-        self.database_number.unwrap_or(self.database.into())
+    pub(crate) fn selected(&self) -> DatabaseId {
+        let number = DatabaseId::Number(self.database_number.unwrap_or(self.database.into()));
+        self.database_name.clone().map_or(number, DatabaseId::Name)
+    }
+
+    pub(crate) fn select(mut self, database: DatabaseId) -> Self {
+        match database {
+            DatabaseId::Number(number) => return self.database_number(number),
+            DatabaseId::Name(name) => {
+                (self.database_number, self.database_name) = (None, Some(name))
+            }
+        }
+        self
     }
 
     pub(crate) fn has_failover(&self) -> bool {
@@ -118,14 +137,20 @@ impl Options {
     /// Selects a database by any number, such as that of a branch or a snapshot.
     #[must_use]
     pub fn database_number(mut self, number: u64) -> Self {
-        self.database_number = Some(number);
+        (self.database_number, self.database_name) = (Some(number), None);
         self
+    }
+
+    /// Selects a database by a name such as `ada`, or a branch by one such as `ada/run1`.
+    #[must_use]
+    pub fn database_name(self, name: &str) -> Self {
+        self.select(name.into())
     }
 
     /// Selects a database.
     #[must_use]
     pub fn database(mut self, database: u16) -> Self {
-        self.database = database;
+        (self.database, self.database_name) = (database, None);
         self
     }
 
@@ -162,6 +187,7 @@ impl fmt::Debug for Options {
             .field("password", &self.password.as_ref().map(|_| "***"))
             .field("database", &self.database)
             .field("database_number", &self.database_number)
+            .field("database_name", &self.database_name)
             .field("name", &self.name)
             .field("connect_timeout", &self.connect_timeout)
             .field("reply_timeout", &self.reply_timeout)
@@ -169,6 +195,7 @@ impl fmt::Debug for Options {
             .field("limits", &self.limits)
             .field("tls", &self.tls)
             .field("retry_for", &self.retry_for)
+            .field("once", &self.once)
             .field("silence_timeout", &self.silence_timeout)
             .field("route_to_leaders", &self.route_to_leaders)
             .finish()

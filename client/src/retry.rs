@@ -36,6 +36,7 @@ impl Effect {
         match (spec.id, spec.answered_by, spec.shards) {
             (Id::Watch | Id::Multi | Id::Select | Id::Auth | Id::Reset, ..) => Self::Session,
             (Id::Ping | Id::Echo | Id::Info | Id::Time | Id::ConfigGet, ..) => Self::Read,
+            (Id::ArtifactRead | Id::ArtifactStat, ..) => Self::Read,
             // FT.CURSOR has the flag of a read, and moves its cursor.
             (_, AnsweredBy::Server, _) => Self::Unknown,
             _ if spec.flags.contains(Flags::READONLY) => Self::Read,
@@ -51,21 +52,25 @@ impl Effect {
 #[derive(Debug)]
 pub(crate) struct Attempts {
     effect: Effect,
-    is_transaction: bool,
     retry_for: Option<Duration>,
     first_failure: Option<Instant>,
     pause: Duration,
 }
 
 impl Attempts {
-    pub(crate) fn new(options: &Options, effect: Effect, is_transaction: bool) -> Self {
+    pub(crate) fn new(options: &Options, effect: Effect) -> Self {
         let retry_for = options.retry_for;
-        Self { effect, is_transaction, retry_for, first_failure: None, pause: PAUSE_MIN }
+        Self { effect, retry_for, first_failure: None, pause: PAUSE_MIN }
     }
 
-    /// Whether the request is to be sent again. If so, this returns after a pause.
+    /// Whether a single command is to be sent again. If so, this returns after a pause.
     pub(crate) async fn again(&mut self, outcome: Result<&[Value], &Error>) -> bool {
-        let Some(limit) = self.retry_for.filter(|_| self.may_repeat(outcome)) else { return false };
+        may_repeat(self.effect, false, outcome) && self.back_off(outcome.err()).await
+    }
+
+    /// Pauses before the next attempt. False if the time for retries is over.
+    pub(crate) async fn back_off(&mut self, error: Option<&Error>) -> bool {
+        let Some(limit) = self.retry_for else { return false };
         let spent = self.first_failure.get_or_insert_with(Instant::now).elapsed();
         let Some(left) = limit.checked_sub(spent).filter(|left| !left.is_zero()) else {
             return false;
@@ -74,28 +79,36 @@ impl Attempts {
         let percent = 50 + RandomState::new().hash_one(()) % 51;
         let pause = (self.pause * percent as u32 / 100).min(left);
         self.pause = (self.pause * 2).min(PAUSE_MAX);
-        tracing::debug!(?pause, error = outcome.err().map(tracing::field::display), "retrying");
+        tracing::debug!(?pause, error = error.map(tracing::field::display), "retrying");
         sleep(pause).await;
         true
     }
+}
 
-    /// True if another attempt may succeed, and can execute no write twice.
-    fn may_repeat(&self, outcome: Result<&[Value], &Error>) -> bool {
-        let is_refusal = |reply: &Value| matches!(reply, Value::Error(text) if is_passing(text));
-        match outcome {
-            Err(Error::NotSent | Error::Connect { .. }) => true,
-            // The server refused the handshake.
-            Err(Error::Server(text)) => is_passing(text),
-            Err(Error::ConnectionLost(_)) => self.effect == Effect::Read,
-            Err(_) => false,
-            Ok(replies) if self.effect == Effect::Read => replies.iter().any(is_refusal),
-            // MULTI was accepted and EXEC was not.
-            Ok(replies @ [Value::Simple(_), .., Value::Error(_)]) if self.is_transaction => {
-                replies.iter().any(is_refusal)
-            }
-            Ok(replies) => self.effect == Effect::Write && replies.iter().all(is_refusal),
+/// True if another attempt may succeed, and can execute no write twice even without a stamp.
+pub(crate) fn may_repeat(
+    effect: Effect,
+    is_transaction: bool,
+    outcome: Result<&[Value], &Error>,
+) -> bool {
+    match outcome {
+        Err(Error::NotSent | Error::Connect { .. }) => true,
+        // The server refused the handshake.
+        Err(Error::Server(text)) => is_passing(text),
+        Err(Error::ConnectionLost(_)) => effect == Effect::Read,
+        Err(_) => false,
+        Ok(replies) if effect == Effect::Read => replies.iter().any(is_refusal),
+        // MULTI was accepted and EXEC was not.
+        Ok(replies @ [Value::Simple(_), .., Value::Error(_)]) if is_transaction => {
+            replies.iter().any(is_refusal)
         }
+        Ok(replies) => effect == Effect::Write && replies.iter().all(is_refusal),
     }
+}
+
+/// Whether a reply is an error that time or another node may cure.
+pub(crate) fn is_refusal(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if is_passing(text))
 }
 
 fn is_passing(error: &str) -> bool {
@@ -145,8 +158,8 @@ mod tests {
         };
         for (effect, is_transaction, words, wanted) in rows {
             let replies: Vec<_> = words.split(' ').map(reply).collect();
-            let attempts = Attempts::new(&Options::new(""), effect, is_transaction);
-            assert_eq!(attempts.may_repeat(Ok(&replies)), wanted, "{effect:?} {words}");
+            let got = may_repeat(effect, is_transaction, Ok(&replies));
+            assert_eq!(got, wanted, "{effect:?} {words}");
         }
     }
 }

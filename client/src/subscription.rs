@@ -124,7 +124,7 @@ async fn listen(hosts: &Arc<Hosts>, topics: &Topics) -> Result<(Socket, Vec<Mess
         let (mut confirmed, mut early) = (0, Vec::new());
         // Without a name there is an error to come.
         while confirmed < topics.count.max(1) {
-            match Received::read(socket.receive().await?)? {
+            match Received::read(socket.incoming.receive().await?)? {
                 Received::Message(message) => early.push(message),
                 Received::Confirmed => confirmed += 1,
                 Received::Other => {}
@@ -198,7 +198,7 @@ async fn forward(
     events: &mpsc::Sender<Result<Event, Error>>,
 ) -> Result<(), Error> {
     loop {
-        if let Received::Message(message) = Received::read(socket.receive().await?)? {
+        if let Received::Message(message) = Received::read(socket.incoming.receive().await?)? {
             events.send(Ok(Event::Message(message))).await.map_err(|_| Error::NotSent)?;
         }
     }

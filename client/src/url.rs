@@ -5,13 +5,15 @@ use std::net::Ipv6Addr;
 use std::str::FromStr;
 use std::time::Duration;
 
+use cairn_protocol::database_name::DatabaseName;
+
 use crate::error::Error;
 use crate::options::Options;
 use crate::tls::Tls;
 
 const DEFAULT_PORT: &str = "6379";
 const SUPPORTED: &str = "db, client_name, connect_timeout, reply_timeout, retry_for, silence_timeout, \
-    route=leader, and with rediss:// ssl_ca_certs, ssl_certfile, ssl_keyfile";
+    once=yes|no, route=leader, and with rediss:// ssl_ca_certs, ssl_certfile, ssl_keyfile";
 
 type Query<'a> = BTreeMap<&'a str, String>;
 
@@ -50,7 +52,14 @@ fn at_hosts(hosts: &str, database: &str) -> Result<Options, Error> {
     let mut addresses = hosts.split(',').map(address).collect::<Result<Vec<_>, _>>()?;
     let mut options = Options::new(addresses.remove(0));
     options.other_addresses = addresses;
-    if database.is_empty() { Ok(options) } else { with_database(options, database) }
+    match database {
+        "" => Ok(options),
+        // It may be the end of a password that has a slash.
+        _ if database.contains('@') => {
+            Err(bad("write @ in the database as %40, and / in a password as %2F"))
+        }
+        _ => with_database(options, &unescape(database)?),
+    }
 }
 
 fn address(text: &str) -> Result<String, Error> {
@@ -68,7 +77,12 @@ fn address(text: &str) -> Result<String, Error> {
 
 /// A small number goes where a later [`Options::database`] can replace it.
 fn with_database(mut options: Options, text: &str) -> Result<Options, Error> {
-    let database: u64 = number("the database", text)?;
+    if DatabaseName::parse(text.as_bytes()).is_some() {
+        return Ok(options.database_name(text));
+    }
+    let database: u64 = number("the database", text).map_err(|_| {
+        bad("the database must be a number, or a name of letters, digits and _-.:@+=")
+    })?;
     options.database_number = None;
     Ok(match u16::try_from(database) {
         Ok(small) => options.database(small),
@@ -95,6 +109,7 @@ fn with_option(mut options: Options, (name, value): (&str, String)) -> Result<Op
     match name {
         "db" => return with_database(options, &value),
         "route" if value == "leader" => options.route_to_leaders = true,
+        "once" if value == "yes" || value == "no" => options.once = value == "yes",
         "client_name" => options.name = Some(value),
         "connect_timeout" => {
             options.connect_timeout = seconds(name, &value)?.unwrap_or(Duration::MAX);
@@ -146,6 +161,7 @@ mod tests {
             ("redis://a:1,[::1],[::1]:2/", at("a:1").or_at("[::1]:6379").or_at("[::1]:2")),
             ("redis://:p%2f@:,@a:1/3", at("a:1").password("p/@:,").database(3)),
             ("redis://u@a:1", at("a:1").username("u").password("")),
+            ("redis://a:1/a%40b/run", at("a:1").database_name("a@b/run")),
             ("redis://a:1/4294967296", at("a:1").database_number(1 << 32)),
             ("unix://u:p@/a%20b?db=2", at("/a b").username("u").password("p").database(2)),
             ("redis://a:1?retry_for=0&silence_timeout=0", Options::new("a:1")),
@@ -171,6 +187,7 @@ mod tests {
             ("redis://u:1?secret@a", "not supported"),
             ("redis://:secret%é@a", "%25"),
             ("redis://a?ssl_ca_certs=ca.pem", "not supported"),
+            ("redis://a?once=maybe", "once=yes|no"),
             ("redis://a?retry_for=-1", "out of range"),
             ("rediss://a?ssl_ca_certs=missing.pem", "missing.pem"),
         ];

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use cairn_protocol::resp::Value;
-
 use crate::client::Client;
 use crate::cmd::Cmd;
 use crate::commands::transactions::executed;
-use crate::dedicated::{Dedicated, take_or_open};
+use crate::database_id::DatabaseId;
+use crate::dedicated::Dedicated;
 use crate::error::Error;
+use crate::once::Next;
 use crate::pipeline::Pipeline;
 use crate::replies::FromReplies;
-use crate::reply::{FromValue, read};
-use crate::retry::{Attempts, Effect};
+use crate::reply::FromValue;
+use crate::retry::Effect;
 
 /// Watched keys, from [`Client::watching`]. Dropping it closes its connection, which ends the watch.
 #[derive(Debug)]
@@ -31,22 +31,23 @@ impl Client {
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Watch, Error> {
-        let cmd = Cmd::new("WATCH").args(keys);
-        let mut attempts = Attempts::new(self.options(), Effect::Read, false);
-        loop {
-            match Watch::begin(self.clone(), &cmd).await {
-                Err(error) if attempts.again(Err(&error)).await => {}
-                outcome => return outcome,
-            }
-        }
+        let dedicated = self.begin_dedicated(Cmd::new("WATCH").args(keys)).await?;
+        Ok(Watch { client: self.clone(), dedicated })
     }
 }
 
 impl Watch {
-    async fn begin(client: Client, cmd: &Cmd) -> Result<Self, Error> {
-        let watch = Self { dedicated: take_or_open(&client).await?, client };
-        watch.send::<()>(cmd).await?;
-        Ok(watch)
+    /// Watches more keys, which on Cairn may be those of another database, such as a branch.
+    ///
+    /// # Errors
+    /// See [`Error`]. Nothing is retried.
+    pub async fn add(
+        &self,
+        database: impl Into<DatabaseId>,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Result<(), Error> {
+        let (handle, cmd) = (self.client.database(database), Cmd::new("WATCH").args(keys));
+        handle.call_on(&self.dedicated.connection, cmd).await
     }
 
     /// Reads at the node that watches the keys.
@@ -58,7 +59,7 @@ impl Watch {
         if Effect::of(&cmd) != Effect::Read {
             return Err(Error::Usage("Watch::read takes only commands that read".into()));
         }
-        self.send(&cmd).await
+        self.client.call_on(&self.dedicated.connection, cmd).await
     }
 
     /// Executes the pipeline as a transaction. `None` means that nothing was done, because a key has
@@ -67,26 +68,23 @@ impl Watch {
     /// # Errors
     /// As [`Pipeline::query_atomically`].
     pub async fn commit<T: FromReplies>(self, pipeline: Pipeline<'_>) -> Result<Option<T>, Error> {
+        let Self { client, dedicated } = self;
+        let is_own = Arc::ptr_eq(client.hosts(), pipeline.client.hosts());
+        let request = pipeline.fitting::<T>()?.into_transaction();
         // Either would send commands to another database than the caller means.
-        if !Arc::ptr_eq(self.client.hosts(), pipeline.client.hosts())
-            || pipeline.effect == Effect::Session
-        {
+        if !is_own || request.effect == Effect::Session {
             let why =
                 "Watch::commit takes a pipeline of its own client, without SELECT and the like";
             return Err(Error::Usage(why.into()));
         }
-        let transaction = pipeline.fitting::<T>()?.into_transaction();
-        let replies = match transaction.send_on(&self.dedicated.connection).await {
-            Err(Error::NotSent) => return Ok(None),
-            replies => executed(replies?)?,
+        let attempt = client.attempt(&dedicated.connection, &request).await;
+        let replies = match (attempt.next, &attempt.outcome) {
+            (Next::DropStamp, _) | (_, Err(Error::NotSent)) => None,
+            // Another connection watches nothing, so it may only ask for the outcome.
+            (Next::Repeat, Err(_)) => executed(client.retry(request.discarded(), attempt).await?)?,
+            _ => executed(attempt.outcome?)?,
         };
-        self.client.idle().put(self.dedicated);
+        client.idle().put(dedicated);
         replies.map(T::from_replies).transpose()
-    }
-
-    async fn send<T: FromValue>(&self, cmd: &Cmd) -> Result<T, Error> {
-        let bytes = cmd.to_bytes(self.client.database);
-        let mut replies = self.client.send_on(&self.dedicated.connection, bytes, 1).await?;
-        read(replies.pop().unwrap_or(Value::Null))
     }
 }

@@ -12,6 +12,10 @@ use tokio::net::{TcpListener, TcpStream};
 /// What the server answers to a request (in lower case, joined by spaces); `None` hangs up.
 type Script = Arc<dyn Fn(&str) -> Option<Vec<u8>> + Send + Sync>;
 
+/// A server has CAIRN.ONCE only if its script tells this time.
+const TIME: &[u8] = b":1000000\r\n";
+const UNKNOWN: &[u8] = b"-ERR unknown command\r\n";
+
 /// Starts a server; returns its address and a count of the connections it has seen.
 async fn serve(
     script: impl Fn(&str) -> Option<Vec<u8>> + Send + Sync + 'static,
@@ -44,6 +48,9 @@ async fn converse(mut stream: TcpStream, script: Script) -> Option<()> {
             let reply = match request.as_str() {
                 r if r.starts_with("hello") => script(r).or(Some(b"%0\r\n".to_vec())),
                 r if r.starts_with("client setinfo") => Some(b"+OK\r\n".to_vec()),
+                r @ "cairn.once" => {
+                    script(r).filter(|time| time == TIME).or(Some(UNKNOWN.to_vec()))
+                }
                 r => script(r),
             };
             stream.write_all(&reply?).await.ok()?;
@@ -335,4 +342,66 @@ async fn impatient_callers_get_past_a_silent_host() {
         }
     }
     panic!("the second host was never reached");
+}
+
+#[tokio::test]
+async fn a_write_in_doubt_keeps_its_stamp_and_is_never_reported_as_refused() {
+    // The replies in turn, of which `cut` hangs up; a letter for each stamp, or `-`; the outcome.
+    let rows = [
+        ("INCR k", "cut,cut,-TRYAGAIN,-NOONCE,:1", "aaaaa", "Int(1)"),
+        ("INCR k", "cut,-WRONGTYPE", "aa", "WRONGTYPE"),
+        ("INCR k", "cut,-TOOLATE", "aa", "ConnectionLost"),
+        ("INCR k", "cut,-NOREPLY", "aa", "ConnectionLost"),
+        ("INCR k", "cut,-OOM", "aa", "ConnectionLost"),
+        ("INCR k", "-TRYAGAIN,:1", "ab", "Int(1)"),
+        ("INCR k", "-NOONCE,cut", "a-", "ConnectionLost"),
+        ("EVAL s 1 k", "-TRYAGAIN,:1", "aa", "Int(1)"),
+        ("INCR k,INCR k", ":1,-TRYAGAIN,:1,:2", "abab", "Int(2)"),
+        ("INCR k,INCR k", "-TRYAGAIN,:1", "ab", "TRYAGAIN"),
+        ("INCR k,INCR k", ":1,-NOONCE", "ab", "NOONCE"),
+        ("PUBLISH c k", "cut", "-", "ConnectionLost"),
+    ];
+    for (cmds, replies, wanted_stamps, wanted) in rows {
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let seen = requests.clone();
+        let (address, _) = serve(move |request| {
+            if !request.ends_with(" k") {
+                return Some(TIME.to_vec());
+            }
+            let mut seen = seen.lock().unwrap();
+            let reply = replies.split(',').nth(seen.len()).unwrap_or("-ERR one too many");
+            seen.push(request.to_owned());
+            (reply != "cut").then(|| format!("{reply}\r\n").into_bytes())
+        })
+        .await;
+        let client = Client::connect(format!("redis://{address}")).await.unwrap();
+        let all = cmds.split(',').fold(client.pipeline(), |all, cmd| all.cmd(Cmd::new(cmd)));
+        let outcome = format!("{:?}", all.execute().await);
+        assert!(outcome.contains(wanted), "{replies}: {outcome}");
+        let requests = requests.lock().unwrap();
+        let letter = |request: &String| {
+            let first =
+                requests.iter().position(|it| it == request && it.starts_with("cairn.once"));
+            first.map_or('-', |at| char::from(b'a' + at as u8))
+        };
+        assert_eq!(requests.iter().map(letter).collect::<String>(), wanted_stamps, "{replies}");
+    }
+}
+
+#[tokio::test]
+async fn a_doubt_outlasts_the_retries_and_a_server_without_the_prefix() {
+    for is_offered_again in [true, false] {
+        let writes = AtomicUsize::new(0);
+        let (address, _) = serve(move |request| {
+            if !request.ends_with("incr k") {
+                return (is_offered_again || writes.load(Ordering::SeqCst) == 0)
+                    .then(|| TIME.into());
+            }
+            let refusal = if is_offered_again { b"-BUSY\r\n" } else { UNKNOWN };
+            (writes.fetch_add(1, Ordering::SeqCst) > 0).then(|| refusal.into())
+        })
+        .await;
+        let client = Client::connect(format!("redis://{address}?retry_for=0.1")).await.unwrap();
+        assert!(matches!(client.incr("k").await, Err(Error::ConnectionLost(_))));
+    }
 }

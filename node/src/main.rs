@@ -22,12 +22,14 @@ fn main() -> ExitCode {
         Ok(Invocation::Inspect(args)) => return looked(tools::inspect(&args)),
         Ok(Invocation::Repair(args)) => return looked(tools::repair(&args)),
         Ok(Invocation::Health(args)) => tools::health(&args),
+        Ok(Invocation::Call(args)) => tools::call(&args),
         Ok(Invocation::Dev(args)) => tools::dev(&args),
         Ok(Invocation::Cluster(args)) => tools::cluster(&args),
         Ok(Invocation::Backup(args)) => tools::backup(&args),
         Ok(Invocation::Restore(args)) => tools::restore(&args),
         Ok(Invocation::Import(args)) => tools::import(&args),
         Ok(Invocation::Export(args)) => tools::export(&args),
+        Ok(Invocation::ClientTool(args)) => tools::client_tool(*args),
         Err(CommandLineError::Usage(usage)) => usage.exit(),
         Err(CommandLineError::Config(error)) => {
             telemetry::last_words(&error.to_string());

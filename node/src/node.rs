@@ -29,7 +29,9 @@ use crate::routing::Shards;
 use crate::server::Shared;
 use crate::server::http::HttpThread;
 use crate::server::messages::messenger::Messenger;
+use crate::server::messages::moving::send_clients_away;
 use crate::server::net::unix_socket::UnixSocket;
+use crate::server::sentinel::SentinelThread;
 use crate::server::stop::{Stop, Why};
 use crate::server::tasks::drain::drain;
 use crate::server::tasks::handshake::Handshakes;
@@ -40,6 +42,12 @@ pub use ready::CONSOLE_AT;
 
 /// How long an orderly stop waits for what other nodes have forwarded.
 const FORWARDS: Duration = Duration::from_secs(2);
+/// How long a leader that stops waits to hear from its successor.
+const SUCCESSOR: Duration = Duration::from_millis(500);
+/// Variables by which images of Redis and Valkey get their options, a password among them.
+const OTHER_IMAGES: [&str; 5] =
+    ["REDIS_PASSWORD", "REDIS_ARGS", "REDIS_EXTRA_FLAGS", "VALKEY_PASSWORD", "VALKEY_EXTRA_FLAGS"];
+
 /// Why a node does not serve.
 #[derive(Debug)]
 pub enum NotStarted {
@@ -75,6 +83,7 @@ pub struct Node {
     kept: Option<Kept>,
     listeners: Vec<std::net::TcpListener>,
     http_listeners: Vec<std::net::TcpListener>,
+    sentinel_listeners: Vec<std::net::TcpListener>,
     tls_listeners: Vec<std::net::TcpListener>,
     unix_socket: Option<UnixSocket>,
     /// With clients under TLS.
@@ -117,13 +126,30 @@ impl Node {
             .build()
             .map_err(|error| format!("cannot start a runtime: {error}"))?;
         let signals = self.signals.take();
-        let http = HttpThread::start(std::mem::take(&mut self.http_listeners), &self.shared);
+        let dealer = Dealer::new(Arc::clone(&self.shared), self.shared.metrics.shard());
+        let accept = Box::new(move |stream, address| dealer.take(stream, address));
+        let http =
+            HttpThread::start(std::mem::take(&mut self.http_listeners), &self.shared, accept);
         let http = http.map_err(|error| format!("cannot start the thread for HTTP: {error}"))?;
+        let sentinel =
+            SentinelThread::start(std::mem::take(&mut self.sentinel_listeners), &self.shared);
+        let sentinel =
+            sentinel.map_err(|error| format!("cannot start the thread for Sentinel: {error}"))?;
         let why = runtime.block_on(self.serve(signals));
         if let Some(http) = http {
             http.stop();
         }
         let why = why?;
+        // Clients that move must not come back here.
+        (self.listeners, self.tls_listeners, self.unix_socket) = Default::default();
+        runtime.block_on(async {
+            if send_clients_away(&self.shared).await {
+                // The node may have been given a shard to lead meanwhile.
+                self.hand_over().await;
+            }
+        });
+        self.shared.stop.begin();
+        sentinel.into_iter().for_each(SentinelThread::stop);
         drop(runtime);
         match &why {
             Why::Signal(name) => tracing::info!("{name}: stopping"),
@@ -164,15 +190,28 @@ impl Node {
             () = self.shared.artifacts.keep() => Why::Command,
             () = crate::server::stats::readiness::watch_waits(&self.shared) => Why::Command,
             () = self.learn_users() => Why::Command,
+            () = crate::server::tasks::held_names::keep(&self.shared, &self.stats) => Why::Command,
         };
+        self.hand_over().await;
+        accepting.shutdown().await;
+        Ok(why)
+    }
+
+    /// Has other nodes lead all shards, and learns to which one clients are to be sent.
+    async fn hand_over(&self) {
         for router in self.shared.shards.here() {
             // A script might go on for ever.
             router.replica().end_script();
         }
         let here = self.shared.shards.here();
-        join_all(here.iter().map(|router| router.replica().hand_over(None))).await;
-        stop.begin();
-        Ok(why)
+        let handed = join_all(here.iter().map(|router| router.replica().hand_over(None))).await;
+        let (start, keeper) = (clock::now(), &self.shared.keeper);
+        while handed.contains(&true)
+            && keeper.first_leader().is_none()
+            && start.elapsed() < SUCCESSOR
+        {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
     }
 
     /// Holds a listener's loop back until the users and their rights are known.
@@ -185,7 +224,6 @@ impl Node {
     }
 
     fn take_down(self, why: Why) -> Result<(), String> {
-        drop((self.listeners, self.tls_listeners, self.unix_socket));
         if let Some(handshakes) = self.handshakes {
             handshakes.finish();
         }
@@ -249,6 +287,14 @@ pub fn serve(settings: Settings, started: Instant) -> Result<(), String> {
         tracing::warn!(
             "{name} in the environment is no option and changes nothing: see cairn --help"
         );
+    }
+    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    for name in OTHER_IMAGES.into_iter().filter(is_set) {
+        tracing::warn!("{name} in the environment is not read: give its options as flags");
+    }
+    for (reason, names) in &settings.needless {
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        tracing::warn!("without effect, since {reason}: {}", names.join(", "));
     }
     let node = match Node::start(settings, started, log) {
         Ok(node) => node,

@@ -32,10 +32,12 @@ pub enum Cause {
     Busy,
     /// The same request may succeed soon.
     TryAgain,
+    /// The shard can keep no receipt of the command now.
+    NoReceipt,
 }
 
 /// The code of each, and the end of its text where others share the code. The first row that fits counts.
-const WORDS: [(Cause, &str, &str); 11] = [
+const WORDS: [(Cause, &str, &str); 12] = [
     (Cause::NameTaken, "ERR", " already exists"),
     (Cause::KeysLeft, "ERR", ": send the same command again until it answers OK"),
     (Cause::ArtifactLost, "TRYAGAIN", ": seal it again"),
@@ -47,6 +49,7 @@ const WORDS: [(Cause, &str, &str); 11] = [
     (Cause::Elsewhere, "ELSEWHERE", ""),
     (Cause::Busy, "BUSY", ""),
     (Cause::TryAgain, "TRYAGAIN", ""),
+    (Cause::NoReceipt, "NOONCE", ""),
 ];
 
 impl Cause {

@@ -4,6 +4,11 @@
 //! and what a user who is at home in it sees as the databases 1 to 15. A relative has the number of the family in its
 //! lower 32 bits, and its own number in the family above them. So every node knows from a number alone which shard
 //! has the database, and who may use it.
+//!
+//! The families above 2^31 are *allocated*: each hash slot gives its own to the [names](crate::database_name) that lie
+//! in it, one after the other.
+
+use std::ops::Range;
 
 use crate::error::WireError;
 use crate::number::parse_i64;
@@ -19,9 +24,16 @@ pub const MEMBERS: u64 = 1 << 21;
 pub const STAGE: u64 = FAMILIES;
 /// The engine version that knows databases beyond the classic ones.
 pub const ENGINE_VERSION: u16 = 3;
+/// The one that knows names and allocated families.
+pub const NAMES_VERSION: u16 = 4;
+/// The serial numbers of a slot's allocated families. [`STAGE`] has the one before them, and placeholders the next.
+pub const SERIALS: Range<u32> = 1..(FAMILIES / SLOTS as u64) as u32 - 1;
 
 /// An odd number near the golden section of the slots: numbers that follow each other lie far apart.
 const SCATTER: u64 = 10_125;
+/// Its inverse, which leads from a slot to the lower bits of its families.
+const GATHER: u64 = 13_125;
+const _: () = assert!(SCATTER * GATHER % SLOTS as u64 == 1);
 
 /// The database that a client has chosen, of which `db` is a relative.
 #[must_use]
@@ -46,7 +58,39 @@ pub const fn relative(db: u64, member: u64) -> u64 {
 /// Whether a client can name a database by that number.
 #[must_use]
 pub const fn exists(db: u64) -> bool {
-    family(db) < FAMILIES && member(db) < MEMBERS
+    (family(db) < FAMILIES || is_allocated(db)) && member(db) < MEMBERS
+}
+
+/// Whether the family of a database has its number from a slot, and not from a client.
+#[must_use]
+#[inline]
+pub const fn is_allocated(db: u64) -> bool {
+    family(db) >= FAMILIES + SLOTS as u64
+}
+
+/// The family that a slot allocates under a serial number.
+#[must_use]
+#[inline]
+pub const fn allocated(slot: SlotId, serial: u32) -> u64 {
+    FAMILIES + serial as u64 * SLOTS as u64 + slot.get() as u64 * GATHER % SLOTS as u64
+}
+
+/// The serial number of an allocated family.
+#[must_use]
+pub const fn serial(db: u64) -> u32 {
+    (db % FAMILIES / SLOTS as u64) as u32
+}
+
+/// The database that stands for a slot's names without a number. It is empty, and takes no writes.
+#[must_use]
+pub const fn placeholder(slot: SlotId) -> u64 {
+    allocated(slot, SERIALS.end)
+}
+
+/// Whether a database is of the family of a placeholder.
+#[must_use]
+pub const fn is_placeholder(db: u64) -> bool {
+    is_allocated(db) && serial(db) == SERIALS.end
 }
 
 /// Whether only builds of [`ENGINE_VERSION`] know it.
@@ -130,6 +174,16 @@ mod tests {
             (16..40).map(|db| slot(db).get() / (SLOTS / 12 + 1)).collect();
         assert_eq!(twelfths.len(), 12);
         assert_eq!(slot(relative(42, 99)), slot(42));
+    }
+
+    #[test]
+    fn a_slot_allocates_families_that_lie_in_it() {
+        for own in (0..SLOTS).filter_map(SlotId::new) {
+            for number in [SERIALS.start, SERIALS.end] {
+                let db = allocated(own, number);
+                assert_eq!((slot(db), serial(db), member(db), exists(db)), (own, number, 0, true));
+            }
+        }
     }
 
     #[test]

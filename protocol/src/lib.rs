@@ -10,12 +10,14 @@ mod cause;
 pub mod cluster;
 pub mod command;
 pub mod database;
+pub mod database_name;
 pub mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod glob;
 pub mod ids;
 pub mod number;
+pub mod once;
 pub mod op;
 pub mod resp;
 pub mod slot;

@@ -14,25 +14,28 @@
 //!  8            8      now_ms: milliseconds since the Unix epoch
 //! 16            8      seed
 //! 24            4      room_kib (engine version 4)
-//! 28            4      reserved: a client session's number, once answered requests are remembered
+//! 28            4      reserved
 //! 32            ..     operations
 //!
 //! operation
 //!  0            4      len: bytes of the operation, these four included
 //!  4            2      command: a CommandId
 //!  6            1      db: 0 to 15, or 16 for the hidden one; 0 with flag 1
-//!  7            1      flags: bit 0, some argument is staged; bit 1, the database is another
+//!  7            1      flags: bit 0, some argument is staged; bit 1, the database is another;
+//!                      bit 2, it is executed once (engine version 4)
 //!  8            4      argc
 //! 12            8      with flag 1 only: the database
 //! ..            4*argc end of each argument within the bytes that follow; bit 31: the argument is
 //!                      the 8-byte id of one staged before
 //! ..            ..     bytes of the arguments, the command's name first
+//! ..            19     with flag 2 only: its name (`crate::once`)
 //! ```
 
 use std::fmt;
 
 use crate::command::CommandId;
 use crate::database;
+use crate::once::{ONCE_BYTES, Once};
 use crate::resp::Argv;
 
 /// The version of the layout above.
@@ -47,6 +50,7 @@ pub const OP_BYTES_MAX: usize = (1 << 31) - 1;
 const FLAG_EVICTS_BEHIND: u8 = 1;
 const FLAG_STAGED: u8 = 1;
 const FLAG_DATABASE: u8 = 2;
+const FLAG_ONCE: u8 = 4;
 /// The byte that stands for the hidden database.
 const STAGE_BYTE: u8 = 16;
 const STAGED_BIT: u32 = crate::resp::STAGED_BIT;
@@ -127,6 +131,27 @@ fn encode(out: &mut Vec<u8>, command: CommandId, db: u64, argv: Argv<'_>, staged
     }
     let len = out.len() - start;
     set_len(&mut out[start..], len);
+}
+
+/// Names the last operation in `out`, which begins at `start`, or takes its name off.
+pub fn set_once(out: &mut Vec<u8>, start: usize, once: Option<Once>) {
+    if out[start + 7] & FLAG_ONCE != 0 {
+        out[start + 7] &= !FLAG_ONCE;
+        out.truncate(out.len() - ONCE_BYTES);
+    }
+    if let Some(once) = once {
+        out[start + 7] |= FLAG_ONCE;
+        out.extend_from_slice(&once.encode());
+    }
+    let len = out.len() - start;
+    set_len(&mut out[start..], len);
+}
+
+/// The name of the sound operation that fills `bytes`, without a look at its arguments.
+#[must_use]
+#[inline]
+pub fn once_of(bytes: &[u8]) -> Option<Once> {
+    bytes.last_chunk().filter(|_| bytes[7] & FLAG_ONCE != 0).map(Once::decode)
 }
 
 /// All that stands before the table of ends, with a length of 0.
@@ -359,13 +384,14 @@ pub struct OpRef<'a> {
     pub db: u64,
     flags: u8,
     argv: Argv<'a>,
+    once: Option<&'a [u8; ONCE_BYTES]>,
 }
 
 impl<'a> OpRef<'a> {
     /// The operation that [`encode_op`] would make of these, without a copy of its arguments.
     #[must_use]
     pub fn new(command: CommandId, db: u64, argv: Argv<'a>) -> Self {
-        Self { command, db, flags: 0, argv }
+        Self { command, db, flags: 0, argv, once: None }
     }
 
     /// Reads one operation that fills `bytes`.
@@ -385,7 +411,7 @@ impl<'a> OpRef<'a> {
         let (head, rest) = op.split_first_chunk::<OP_HEADER_BYTES>().ok_or(damaged(0))?;
         let number = u16::from_le_bytes([head[4], head[5]]);
         let flags = head[7];
-        if flags & !(FLAG_STAGED | FLAG_DATABASE) != 0 {
+        if flags & !(FLAG_STAGED | FLAG_DATABASE | FLAG_ONCE) != 0 {
             return Err(OpError::Reserved { offset: offset + 7 });
         }
         let command = CommandId::from_u16(number)
@@ -397,11 +423,17 @@ impl<'a> OpRef<'a> {
             _ => return Err(damaged(6)),
         };
         let table_at = len - rest.len();
+        let (rest, once) = match flags & FLAG_ONCE {
+            0 => (rest, None),
+            _ => {
+                rest.split_last_chunk().map(|(rest, once)| (rest, Some(once))).ok_or(damaged(7))?
+            }
+        };
         let argc = u32_at(head, 8).unwrap_or_default() as usize;
         let table = argc.checked_mul(4).and_then(|n| rest.split_at_checked(n));
         let (ends, bytes) = table.ok_or(damaged(8))?;
         let ends = ends.as_chunks::<4>().0;
-        let op = Self { command, db, flags, argv: Argv::encoded(ends, bytes) };
+        let op = Self { command, db, flags, argv: Argv::encoded(ends, bytes), once };
         op.check_ends(ends, bytes.len()).map_err(|i| damaged(table_at + i * 4))?;
         Ok((op, len))
     }
@@ -431,6 +463,13 @@ impl<'a> OpRef<'a> {
     #[inline]
     pub fn argv(&self) -> Argv<'a> {
         self.argv
+    }
+
+    /// Its name, if it is to be executed once.
+    #[must_use]
+    #[inline]
+    pub fn once(&self) -> Option<Once> {
+        self.once.map(Once::decode)
     }
 
     /// The engine that it needs. What is staged is a value, and tells no form from another.
@@ -583,7 +622,7 @@ mod tests {
         assert_eq!(broken(1, 2), OpError::Reserved { offset: 1 });
         assert_eq!(broken(31, 1), OpError::Reserved { offset: 31 });
         assert_eq!(broken(37, 0x7f), OpError::UnknownCommand { number: 0x7f02, offset: 36 });
-        assert_eq!(broken(39, 4), OpError::Reserved { offset: 39 });
+        assert_eq!(broken(39, 8), OpError::Reserved { offset: 39 });
         assert_eq!(
             broken(39, 1),
             OpError::Damaged { offset: 56 },

@@ -463,6 +463,19 @@ mod tests {
         assert_eq!((Unit(5).to_string(), Unit::LAST.to_string()), ("5".into(), "db15".into()));
     }
 
+    /// A mover relies on that to tell a map that is out of date.
+    #[test]
+    fn units_only_go_to_newer_shards() {
+        let (mut map, mut count) = (ShardMap::unspread(3), 0);
+        for more in [1, 1, 1, 4, 1, 7, 1, 1, 110, 1, 1] {
+            with_shards(&mut map, count + 1..=count + more);
+            count += more;
+            map.divide();
+            assert!(map.owned().iter().all(|owned| owned.shard >= owned.before), "{count} shards");
+            settle_all(&mut map);
+        }
+    }
+
     #[test]
     fn units_are_divided_evenly_and_few_of_them_move() {
         let mut map = ShardMap::unspread(3);

@@ -31,6 +31,7 @@ const SECTIONS: &[Section] = &[
         guide: "consistency.md#snapshots-and-backups",
         commands: &["snapshot", "backup"],
     },
+    Section { title: "Repetitions", guide: "consistency.md#cairnonce", commands: &["once"] },
     Section { title: "Mapped values", guide: "arrays.md#cairnmap", commands: &["map"] },
     Section {
         title: "Artifacts",

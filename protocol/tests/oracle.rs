@@ -100,7 +100,7 @@ fn names() -> impl Iterator<Item = &'static str> {
     let is_known = |spec: &&Spec| {
         let ours_alone = matches!(spec.group, Group::Cairn | Group::Internal);
         // Debian's redis-server is 7.0, and has no modules.
-        let is_of_a_module = matches!(spec.group, Group::Search | Group::Json);
+        let is_of_a_module = matches!(spec.group, Group::Search | Group::Suggestion | Group::Json);
         !ours_alone && !is_of_a_module && spec.docs.since < "7.2"
     };
     TABLE.iter().filter(is_known).map(|spec| spec.name)
@@ -110,7 +110,7 @@ fn names() -> impl Iterator<Item = &'static str> {
 const REVISED: [&str; 2] = ["zrank", "zrevrank"];
 
 /// Commands whose arguments 7.2 describes in other words.
-const REWORDED: [&str; 19] = [
+const REWORDED: [&str; 20] = [
     "acl|cat",
     "bitcount",
     "bitpos",
@@ -121,6 +121,7 @@ const REWORDED: [&str; 19] = [
     // Redis 8 and Valkey 9 gave these others.
     "xadd",
     "xtrim",
+    "xread",
     "xreadgroup",
     "set",
     "hscan",

@@ -3,13 +3,13 @@
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-use crate::tools;
+use crate::{process, tools};
 
 /// How long something on a page may take to come true.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -123,12 +123,11 @@ impl Browser {
     /// # Panics
     /// When it does not become so.
     pub fn until(&mut self, expression: &str) {
-        let start = Instant::now();
-        while self.evaluate(expression) != true {
-            let text = self.evaluate("document.body.innerText");
-            assert!(start.elapsed() < PATIENCE, "{expression} never came true: {text}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        assert!(
+            process::eventually(PATIENCE, || self.evaluate(expression) == true),
+            "{expression} did not come true in time: {}",
+            self.evaluate("document.body?.innerText")
+        );
     }
 }
 

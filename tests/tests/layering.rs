@@ -50,6 +50,7 @@ fn crates_import_downwards() {
     let walls = [
         ("protocol/src", &["cairn_store", "cairn_engine", "cairn_node", "cairn_client"][..]),
         ("client/src", &["cairn_store", "cairn_engine", "cairn_node"]),
+        ("client/tools/src", &["cairn_store", "cairn_engine", "cairn_node"]),
         ("node/store/src", &["cairn_engine", "cairn_node", "cairn_client"]),
         ("node/engine/src", &["cairn_node", "cairn_client"]),
         ("node/src", &["cairn_client", "cairn_tests", "cairn_sim"]),
@@ -65,9 +66,15 @@ fn crates_import_downwards() {
 
 #[test]
 fn unsafe_stands_in_the_store_alone() {
-    for dir in
-        ["protocol/src", "client/src", "node/src", "node/engine/src", "tests/src", "tests/sim/src"]
-    {
+    for dir in [
+        "protocol/src",
+        "client/src",
+        "client/tools/src",
+        "node/src",
+        "node/engine/src",
+        "tests/src",
+        "tests/sim/src",
+    ] {
         let lib = fs::read_to_string(root().join(dir).join("lib.rs")).expect("lib.rs");
         assert!(lib.contains("#![forbid(unsafe_code)]"), "{dir}/lib.rs must forbid unsafe code");
         assert_eq!(uses_of(&sources(dir), "unsafe {"), Vec::<String>::new());
@@ -190,7 +197,12 @@ fn the_node_imports_downwards() {
 }
 
 #[test]
+fn the_tools_of_clients_import_downwards() {
+    assert_floors("client/tools/src", "", "base history db model mcp");
+}
+
+#[test]
 fn the_server_imports_downwards() {
-    let floors = "stop net acl clients messages stats http commands connection tasks";
+    let floors = "stop net acl clients messages stats http commands connection tasks sentinel";
     assert_floors("node/src", "server::", floors);
 }

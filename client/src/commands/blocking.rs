@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use cairn_protocol::resp::Value;
 
-use super::lists::End;
+use super::lists::{End, MoveOptions};
 use super::millis;
 use super::zsets::{Scored, ZEnd, with_keys, with_members};
 use crate::client::Client;
@@ -97,6 +97,22 @@ impl Client {
     ) -> Result<Option<Vec<u8>>, Error> {
         let cmd = Cmd::new("BLMOVE").arg(source).arg(destination).arg(from.word()).arg(to.word());
         self.wait(cmd.arg(seconds(patience)), patience, |_| None).await
+    }
+
+    /// BLMOVEM: as [`Client::lmove_many`], as soon as there are enough elements. Empty when they did not come in time.
+    pub async fn blmove_many(
+        &self,
+        source: impl AsRef<[u8]>,
+        destination: impl AsRef<[u8]>,
+        from: End,
+        to: End,
+        how: MoveOptions,
+        patience: Option<Duration>,
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        let cmd = Cmd::new("BLMOVEM").arg(source).arg(destination).arg(from.word()).arg(to.word());
+        let cmd = how.add_to(cmd.arg(seconds(patience)));
+        let moved: Option<List<_>> = self.wait(cmd, patience, |_| None).await?;
+        Ok(moved.map(|list| list.0).unwrap_or_default())
     }
 
     /// BZPOPMIN: takes out the member with the lowest score of the first of the sorted sets that has

@@ -8,6 +8,7 @@ use cairn_protocol::resp::Value;
 use super::millis;
 use crate::client::Client;
 use crate::cmd::Cmd;
+use crate::database_id::DatabaseId;
 use crate::error::Error;
 use crate::reply::{FromValue, List, Pairs, unexpected};
 
@@ -16,7 +17,7 @@ use crate::reply::{FromValue, List, Pairs, unexpected};
 pub struct Database {
     /// The number by which it is selected.
     pub db: u64,
-    /// The name of a snapshot.
+    /// The name of a snapshot, or that by which a database or a branch is selected.
     pub name: Vec<u8>,
     /// Its keys.
     pub keys: u64,
@@ -98,8 +99,28 @@ fn page<T: FromValue, const N: usize>(reply: List<Value>) -> Result<(u64, [Vec<T
     }
 }
 
-fn command(subcommand: &str) -> Cmd {
+pub(super) fn command(subcommand: &str) -> Cmd {
     Cmd::new("CAIRN.DB").arg(subcommand)
+}
+
+/// Adds the state to compare with. None is the base of a branch.
+pub(super) fn with_other(cmd: Cmd, other: Option<Other<'_>>) -> Cmd {
+    match other {
+        Some(Other::Snapshot(name)) => cmd.arg("SNAPSHOT").arg(name),
+        Some(Other::Database(db)) => cmd.arg("DB").uint(db),
+        None => cmd.arg("BASE"),
+    }
+}
+
+fn branch(snapshot: Option<&[u8]>, ttl: Option<Duration>) -> Cmd {
+    let cmd =
+        snapshot.into_iter().fold(command("BRANCH"), |cmd, name| cmd.arg("SNAPSHOT").arg(name));
+    with_option(cmd, "TTL", ttl.map(millis))
+}
+
+/// A subcommand whose first argument is a database.
+pub(super) fn command_about(subcommand: &str, database: impl Into<DatabaseId>) -> Cmd {
+    database.into().with_text(|text| command(subcommand).arg(text))
 }
 
 fn with_option(cmd: Cmd, name: &str, value: Option<u64>) -> Cmd {
@@ -139,22 +160,40 @@ impl Client {
         snapshot: Option<&[u8]>,
         ttl: Option<Duration>,
     ) -> Result<u64, Error> {
-        let cmd =
-            snapshot.into_iter().fold(command("BRANCH"), |cmd, name| cmd.arg("SNAPSHOT").arg(name));
-        self.call(with_option(cmd, "TTL", ttl.map(millis))).await
+        self.call(branch(snapshot, ttl)).await
+    }
+
+    /// The same with a name, which no other branch of the family may have.
+    pub async fn db_branch_named(
+        &self,
+        name: &str,
+        snapshot: Option<&[u8]>,
+        ttl: Option<Duration>,
+    ) -> Result<u64, Error> {
+        self.call(branch(snapshot, ttl).arg("NAME").arg(name)).await
     }
 
     /// Gives the database the keys of a branch.
-    pub async fn db_adopt(&self, branch: u64) -> Result<(), Error> {
-        self.call(command("ADOPT").uint(branch)).await
+    pub async fn db_adopt(&self, branch: impl Into<DatabaseId>) -> Result<(), Error> {
+        self.call(command_about("ADOPT", branch)).await
     }
 
     /// The page at `cursor` (0 begins) of the keys in which the database differs from `other`.
     pub async fn db_diff(&self, cursor: u64, other: Other<'_>) -> Result<Differences, Error> {
-        let cmd = match other {
-            Other::Snapshot(name) => command("DIFF").uint(cursor).arg("SNAPSHOT").arg(name),
-            Other::Database(db) => command("DIFF").uint(cursor).arg("DB").uint(db),
-        };
+        self.differences(cursor, Some(other)).await
+    }
+
+    /// The same of the keys that this branch has changed since its fork, or its last merge.
+    pub async fn db_diff_from_base(&self, cursor: u64) -> Result<Differences, Error> {
+        self.differences(cursor, None).await
+    }
+
+    async fn differences(
+        &self,
+        cursor: u64,
+        other: Option<Other<'_>>,
+    ) -> Result<Differences, Error> {
+        let cmd = with_other(command("DIFF").uint(cursor), other);
         let (cursor, [added, changed, removed]) = page(self.call(cmd).await?)?;
         Ok(Differences { cursor, added, changed, removed })
     }
@@ -172,6 +211,11 @@ impl Client {
         self.call(options.into_iter().fold(cmd, |cmd, (name, it)| with_option(cmd, name, it))).await
     }
 
+    /// Has it take a snapshot every so many seconds if it has changed, and keep so many of these. Two zeros end that.
+    pub async fn db_schedule(&self, seconds: u64, keep: u64) -> Result<(), Error> {
+        self.call(command("SET").arg("SCHEDULE").uint(seconds).uint(keep)).await
+    }
+
     /// Its size, last use and rules.
     pub async fn db_info(&self) -> Result<Database, Error> {
         self.call(command("INFO")).await
@@ -186,5 +230,15 @@ impl Client {
     pub async fn db_list(&self, cursor: u64) -> Result<(u64, Vec<Database>), Error> {
         let (cursor, [found]) = page(self.call(command("LIST").uint(cursor)).await?)?;
         Ok((cursor, found))
+    }
+
+    /// The same of those whose names begin with `prefix`. A page before the last may be empty.
+    pub async fn db_list_named(
+        &self,
+        cursor: u64,
+        prefix: &str,
+    ) -> Result<(u64, Vec<Database>), Error> {
+        let cmd = command("LIST").uint(cursor).arg("PREFIX").arg(prefix);
+        page(self.call(cmd).await?).map(|(cursor, [found])| (cursor, found))
     }
 }

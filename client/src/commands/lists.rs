@@ -23,6 +23,24 @@ impl End {
     }
 }
 
+/// Options of LMOVEM and BLMOVEM.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MoveOptions {
+    /// How many elements move at most.
+    pub count: u64,
+    /// None moves unless the list has so many (EXACTLY).
+    pub exactly: bool,
+    /// They keep their order (BULK). Otherwise they are pushed in the order in which they were popped (OBO).
+    pub keep_order: bool,
+}
+
+impl MoveOptions {
+    pub(super) fn add_to(self, cmd: Cmd) -> Cmd {
+        let cmd = cmd.arg(if self.exactly { "EXACTLY" } else { "COUNT" }).uint(self.count);
+        cmd.arg(if self.keep_order { "BULK" } else { "OBO" })
+    }
+}
+
 /// Where LINSERT puts an element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
@@ -239,5 +257,19 @@ impl Client {
     ) -> Result<Option<Vec<u8>>, Error> {
         let cmd = Cmd::new("LMOVE").arg(source).arg(destination);
         self.call(cmd.arg(from.word()).arg(to.word())).await
+    }
+
+    /// LMOVEM: moves several elements at once, and returns them in the order that they have in `destination`.
+    pub async fn lmove_many(
+        &self,
+        source: impl AsRef<[u8]>,
+        destination: impl AsRef<[u8]>,
+        from: End,
+        to: End,
+        how: MoveOptions,
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        let cmd = Cmd::new("LMOVEM").arg(source).arg(destination).arg(from.word()).arg(to.word());
+        let moved: Option<List<_>> = self.call(how.add_to(cmd)).await?;
+        Ok(moved.map(|list| list.0).unwrap_or_default())
     }
 }

@@ -14,6 +14,7 @@ pub mod hyperloglog;
 pub mod json;
 pub mod keys;
 pub mod lists;
+pub mod merges;
 pub mod pubsub;
 pub mod scripts;
 pub mod search;
@@ -23,6 +24,7 @@ pub mod sort;
 pub mod streams;
 pub mod strings;
 pub mod transactions;
+pub mod vector_sets;
 pub mod zsets;
 
 use std::time::Duration;

@@ -131,6 +131,11 @@ impl Client {
         self.call::<List<_>>(Cmd::new("FT._LIST")).await.map(|list| list.0)
     }
 
+    /// FT.ALIASLIST: the other names of an index.
+    pub async fn ft_alias_list(&self, index: impl AsRef<[u8]>) -> Result<Vec<Vec<u8>>, Error> {
+        self.call::<List<_>>(Cmd::new("FT.ALIASLIST").arg(index)).await.map(|list| list.0)
+    }
+
     /// FT.SEARCH, in dialect 2. A vector is a parameter: the bytes of its numbers, each with its last byte first.
     pub async fn ft_search(
         &self,

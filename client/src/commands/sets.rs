@@ -108,8 +108,35 @@ impl Client {
         keys: impl IntoIterator<Item = K, IntoIter: ExactSizeIterator>,
         limit: u64,
     ) -> Result<u64, Error> {
+        self.count_members("SINTERCARD", keys, limit).await
+    }
+
+    /// SUNIONCARD: how much is in any of the sets, counted up to `limit` (0: without one).
+    pub async fn sunion_card<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K, IntoIter: ExactSizeIterator>,
+        limit: u64,
+    ) -> Result<u64, Error> {
+        self.count_members("SUNIONCARD", keys, limit).await
+    }
+
+    /// SDIFFCARD: how much is in the first set and in no other, counted up to `limit` (0: without one).
+    pub async fn sdiff_card<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K, IntoIter: ExactSizeIterator>,
+        limit: u64,
+    ) -> Result<u64, Error> {
+        self.count_members("SDIFFCARD", keys, limit).await
+    }
+
+    async fn count_members<K: AsRef<[u8]>>(
+        &self,
+        name: &str,
+        keys: impl IntoIterator<Item = K, IntoIter: ExactSizeIterator>,
+        limit: u64,
+    ) -> Result<u64, Error> {
         let keys = keys.into_iter();
-        let cmd = Cmd::new("SINTERCARD").uint(keys.len() as u64).args(keys);
+        let cmd = Cmd::new(name).uint(keys.len() as u64).args(keys);
         self.call(cmd.arg("LIMIT").uint(limit)).await
     }
 

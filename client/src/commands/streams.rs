@@ -48,6 +48,27 @@ impl FromValue for Claimed {
     }
 }
 
+/// Caps on a read of several streams, which are served in the order given; 0 is no cap.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReadCaps {
+    /// Entries of each stream (COUNT).
+    pub count: u64,
+    /// Entries of all streams (MAXCOUNT).
+    pub total_count: u64,
+    /// Bytes of all entries (MAXSIZE). The last entry may go beyond them.
+    pub total_bytes: u64,
+}
+
+impl ReadCaps {
+    fn add_to(self, cmd: Cmd) -> Cmd {
+        let caps =
+            [("COUNT", self.count), ("MAXCOUNT", self.total_count), ("MAXSIZE", self.total_bytes)];
+        caps.into_iter()
+            .filter(|(_, cap)| *cap > 0)
+            .fold(cmd, |cmd, (name, cap)| cmd.arg(name).uint(cap))
+    }
+}
+
 /// What is done where groups know of an entry that is to be deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum References {
@@ -231,8 +252,16 @@ impl Client {
         streams: &[(K, &str)],
         count: u64,
     ) -> Result<Vec<(Vec<u8>, Vec<Entry>)>, Error> {
-        let cmd = Cmd::new("XREAD").arg("COUNT").uint(count);
-        self.call(with_streams(cmd, streams)).await.map(found)
+        self.xread_capped(streams, ReadCaps { count, ..ReadCaps::default() }).await
+    }
+
+    /// As [`Client::xread`], with caps on the whole reply.
+    pub async fn xread_capped<K: AsRef<[u8]>>(
+        &self,
+        streams: &[(K, &str)],
+        caps: ReadCaps,
+    ) -> Result<Vec<(Vec<u8>, Vec<Entry>)>, Error> {
+        self.call(with_streams(caps.add_to(Cmd::new("XREAD")), streams)).await.map(found)
     }
 
     /// XREADGROUP: up to `count` entries of each stream that nobody of the group was given, with the id
@@ -243,8 +272,18 @@ impl Client {
         streams: &[(K, &str)],
         count: u64,
     ) -> Result<Vec<(Vec<u8>, Vec<Entry>)>, Error> {
+        self.xread_group_capped(consumer, streams, ReadCaps { count, ..ReadCaps::default() }).await
+    }
+
+    /// As [`Client::xread_group`], with caps on the whole reply.
+    pub async fn xread_group_capped<K: AsRef<[u8]>>(
+        &self,
+        consumer: Consumer<'_>,
+        streams: &[(K, &str)],
+        caps: ReadCaps,
+    ) -> Result<Vec<(Vec<u8>, Vec<Entry>)>, Error> {
         let cmd = Cmd::new("XREADGROUP").arg("GROUP").arg(consumer.group).arg(consumer.name);
-        self.call(with_streams(cmd.arg("COUNT").uint(count), streams)).await.map(found)
+        self.call(with_streams(caps.add_to(cmd), streams)).await.map(found)
     }
 
     /// XACK: how many of these entries were pending for the group.

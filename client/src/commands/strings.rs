@@ -144,6 +144,15 @@ impl Client {
         self.call(Cmd::new("SET").arg(key).arg(value)).await
     }
 
+    /// SET of a `Vec<u8>`, `String` or `Bytes`. A long one is sent without a copy.
+    pub async fn set_owned(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl Into<bytes::Bytes>,
+    ) -> Result<(), Error> {
+        self.call(Cmd::new("SET").arg(key).arg_owned(value)).await
+    }
+
     /// SET with options: whether the value was set.
     pub async fn set_with(
         &self,

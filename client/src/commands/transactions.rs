@@ -45,7 +45,7 @@ impl Pipeline<'_> {
     /// When a request is no command, nothing is executed and this tells why; when the connection
     /// fails, so does the whole.
     pub async fn execute_atomically(self) -> Result<Option<Vec<Result<Value, Error>>>, Error> {
-        let replies = executed(self.into_transaction().send(true).await?)?;
+        let replies = executed(self.send(true).await?)?;
         Ok(replies.map(|replies| replies.into_iter().map(read).collect()))
     }
 
@@ -54,7 +54,7 @@ impl Pipeline<'_> {
     /// # Errors
     /// As [`Pipeline::query`] and [`Pipeline::execute_atomically`].
     pub async fn query_atomically<T: FromReplies>(self) -> Result<T, Error> {
-        match executed(self.fitting::<T>()?.into_transaction().send(true).await?)? {
+        match executed(self.fitting::<T>()?.send(true).await?)? {
             Some(replies) => T::from_replies(replies),
             None => unexpected("a transaction that watches no key", &Value::Null),
         }

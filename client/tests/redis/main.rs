@@ -6,6 +6,8 @@ mod failover;
 mod items;
 mod pipelines;
 mod scripts;
+#[cfg(feature = "tower-sessions")]
+mod sessions;
 mod subscriptions;
 
 use std::net::TcpListener;
@@ -36,7 +38,10 @@ impl Redis {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let port = port.to_string();
         let args = ["--port", &port, "--save", "", "--appendonly", "no", "--requirepass", "secret"];
-        let process = Command::new("redis-server").args(args).stdout(Stdio::null()).spawn();
+        let mut command = Command::new("redis-server");
+        // A replica leaves files where it runs.
+        command.current_dir(env!("CARGO_TARGET_TMPDIR"));
+        let process = command.args(args).stdout(Stdio::null()).spawn();
         let process = process.expect("redis-server is installed");
         Self { process, address: format!("127.0.0.1:{port}") }
     }

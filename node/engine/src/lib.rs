@@ -40,6 +40,7 @@ pub use chores::reclaim::{Expired, PassedOver};
 pub use chores::slices::Slice;
 pub use commands::artifacts::ArtifactStep;
 pub use commands::databases::internal::DatabaseChange;
+pub use commands::databases::names::{NamesChange, UNKNOWN_NAME, VACANT_NAME};
 pub use commands::internal::{
     Piece, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict, encode_expire,
     encode_expire_fields, encode_fill_limit, encode_limits, encode_memory, encode_reclaim,
@@ -50,12 +51,16 @@ pub use commands::snapshots::KEEPS_USERS;
 pub use entry::applying::{Applying, Executes, Unapplied, apply_entry};
 pub use entry::engine::Engine;
 pub use entry::long::{Staged, encode_long, staged_by, staged_for};
+pub use entry::once::{CLAIMED, REPLY_BYTES, encode_recall};
 pub use entry::read::{read_lent, read_view};
 pub use entry::transaction::{Parts, Transaction, encode_exec};
 pub use entry::void::{Position, Void, VoidCause};
+pub use index::definition::with_approximation;
 pub use keyspace::census::Census;
 pub use keyspace::fetch::{Member, Prefetch, WINDOW, fetch_members, first_key, member_of};
+pub use keyspace::names;
 pub use keyspace::policy::EvictionPolicy;
+pub use keyspace::receipts::{Kept, SHORT_REPLY_BYTES};
 pub use keyspace::rules::may_use_by_reading;
 pub use keyspace::shard_map::{decode_shard_map, encode_shard_map, read_shard_map};
 pub use keyspace::staged::LOST_STAGE;
@@ -81,7 +86,9 @@ pub use search::inquiry::{Inquiry, Progress};
 pub use search::redefinition::{Order, Plan, Redefinition};
 pub use search::survey::Survey;
 pub use transfer::export::{Exported, export};
-pub use transfer::moving::{Bodies, Definitions, encode_changes, encode_families, encode_key};
+pub use transfer::moving::{
+    Bodies, Definitions, encode_changes, encode_families, encode_key, encode_receipts,
+};
 pub use transfer::state_hash::{state_hash, value_hash};
 pub use values::limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};
 pub use values::rdb;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The lines of the recording in a folder.
 pub(crate) fn recorded(folder: &str) -> Vec<Value> {
@@ -27,4 +27,32 @@ pub(crate) fn bytes(text: &Value) -> Vec<u8> {
         values.flat_map(|value| (0..6).rev().map(move |bit| value >> bit & 1 == 1)).collect();
     let whole = bits.chunks_exact(8);
     whole.map(|bits| bits.iter().fold(0, |byte, &bit| byte << 1 | u8::from(bit))).collect()
+}
+
+/// A reply as the recording has it.
+pub(crate) fn read(rest: &mut &[u8]) -> Value {
+    let end = rest.windows(2).position(|pair| pair == b"\r\n").expect("a line");
+    let (kind, line) = (rest[0], String::from_utf8_lossy(&rest[1..end]).into_owned());
+    *rest = &rest[end + 2..];
+    let number = || line.parse::<i64>().expect("a number");
+    match kind {
+        b'_' => Value::Null,
+        b'$' if line == "-1" => Value::Null,
+        b'$' => {
+            let (text, behind) = rest.split_at(number() as usize);
+            *rest = &behind[2..];
+            String::from_utf8_lossy(text).into()
+        }
+        b'*' if line == "-1" => json!({"*": null}),
+        b'*' => (0..number()).map(|_| read(rest)).collect(),
+        b'%' => {
+            let mut pairs: Vec<Value> =
+                (0..number()).map(|_| json!([read(rest), read(rest)])).collect();
+            pairs.sort_by_key(|pair| pair[0].as_str().map(str::to_owned));
+            json!({"%": pairs})
+        }
+        b':' => number().into(),
+        b'#' => (line == "t").into(),
+        _ => json!({char::from(kind).to_string(): line}),
+    }
 }

@@ -11,7 +11,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::abandoned_moments::drop_moments;
 use super::abandoned_stages::{self, AbandonedStages, drop_abandoned};
-use super::{databases, eviction, expiry, indexing};
+use super::{databases, eviction, expiry, indexing, names};
 use crate::ops::metrics::Shard as Stats;
 use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
@@ -24,24 +24,14 @@ const LEFTOVERS_TICKS: u64 =
 const ARRIVAL_TICKS: u64 = 60 * LEFTOVERS_TICKS;
 
 /// Those of one replica.
+#[derive(Default)]
 struct Chores {
     submission: Arc<Submission>,
     reclaimer: expiry::Reclaimer,
     abandoned: AbandonedStages,
+    receipts: super::receipts::Sweep,
     /// Databases whose reads are not in the log yet.
     read: BTreeSet<Db>,
-}
-
-impl Default for Chores {
-    fn default() -> Chores {
-        let submission = Submission::new();
-        Chores {
-            submission,
-            reclaimer: Default::default(),
-            abandoned: Default::default(),
-            read: BTreeSet::new(),
-        }
-    }
 }
 
 impl Chores {
@@ -64,6 +54,8 @@ impl Chores {
             }
             eviction::relieve(&mut way).await;
             indexing::take_in(&mut way).await;
+            names::sweep(&mut way, tick).await;
+            self.receipts.step(&mut way, tick).await;
             if replica.has_due_claims() {
                 expiry::propose_nothing(&mut way).await;
             }

@@ -8,4 +8,6 @@ pub mod eviction;
 pub mod expiry;
 pub mod indexing;
 pub mod moving;
+mod names;
+mod receipts;
 pub mod recency;

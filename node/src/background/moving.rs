@@ -15,17 +15,16 @@ use std::time::Duration;
 use cairn_engine::system::{SystemRecord, scan_but_users};
 use cairn_engine::{
     Bodies, Definitions, Holding, Survey, Touch, Units, UnitsChange, databases_in, encode_changes,
-    encode_put, encode_units,
+    encode_put, encode_receipts, encode_units,
 };
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{ShardId, Term};
-use cairn_protocol::number::parse_i64;
 use cairn_protocol::op::{encode_op, operations, runs};
 use cairn_protocol::resp::frame::{elements, reply_end};
 use cairn_protocol::resp::{Argv, Proto};
 use cairn_protocol::slot_map::{Run, ShardMap, Unit};
 use cairn_protocol::{Cause, WireError};
-use cairn_store::Db;
+use cairn_store::{Db, View};
 use futures_util::future::join;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, channel};
@@ -34,7 +33,7 @@ use crate::ops::metrics::{Metrics, Shard as Stats};
 use crate::raft::runtime::Executor;
 use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
-use crate::routing::several::Asker;
+use crate::routing::several::{Asker, integer_in};
 use crate::routing::{Shards, Way, staging};
 use crate::shard::batch::{Submission, error_code};
 use crate::shard::pinned_read::PinnedRoot;
@@ -344,8 +343,7 @@ impl Mover {
                 batch.push_encoded(spec, |out| encode_units(out, change, run, deadlines));
             })
             .await?;
-        let number = reply.strip_prefix(b":").and_then(|text| parse_i64(text.trim_ascii_end()));
-        number.ok_or_else(|| String::from_utf8_lossy(&reply).trim_end().to_owned())
+        integer_in(&reply).map_err(|error| error.text().into_owned())
     }
 
     /// Has a shard execute what `fill` puts into a batch; the replies.
@@ -376,12 +374,19 @@ impl Mover {
         before: Option<&Arc<PinnedRoot>>,
         may_rest: bool,
     ) -> Result<usize, String> {
-        let (now, before) = (Arc::clone(now), before.cloned());
-        let read = move |bodies: &mut dyn Bodies| {
-            let before = before.as_ref().map(|before| before.view());
-            encode_changes(&now.view(), before.as_ref(), run, bodies)
+        let read = |encode: fn(&View<'_>, Option<&View<'_>>, Run, &mut dyn Bodies) -> _| {
+            let (now, before) = (Arc::clone(now), before.cloned());
+            move |bodies: &mut dyn Bodies| {
+                let before = before.as_ref().map(|before| before.view());
+                encode(&now.view(), before.as_ref(), run, bodies)
+            }
         };
-        self.fill(way, attempt, run, may_rest, read).await
+        // Receipts go apart from keys: a body with them could have no trial.
+        let receipts = read(|now, before, _, bodies| encode_receipts(now, before, bodies));
+        let receipts = self.fill(way, attempt, run, may_rest, receipts);
+        let (told, copied) =
+            join(receipts, self.fill(way, attempt, run, may_rest, read(encode_changes))).await;
+        told.and(copied)
     }
 
     /// Has the other shard execute what `read` makes, in transactions of the attempt; how many steps that were.
@@ -505,6 +510,7 @@ impl Mover {
             touch: Touch::Peek,
             takes_stale: false,
             means_led_here: false,
+            once: None,
         };
         let asked =
             asker.ask(way, |batch| batch.push_read(command.spec(), 0, Argv::from(words), false));

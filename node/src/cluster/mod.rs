@@ -393,7 +393,7 @@ fn addresses(settings: &Settings) -> Result<(SocketAddr, String), String> {
 }
 
 /// Where clients reach this node, if `--client-advertise` says so.
-fn client_advertise(settings: &Settings) -> String {
+pub fn client_advertise(settings: &Settings) -> String {
     match settings.client_advertise.as_str() {
         "" => String::new(),
         given => host_and_port(given, settings.client_port()),
@@ -415,6 +415,11 @@ pub fn direct_advertise(settings: &Settings, port: Option<u16>) -> String {
         }
         (given, _) => host_and_port(given, port),
     }
+}
+
+/// The same for its Sentinel port.
+pub fn sentinel_advertise(settings: &Settings, port: Option<u16>) -> String {
+    port.map_or_else(String::new, |port| host_and_port(&settings.sentinel.advertise, port))
 }
 
 /// The address of `--bind` at which peers are heard: the first one, or, where others are on other

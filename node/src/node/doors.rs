@@ -22,6 +22,7 @@ pub(super) struct Doors {
     pub(super) certificate: Option<Arc<Certificate>>,
     http: Bound,
     direct: Bound,
+    sentinel: Bound,
 }
 
 /// Ports at which clients are heard.
@@ -29,6 +30,7 @@ pub(super) struct Listening {
     pub(super) plain: Vec<TcpListener>,
     pub(super) tls: Vec<TcpListener>,
     pub(super) http: Vec<TcpListener>,
+    pub(super) sentinel: Vec<TcpListener>,
     /// Where clients reach the node without TLS, and with it.
     pub(super) addresses: [Vec<SocketAddr>; 2],
     /// Where the console is.
@@ -58,12 +60,18 @@ impl Doors {
         };
         let http = Bound::take(derived_port::HTTP, settings)?;
         let direct = Bound::take(derived_port::DIRECT, settings)?;
-        Ok(Doors { plain, tls, certificate, http, direct })
+        let sentinel = Bound::take(derived_port::SENTINEL, settings)?;
+        Ok(Doors { plain, tls, certificate, http, direct, sentinel })
     }
 
     /// The port for clients of Redis Cluster.
     pub(super) fn direct_port(&self) -> Option<u16> {
         self.direct.port()
+    }
+
+    /// The port for clients of Redis Sentinel.
+    pub(super) fn sentinel_port(&self) -> Option<u16> {
+        self.sentinel.port()
     }
 
     /// Has the kernel take calls from now on.
@@ -79,7 +87,15 @@ impl Doors {
         let http = self.http.listen(HTTP_BACKLOG)?;
         let http_addresses =
             http.iter().filter_map(|listener| listener.local_addr().ok()).collect();
-        Ok(Listening { plain, tls, http, addresses: [addresses, tls_addresses], http_addresses })
+        let sentinel = self.sentinel.listen(backlog)?;
+        Ok(Listening {
+            plain,
+            tls,
+            http,
+            sentinel,
+            addresses: [addresses, tls_addresses],
+            http_addresses,
+        })
     }
 }
 

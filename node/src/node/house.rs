@@ -91,10 +91,10 @@ impl Node {
             let engine = way.replica().read();
             shared.acl.bring_back(engine.store().view(), &mut way.batch())
         };
-        let first = shared.config.get().aclfile.clone().filter(|_| shared.acl.changes() == 0);
-        let first = first.filter(|_| way.replica().takes_version(2));
-        let hear_all = shared.config.get().users_hear_all;
-        if let Some(Ok(users)) = first.as_deref().map(|path| acl::file::read(path, hear_all)) {
+        let settings = shared.config.get();
+        let is_first =
+            settings.names_users() && shared.acl.changes() == 0 && way.replica().takes_version(2);
+        if is_first && let Ok(users) = acl::file::configured(&settings) {
             acl::records::push(&mut way.batch(), &shared.acl.in_their_place(users));
         } else if !is_due {
             return;

@@ -95,9 +95,9 @@ pub(super) fn artifacts_bounds(settings: &Settings, medium: Medium, capacity_byt
 }
 
 /// As many clients as there may be open files, and no more than asked for.
-pub(super) fn affordable_clients(wanted: u64, own_files: u64) -> u64 {
-    let files = machine::raise_open_files(wanted.saturating_add(own_files));
-    let affordable = files.saturating_sub(own_files).max(1);
+pub(super) fn affordable_clients(wanted: u64, files_each: u64, own_files: u64) -> u64 {
+    let files = machine::raise_open_files((wanted * files_each).saturating_add(own_files));
+    let affordable = (files.saturating_sub(own_files) / files_each).max(1);
     if affordable < wanted {
         tracing::warn!(
             "the limit of open files allows {affordable} clients instead of {wanted}: raise \

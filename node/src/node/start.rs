@@ -19,8 +19,8 @@ use crate::artifacts::Artifacts;
 use crate::artifacts::shelf::Shelf;
 use crate::cluster::shards::{self, Keeper, KeeperThread};
 use crate::cluster::unsynced::Kept;
-use crate::cluster::{Met, Peers, direct_advertise};
-use crate::ops::config::{Config, Settings, read_secret_files};
+use crate::cluster::{Met, Peers, direct_advertise, sentinel_advertise};
+use crate::ops::config::{Config, DerivedPort, Settings, read_secret_files};
 use crate::ops::lock_file::LockFile;
 use crate::ops::metrics::{Metrics, Shard as Stats};
 use crate::ops::telemetry::LogControl;
@@ -69,10 +69,9 @@ impl Node {
         read_secret_files(&mut settings)?;
         let ground = Ground::take(&mut settings)?;
         let metrics = Arc::new(Metrics::new(TABLE.len()));
-        let read = |path| acl::file::read(path, settings.users_hear_all);
-        let users_of_file = settings.aclfile.as_deref().map(read).transpose()?;
+        let users_of_file = users_of_file(&settings)?;
         let doors = Doors::take(&mut settings)?;
-        let direct_port = doors.direct_port();
+        let (direct_port, sentinel_port) = (doors.direct_port(), doors.sentinel_port());
         let (peers, signals) = match Peers::meet(&settings, ground.capacity_bytes, metrics.shard())?
         {
             Met::Alone => (None, None),
@@ -80,18 +79,27 @@ impl Node {
             Met::Stopped(signal) => return Err(NotStarted::Stopped(signal)),
         };
         let base = Base::lay(&mut settings, &ground, peers.as_ref(), &metrics)?;
+        if base.found.created {
+            warn_of_dumps(&settings.dir);
+        }
         let late = Late::default();
         let keeper = {
             let direct_at = direct_advertise(&settings, direct_port);
             let is_new = base.found.created && peers.as_ref().is_none_or(Peers::is_founder);
-            let found_by = (&settings, direct_at, is_new);
+            let found_by =
+                (&settings, [direct_at, sentinel_advertise(&settings, sentinel_port)], is_new);
             keeper(&base.host, &base.shards, found_by, peers.as_ref(), &late, metrics.shard())
         };
         let certificate = doors.certificate.clone();
         let listening = doors.listen(&settings)?;
         let unix_socket = UnixSocket::listen(&mut settings)?;
         let ready = base.ready_line(&settings, &listening, started);
-        let identity = base.identity(&settings, &listening, peers.as_ref(), (started, direct_port));
+        let identity = base.identity(
+            &settings,
+            &listening,
+            peers.as_ref(),
+            (started, [direct_port, sentinel_port]),
+        );
         let stats = metrics.shard();
         let artifacts = base.artifacts(&settings, peers.as_ref(), metrics.shard())?;
         let ends = Ends { artifacts, metrics, certificate, log, keeper: Arc::clone(&keeper) };
@@ -120,7 +128,7 @@ impl Node {
         }
         let keeper_thread = KeeperThread::start(keeper)
             .map_err(|error| format!("cannot start the thread that keeps the shards: {error}"))?;
-        let Listening { plain, tls, http, addresses: [addresses, _], .. } = listening;
+        let Listening { plain, tls, http, sentinel, addresses: [addresses, _], .. } = listening;
         Ok(Node {
             shared,
             host: base.host,
@@ -130,6 +138,7 @@ impl Node {
             kept: base.kept,
             listeners: plain,
             http_listeners: http,
+            sentinel_listeners: sentinel,
             tls_listeners: tls,
             unix_socket,
             handshakes,
@@ -167,7 +176,9 @@ impl Ground {
         let memory_given = settings.memory.replace(capacity_bytes).is_some();
         let own_files =
             if settings.tls.port > 0 { OWN_FILES + HANDSHAKES_MAX as u64 } else { OWN_FILES };
-        settings.maxclients = affordable_clients(settings.maxclients, own_files);
+        // The Sentinel port takes as many connections as the data ports.
+        let files_each = 1 + u64::from(settings.sentinel.port != DerivedPort::Off);
+        settings.maxclients = affordable_clients(settings.maxclients, files_each, own_files);
         Ok(Ground { lock, capacity_bytes, memory_given })
     }
 }
@@ -283,7 +294,7 @@ impl Base {
         settings: &Settings,
         listening: &Listening,
         peers: Option<&Peers>,
-        (started, direct_port): (Instant, Option<u16>),
+        (started, [direct_port, sentinel_port]): (Instant, [Option<u16>; 2]),
     ) -> Identity {
         let run_id = entropy::run_id();
         Identity {
@@ -295,6 +306,7 @@ impl Base {
             port: listening.addresses.iter().flatten().next().map_or(0, SocketAddr::port),
             tls_port: settings.tls.port,
             direct_port: direct_port.unwrap_or_default(),
+            sentinel_port: sentinel_port.unwrap_or_default(),
             medium: self.medium.name(),
             log_medium: self.log_medium.name(),
             dax: self.dax,
@@ -340,6 +352,7 @@ fn share(
         io_threads: Default::default(),
         clients: Registry::new(entropy::random_u64() as u32),
         acl: Acl::default(),
+        name_cache: Default::default(),
         pubsub: Arc::default(),
         tracking: Arc::default(),
         feeds: Default::default(),
@@ -358,8 +371,33 @@ fn share(
         log: ends.log,
         identity,
         stop: Arc::clone(&base.stop),
+        departure: OnceLock::new(),
         active_expire: Arc::new(AtomicBool::new(true)),
     })
+}
+
+/// Reads the users that the options name, if they name any.
+fn users_of_file(settings: &Settings) -> Result<Option<Vec<User>>, String> {
+    let users = acl::file::configured(settings)?;
+    // A member that has run before goes by its cluster's users, and not by the file.
+    if settings.join.is_empty() || !recovery::pool_path(&settings.dir, ShardId::FIRST).exists() {
+        acl::file::refuse_empty(settings, &users)?;
+    }
+    Ok(settings.names_users().then_some(users))
+}
+
+/// Says so if a new node has taken over the directory of a Redis, whose data its operator may expect to find.
+fn warn_of_dumps(dir: &std::path::Path) {
+    for path in dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()) {
+        if path.ends_with("appendonlydir")
+            || path.extension().is_some_and(|it| it == "rdb" || it == "aof")
+        {
+            tracing::warn!(
+                "{} is not loaded: `cairn import FILE` loads a dump of Redis",
+                path.display()
+            );
+        }
+    }
 }
 
 /// Has the users be those that are stored, or on a lone node those of its file.
@@ -406,12 +444,12 @@ fn shake_hands(shared: &Arc<Shared>) -> Result<Option<Handshakes>, String> {
     started.map(Some).map_err(|error| format!("cannot start the thread for TLS: {error}"))
 }
 
-/// The keeper of this node's replicas of other shards than the first. `direct` says where clients of Redis Cluster
-/// reach the node, `is_new` whether there were no data before this start; `late` is set once clients are served.
+/// The keeper of this node's replicas of other shards than the first. `direct` and `sentinel` say where clients
+/// reach those ports, `is_new` whether there were no data before this start; `late` is set once clients are served.
 fn keeper(
     host: &Arc<Host>,
     shards: &Shards,
-    (settings, direct, is_new): (&Settings, String, bool),
+    (settings, [direct, sentinel], is_new): (&Settings, [String; 2], bool),
     peers: Option<&Peers>,
     late: &Late,
     stats: Arc<Stats>,
@@ -444,6 +482,7 @@ fn keeper(
         ),
         zone: settings.zone.clone(),
         direct,
+        sentinel,
         replicas: settings.replicas,
         shards: settings.shards,
         is_new,

@@ -78,6 +78,10 @@ counters! {
     evicted_keys,
     /// The time for which evicted keys had not been used, added up.
     evicted_keys_idle_ms,
+    /// Batches that were in doubt, and were answered after they had been sent again.
+    repeated_batches,
+    /// Batches that stayed in doubt: their clients were disconnected.
+    lost_batches,
     /// Times that writers were held up for a commit or for evacuation.
     room_waits,
     /// The time for which they were.

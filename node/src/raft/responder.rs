@@ -20,6 +20,8 @@ use super::types::TypeConfig;
 pub enum End {
     /// It never will be, anywhere: it may be proposed again.
     NotExecuted,
+    /// It was cut from this node's log, and another leader may have it still. The entries of that leader will tell.
+    Discarded,
     /// It may have been, or may yet be.
     Unknown,
 }
@@ -49,9 +51,9 @@ impl<T> ProposalResponder<T> {
 impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalResponder<T> {
     fn on_complete(mut self, result: T) {
         match (&result as &dyn Any).downcast_ref::<ClientWriteResult<TypeConfig>>() {
-            // It never came into the log. (Of what is cut from it openraft says something else: there
-            // it may have been agreed on all the same, under another leader.)
+            // It never came into the log.
             Some(Err(ClientWriteError::ForwardToLeader(_))) => self.give_up(End::NotExecuted),
+            Some(Err(ClientWriteError::LogEntryDiscarded(_))) => self.give_up(End::Discarded),
             Some(Err(_)) => self.give_up(End::Unknown),
             _ => self.done = true,
         }

@@ -88,7 +88,7 @@ impl RemoteShard {
         on_wait: impl Fn(),
     ) -> Result<Waited, Lost> {
         let (line, mut pause) = (self.line(), PAUSE);
-        let mut start = line.now();
+        let mut patience = line.search();
         while !asked.leaves.load(Ordering::Relaxed) {
             let here = self.here();
             let wait = self.waits.begin(asked.session, self.applied_here());
@@ -112,10 +112,7 @@ impl RemoteShard {
             };
             op = wait.take_op().unwrap_or(op);
             drop(wait);
-            let is_in_vain = || match &here {
-                Some(here) => here.is_in_vain(start),
-                None => line.now() - start > line.patience(),
-            };
+            let is_unled = || here.as_ref().is_some_and(|here| here.is_long_unled());
             match tried {
                 Tried::Over(waited) => return Ok(waited),
                 Tried::Found(Found::Reply(reply)) => return Ok(Waited::Served(reply)),
@@ -123,12 +120,12 @@ impl RemoteShard {
                 Tried::Dismissed if !asked.leaves.load(Ordering::Relaxed) => {
                     // A leader that is handing over dismisses at once, and its thread has other clients.
                     line.rest(PAUSE).await;
-                    (start, pause) = (line.now(), PAUSE);
+                    (patience, pause) = (line.search(), PAUSE);
                 }
                 Tried::Found(Found::Ids(_)) | Tried::Dismissed => {
-                    (start, pause) = (line.now(), PAUSE);
+                    (patience, pause) = (line.search(), PAUSE);
                 }
-                Tried::NotTaken if is_in_vain() => {
+                Tried::NotTaken if patience.is_over(line.now()) || is_unled() => {
                     let text = "CLUSTERDOWN no leader is known for this shard: a majority of its \
                                 nodes cannot be reached";
                     return Ok(Waited::Refused(text.to_owned()));

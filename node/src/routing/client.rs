@@ -70,6 +70,14 @@ impl<'a> ShardClient<'a> {
         self.submission.batch()
     }
 
+    /// Names the operations of a batch that is about to be staged: afterwards they cannot be changed.
+    pub(super) fn name(&self, batch: &mut Batch) {
+        match self.to {
+            To::Here(router) | To::Any(Way::Here(router)) => router.replica().name(batch, true),
+            To::Any(Way::There(remote)) => remote.near.name(batch, true),
+        }
+    }
+
     /// Has the batch executed. Once one is lost nothing more is, and batches come back empty: what
     /// stayed in one would be executed for whoever uses it next.
     pub async fn run(&mut self) {

@@ -19,6 +19,11 @@ use crate::transport::{Call, CallError, Class};
 /// For so long a batch looks for a leader, and waits for what one has accepted. When there has been
 /// none for so long it is not looked for again.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// For so long a node tries to learn what became of a batch. Receipts are kept far longer.
+const DOUBT: Duration = Duration::from_secs(30);
+const GRACE: Duration = Duration::from_secs(3);
+/// A client's command may take so long. Its caller stops waiting sooner if the leader is gone.
+const LONG_COMMAND: Duration = Duration::from_secs(24 * 3600);
 /// How long a node that does not lead any more has to say that it is still there.
 const FAREWELL: Duration = Duration::from_millis(300);
 /// How often somebody who is slow to take an answer has the rest of it kept on.
@@ -36,6 +41,28 @@ pub(super) enum Again {
     Full,
     /// It may have been executed.
     Unknown,
+}
+
+/// The time for which a batch is tried.
+pub(super) struct Patience {
+    until: Instant,
+    looked: Instant,
+    has_grace: bool,
+}
+
+impl Patience {
+    fn new(now: Instant, lasts: Duration) -> Patience {
+        Patience { until: now + lasts, looked: now, has_grace: true }
+    }
+
+    /// Whether it has run out. A node that has stood still meanwhile gets a moment to find the leader.
+    pub fn is_over(&mut self, now: Instant) -> bool {
+        let has_stood = now - std::mem::replace(&mut self.looked, now) > GRACE;
+        if has_stood && now + GRACE > self.until && std::mem::take(&mut self.has_grace) {
+            self.until = now + GRACE;
+        }
+        now > self.until
+    }
 }
 
 /// The way to other nodes, for one shard.
@@ -61,6 +88,16 @@ impl Line<'_> {
         self.near.timeouts().allow(PATIENCE, 6)
     }
 
+    /// The patience with a search for the leader that begins now.
+    pub fn search(&self) -> Patience {
+        Patience::new(self.now(), self.patience())
+    }
+
+    /// The patience with a batch that is in doubt from now on.
+    pub fn doubt(&self) -> Patience {
+        Patience::new(self.now(), DOUBT.max(self.patience()))
+    }
+
     pub fn farewell(&self) -> Duration {
         self.near.timeouts().allow(FAREWELL, 2)
     }
@@ -74,8 +111,10 @@ impl Line<'_> {
         let Some(transport) = self.near.transport() else {
             return Err(CallError::Unreachable { to, why: "a group of one".into() });
         };
+        let is_clients = matches!(&ask, Ask::Commands(commands) if commands.session != 0);
+        let deadline = if is_clients { LONG_COMMAND } else { self.patience() };
         let request = Request::Forward(ask.into());
-        let call = Call { to, class, shard: self.shard, request, deadline: self.patience() };
+        let call = Call { to, class, shard: self.shard, request, deadline };
         match transport.call(call).await? {
             Reply::Forward(forwarded) => Ok(forwarded),
             other => {
@@ -165,19 +204,20 @@ impl Line<'_> {
         // Whether it still has it shows when it is fetched.
         let _ = self.send(node, Class::Snapshot, Ask::KeepPiece { ticket: number }).await;
     }
-}
 
-/// The request for a batch, whether it only reads, and whether it is a transaction alone. A batch that is
-/// soon answered may travel with others.
-pub(super) fn pack(submission: &Submission, session: u64) -> (Ask, (bool, bool)) {
-    let batch = submission.batch();
-    let commands = batch.pack(session);
-    let kind = (commands.kind == ForwardKind::Read, commands.is_alone);
-    let ask = match batch.is_short() {
-        true => Ask::Several(vec![commands]),
-        false => Ask::Commands(commands),
-    };
-    (ask, kind)
+    /// The request for a batch, whether it only reads, and whether it is a transaction alone. A batch that is
+    /// soon answered may travel with others.
+    pub fn pack(&self, submission: &Submission, session: u64) -> (Ask, (bool, bool)) {
+        let mut batch = submission.batch();
+        self.near.name(&mut batch, false);
+        let commands = batch.pack(session);
+        let kind = (commands.kind == ForwardKind::Read, commands.is_alone);
+        let ask = match batch.is_short() {
+            true => Ask::Several(vec![commands]),
+            false => Ask::Commands(commands),
+        };
+        (ask, kind)
+    }
 }
 
 /// Whether, and how, something may be asked again that failed so.
@@ -199,9 +239,7 @@ pub(super) fn why_failed(error: &CallError, is_read: bool) -> Again {
             Again::Never(format!("ERR {}", refused.text))
         }
         error if error.may_be_executed() && !is_read => {
-            tracing::debug!(
-                "a client loses its connection, for its write may have been executed: {error}"
-            );
+            tracing::debug!("a write may have been executed: {error}");
             Again::Unknown
         }
         CallError::Full { .. } => Again::Full,
@@ -211,7 +249,7 @@ pub(super) fn why_failed(error: &CallError, is_read: bool) -> Again {
 }
 
 /// The same of the rest of an answer. What it answers has been executed, whether the question for the
-/// rest was heard or not: no write goes to anybody else then.
+/// rest was heard or not.
 fn why_cut_off(error: &CallError, is_read: bool) -> Again {
     if is_read { why_failed(error, true) } else { Again::Unknown }
 }

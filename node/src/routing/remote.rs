@@ -15,8 +15,9 @@ use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
 use parking_lot::RwLock;
 
-use super::line::{Again, Line, pack, why_failed};
+use super::line::{Again, Line, why_failed};
 use super::remote_waits::RemoteWaits;
+use super::repeat::To;
 use super::router::{ForwardLimit, Lost, Router};
 use crate::ops::metrics::Shard as Stats;
 use crate::shard::batch::{Submission, Ticket};
@@ -131,26 +132,36 @@ impl RemoteShard {
         session: u64,
         stats: &Stats,
     ) -> Result<(), Lost> {
+        match self.deliver(submission, session, stats).await {
+            Ok(()) => Ok(()),
+            Err(Lost) => Box::pin(To::There(self).repeat(submission, session, stats)).await,
+        }
+    }
+
+    /// The same, but it ends at the first attempt that may have been executed.
+    pub(super) async fn deliver(
+        &self,
+        submission: &Arc<Submission>,
+        session: u64,
+        stats: &Stats,
+    ) -> Result<(), Lost> {
         let line = self.line();
-        let (start, mut pause) = (line.now(), PAUSE);
+        let (mut patience, mut pause) = (line.search(), PAUSE);
         loop {
             if let Some(here) = self.here() {
-                return Box::pin(here.run(submission, session, stats)).await;
+                return Box::pin(here.deliver(submission, session, stats)).await;
             }
             let again = match self.try_once(submission, session).await {
                 Ok(()) => return Ok(()),
                 Err(again) => again,
             };
             match again {
-                Again::Unknown => {
-                    *submission = Submission::new();
-                    return Err(Lost);
-                }
+                Again::Unknown => return Err(Lost),
                 Again::Never(why) => {
                     submission.batch().fail(&why);
                     return Ok(());
                 }
-                Again::Soon | Again::Full if line.now() - start > line.patience() => {
+                Again::Soon | Again::Full if patience.is_over(line.now()) => {
                     submission.batch().fail(&format!(
                         "CLUSTERDOWN nobody leads shard {}: a majority of its nodes cannot be reached",
                         self.shard
@@ -173,7 +184,7 @@ impl RemoteShard {
             place = self.limit.take(len_bytes) => place,
             () = line.rest(line.patience()) => return Err(Again::Full),
         };
-        let (ask, kind) = pack(submission, session);
+        let (ask, kind) = line.pack(submission, session);
         let leader = self.leader();
         let start = line.now();
         let said = self.ask(leader, Class::Replication, ask).await;

@@ -1,7 +1,7 @@
 //! The way to one shard's leader: here, or on another node.
 //!
-//! What is known not to have been executed is tried again until somebody leads. What may have been
-//! executed never is: the client loses its connection, as it does when a Redis dies.
+//! A batch that is known not to have been executed is tried again until somebody leads. One that may have been is
+//! [repeated](super::repeat).
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -17,9 +17,10 @@ use cairn_protocol::resp::Argv;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::line::{Again, Line, pack, why_failed};
+use super::line::{Again, Line, why_failed};
 use super::remote::RemoteShard;
 use super::remote_watch::RemoteWatches;
+use super::repeat::To;
 use super::reply_parts::PendingReplies;
 use crate::ops::metrics::Shard as Stats;
 use crate::raft::runtime::{Instant, PausePoint};
@@ -141,10 +142,23 @@ impl Router {
             submission.execute(&self.replica).await;
             return Ok(());
         }
-        let (start, mut pause) = (self.now(), PAUSE);
+        match self.deliver(submission, session, stats).await {
+            Ok(()) => Ok(()),
+            Err(Lost) => Box::pin(To::Here(self).repeat(submission, session, stats)).await,
+        }
+    }
+
+    /// The same, but it ends at the first attempt that may have been executed.
+    pub(super) async fn deliver(
+        &self,
+        submission: &Arc<Submission>,
+        session: u64,
+        stats: &Stats,
+    ) -> Result<(), Lost> {
+        let (mut patience, mut pause) = (self.line().search(), PAUSE);
         loop {
             if let Some(others) = self.left_to_others() {
-                return others.run(submission, session, stats).await;
+                return others.deliver(submission, session, stats).await;
             }
             if self.replica.is_taken_out() {
                 submission.batch().fail(&format!("CLUSTERDOWN {TAKEN_OUT}"));
@@ -165,15 +179,12 @@ impl Router {
             };
             match tried {
                 Ok(()) => return Ok(()),
-                Err(Again::Unknown) => {
-                    *submission = Submission::new();
-                    return Err(Lost);
-                }
+                Err(Again::Unknown) => return Err(Lost),
                 Err(Again::Never(why)) => {
                     submission.batch().fail(&why);
                     return Ok(());
                 }
-                Err(again) if self.is_in_vain(start) => {
+                Err(again) if patience.is_over(self.now()) || self.is_long_unled() => {
                     submission.batch().fail(match again {
                         Again::Full => {
                             "TRYAGAIN the node that leads this shard has too much to do: send the \
@@ -200,11 +211,9 @@ impl Router {
         self.line().patience()
     }
 
-    /// Whether what has looked for a leader since `start` is to be given up.
-    pub(super) fn is_in_vain(&self, start: Instant) -> bool {
-        let now = self.now();
-        let patience = self.patience();
-        now - start > patience || self.replica.view().unled_for(now) > patience
+    /// Whether the shard has had no leader for so long that nobody should wait for one.
+    pub(super) fn is_long_unled(&self) -> bool {
+        self.replica.view().unled_for(self.now()) > self.patience()
     }
 
     /// Whether nothing speaks against a majority that answers this leader, or soon does. What it
@@ -214,7 +223,7 @@ impl Router {
         while self.replica.is_missed() {
             let now = self.now();
             let missed = self.replica.timeouts().allow(MISSED, 2);
-            if now - start > missed || self.replica.view().unled_for(now) > self.patience() {
+            if now - start > missed || self.is_long_unled() {
                 return false;
             }
             self.rest(LOOK).await;
@@ -242,15 +251,24 @@ impl Router {
             return self.read_here(submission, stats).await;
         }
         self.weigh_ahead(submission).await;
+        // A leader that was cut off learns from the next one's entries what became of its own.
         let too_late = async {
-            self.rest(self.patience()).await;
-            // What takes that long may be the very thing that is waited for.
-            self.replica.stand_by().await;
+            let mut patience = self.line().doubt();
+            while !patience.is_over(self.now()) {
+                self.rest(MISSED).await;
+                // A long script or entry may be the very thing that is waited for.
+                if self.replica.scripting.is_running() || self.replica.is_aside() {
+                    patience = self.line().doubt();
+                }
+            }
         };
         tokio::select! {
             biased;
             () = submission.execute(&self.replica) => {}
-            () = too_late => return Err(Again::Unknown),
+            () = too_late => {
+                submission.batch().abandon();
+                return Err(Again::Unknown);
+            }
         }
         match submission.outcome() {
             Outcome::Answered => Ok(()),
@@ -300,7 +318,7 @@ impl Router {
         if self.replica.role() != Role::Follower(Some(leader)) {
             return Err(Again::Soon);
         }
-        let (ask, kind) = pack(submission, session);
+        let (ask, kind) = self.line().pack(submission, session);
         let start = self.now();
         let forwarded = self.ask_leader(leader, ask).await;
         let forwarded = forwarded.map_err(|error| why_failed(&error, kind.0))?;
@@ -364,8 +382,9 @@ impl Router {
         encode_op(&mut payload, CommandId::Watch, db, argv);
         let keys = Bytes::from(payload);
         let ask = || Ask::Watch { session, keys: keys.clone(), is_first };
-        let start = self.now();
-        while !self.is_in_vain(start) && !self.replica.is_taken_out() {
+        let mut patience = self.line().search();
+        while !patience.is_over(self.now()) && !self.is_long_unled() && !self.replica.is_taken_out()
+        {
             match self.replica.role() {
                 Role::Leader => return true,
                 // It will not hear of a leader by waiting here.

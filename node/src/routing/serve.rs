@@ -11,6 +11,7 @@ use cairn_protocol::cluster::forward::{Ask, BACKUP, BROKEN, Commands, REMOVE, SE
 use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
 use cairn_protocol::cluster::several;
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
+use cairn_protocol::op::OpRef;
 use cairn_store::Db;
 use futures_util::future::join_all;
 use tokio::task::yield_now;
@@ -218,7 +219,13 @@ impl Router {
         }
         let needed = submission.batch().engine_version();
         if !self.replica.takes_version(needed) {
-            return Err(Again::Never("another node has yet to be upgraded".to_owned()));
+            // A new shard, or its new leader, has the switch in a moment.
+            return Err(
+                match self.replica.all_have_fourth_engine() || !self.replica.is_in_term() {
+                    true => Again::Soon,
+                    false => Again::Never("another node has yet to be upgraded".to_owned()),
+                },
+            );
         }
         if self.replica.paging.is_on() && submission.batch().is_read_only() {
             Box::pin(self.fetch_pages(&submission)).await;
@@ -249,6 +256,16 @@ impl Router {
     /// Answers reads, under as many holds of the lock as a connection's own thread takes, and lets
     /// others have their turn in between: this may be the thread that carries what is replicated.
     pub(super) async fn answer_reads(&self, submission: &Submission, stats: &Stats) {
+        self.answer_or_pin(submission, stats).await;
+        // Keys may be given to another shard between the look at a read and its pin, which would not show them.
+        let lacks =
+            |op: &OpRef<'_>| self.replica.read().lacks(op.command.spec(), Db(op.db), op.argv());
+        while submission.batch().defers_any(lacks) {
+            self.answer_or_pin(submission, stats).await;
+        }
+    }
+
+    async fn answer_or_pin(&self, submission: &Submission, stats: &Stats) {
         submission.batch().unanswer();
         let mut upto = Upto::default();
         loop {

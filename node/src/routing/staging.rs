@@ -13,8 +13,10 @@ use cairn_engine::{LONG_OPERATIONS, Piece, encode_drop_stages, encode_stage};
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_protocol::once::{Once, SenderKind};
 use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations};
 use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_protocol::slot::slot_of;
 use cairn_store::layout::pool::CHUNK_BYTES;
 use cairn_store::layout::pool::blob::KEY_MAX;
 use tokio::task::yield_now;
@@ -57,6 +59,8 @@ pub struct Write<'a> {
     pub proto: Proto,
     /// Its reply is dropped.
     pub silent: bool,
+    /// The name that its client has given it.
+    pub once: Option<Once>,
 }
 
 /// Whether a write must be staged.
@@ -88,6 +92,7 @@ pub async fn propose(way: &mut ShardClient<'_>, write: Write<'_>) -> Result<(), 
                 }
                 None => batch.push_write(write.spec, write.db, write.argv, write.silent),
             }
+            batch.name_last(write.once);
         }
         return run_staged(way).await;
     };
@@ -104,6 +109,7 @@ pub async fn propose(way: &mut ShardClient<'_>, write: Write<'_>) -> Result<(), 
         batch.set_proto(write.proto);
         batch.set_origin(write.session);
         batch.push_write_staged(write.spec, write.db, write.argv, &staged, write.silent);
+        batch.name_last(write.once);
     }
     way.run().await;
     Ok(())
@@ -123,6 +129,7 @@ pub async fn run_staged(way: &mut ShardClient<'_>) -> Result<(), WireError> {
     let id = next_stage_id();
     // The pieces take the same way, one batch after the other.
     let mut whole = std::mem::take(&mut *way.batch());
+    way.name(&mut whole);
     if let Err(error) = stage(way, id, whole.writes()).await {
         drop_stages(way, &[(0, id)]).await;
         return Err(error);
@@ -285,7 +292,10 @@ fn next_stage_id() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let _ =
         NEXT.compare_exchange(0, entropy::random_u64() | 1, Ordering::Relaxed, Ordering::Relaxed);
-    NEXT.fetch_add(1, Ordering::Relaxed)
+    let id = NEXT.fetch_add(1, Ordering::Relaxed);
+    // A stage in a slot of receipts would use up their budget.
+    let is_taken = SenderKind::ALL.map(SenderKind::slot).contains(&slot_of(&id.to_le_bytes()));
+    if is_taken { next_stage_id() } else { id }
 }
 
 #[cfg(test)]

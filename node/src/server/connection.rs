@@ -27,7 +27,9 @@ pub(crate) mod many_deletes;
 mod map;
 mod migrate;
 mod moved;
+mod names;
 mod newer;
+mod once;
 mod other_database;
 mod populate;
 mod run;
@@ -46,6 +48,7 @@ mod whole;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -55,7 +58,7 @@ use std::time::Instant;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::command::databases::prefix_len;
 use cairn_protocol::ids::ShardId;
-use cairn_protocol::resp::encode::push_request;
+use cairn_protocol::once::PREFIX_WORDS;
 use cairn_protocol::resp::{Argv, Frames, ProtocolError, RequestDecoder, Writer};
 use cairn_protocol::slot_map::Unit;
 use tokio::task::{JoinHandle, yield_now};
@@ -93,6 +96,17 @@ const FLUSH_BYTES: usize = 1 << 20;
 /// The connection is over; nothing more can be sent.
 struct Gone;
 
+/// Gives up a client's commands once it is to get no replies. A node that is cut off would hold them for long.
+fn unless_hung_up(
+    client: &Client,
+    mut work: Pin<&mut impl Future<Output = Result<(), Gone>>>,
+) -> impl Future<Output = Result<(), Gone>> {
+    std::future::poll_fn(move |cx| match work.as_mut().poll(cx) {
+        Poll::Pending if client.is_hung_up() => Poll::Ready(Err(Gone)),
+        polled => polled,
+    })
+}
+
 /// Complete requests and the bytes that they lie in.
 #[derive(Clone, Copy)]
 struct Requests<'a> {
@@ -109,12 +123,23 @@ impl<'a> Requests<'a> {
         self.frames.argv(at, self.input)
     }
 
-    /// Whether CAIRN.IN stands before a command.
+    /// Whether CAIRN.ONCE or CAIRN.IN stands before a command.
     fn has_prefix(self, at: usize) -> bool {
         self.frames.hidden(at) > 0
     }
 
-    /// The request with those words.
+    /// Whether CAIRN.ONCE does. Only that has an odd number of words.
+    fn is_named(self, at: usize) -> bool {
+        self.frames.hidden(at) % 2 == 1
+    }
+
+    /// The request from its CAIRN.IN on, if it has one.
+    fn in_database(self, at: usize) -> Option<Argv<'a>> {
+        let from = if self.is_named(at) { PREFIX_WORDS } else { 0 };
+        (self.frames.hidden(at) > from).then(|| self.whole(at).slice_from(from))
+    }
+
+    /// The request with all those words.
     fn whole(self, at: usize) -> Argv<'a> {
         self.frames.whole(at, self.input)
     }
@@ -133,6 +158,7 @@ pub(super) struct Connection {
     /// That command as its client sent it, and its database.
     waits_for: Vec<Vec<u8>>,
     waits_in: u64,
+    last_branch: Option<Box<names::LastBranch>>,
     /// Another node may remember what this client watches.
     told_to_watch: Cell<bool>,
     /// Where that node is being told that it watches nothing any more.
@@ -161,7 +187,10 @@ impl Connection {
         let settings = thread.settings();
         let mut session = Session::new(&thread.shared.acl, &settings);
         session.is_direct = client.local.port() == thread.shared.identity.direct_port;
-        client.set_user(&session.user);
+        // A connection that comes from another thread keeps its user.
+        if client.user().is_none() {
+            client.set_user(&session.user);
+        }
         let socket = Socket::new(&thread, stream, Arc::clone(&client));
         let placed_version = thread.shared.io_threads.version();
         client.io_thread.store(thread.number, Ordering::Relaxed);
@@ -175,6 +204,7 @@ impl Connection {
             blocked: None,
             waits_for: Vec::new(),
             waits_in: 0,
+            last_branch: None,
             told_to_watch: Cell::new(false),
             forgetting: None,
             table: None,
@@ -204,6 +234,7 @@ impl Connection {
             Poll::Ready(())
         })
         .await;
+        let client = Arc::clone(&self.client);
         while let Some(mut scratch) = self.socket.receive(&self.decoder).await {
             // There is more where that came from.
             let is_full = scratch.input.len() == scratch.input.capacity();
@@ -213,8 +244,12 @@ impl Connection {
                 true => Box::pin(self.hear_of_changes()).await,
                 false => Ok(()),
             };
+            if let Some(departure) = self.thread.shared.departure.get() {
+                departure.tell(&self.thread.shared, &self.client);
+                self.client.outbox.move_to(&mut scratch.out);
+            }
             let outcome = match is_told {
-                Ok(()) => self.answer(&mut scratch).await,
+                Ok(()) => unless_hung_up(&client, pin!(self.answer(&mut scratch))).await,
                 gone => gone,
             };
             if outcome.is_err() {
@@ -385,21 +420,21 @@ impl Connection {
                     self.settle(scratch).await?;
                     return self.run_in_known_form(scratch, requests, at).await;
                 }
-                Next::Snapshot => {
+                Next::Find(sought) => {
                     self.settle(scratch).await?;
-                    if !Box::pin(
-                        self.enter_snapshot(scratch, requests.whole(at).get(3).unwrap_or_default()),
-                    )
-                    .await?
-                    {
+                    let is_answered =
+                        Box::pin(self.find_names(scratch, sought, (requests, at))).await?;
+                    at += usize::from(is_answered);
+                }
+                Next::Claim(spec) => {
+                    self.settle(scratch).await?;
+                    if !Box::pin(self.claim(scratch, spec, requests.argv(at))).await? {
                         self.session.end_command();
                         at += 1;
                     }
                 }
                 Next::Instead(words) => {
-                    let mut request = Vec::new();
-                    push_request(&mut request, words.iter().map(Vec::as_slice));
-                    self.run_rewritten(scratch, &request).await?;
+                    self.run_instead(scratch, &words).await?;
                     at += 1;
                 }
                 Next::Http => {

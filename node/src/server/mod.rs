@@ -15,14 +15,15 @@ pub mod connection;
 pub mod http;
 pub mod messages;
 pub mod net;
+pub mod sentinel;
 pub mod stats;
 pub mod stop;
 pub mod tasks;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use cairn_protocol::command::Spec;
@@ -35,6 +36,7 @@ use crate::ops::config::Config;
 use crate::ops::metrics::Metrics;
 use crate::ops::telemetry::LogControl;
 use crate::routing::Shards;
+use crate::routing::names::NameCache;
 use crate::server::clients::cursors::Cursors;
 use crate::server::clients::mapped::Mapped;
 use crate::server::clients::pause::Pause;
@@ -72,6 +74,8 @@ pub struct Identity {
     pub tls_port: u16,
     /// The one where Redis Cluster is spoken, or 0.
     pub direct_port: u16,
+    /// The one where Redis Sentinel is spoken, or 0.
+    pub sentinel_port: u16,
     /// Where HTTP is answered.
     pub http: Vec<SocketAddr>,
     /// The medium's name: tmpfs, file, dax.
@@ -125,6 +129,8 @@ pub struct Shared {
     pub clients: Registry,
     /// Who may do what.
     pub acl: Acl,
+    /// The numbers of databases whose names were asked for lately.
+    pub name_cache: NameCache,
     /// Who subscribes to what.
     pub pubsub: Arc<PubSub>,
     /// Who keeps what it has read.
@@ -161,6 +167,8 @@ pub struct Shared {
     pub identity: Identity,
     /// How the process is told to end.
     pub stop: Arc<Stop>,
+    /// Set once clients are to move to another node.
+    pub departure: OnceLock<messages::moving::Departure>,
     /// Whether expired keys are reclaimed (DEBUG SET-ACTIVE-EXPIRE).
     pub active_expire: Arc<AtomicBool>,
 }

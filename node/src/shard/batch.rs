@@ -9,6 +9,7 @@
 pub mod answer;
 pub mod codec;
 mod execute;
+pub(crate) mod once;
 pub(crate) mod rehearsed;
 pub mod replies;
 pub mod staged;
@@ -21,7 +22,8 @@ use std::task::{Poll, Waker};
 
 pub use cairn_engine::first_key;
 use cairn_engine::{
-    Effects, Engine, Estimate, Staged, Touch, Watch, encode_exec, forks, is_wide, is_wide_with,
+    Effects, Engine, Estimate, REPLY_BYTES, Staged, Touch, Watch, encode_exec, forks, is_wide,
+    is_wide_with,
 };
 use cairn_protocol::Cause;
 use cairn_protocol::command::spec::Effort;
@@ -107,6 +109,12 @@ pub struct Batch {
     engine_version: u16,
     /// Where its operations lie staged, if they are too long for one record.
     staged: Option<Staged>,
+    /// This node has named its operations, and may send it again.
+    sender: Option<once::Sender>,
+    /// Some of its operations are reads.
+    logs_reads: bool,
+    /// It was answered without an entry: refused, or given up for its guard.
+    is_unlogged: bool,
     /// What they may take, where that was found out ahead.
     estimate: Option<Estimate>,
     /// For how long the keys that it evicts were not used, on average.
@@ -178,9 +186,6 @@ pub struct Ticket {
     /// Its name there.
     pub number: u64,
 }
-
-/// Bytes of replies from which a batch's reads are put off, to be made as the client takes them.
-const REPLY_BYTES: usize = 8 << 20;
 
 /// Capacity above which a batch's buffers are given back rather than kept for the next one.
 const KEEP_BYTES: usize = 256 << 10;
@@ -425,8 +430,13 @@ impl Batch {
 
     /// Gives the batch up, unproposed: its guard does not hold.
     pub(crate) fn abort(&mut self) {
-        self.split = None;
+        (self.split, self.is_unlogged) = (None, true);
         self.commands.clear();
+    }
+
+    /// Whether it was.
+    fn is_aborted(&self) -> bool {
+        self.guard.is_some() && self.split.is_none()
     }
 
     /// Where each reply of the transaction ends that was pushed alone; None if it was not proposed.
@@ -473,6 +483,7 @@ impl Batch {
     /// far: nothing of it is known to be durable.
     pub(crate) fn fail(&mut self, text: &str) {
         std::mem::take(&mut self.hand_overs).iter().for_each(|tried| tried.fail(text));
+        self.is_unlogged = true;
         self.unrehearse();
         self.replies.clear();
         self.deferred.clear();
@@ -564,6 +575,7 @@ impl Batch {
         (self.engine_version, self.better_with) = (0, 0);
         (self.located, self.staged, self.estimate) = (None, None, None);
         (self.guard, self.split, self.rest) = (None, None, None);
+        (self.sender, self.logs_reads, self.is_unlogged) = (None, false, false);
         (self.touch, self.origin) = (Touch::Use, 0);
         self.commands.clear();
         self.failed.clear();

@@ -58,9 +58,11 @@ pub fn review(replicas: &[Arc<Replica>], memory_bytes: u64) {
         );
     }
     let names_max = if is_on { (memory_bytes / MEMORY_A_NAME_BYTES).max(1) as usize } else { 0 };
-    replicas
-        .iter()
-        .for_each(|replica| replica.paging.names_max.store(names_max, Ordering::Relaxed));
+    for replica in replicas {
+        replica.paging.names_max.store(names_max, Ordering::Relaxed);
+        let mem = replica.read().store().mem_arc();
+        mem.media().page_cache().inspect(|cache| cache.set_scarce(is_on));
+    }
 }
 
 /// The lookups that a batch of commands will make in one replica.

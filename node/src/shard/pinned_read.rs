@@ -132,7 +132,7 @@ impl PinnedRead {
         PinnedRead { pinned, op, at, proto, silent }
     }
 
-    fn operation(&self) -> OpRef<'_> {
+    pub(crate) fn operation(&self) -> OpRef<'_> {
         OpRef::decode(&self.op).expect("encode_op and OpRef::decode agree")
     }
 

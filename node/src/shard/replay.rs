@@ -156,7 +156,9 @@ fn apply(
     let applied = apply_entry(&mut &mut *engine, &operations, &mut applying, until);
     applied.map_err(|why| Stopped::At(applying.position(), term, why))?;
     if until.is_none_or(|until| until.entry != index) {
-        applying.finish(engine);
+        applying
+            .finish(engine)
+            .map_err(|why| Stopped::At(applying.position(), term, why.into()))?;
         replayed.entries += 1;
         replayed.ops += u64::from(applying.position().op);
     }

@@ -73,7 +73,8 @@ use self::proposing::Proposer;
 use self::scripting::Scripting;
 pub use self::start::{ReplicaConfig, ReplicaParts};
 use super::backup::Backups;
-use super::batch::{Outcome, Submission};
+use super::batch::once::Senders;
+use super::batch::{Batch, Outcome, Submission};
 use super::message_throttle::MessageThrottle;
 use super::paging::Paging;
 use super::pool_file::PoolLocation;
@@ -152,6 +153,8 @@ pub struct Replica {
     eviction: Mutex<Eviction>,
     /// Clients that wait for keys.
     pub(crate) waiters: Arc<Waiters>,
+    /// Name the batches that this node forwards.
+    senders: Senders,
     /// Runs scripts.
     pub scripting: Scripting,
     /// Counted into by whoever applies.
@@ -194,6 +197,14 @@ impl Replica {
         &self.view
     }
 
+    /// Makes a batch safe to send again, if it writes and all nodes keep receipts.
+    pub(crate) fn name(&self, batch: &mut Batch, is_binding: bool) {
+        if batch.lacks_names() && !self.is_alone() && self.all_have_fourth_engine() {
+            let sender = self.senders.take(self.wall_ms(), || self.executor.seeds().next_seed());
+            batch.name(sender, is_binding);
+        }
+    }
+
     /// Whether the group has one member by its nature.
     pub fn is_alone(&self) -> bool {
         self.view.is_alone()
@@ -216,6 +227,11 @@ impl Replica {
     /// The engine for reading. Held for a bounded run of reads and never across an await.
     pub fn read(&self) -> RwLockReadGuard<'_, Engine> {
         self.engine.read()
+    }
+
+    /// The same for a caller that may hold this or another shard's engine already. It never waits.
+    pub fn try_read_beside(&self) -> Option<RwLockReadGuard<'_, Engine>> {
+        self.engine.try_read_recursive()
     }
 
     /// The shard's number.
@@ -373,11 +389,8 @@ impl Replica {
             self.view.note(false, None, 0, None);
         }
         self.pace.resume();
-        self.pool_room.set_promised(false);
-        let in_flight = std::mem::take(&mut *self.in_flight.lock());
+        self.leave_in_flight();
         let queued = std::mem::take(&mut *self.queue.lock());
-        let in_flight = in_flight.into_iter().flat_map(|entry| entry.submissions);
-        in_flight.for_each(|submission| self.leave(&submission));
         queued.iter().for_each(|submission| self.refuse(submission));
         let why = self.reason.get().map_or("", |error| &error.reason);
         self.waiters.dismiss(&match self.has_left.load(Ordering::Acquire) {

@@ -114,10 +114,11 @@ pub(crate) fn weigh(
     // An operation that frees must not be denied for one that takes room beside it.
     for frees in [true, false] {
         for (number, op) in (0u32..).zip(leaves(operations(writes))) {
-            let spare = spare_behind(op.command);
-            if (spare <= Spare::Snapshots) != frees
-                || op.command.spec().answered_by == AnsweredBy::Read
-            {
+            let is_read = op.command.spec().answered_by == AnsweredBy::Read;
+            let is_receipt =
+                is_read && op.once().is_some() || op.command == CommandId::InternalRecall;
+            let spare = if is_receipt { Spare::AChange } else { spare_behind(op.command) };
+            if (spare <= Spare::Snapshots) != frees || is_read && !is_receipt {
                 continue;
             }
             let mut sum = admitted;
@@ -219,13 +220,13 @@ pub(super) fn leaves(ops: Ops<'_>) -> impl Iterator<Item = OpRef<'_>> {
 
 /// Whether to wait once more.
 #[derive(Debug, Default)]
-pub(crate) struct Patience {
+pub(crate) struct RoomWait {
     rounds: u32,
     /// How the pool stood when waiting had brought nothing.
     in_vain: Option<[u64; 4]>,
 }
 
-impl Patience {
+impl RoomWait {
     /// Whether it is worth to wait (once more) for a pool that stands like this.
     pub(crate) fn waits(&mut self, usage: &Usage) -> bool {
         let Usage { used_bytes, live_bytes, dead_bytes, kept_bytes, .. } = *usage;
@@ -237,12 +238,12 @@ impl Patience {
         if self.rounds <= ROUNDS {
             return true;
         }
-        *self = Patience { rounds: 0, in_vain: Some(state) };
+        *self = RoomWait { rounds: 0, in_vain: Some(state) };
         false
     }
 
     /// There was room.
     pub(crate) fn renew(&mut self) {
-        *self = Patience::default();
+        *self = RoomWait::default();
     }
 }

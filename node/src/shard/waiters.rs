@@ -36,9 +36,9 @@ use bytes::Bytes;
 use cairn_engine::{At, Engine, KeyId, Watches};
 use cairn_protocol::cluster::deliveries::{Found, LineId, Received};
 use cairn_protocol::command::CommandId;
-use cairn_protocol::command::blocking::{awaited, reads_streams};
+use cairn_protocol::command::blocking::{awaited, least_len, reads_streams};
 use cairn_protocol::command::keys::keys_and_flags;
-use cairn_protocol::command::spec::{Group, KeyFlags, Spec};
+use cairn_protocol::command::spec::{KeyFlags, Spec, ValueType};
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::OpRef;
@@ -295,8 +295,7 @@ impl Line {
         let may_be = |waiter: &Arc<Waiter>| {
             let tried = waiter.tried();
             let group = group_of(&tried).map(|group| (gift.place, group.to_vec()));
-            gift.may_serve(tried.command.spec())
-                && group.is_none_or(|group| !groups.contains(&group))
+            gift.may_serve(&tried) && group.is_none_or(|group| !groups.contains(&group))
         };
         let number = queues.call(gift.place, |number| waiters.get(&number).is_some_and(may_be))?;
         let waiter = Arc::clone(waiters.get(&number)?);
@@ -313,18 +312,18 @@ impl Line {
             let tried = waiter.tried();
             if engine.lacks(tried.command.spec(), place.0, tried.argv()) {
                 // Another shard has its keys by now: it is told so, and waits there.
-                return Some(Gift { place, count: AT_ONCE, from: Group::Generic });
+                return Some(Gift::new(place, AT_ONCE, ValueType::Any));
             }
             if reads_streams(tried.command) {
                 // Of those who read for a group also one that is gone.
                 if engine.finds_entries(&tried, now_ms) {
-                    return Some(Gift { place, count: AT_ONCE, from: Group::Stream });
+                    return Some(Gift::new(place, AT_ONCE, ValueType::Stream));
                 }
                 continue;
             }
             let (_, at) = waiter.places(engine).into_iter().find(|(other, _)| *other == place)?;
             let name = &tried.argv()[at];
-            let (ty, count) = match held {
+            let (ty, len) = match held {
                 Some(held) => held,
                 None => {
                     let Some(ty) = engine.holds(place.0, name, now_ms) else {
@@ -333,13 +332,10 @@ impl Line {
                     *held.insert((ty, length(engine, place.0, name, ty, now_ms)))
                 }
             };
-            if serves(ty, tried.command.spec()) {
-                let from = match ty {
-                    Type::List => Group::List,
-                    Type::ZSet => Group::SortedSet,
-                    _ => Group::Generic,
-                };
-                return Some(Gift { place, count, from });
+            if serves(ty, tried.command.spec()) && len >= least_len(&tried) {
+                let count = len.min(AT_ONCE as u64) as usize;
+                let from = tried.command.spec().value_type;
+                return Some(Gift { place, count, from, len: Some(len) });
             }
         }
         None
@@ -351,7 +347,7 @@ impl Line {
         let readers = self.readers.range((place, Number::MIN)..=(place, Number::MAX));
         let mut readers = readers.filter_map(|(_, number)| self.waiters.get(number));
         let is_news = readers.any(|waiter| engine.finds_entries(&waiter.tried(), now_ms));
-        is_news.then_some(Gift { place, count: AT_ONCE, from: Group::Stream })
+        is_news.then_some(Gift::new(place, AT_ONCE, ValueType::Stream))
     }
 
     /// Has what `gifts` may bring tried for those who stand first, behind `behind` steps of a batch; what
@@ -393,9 +389,9 @@ impl Line {
 /// Which of `gifts` a client takes from, if it is for one of the keys that the client names before the key that it
 /// was called for. That key keeps its element for the next in line then. A reader of streams gets the entries of all.
 fn taken_instead(waiter: &Waiter, before: &[(KeyId, usize)], gifts: &[Gift]) -> Option<usize> {
-    let command = waiter.tried().command;
-    let serves = |gift: &Gift| gift.count > 0 && gift.may_serve(command.spec());
-    let mut before = before.iter().filter(|_| !reads_streams(command));
+    let tried = waiter.tried();
+    let serves = |gift: &Gift| gift.count > 0 && gift.may_serve(&tried);
+    let mut before = before.iter().filter(|_| !reads_streams(tried.command));
     before.find_map(|(place, _)| gifts.iter().position(|gift| gift.place == *place && serves(gift)))
 }
 
@@ -411,19 +407,18 @@ fn group_of<'a>(op: &OpRef<'a>) -> Option<&'a [u8]> {
     argv.get(at + 1)
 }
 
-/// How many elements or members a key has, as far as they are worth counting.
-fn length(engine: &Engine, db: Db, name: &[u8], ty: Type, now_ms: u64) -> usize {
+/// How many elements or members a key has. A key that cannot be counted has enough for any client.
+fn length(engine: &Engine, db: Db, name: &[u8], ty: Type, now_ms: u64) -> u64 {
     let spec = match ty {
         Type::List => CommandId::LLen.spec(),
         Type::ZSet => CommandId::ZCard.spec(),
-        _ => return AT_ONCE,
+        _ => return u64::MAX,
     };
     let (argv, mut reply) = ([spec.name.as_bytes(), name], Vec::new());
     let (at, mut w) = (At { now_ms, seed: 0 }, Writer::new(&mut reply, Proto::Resp2));
     let read = engine.read(spec, db, Argv::from(&argv), &at, &mut w);
     let text = reply.strip_prefix(b":").and_then(|text| text.strip_suffix(b"\r\n"));
-    let count = text.filter(|_| read.is_ok()).and_then(parse_u64).unwrap_or_default();
-    usize::try_from(count).unwrap_or(AT_ONCE).min(AT_ONCE)
+    text.filter(|_| read.is_ok()).and_then(parse_u64).unwrap_or(u64::MAX)
 }
 
 impl Waiters {

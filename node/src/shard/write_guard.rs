@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use cairn_engine::Engine;
-use cairn_protocol::command::spec::Group as Family;
+use cairn_protocol::command::spec::Space;
 use cairn_protocol::command::{Flags, Spec};
 use parking_lot::RwLockWriteGuard;
 
@@ -60,7 +60,7 @@ impl<'g> WriteGuard<'g> {
     /// To be called after each operation: lets go when it has held for long.
     pub fn ran(&mut self, spec: &Spec, bytes: usize) {
         let is_short = bytes < SHORT_BYTES
-            && (spec.flags.contains(Flags::FAST) || spec.group == Family::String);
+            && (spec.flags.contains(Flags::FAST) || spec.space == Space::Values);
         self.short += 1;
         if is_short && self.short < SHORT_AT_ONCE {
             return;

@@ -1,7 +1,7 @@
 //! How our own tools reach a node: the one way to it, plain or under TLS.
 
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, Shutdown, TcpStream, ToSocketAddrs};
+use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +38,8 @@ impl Wire {
         socket.set_read_timeout(Some(patience))?;
         socket.set_write_timeout(Some(patience))?;
         let Some(tls) = tls else { return Ok(Wire::Plain(socket)) };
-        let config = config(tls, socket.peer_addr()?.ip()).map_err(io::Error::other)?;
+        let is_here = socket.peer_addr()?.ip().to_canonical().is_loopback();
+        let config = config(tls, is_here).map_err(io::Error::other)?;
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let session = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
         Ok(Wire::Tls(Box::new(StreamOwned::new(session, socket))))
@@ -114,9 +115,9 @@ fn connect(host: &str, port: u16, patience: Duration) -> io::Result<TcpStream> {
     Err(failure)
 }
 
-fn config(tls: &TlsArgs, peer: IpAddr) -> Result<ClientConfig, String> {
+/// `is_here` says that the node is reached over loopback.
+pub(super) fn config(tls: &TlsArgs, is_here: bool) -> Result<ClientConfig, String> {
     let provider = Arc::new(ring_provider::default_provider());
-    let is_here = peer.to_canonical().is_loopback();
     let chain = match &tls.cacert {
         Some(file) => {
             let mut roots = RootCertStore::empty();

@@ -236,7 +236,7 @@ fn walk_json(report: &Report) -> Value {
     );
     let types = shape.types.iter().map(|((ty, encoding), shape)| {
         json!({
-            "type": ty.name(), "encoding": encoding.name(), "keys": shape.keys,
+            "type": ty.name(*encoding), "encoding": encoding.name(), "keys": shape.keys,
             "bytes": shape.bytes, "trees": shape.trees, "tree_elements": shape.tree_elements,
         })
     });

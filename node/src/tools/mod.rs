@@ -2,9 +2,12 @@
 //! they are made of, `repair` keeps what can be kept of a damaged log, `health` asks a running node,
 //! `dev` runs a cluster on this machine, `cluster` shows and changes how data lie over shards, `backup` keeps one moment of a running node, `restore` makes a
 //! new one of it. `import` brings data out of Redis or Valkey, and `export` writes them for these.
+//! `mcp`, `db` and `model` are only started here: `client/tools` has them.
 
 mod backup;
+mod call;
 mod check;
+mod client_tools;
 mod cluster;
 mod dev;
 mod dial;
@@ -18,7 +21,9 @@ mod repair;
 mod restore;
 
 pub use backup::backup;
+pub use call::call;
 pub use check::check;
+pub use client_tools::client_tool;
 pub use cluster::cluster;
 pub use dev::{dev, stay_with_dev};
 pub use export::export;

@@ -286,7 +286,7 @@ impl<'a> Record<'a> {
         let nested_len = field(nested)?;
         let bytes = field(nested && ty != Type::String)?;
         let order = field(nested && ty != Type::String)?;
-        if nested && ty == Type::Stream {
+        if nested && ty.has_two_lists() {
             next += size_of::<StreamFields>() as u64;
         }
         let mut key_len = long_key.unwrap_or(u64::from(count >> 8 & 0xff));
@@ -374,7 +374,7 @@ impl<'a> Record<'a> {
     /// What its blob says beside the roots; zeros where it is no stream in trees.
     pub(crate) fn stream_fields(&self, mem: &Mem) -> Result<StreamFields> {
         let mut fields = StreamFields::default();
-        if self.meta.ty == Type::Stream && self.value.is_tree() {
+        if self.meta.ty.has_two_lists() && self.value.is_tree() {
             for (index, word) in fields.iter_mut().enumerate() {
                 *word = mem.word(self.fields_at() + (blob::ROOTS_FIELDS + 8 * index) as u64)?;
             }
@@ -426,7 +426,7 @@ fn chunks_bytes(len: u64) -> u64 {
 
 /// Bytes of the fields for the trees of a collection.
 fn roots_fields(ty: Type) -> usize {
-    if ty == Type::Stream { blob::STREAM_FIELDS } else { blob::ROOTS_FIELDS }
+    if ty.has_two_lists() { blob::STREAM_FIELDS } else { blob::ROOTS_FIELDS }
 }
 
 /// Bytes of a blob with `nested` bytes of fields for the trees below it.
@@ -596,10 +596,11 @@ pub(crate) fn has_key(mem: &Mem, at: Offset, key: &[u8]) -> Result<bool> {
     }
     const STRING: u8 = Type::String as u8;
     const STREAM: u8 = Type::Stream as u8;
+    const MODULE: u8 = Type::Module as u8;
     let nested = match (aux & blob::NESTED != 0, aux & blob::TYPE_MASK) {
         (false, _) => 0,
         (true, STRING) => blob::CHUNKS_FIELDS as u64,
-        (true, STREAM) => blob::STREAM_FIELDS as u64,
+        (true, STREAM | MODULE) => blob::STREAM_FIELDS as u64,
         (true, _) => blob::ROOTS_FIELDS as u64,
     };
     let fields = 8 * u64::from(aux & blob::DEADLINE != 0) + nested;

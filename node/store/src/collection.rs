@@ -183,6 +183,21 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
+    /// As [`for_each`](Self::for_each), without the leaves that `other` has too. Both lie in one pool.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    pub fn unshared(&self, other: &Tree<'a>, visit: &mut Visit<'_, 'a>) -> Result<()> {
+        let (tries, mut position) = ([self.roots.tree, other.roots.tree], Position::At(0));
+        while let Position::At(hash) = position {
+            let (leaf, next) = trie::unshared_leaf_at(self.mem(), tries, hash)?;
+            let entries = leaf.map(|leaf| trie::entries(self.mem(), leaf)).transpose()?;
+            let goes_on = entries.map_or(Ok(true), |(all, len)| self.show(&all[..len], visit))?;
+            position = if goes_on { next } else { Position::End };
+        }
+        Ok(())
+    }
+
     /// Shows the members of a leaf, by hash, until `visit` says `false`.
     fn show(&self, entries: &[Offset], visit: &mut Visit<'_, 'a>) -> Result<bool> {
         let mut go_on = true;
@@ -298,7 +313,7 @@ impl Edit<'_> {
     }
 
     fn goes(&self) -> bool {
-        self.is_empty() && self.ty != Type::Stream
+        self.is_empty() && !self.ty.has_two_lists()
     }
 
     /// The encoding to report.

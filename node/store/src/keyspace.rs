@@ -37,6 +37,7 @@ use crate::layout::pool::{self, HEADER, derived, kind, root, slots, state};
 use crate::persist::Mem;
 use crate::pool::Store;
 use crate::trie;
+use cairn_protocol::once::SenderKind;
 use cairn_protocol::slot::{SlotId, slot_of};
 
 pub use slot::{Change, EachChange};
@@ -320,6 +321,16 @@ impl<'a> View<'a> {
         self.verified_row(db).ok().flatten().map_or(0, |row| self.bytes_in(row))
     }
 
+    /// The bytes of the receipts for one kind of senders, counted as content is.
+    pub fn receipt_bytes(&self, kind: SenderKind) -> u64 {
+        let bytes = |entry: Cell| -> Result<u64> {
+            let count = self.mem.word(entry.at + 8)? & u64::from(u32::MAX);
+            Ok(self.mem.word(entry.at + 16)?.saturating_add(count * KEY_BYTES))
+        };
+        let entry = self.slot_entry(Db::STAGE, kind.slot()).ok().flatten();
+        entry.and_then(|entry| bytes(entry).ok()).unwrap_or(0)
+    }
+
     #[inline]
     fn bytes_in(&self, row: Cell) -> u64 {
         match self.mem.word(word_of(row, root::SLOTS).at) {
@@ -356,6 +367,13 @@ impl Store {
     #[inline]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         self.view().key(bytes)
+    }
+
+    /// The same for a key whose slot is known.
+    #[inline]
+    pub fn key_in<'k>(&self, slot: SlotId, bytes: &'k [u8]) -> Key<'k> {
+        debug_assert_eq!(slot, slot_of(bytes));
+        Key { bytes, slot, hash: siphash13(&self.hash_key, bytes) }
     }
 
     /// The keyed hash of a record's key.
@@ -1085,7 +1103,7 @@ impl Store {
     }
 
     /// What the content of all databases counts as, in bytes: decided by content alone, so that
-    /// every replica admits the same writes.
+    /// every replica admits the same writes. Receipts do not count, since replicas may keep different replies.
     pub fn content_bytes(&self) -> u64 {
         // Each write of a script asks, so a block is looked up once for all its rows.
         let view = self.view();
@@ -1096,7 +1114,13 @@ impl Store {
         };
         let classic = Db::CLASSIC as usize;
         // The row of the stages follows those of the keys.
-        rows(Db(0), classic + 1) + rows(Db(0).derived(), classic) + view.totals().bytes
+        let all = rows(Db(0), classic + 1) + rows(Db(0).derived(), classic) + view.totals().bytes;
+        if self.has_fourth_engine() { all.saturating_sub(self.receipts_bytes()) } else { all }
+    }
+
+    /// The bytes of all receipts.
+    pub fn receipts_bytes(&self) -> u64 {
+        SenderKind::ALL.into_iter().map(|kind| self.view().receipt_bytes(kind)).sum()
     }
 
     /// The bytes that a key counts as, with its entry in the trie.

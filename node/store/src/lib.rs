@@ -4,7 +4,7 @@
 //! Knows no clock, no randomness, no sockets: times and seeds come in with each operation.
 //! Rooms, bottom up: `layout` (bytes on media) < `media` < `persist` < `alloc` < `heap` <
 //! `btree`, `trie`, `types` < `blob` < `order`, `list` < `keyspace`, `databases`, `pool`, `trial` < `artifacts`, `limit`, `snapshot`, `evacuate`,
-//! `check` < `transfer`; `log` and `cells` stand beside them, on `layout` and `media`; `vectors` stands alone; `fuzzing` above all.
+//! `check` < `transfer`; `log` and `cells` stand beside them, on `layout` and `media`; `signs` and `vectors` stand alone; `fuzzing` above all.
 
 #[cfg(test)]
 extern crate self as cairn_store;
@@ -36,9 +36,11 @@ pub mod media;
 pub mod moments;
 pub mod order;
 pub mod persist;
+mod placed;
 pub mod pool;
 mod resume;
 mod rewind;
+pub mod signs;
 pub mod snapshot;
 mod ticks;
 pub mod transfer;
@@ -53,7 +55,7 @@ pub use alloc::{Leaked, Usage};
 pub use blob::{Encoding, LongValue, Meta, Record, Type, Value, ValueId};
 pub use cells::{Bucket, Cells};
 pub use collection::{Edit, PACKED_MAX, STREAM_WORDS, Tree};
-pub use databases::{Facts, Role, Rules, TableSums};
+pub use databases::{Facts, Role, Rules, Schedule, TableSums};
 pub use error::{Corrupt, Result, StoreError};
 pub use evacuate::{Evacuated, Evacuation, Progress};
 pub use keyspace::{
@@ -64,6 +66,7 @@ pub use limit::{limit_within, pool_bytes};
 pub use list::Sought;
 pub use malloc::reuse_long_buffers;
 pub use order::Bound;
+pub use placed::Placed;
 pub use pool::{Committer, Opened, Pin, PoolOptions, Published, Sealed, Store};
 #[cfg(debug_assertions)]
 #[doc(hidden)]

@@ -15,6 +15,8 @@ pub enum Type {
     Stream = 5,
     Json = 6,
     Artifact = 7,
+    /// One of the types that modules add to Redis. The [`Encoding`] says which.
+    Module = 8,
 }
 
 /// The trees of a value that does not lie beside its key.
@@ -35,7 +37,7 @@ pub enum Trees {
 }
 
 /// By number: the name that TYPE answers, the trees, and the `incompat` bit that a pool gets with the first value.
-const TYPES: [(Type, &str, Trees, u32); 8] = [
+const TYPES: [(Type, &str, Trees, u32); 9] = [
     (Type::String, "string", Trees::None, 0),
     (Type::List, "list", Trees::List, 0),
     (Type::Set, "set", Trees::Members, 0),
@@ -44,6 +46,8 @@ const TYPES: [(Type, &str, Trees, u32); 8] = [
     (Type::Stream, "stream", Trees::TwoLists, STREAMS),
     (Type::Json, "ReJSON-RL", Trees::List, JSON),
     (Type::Artifact, "artifact", Trees::None, ARTIFACTS),
+    // Only the fourth engine writes it, and that has a bit of its own.
+    (Type::Module, "module", Trees::TwoLists, 0),
 ];
 
 impl Type {
@@ -52,9 +56,18 @@ impl Type {
         TYPES.get(usize::from(byte)).map(|row| row.0)
     }
 
-    /// As TYPE answers it.
-    pub fn name(self) -> &'static str {
-        TYPES[self as usize].1
+    /// As TYPE answers it for a value with this encoding.
+    pub fn name(self, encoding: Encoding) -> &'static str {
+        match (self, encoding) {
+            (Type::Module, Encoding::VectorSet) => "vectorset",
+            (Type::Module, Encoding::Suggestions) => "trietype0",
+            _ => TYPES[self as usize].1,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn has_two_lists(self) -> bool {
+        self.trees() == Trees::TwoLists
     }
 
     /// How a large value is stored.
@@ -84,10 +97,12 @@ pub enum Encoding {
     Skiplist = 7,
     Stream = 8,
     ListpackEx = 9,
+    VectorSet = 10,
+    Suggestions = 11,
 }
 
 /// By number.
-const ENCODINGS: [(Encoding, &str); 10] = [
+const ENCODINGS: [(Encoding, &str); 12] = [
     (Encoding::Raw, "raw"),
     (Encoding::Int, "int"),
     (Encoding::Embstr, "embstr"),
@@ -98,6 +113,8 @@ const ENCODINGS: [(Encoding, &str); 10] = [
     (Encoding::Skiplist, "skiplist"),
     (Encoding::Stream, "stream"),
     (Encoding::ListpackEx, "listpackex"),
+    (Encoding::VectorSet, "raw"),
+    (Encoding::Suggestions, "raw"),
 ];
 
 impl Encoding {

@@ -73,6 +73,8 @@ pub const ELSEWHERE: u32 = 4;
 /// Beside `ELSEWHERE`: the payload begins with how many these are (u32), and their numbers from 0 (u32 each). Only
 /// for nodes whose Hello has [`KEEPS_DELIVERIES`](super::envelope::KEEPS_DELIVERIES).
 pub const NUMBERED: u32 = 8;
+/// In an answer: the batch was refused before the log, so the replies say nothing of an earlier attempt.
+pub const UNLOGGED: u32 = 16;
 
 /// Commands of a client, to be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]

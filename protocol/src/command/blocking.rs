@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::spec::KeyFlags;
 use super::{AnsweredBy, CommandId, Spec, keys};
 use crate::WireError;
-use crate::number::{IntText, parse_f64, parse_f64_as_c, parse_i64};
+use crate::number::{IntText, parse_f64, parse_f64_as_c, parse_i64, parse_u64};
 use crate::op::{OpRef, encode_op};
 use crate::resp::Argv;
 
@@ -60,8 +60,9 @@ pub fn read(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<Result<Attempt, Wire
         BZPopMax => pop(db, argv, (ZMPop, b"MAX"), Shape::KeyAndMember),
         BLMPop => pop_several(db, argv, LMPop),
         BZMPop => pop_several(db, argv, ZMPop),
-        BLMove => moved(db, argv, LMove),
-        BRPopLPush => moved(db, argv, RPopLPush),
+        BLMove => moved(db, argv, LMove, 5),
+        BLMoveM => moved(db, argv, LMoveM, 5),
+        BRPopLPush => moved(db, argv, RPopLPush, 3),
         XRead | XReadGroup => {
             let longest = patience(argv)?;
             if bytes > REQUEST_BYTES_MAX {
@@ -100,21 +101,32 @@ fn too_long(bytes: usize) -> WireError {
 /// How long XREAD or XREADGROUP is to wait; the inner None: however long it takes. None when it does not
 /// wait, or for a time that makes no sense, which it answers itself, after what is wrong before that.
 fn patience(argv: Argv<'_>) -> Option<Option<Duration>> {
-    let mut at = 1;
-    loop {
-        let word = argv.get(at)?;
-        let is = |option: &[u8]| word.eq_ignore_ascii_case(option);
-        if is(b"BLOCK") {
-            let millis = parse_i64(argv.get(at + 1)?).and_then(|n| u64::try_from(n).ok())?;
-            return Some((millis > 0).then(|| Duration::from_millis(millis)));
-        }
-        at += match () {
-            () if is(b"COUNT") || is(b"CLAIM") => 2,
-            () if is(b"GROUP") => 3,
-            () if is(b"NOACK") => 1,
-            () => return None,
-        };
-    }
+    let (_, at) = read_options(argv).find(|(option, _)| *option == "BLOCK")?;
+    let millis = parse_i64(argv.get(at + 1)?).and_then(|n| u64::try_from(n).ok())?;
+    Some((millis > 0).then(|| Duration::from_millis(millis)))
+}
+
+/// The options of XREAD and XREADGROUP before STREAMS, each with the number of its arguments.
+pub(super) const READ_OPTIONS: &[(&str, u16)] = &[
+    ("COUNT", 1),
+    ("BLOCK", 1),
+    ("GROUP", 2),
+    ("NOACK", 0),
+    ("CLAIM", 1),
+    ("MAXCOUNT", 1),
+    ("MAXSIZE", 1),
+];
+
+/// Those of a request, with their positions, up to the first word that is no option.
+pub(super) fn read_options(argv: Argv<'_>) -> impl Iterator<Item = (&'static str, usize)> {
+    let mut next = 1;
+    std::iter::from_fn(move || {
+        let (word, at) = (argv.get(next)?, next);
+        let (option, args) =
+            READ_OPTIONS.iter().find(|(option, _)| word.eq_ignore_ascii_case(option.as_bytes()))?;
+        next += 1 + usize::from(*args);
+        Some((*option, at))
+    })
 }
 
 /// key [key ...] timeout
@@ -165,17 +177,22 @@ fn check_rest(argv: Argv<'_>, command: CommandId) -> Result<(), WireError> {
     }
 }
 
-/// source destination [end end] timeout
-fn moved(db: u64, argv: Argv<'_>, command: CommandId) -> Result<Attempt, WireError> {
-    let last = argv.len() - 1;
+/// source destination [end end] timeout [option ...]
+fn moved(
+    db: u64,
+    argv: Argv<'_>,
+    command: CommandId,
+    timeout_at: usize,
+) -> Result<Attempt, WireError> {
     let is_end =
         |word: &[u8]| word.eq_ignore_ascii_case(b"LEFT") || word.eq_ignore_ascii_case(b"RIGHT");
-    if !argv.iter().take(last).skip(3).all(is_end) {
+    if !argv.iter().take(timeout_at).skip(3).all(is_end) {
         return Err(WireError::Syntax);
     }
-    let longest = timeout(&argv[last])?;
+    let longest = timeout(&argv[timeout_at])?;
     let name = command.spec().name.as_bytes();
-    let words: Vec<&[u8]> = std::iter::once(name).chain(argv.iter().take(last).skip(1)).collect();
+    let mut words: Vec<&[u8]> = std::iter::once(name).chain(argv.iter().skip(1)).collect();
+    words.remove(timeout_at);
     Ok(Attempt { op: encoded(command, db, &words), longest, shape: Shape::Same })
 }
 
@@ -214,6 +231,21 @@ pub fn awaited<'a>(op: &OpRef<'a>) -> impl Iterator<Item = usize> + use<'a> {
     let reads = reads_streams(op.command);
     let found = keys::keys_and_flags(op.command.spec(), op.argv());
     found.filter(move |(_, flags)| reads || flags.contains(KeyFlags::DELETE)).map(|(at, _)| at)
+}
+
+/// How many elements a key must have before `op` takes any.
+#[must_use]
+pub fn least_len(op: &OpRef<'_>) -> u64 {
+    let argv = op.argv();
+    let is_exact = op.command == CommandId::LMoveM
+        && argv.get(5).is_some_and(|word| word.eq_ignore_ascii_case(b"EXACTLY"));
+    if is_exact { moved_count(argv) } else { 1 }
+}
+
+/// How many elements a move between lists takes at most.
+#[must_use]
+pub fn moved_count(argv: Argv<'_>) -> u64 {
+    argv.get(6).and_then(parse_u64).unwrap_or(1)
 }
 
 /// Whether `op` surely finds nothing where none of its keys is there. Another may have an error to answer, or

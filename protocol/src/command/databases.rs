@@ -1,28 +1,84 @@
 //! The databases that a command names beside the one in which it is executed.
 
+use std::ops::Range;
+
 use crate::command::CommandId;
 use crate::database::{self, CLASSIC};
+use crate::database_name::{DatabaseName, NO_BRANCH, NO_SUCH_BRANCH, NO_SUCH_NAME};
+use crate::error::WireError;
 use crate::number::IntText;
+use crate::once::PREFIX_WORDS;
 use crate::resp::Argv;
 
 /// The option of FLUSHDB that a FLUSHALL becomes for a user with a home: it empties the members 0 to 15.
 pub const FAMILY: &[u8] = b"FAMILY";
 
-/// The arguments that name databases, each with its position. The command refuses arguments that name none.
-pub fn named(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = (usize, u64)> {
-    let (positions, follows_keyword) = match command {
+/// The positions at which databases may stand, and whether they do so only behind the keyword DB.
+#[inline]
+fn positions(command: CommandId, argv: Argv<'_>) -> (Range<usize>, bool) {
+    match command {
         CommandId::Select | CommandId::In => (1..2, false),
         CommandId::SwapDb => (1..3, false),
-        CommandId::Move | CommandId::DbAdopt => (2..3, false),
+        CommandId::Move | CommandId::DbAdopt | CommandId::DbMerge => (2..3, false),
         CommandId::Copy => (4..argv.len(), true),
-        CommandId::DbDiff => (4..5, true),
+        CommandId::DbDiff | CommandId::DbChanges => (4..5, true),
         _ => (0..0, false),
-    };
+    }
+}
+
+/// The arguments that stand for databases, each with its position.
+fn arguments(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = (usize, &[u8])> {
+    let (positions, follows_keyword) = positions(command, argv);
     positions.filter_map(move |at| {
         let is_meant = !follows_keyword || argv.get(at - 1)?.eq_ignore_ascii_case(b"db");
-        let db = database::parse(argv.get(at)?, CLASSIC).ok()?;
-        is_meant.then_some((at, db))
+        is_meant.then_some((at, argv.get(at)?))
     })
+}
+
+/// Those that are numbers of databases. The engine refuses all others.
+pub fn named(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = (usize, u64)> {
+    arguments(command, argv)
+        .filter_map(|(at, text)| Some((at, database::parse(text, CLASSIC).ok()?)))
+}
+
+/// Those that are names.
+pub fn names(
+    command: CommandId,
+    argv: Argv<'_>,
+) -> impl Iterator<Item = (usize, DatabaseName<'_>)> {
+    arguments(command, argv).filter_map(|(at, text)| Some((at, DatabaseName::parse(text)?)))
+}
+
+/// Whether a command has names that must become numbers before it is executed.
+#[must_use]
+#[inline]
+pub fn has_names(command: CommandId, argv: Argv<'_>) -> bool {
+    positions(command, argv).0.start > 0
+        && command != CommandId::In
+        && names(command, argv).next().is_some()
+}
+
+/// The words of a command with the numbers that were `found` for its [`names`]. MOVE, COPY and SWAPDB keep an unknown
+/// name, and refuse it as Redis does.
+///
+/// # Errors
+/// The refusal of an unknown name by any other command.
+pub fn with_numbers(
+    command: CommandId,
+    argv: Argv<'_>,
+    found: &[Option<u64>],
+) -> Result<Vec<Vec<u8>>, WireError> {
+    let mut words: Vec<_> = argv.iter().map(<[u8]>::to_vec).collect();
+    for ((at, name), db) in names(command, argv).zip(found) {
+        // A write goes on to its shard, which may have the reply to an earlier attempt.
+        match db.filter(|db| command != CommandId::Select || database::member(*db) != NO_BRANCH) {
+            Some(db) => words[at] = IntText::unsigned(db).as_bytes().to_vec(),
+            None if name.branch.is_some() => return Err(NO_SUCH_BRANCH),
+            None if matches!(command, CommandId::Move | CommandId::Copy | CommandId::SwapDb) => {}
+            None => return Err(NO_SUCH_NAME),
+        }
+    }
+    Ok(words)
 }
 
 /// Whether a command names a database that older builds do not have.
@@ -53,10 +109,20 @@ pub fn from_home(home: u64, command: CommandId, argv: Argv<'_>) -> Option<Vec<Ve
     }
 }
 
-/// How many words of a request stand before the command that CAIRN.IN executes; 0 for any other request.
+/// How many words of a request stand before its command: three for CAIRN.ONCE, then two or four for CAIRN.IN.
 #[must_use]
 #[inline]
 pub fn prefix_len(argv: Argv<'_>) -> usize {
+    // Libraries send capitals, which are compared at once.
+    let is_once = |word: &[u8]| word == b"CAIRN.ONCE" || word.eq_ignore_ascii_case(b"cairn.once");
+    match argv.len() > PREFIX_WORDS && is_once(&argv[0]) {
+        true => PREFIX_WORDS + database_prefix_len(argv.slice_from(PREFIX_WORDS)),
+        false => database_prefix_len(argv),
+    }
+}
+
+#[inline]
+fn database_prefix_len(argv: Argv<'_>) -> usize {
     if argv.len() < 3 || !argv[0].eq_ignore_ascii_case(b"cairn.in") {
         return 0;
     }

@@ -20,6 +20,24 @@ pub enum AnsweredBy {
     Attempt,
 }
 
+/// The type of the values that a command works on. Bitmaps and HyperLogLogs are strings, and positions lie in sorted
+/// sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // The names are those of TYPE.
+pub enum ValueType {
+    /// Any type, or the command has no keys.
+    Any,
+    String,
+    Hash,
+    List,
+    Set,
+    ZSet,
+    Stream,
+    Json,
+    VectorSet,
+    Suggestions,
+}
+
 /// What space a write takes in the pool, and what it gives back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Space {
@@ -39,7 +57,7 @@ pub enum Space {
 
     /// Elements for a collection, from the second argument on.
     Elements,
-    /// An element of the first collection for the second.
+    /// Elements of the first collection for the second.
     Moved,
     /// Other deadlines for fields that a hash has.
     FieldDeadlines,
@@ -79,6 +97,10 @@ pub enum Space {
 
     /// The root blocks of a family of databases, and no key.
     Family,
+    /// The same, and a copy of all that a branch has changed.
+    Merged,
+    /// It writes the directory of one slot's names anew.
+    Names,
 
     /// The pool's root alone, which is written anyway: possible in the fullest pool.
     Root,
@@ -111,6 +133,8 @@ pub enum Effort {
     Count,
     /// With the count of elements that may be its last argument.
     LastCount,
+    /// With the elements that it moves from an end of its first list.
+    Moved,
     /// With the members of a sorted set in a range of ranks.
     Ranks,
     /// With the members of a sorted set in a range of scores.
@@ -122,6 +146,8 @@ pub enum Effort {
     /// With the documents of an index that it looks at. A read asks how many it may look at at once, and may be put
     /// off.
     Documents,
+    /// With the keys that a branch has changed.
+    Changes,
     /// With the JSON documents at its keys, unless its paths name them whole.
     Paths,
     /// With the entries of streams that it delivers, or whose deliveries it changes.

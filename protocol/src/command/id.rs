@@ -9,8 +9,8 @@ macro_rules! command_ids {
         /// commands of any number are encoded alike ([`op`](crate::op)). Ranges: 1 strings, 30 bitmaps,
         /// 50 HyperLogLog, 100 keys, 200 hashes, 240 lists, 280 sets, 320 sorted sets, 360 positions,
         /// 400 transactions, 430 scripts, 470 publish and subscribe, 500 connection, 600 server, 700 Cairn's
-        /// own, 750 streams, 800 Redis Cluster, 900 JSON, 950 search, 65280 (0xff00) operations that only
-        /// a node proposes.
+        /// own, 750 streams, 800 Redis Cluster, 870 vector sets, 900 JSON, 940 search, 65280 (0xff00)
+        /// operations that only a node proposes.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u16)]
         pub enum CommandId {
@@ -288,6 +288,10 @@ command_ids! {
     BRPopLPush = 260,
     /// `BLMPOP`
     BLMPop = 261,
+    /// `LMOVEM`
+    LMoveM = 262,
+    /// `BLMOVEM`
+    BLMoveM = 263,
     /// `SADD`
     SAdd = 280,
     /// `SREM`
@@ -322,6 +326,10 @@ command_ids! {
     SDiffStore = 295,
     /// `SSCAN`
     SScan = 296,
+    /// `SUNIONCARD`
+    SUnionCard = 297,
+    /// `SDIFFCARD`
+    SDiffCard = 298,
     /// `ZADD`
     ZAdd = 320,
     /// `ZINCRBY`
@@ -556,6 +564,8 @@ command_ids! {
     ClientUnpause = 576,
     /// `CLIENT CAPA`
     ClientCapa = 580,
+    /// `CLIENT MAINT_NOTIFICATIONS`
+    ClientMaintNotifications = 581,
     /// `COMMAND`
     Command = 600,
     /// `COMMAND COUNT`
@@ -906,6 +916,8 @@ command_ids! {
     ArtifactRead = 745,
     /// `CAIRN.STAT`
     ArtifactStat = 746,
+    /// `CAIRN.ONCE`
+    Once = 969,
     /// `CAIRN.IN`
     In = 970,
     /// `CAIRN.DB`
@@ -936,6 +948,10 @@ command_ids! {
     DbList = 983,
     /// `CAIRN.DB HELP`
     DbHelp = 984,
+    /// `CAIRN.DB MERGE`
+    DbMerge = 985,
+    /// `CAIRN.DB CHANGES`
+    DbChanges = 986,
 
     /// `JSON.SET`
     JsonSet = 900,
@@ -1026,6 +1042,47 @@ command_ids! {
     FtProfile = 965,
     /// `FT.CURSOR`
     FtCursor = 966,
+    /// `FT.ALIASLIST`
+    FtAliasList = 967,
+    /// `FT.SYNUPDATE`
+    FtSynUpdate = 940,
+    /// `FT.SYNDUMP`
+    FtSynDump = 941,
+    /// `FT.SUGADD`
+    FtSugAdd = 942,
+    /// `FT.SUGDEL`
+    FtSugDel = 943,
+    /// `FT.SUGGET`
+    FtSugGet = 944,
+    /// `FT.SUGLEN`
+    FtSugLen = 945,
+
+    /// `VADD`
+    VAdd = 870,
+    /// `VREM`
+    VRem = 871,
+    /// `VSETATTR`
+    VSetAttr = 872,
+    /// `VSIM`
+    VSim = 873,
+    /// `VCARD`
+    VCard = 874,
+    /// `VDIM`
+    VDim = 875,
+    /// `VEMB`
+    VEmb = 876,
+    /// `VGETATTR`
+    VGetAttr = 877,
+    /// `VINFO`
+    VInfo = 878,
+    /// `VISMEMBER`
+    VIsMember = 879,
+    /// `VLINKS`
+    VLinks = 880,
+    /// `VRANDMEMBER`
+    VRandMember = 881,
+    /// `VRANGE`
+    VRange = 882,
 
     /// A piece of a large argument, kept until the operation that names it: id, offset, bytes
     InternalStage = 65280,
@@ -1076,6 +1133,14 @@ command_ids! {
     InternalSlots = 65302,
     /// Declares an earlier operation void: its place in the log, and why
     InternalVoid = 65303,
+    /// Answers the first reply of the operation whose name it has, or takes that operation's place
+    InternalRecall = 65304,
+    /// Forgets old receipts, or takes in those of another shard
+    InternalReceipts = 65305,
+/// Answers the number of a database or a branch: its name. In no log
+InternalName = 65306,
+/// Changes the names of one slot: what is to be done, and its argument
+InternalNames = 65307,
 }
 
 impl CommandId {

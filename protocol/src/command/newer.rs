@@ -2,6 +2,7 @@
 //! them, or stop, so a cluster takes them once every member knows them.
 
 use crate::command::args::Args;
+use crate::command::blocking::read_options;
 use crate::number::parse_u64;
 use crate::resp::Argv;
 
@@ -20,6 +21,27 @@ pub(super) fn set(argv: Argv<'_>) -> bool {
 /// RESTORE of a module's value, which a JSON document is. A staged payload shows only the 8 bytes that name it.
 pub(super) fn restore(argv: Argv<'_>) -> bool {
     argv.get(3).is_some_and(|payload| payload.len() > 8 && payload[0] == 7)
+}
+
+/// The first word of an FT.CREATE that brings an index from before engine version 4 to another shard. An option would
+/// not do: older builds refuse those that they do not know, and never read this word.
+pub const CREATE_ASCII: &[u8] = b"FT.CREATE/1";
+/// The same for a later index.
+pub const CREATE_UNICODE: &[u8] = b"FT.CREATE/2";
+
+/// FT.CREATE of such a later index. Its new shard may not have switched to version 4 yet.
+pub(super) fn create(argv: Argv<'_>) -> bool {
+    argv.get(0) == Some(CREATE_UNICODE)
+}
+
+/// CAIRN.DB SET with a schedule.
+pub(super) fn schedule(argv: Argv<'_>) -> bool {
+    argv.iter().any(|word| is_one_of(word, &["SCHEDULE"]))
+}
+
+/// CAIRN.DB DIFF against the base of a branch.
+pub(super) fn diff_from_base(argv: Argv<'_>) -> bool {
+    argv.get(3).is_some_and(|word| is_one_of(word, &["BASE"]))
 }
 
 /// BITOP DIFF, DIFF1, ANDOR and ONE.
@@ -113,17 +135,12 @@ pub(super) fn asks_groups(argv: Argv<'_>) -> bool {
 
 /// XREADGROUP that takes over what others were delivered.
 pub(super) fn claiming_read(argv: Argv<'_>) -> bool {
-    let mut args = Args::new(argv, 1);
-    loop {
-        if args.keyword("GROUP") {
-            let _ = args.take().and_then(|_| args.take());
-        } else if args.keyword_with_value("COUNT").is_none()
-            && args.keyword_with_value("BLOCK").is_none()
-            && !args.keyword("NOACK")
-        {
-            return args.keyword("CLAIM");
-        }
-    }
+    read_options(argv).any(|(option, _)| option == "CLAIM")
+}
+
+/// XREAD or XREADGROUP with a cap on the whole reply.
+pub(super) fn capped_read(argv: Argv<'_>) -> bool {
+    read_options(argv).any(|(option, _)| matches!(option, "MAXCOUNT" | "MAXSIZE"))
 }
 
 /// A consumer's name that stops engines before version 4.
@@ -204,6 +221,12 @@ mod tests {
             ("XCFGSET s", 3),
             ("XREAD BLOCK 5 STREAMS + + $ 0", 2),
             ("XREAD COUNT 1 streams s t 0 +", 3),
+            ("XREAD BLOCK 5 maxcount 1 STREAMS s +", 4),
+            ("XREAD STREAMS MAXCOUNT 1", 2),
+            ("XREADGROUP GROUP g c NOACK MAXSIZE 1 STREAMS s >", 4),
+            ("XREADGROUP GROUP MAXSIZE MAXCOUNT STREAMS s >", 2),
+            ("LMOVEM a b LEFT LEFT", 4),
+            ("BLMOVEM a b LEFT LEFT 0", 4),
             ("DELEX k", 3),
             ("DELIFEQ k v", 3),
             ("DIGEST k", 3),

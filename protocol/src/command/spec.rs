@@ -1,6 +1,8 @@
 //! What a row of the command table says.
 
-pub use super::execution::{AnsweredBy, ChangedKeys, Effort, Merge, Shards, Space, Timing};
+pub use super::execution::{
+    AnsweredBy, ChangedKeys, Effort, Merge, Shards, Space, Timing, ValueType,
+};
 use super::id::CommandId;
 use super::secrets::Secret;
 use crate::database;
@@ -354,7 +356,7 @@ pub enum Reply {
     Verbatim,
 }
 
-/// The kind of data that a command works on. The node goes by it, and COMMAND DOCS reports it.
+/// The chapter of the documentation that a command stands in. It decides no behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
     /// Strings.
@@ -379,6 +381,10 @@ pub enum Group {
     Stream,
     /// JSON documents.
     Json,
+    /// Vector sets.
+    VectorSet,
+    /// Dictionaries of suggestions.
+    Suggestion,
     /// Indexes over keys.
     Search,
     /// Several commands as one.
@@ -415,6 +421,8 @@ impl Group {
             Self::Set => "set",
             Self::Stream => "stream",
             Self::Json => "json",
+            Self::VectorSet => "vector_set",
+            Self::Suggestion => "suggestion",
             Self::Search => "search",
             Self::Transactions => "transactions",
             Self::PubSub => "pubsub",
@@ -647,8 +655,10 @@ pub struct Spec {
     pub tips: &'static [&'static str],
     /// The usual shape of the reply.
     pub reply: Reply,
-    /// The kind of data that it works on.
+    /// Its chapter in COMMAND DOCS.
     pub group: Group,
+    /// The type of its keys' values, which the table sets for a whole family of rows.
+    pub value_type: ValueType,
     /// Who answers it.
     pub answered_by: AnsweredBy,
     /// What space it takes in the pool.
@@ -775,6 +785,7 @@ impl Spec {
             tips: &[],
             reply: Reply::Any,
             group: Group::Internal,
+            value_type: ValueType::Any,
             answered_by,
             space: Space::Nothing,
             effort: Effort::Short,
@@ -874,7 +885,11 @@ impl Spec {
     #[must_use]
     #[inline]
     pub fn engine_version_in(&self, db: u64, argv: Argv<'_>) -> u16 {
-        let of_database = if database::is_newer(db) { database::ENGINE_VERSION } else { 0 };
+        let of_database = match database::is_newer(db) {
+            false => 0,
+            true if database::is_allocated(db) => database::NAMES_VERSION,
+            true => database::ENGINE_VERSION,
+        };
         self.engine_version_of(argv).max(of_database)
     }
 
@@ -1023,14 +1038,14 @@ impl Spec {
     /// Whether only a node itself may propose it.
     #[must_use]
     pub const fn is_internal(&self) -> bool {
-        matches!(self.group, Group::Internal)
+        self.id.number() as usize >= super::table::FIRST_INTERNAL
     }
 
     /// Whether a write only takes parts out of a value, or changes them without asking for room.
     #[must_use]
     pub const fn shrinks_in_place(&self) -> bool {
-        let has_parts =
-            matches!(self.space, Space::Less) || matches!(self.group, Group::Hash | Group::Json);
+        let has_parts = matches!(self.space, Space::Less)
+            || matches!(self.value_type, ValueType::Hash | ValueType::Json);
         has_parts && !self.flags.contains(Flags::DENYOOM)
     }
 

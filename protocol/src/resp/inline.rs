@@ -23,8 +23,9 @@ pub(crate) fn split(line: &[u8], bytes: &mut Vec<u8>, spans: &mut Vec<Span>) -> 
     true
 }
 
-/// The words of `line`, for tests and fuzzing; `None` where [`split`] is false.
-pub(crate) fn split_owned(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+/// The words of `line`, which a redis.conf quotes in the same way; `None` if its quotes are wrong.
+#[must_use]
+pub fn split_owned(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
     split(line, &mut bytes, &mut spans)
         .then(|| spans.iter().map(|s| bytes[s.start as usize..s.end as usize].to_vec()).collect())

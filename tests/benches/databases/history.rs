@@ -125,6 +125,29 @@ pub fn large(node: Node, count: u64, figures: &mut Figures) {
     figures.add("the GET meanwhile", spread(beside));
 }
 
+/// Merges of a branch's changes into an origin that has changed a thousand other keys.
+pub fn merge(node: Node, count: u64, figures: &mut Figures) {
+    fill(&node, DB, 0..count, 0);
+    settled(&node);
+    let (mut conn, mut generation) = (selected(node.address(), DB), 0);
+    for (changed, rounds) in [(10, rounds(100)), (count / 100, 3)] {
+        let times = (0..rounds).map(|_| {
+            generation += 1;
+            // The branch has the even numbers, and the origin the odd ones.
+            let numbers =
+                |len, odd| (0..len).map(move |n| (generation * 1000 + n) % (count / 2) * 2 + odd);
+            let branch = timed(&mut conn, "CAIRN.DB BRANCH").0.text();
+            fill(&node, branch.parse().expect("a number"), numbers(changed, 0), generation);
+            fill(&node, DB, numbers(1000, 1), generation);
+            let (reply, took) = timed(&mut conn, &format!("CAIRN.DB MERGE {branch}"));
+            assert_eq!(reply.field("changed").and_then(|it| it.int()), Some(changed as i64));
+            timed(&mut conn, &format!("CAIRN.IN {branch} CAIRN.DB FORGET"));
+            took
+        });
+        figures.add(&format!("MERGE of {changed} changed keys"), spread(times.collect()));
+    }
+}
+
 pub fn churn(node: Node, count: u64, figures: &mut Figures) {
     fill(&node, DB, 0..count, 0);
     let (mut conn, length) = (selected(node.address(), DB), seconds(60.0));

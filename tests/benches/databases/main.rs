@@ -1,8 +1,8 @@
 //! The cost of a database for each agent.
 //!
-//! `cargo bench -p cairn-tests --bench databases`. `CAIRN_BENCH_ONLY` chooses among `many`, `users`, `large` and
-//! `churn`. `CAIRN_BENCH_KEYS` (1000000,10000000) gives the number of databases and users first, and the keys of the
-//! large database last. `CAIRN_BENCH_SECONDS` (60) is the length of `churn`.
+//! `cargo bench -p cairn-tests --bench databases`. `CAIRN_BENCH_ONLY` chooses among `many`, `names`, `users`, `large`,
+//! `merge` and `churn`. `CAIRN_BENCH_KEYS` (1000000,10000000) gives the number of databases and users first, and the
+//! keys of the large database last. `CAIRN_BENCH_SECONDS` (60) is the length of `churn`.
 
 mod history;
 mod many;
@@ -20,10 +20,12 @@ type Part = fn(Node, u64, &mut Figures);
 fn main() {
     let counts = key_counts();
     let (first, last) = (counts[0], counts[counts.len() - 1]);
-    let parts: [(&str, Part, u64, u64); 4] = [
+    let parts: [(&str, Part, u64, u64); 6] = [
         ("many", many::databases, first, 3000),
+        ("names", many::names, first, 2000),
         ("users", many::users, first, 1000),
         ("large", history::large, last, 400),
+        ("merge", history::merge, last, 400),
         ("churn", history::churn, 100_000, 0),
     ];
     println!("{}", conditions(Medium::Memory));

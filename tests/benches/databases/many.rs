@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use cairn_tests::bench::{load, median, pour};
+use cairn_tests::bench::{key_counts, load, median, pour};
 use cairn_tests::node::Node;
 use cairn_tests::process::cpu_seconds;
 use cairn_tests::rng::Rng;
@@ -64,11 +64,54 @@ pub fn databases(node: Node, count: u64, figures: &mut Figures) {
     restart(node, &format!("CAIRN.IN {} GET state:0", FIRST + count - 1), figures);
 }
 
+pub fn names(node: Node, count: u64, figures: &mut Figures) {
+    let name = |n: u64| format!("user:{n:07}");
+    let (before, start) = (node.number("used_memory"), Instant::now());
+    // This write gives the name its number, and leaves no database.
+    pour(node.address(), (0..count).map(|n| words(&format!("CAIRN.IN {} DEL k", name(n)))))
+        .expect("the node takes the names");
+    figures.add("made a second", format!("{:.0}", count as f64 / start.elapsed().as_secs_f64()));
+    let bytes = (node.number("used_memory") - before) as f64 / count as f64;
+    figures.add("bytes a name of 12 bytes", format!("{bytes:.1}"));
+    let both = (0..count).flat_map(|n| [name(n), (FIRST + n).to_string()]);
+    pour(node.address(), both.map(|db| words(&format!("CAIRN.IN {db} SET k v"))))
+        .expect("the node takes the keys");
+    assert_eq!(node.number("databases"), 2 * count);
+    let mut conn = node.connect();
+    timed(&mut conn, &format!("CAIRN.IN {} CAIRN.DB BRANCH NAME run", name(0)));
+    let places: [&dyn Fn(u64) -> String; 3] =
+        [&|n| (FIRST + n).to_string(), &name, &|_| name(0) + "/run"];
+    for (command, pipeline) in [("GET k", 1), ("GET k", PIPELINE), ("SET k v", PIPELINE)] {
+        let cost = |place: &dyn Fn(u64) -> String| {
+            read(&node, 0, pipeline, &|rng| {
+                words(&format!("CAIRN.IN {} {command}", place(rng.below(count))))
+            })
+        };
+        let rounds = [(); 3].map(|()| places.map(cost));
+        let medians = [0, 1, 2].map(|n| format!("{:.2}", median(rounds.map(|it| it[n]).to_vec())));
+        let what = format!(
+            "CPU us a {command}, {pipeline} at a time: any number, any name, one named branch"
+        );
+        figures.add(&what, medians.join(", "));
+    }
+    let (start, mut cursor, mut found) = (Instant::now(), "0".to_owned(), 0);
+    loop {
+        let page =
+            timed(&mut conn, &format!("CAIRN.DB LIST {cursor} PREFIX user:00001 COUNT 1000")).0;
+        (cursor, found) = (page.items()[0].text(), found + page.items()[1].items().len());
+        if cursor == "0" {
+            break;
+        }
+    }
+    figures.add(&format!("listing {found} by prefix, ms"), start.elapsed().as_millis().to_string());
+    restart(node, &format!("CAIRN.IN {} GET k", name(count - 1)), figures);
+}
+
 /// Microseconds of the node's processor time for each of many reads.
 fn read(node: &Node, db: u64, pipeline: u64, request: &dyn Fn(&mut Rng) -> Vec<Vec<u8>>) -> f64 {
     let (mut conn, mut rng) = (node.connect(), Rng::new(db));
     timed(&mut conn, &format!("SELECT {db}"));
-    let (rounds, before) = (READS / PIPELINE, cpu_seconds(node.pid()));
+    let (rounds, before) = (READS.min(key_counts()[0]).div_ceil(PIPELINE), cpu_seconds(node.pid()));
     for _ in 0..rounds {
         let requests: Vec<_> = (0..pipeline).map(|_| request(&mut rng)).collect();
         let replies = conn.call_all(&requests).expect("the node answers");

@@ -4,6 +4,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use cairn_protocol::cluster::forward::Commands;
+use cairn_protocol::op::set_once;
 use cairn_store::layout::log::{kind, record};
 use cairn_store::layout::pool::{SUPERBLOCK, SUPERBLOCK_AT};
 use cairn_store::log::medium::{LogFile, LogMedium};
@@ -28,11 +30,13 @@ pub enum Bug {
     EpochReused,
     /// A machine that stood still has nothing that tells it so.
     PauseUnseen,
+    /// A leader takes a batch that comes again for a new one.
+    RepetitionUnseen,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 7] = [
+    pub const ALL: [Bug; 8] = [
         Bug::SyncIgnored,
         Bug::VoteNotSynced,
         Bug::LeaseLookedAtBefore,
@@ -40,6 +44,7 @@ impl Bug {
         Bug::SnapshotHalf,
         Bug::EpochReused,
         Bug::PauseUnseen,
+        Bug::RepetitionUnseen,
     ];
 }
 
@@ -53,6 +58,18 @@ pub fn forget_epochs(pool: &mut [u8]) {
             bytes.copy_from_slice(&Superblock { ceiling: epoch, ..*says }.encode());
         }
     }
+}
+
+/// Takes the names off the operations of a forwarded batch.
+pub fn without_names(commands: Commands) -> Commands {
+    let (mut steps, mut rest) = (Vec::new(), &commands.steps[..]);
+    while let Some((&[source, len @ ..], tail)) = rest.split_first_chunk::<5>() {
+        let mut op = tail[..u32::from_le_bytes(len) as usize].to_vec();
+        rest = &tail[op.len()..];
+        set_once(&mut op, 0, None);
+        steps.extend([&[source][..], &(op.len() as u32).to_le_bytes(), &op].concat());
+    }
+    Commands { steps: steps.into(), ..commands }
 }
 
 /// A medium that syncs what is written at once, but for batches that begin with a vote.

@@ -260,6 +260,7 @@ pub(crate) async fn submit(
         touch,
         takes_stale: false,
         means_led_here: false,
+        once: None,
     };
     let ask = async {
         loop {

@@ -14,6 +14,7 @@
 
 pub mod bugs;
 pub mod clients;
+mod counters;
 pub mod host;
 pub mod invariants;
 pub mod machine;

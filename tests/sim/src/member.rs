@@ -21,7 +21,7 @@ use cairn_protocol::cluster::{Reply, Request, several};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 use futures_util::future::join_all;
 
-use super::bugs::Bug;
+use super::bugs::{Bug, without_names};
 use super::host::{HASH_KEY, Host};
 use super::machine::{CAPACITY_BYTES, Machine};
 use super::shards::REPLICAS;
@@ -191,6 +191,12 @@ impl Handler for Answers {
                 Request::Forward(forward) => {
                     let (operation, from) = (forward.session, incoming.from);
                     let serve = |operation: u64, ask: Ask| {
+                        let ask = match (ask, world.plan().bug) {
+                            (Ask::Commands(commands), Some(Bug::RepetitionUnseen)) => {
+                                Ask::Commands(without_names(commands))
+                            }
+                            (ask, _) => ask,
+                        };
                         let served = Arc::clone(&router).serve(from, ask, Arc::clone(stats));
                         on_behalf_of(&world, operation, served)
                     };

@@ -130,7 +130,7 @@ impl Links {
         }
         let delay = self.weather.delay(rng);
         // A stream carries a request once. What members say to each other stands being heard twice;
-        // what clients ask of them does not, and is never sent again.
+        // what clients ask of them is sent again only by its sender.
         if drawn < lost + cut + twice && flight.kind != Kind::Forward {
             return Fate::Twice(delay, self.weather.delay(rng));
         }

@@ -144,7 +144,7 @@ impl Plan {
             keys: 4 + rng.below(5),
             // The shards take about so long to be born.
             chaos: self.chaos + Duration::from_secs(1),
-            workload: rng.once_in(4).then_some(Workload::Scripts),
+            workload: Some(if rng.once_in(4) { Workload::Scripts } else { Workload::Counters }),
             ..self
         }
     }

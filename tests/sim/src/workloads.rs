@@ -37,6 +37,8 @@ pub enum Workload {
     FullCache,
     /// Workers wait for the jobs in a list.
     Jobs,
+    /// Clients count by pipelines, half of them with names of their own.
+    Counters,
 }
 
 /// The fate of the jobs.
@@ -55,6 +57,11 @@ pub fn start(world: &Arc<World>, history: &History, until: u64) -> Arc<Mutex<Job
         None | Some(Workload::Scripts) => {}
         Some(Workload::Documents) => world.spawn(change_documents(own(), history.clone(), until)),
         Some(Workload::FullCache) => world.spawn(overflow(own(), history.clone(), until)),
+        Some(Workload::Counters) => {
+            for names in [false, true, false, true] {
+                world.spawn(crate::counters::count(own(), history.clone(), until, names));
+            }
+        }
         Some(Workload::Jobs) => {
             world.spawn(push_jobs(own(), history.clone(), Arc::clone(&jobs), until));
             for _ in 0..WORKERS {
@@ -66,7 +73,7 @@ pub fn start(world: &Arc<World>, history: &History, until: u64) -> Arc<Mutex<Job
 }
 
 /// Thinks for a moment, and draws the node for the next write. None when the time is over.
-async fn next_member(world: &World, until: u64) -> Option<Arc<Member>> {
+pub(crate) async fn next_member(world: &World, until: u64) -> Option<Arc<Member>> {
     while world.now() < until && !world.is_over() {
         world.sleep_us(1 + world.draw(world.plan().think_us / 4)).await;
         let members = world.members();

@@ -332,7 +332,15 @@ impl World {
 
     /// Lets everything happen that happens until `end`, or until something is wrong or `enough`.
     pub fn run_until(self: &Arc<Self>, end: u64, mut enough: impl FnMut(&World) -> bool) {
+        /// No sound cluster has so much to do at one moment.
+        const STEPS_MAX: u32 = 20_000;
+        let (mut moment, mut steps) = (self.now(), 0);
         while self.violation.lock().is_none() && !enough(self) {
+            (moment, steps) = (self.now(), if self.now() == moment { steps + 1 } else { 0 });
+            if steps > STEPS_MAX {
+                let what = "the nodes keep each other busy without any wait".to_owned();
+                return self.violated(Violation { invariant: "time goes on", what });
+            }
             self.bury_the_dead();
             if !self.step() && !self.advance(end) {
                 return;

@@ -349,17 +349,7 @@ fn a_write_whose_long_answer_is_cut_off_is_not_executed_again() {
     let said = three.call_all(through, &pipeline);
     assert_eq!(three.nodes[at].going.load(Ordering::SeqCst), 0, "no rest was asked for");
     assert_eq!(three.call(at, "GET counter"), "$1\r\n2\r\n", "executed twice");
-    assert_eq!(said, "lost");
-    // Whoever goes on behind that leaves nothing for the next to use the same submission.
-    three.nodes[at].going.store(1, Ordering::SeqCst);
-    let (mut submission, stats) = (Submission::new(), three.nodes[through].metrics.shard());
-    let mut way = ShardClient::new(&three.nodes[through].router, 1, &stats, &mut submission);
-    for commands in [&pipeline[..], &["SET left behind"]] {
-        push(&mut way.batch(), commands);
-        three.runtime.block_on(way.run());
-        assert!(way.is_lost());
-    }
-    assert!(submission.batch().is_empty());
+    assert!(said == whole.replacen(":1", ":2", 1), "the repetition has another reply");
     // What only reads is asked again.
     three.nodes[at].going.store(1, Ordering::SeqCst);
     let read = three.call(through, "LRANGE long 0 -1");

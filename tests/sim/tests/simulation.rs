@@ -15,9 +15,8 @@ use cairn_sim::workloads::Workload;
 use cairn_sim::{Outcome, run};
 use cairn_tests::rng::seeds;
 
-/// How many runs there are where nobody says otherwise, and how long they may take together.
-const USUAL: u64 = 200;
-const USUAL_TIME: Duration = Duration::from_secs(12);
+/// The runs of a test where nobody says otherwise. A limit of time would give a faster machine other seeds.
+const USUAL: u64 = 5;
 
 /// How many runs are wanted, if somebody says so.
 fn wanted() -> Option<u64> {
@@ -59,20 +58,16 @@ fn two_runs_of_a_seed_are_the_same() {
 }
 
 /// Runs the plans of many seeds; fails if one of them does.
-fn run_all(seeds: fn(u64) -> Vec<u64>, usual_time: Duration, plan: impl Fn(u64) -> Plan) {
+fn run_all(seeds: fn(u64) -> Vec<u64>, usual: u64, plan: impl Fn(u64) -> Plan) {
     let start = Instant::now();
     let (mut runs, mut total, mut failures) = (0, BTreeMap::new(), Vec::new());
-    let wanted = wanted();
-    for seed in seeds(wanted.unwrap_or(USUAL)) {
+    for seed in seeds(wanted().unwrap_or(usual)) {
         let keeps_events = std::env::var_os("CAIRN_SEED").is_some();
         let outcome = run(Plan { keeps_events, ..plan(seed) });
         outcome.events.iter().for_each(|event| println!("{event}"));
         sum(&mut total, &outcome);
         failures.extend(outcome.failure);
         runs += 1;
-        if wanted.is_none() && start.elapsed() > usual_time {
-            break;
-        }
     }
     println!("{runs} runs in {:?}", start.elapsed());
     total.iter().for_each(|(what, count)| println!("{count:>10} {what}"));
@@ -87,7 +82,7 @@ fn run_all(seeds: fn(u64) -> Vec<u64>, usual_time: Duration, plan: impl Fn(u64) 
 // Promise: consistency.md#in-a-cluster
 #[test]
 fn nothing_acknowledged_is_lost_whatever_goes_wrong() {
-    run_all(seeds, USUAL_TIME / 2, Plan::draw);
+    run_all(seeds, 2 * USUAL, Plan::draw);
 }
 
 #[test]
@@ -95,7 +90,7 @@ fn nothing_acknowledged_is_lost_while_keys_move_between_shards() {
     // These runs are long, so the usual test has time for few. It takes the same ones each time.
     let is_chosen = wanted().is_some() || std::env::var_os("CAIRN_SEED").is_some();
     let seeds: fn(u64) -> Vec<u64> = if is_chosen { seeds } else { |_| vec![66, 48] };
-    run_all(seeds, USUAL_TIME / 4, |seed| Plan::draw(seed).spread());
+    run_all(seeds, 2, |seed| Plan::draw(seed).spread());
 }
 
 // Promise: consistency.md#in-a-cluster
@@ -103,7 +98,7 @@ fn nothing_acknowledged_is_lost_while_keys_move_between_shards() {
 fn nothing_is_lost_where_one_promise_counts() {
     for scene in Scene::ALL.into_iter().filter(|scene| is_named("CAIRN_SCENE", scene)) {
         println!("{scene:?}");
-        run_all(seeds, USUAL_TIME / 10, |seed| Plan::staged(seed, scene));
+        run_all(seeds, 3, |seed| Plan::staged(seed, scene));
     }
 }
 
@@ -130,13 +125,29 @@ fn each_job_goes_to_one_waiting_worker_whatever_goes_wrong() {
     run_with(Workload::Jobs, "waits in line");
 }
 
+// Promise: consistency.md#each-command-once
+#[test]
+fn each_command_is_executed_once_whatever_goes_wrong() {
+    run_with(Workload::Counters, "pipelines counted");
+}
+
+/// In this run a script waits behind the entry that sets the clock back, which openraft refuses.
+#[test]
+fn a_leader_that_hands_over_does_not_spin() {
+    run_all(|_| vec![9], 1, |seed| Plan { tail_bytes: 0, ..counting(seed) });
+}
+
+fn counting(seed: u64) -> Plan {
+    Plan { workload: Some(Workload::Counters), ..Plan::draw(seed) }
+}
+
 /// A calm run shows first that the workload gets its work `done`, and does the same each time.
 fn run_with(workload: Workload, done: &str) {
     let workload = Some(workload);
     let [one, other] = [(); 2].map(|()| run(Plan { workload, think_us: 50_000, ..Plan::calm(1) }));
     assert_eq!((one.failure, one.digest), (None, other.digest));
     assert!(one.counts.get(done).is_some_and(|count| *count > 5), "{:?}", one.counts);
-    run_all(seeds, USUAL_TIME / 2, |seed| Plan { workload, tail_bytes: 0, ..Plan::draw(seed) });
+    run_all(seeds, USUAL, |seed| Plan { workload, tail_bytes: 0, ..Plan::draw(seed) });
 }
 
 /// Puts a bug in and says by what it is caught in the run of a seed.
@@ -172,7 +183,7 @@ fn is_caught(bug: Bug, runs: u64, by: &str) {
 fn scene(bug: Bug) -> Option<Scene> {
     match bug {
         // Whatever goes wrong shows it.
-        Bug::SyncIgnored => None,
+        Bug::SyncIgnored | Bug::RepetitionUnseen => None,
         Bug::VoteNotSynced => Some(Scene::DoubleVote),
         Bug::LeaseLookedAtBefore => Some(Scene::LateRead),
         Bug::LeaseForgotten => Some(Scene::ForgottenLease),
@@ -184,12 +195,18 @@ fn scene(bug: Bug) -> Option<Scene> {
 
 /// The runs of a bug: those of its scene, or any.
 fn plan(bug: Bug, seed: u64) -> Plan {
-    scene(bug).map_or_else(|| Plan::draw(seed), |scene| Plan::staged(seed, scene))
+    let any = if bug == Bug::RepetitionUnseen { counting } else { Plan::draw };
+    scene(bug).map_or_else(|| any(seed), |scene| Plan::staged(seed, scene))
 }
 
 #[test]
 fn a_sync_that_is_ignored_is_caught() {
     is_caught(Bug::SyncIgnored, 30, "applied never beyond durable");
+}
+
+#[test]
+fn a_repetition_that_is_executed_is_caught() {
+    is_caught(Bug::RepetitionUnseen, 30, "each command is executed once");
 }
 
 #[test]

@@ -66,7 +66,7 @@ const PAYLOADS: &[&[u8]] = &[
 ];
 
 /// The databases from 16 on exist only here.
-const DATABASES: &[&str] = &["0", "1", "2", "3", "15", "-1", "x", ""];
+const DATABASES: &[&str] = &["0", "1", "2", "3", "15", "-1", "x!", ""];
 const SMALL_DATABASES: &[&str] = &["0", "0", "0", "0", "1"];
 
 fn argument(rng: &mut Rng, name: &str) -> Option<Vec<u8>> {

@@ -115,7 +115,8 @@ fn a_node_dies_just_after_the_order_to_spread() {
     cluster.kill9(victim);
     await_spread(address, 3, PATIENCE);
     assert_keys(address);
-    assert_eq!(cluster.node(leader).info("shards_short_of_replicas"), "3");
+    // A shard whose leadership is being handed over counts as down for a moment.
+    assert!(eventually(PATIENCE, || cluster.node(leader).info("shards_short_of_replicas") == "3"));
     let (port, to) = (address.port().to_string(), scratch.path());
     let backup = Command::new(binary()).args(["backup", "--port", &port, "--to"]).arg(to).output();
     let backup = backup.expect("cairn backup runs");

@@ -300,30 +300,42 @@ fn a_delete_of_very_many_names_is_answered_through_any_node() {
 }
 
 #[test]
+fn a_long_value_arrives_whole_though_its_leader_dies_meanwhile() {
+    let (reply, len) = set_long_value_while_nodes_die(1);
+    assert_eq!((&*reply.expect("answered").text(), len), ("OK", Some(256 << 20)));
+}
+
+#[test]
 fn what_is_left_of_a_lost_command_is_executed_for_nobody_else() {
+    let (reply, len) = set_long_value_while_nodes_die(2);
+    assert!(!reply.as_ref().is_ok_and(|reply| !reply.is_error()), "{reply:?}");
+    assert_eq!(len, Some(0));
+}
+
+/// Kills so many nodes, the leader first. Returns the reply, and the length that the thread's next client finds.
+fn set_long_value_while_nodes_die(count: usize) -> (std::io::Result<Reply>, Option<i64>) {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
     plan.set("memory", "1gb");
     plan.set("io-threads", "1");
     let mut cluster = plan.started();
     let leader = cluster.leader();
-    let through = cluster.node((leader + 1) % 3).address();
+    let through = cluster.node((leader + 2) % 3).address();
     let used = |cluster: &Cluster| cluster.node(leader).number("used_memory_dataset");
     let before = used(&cluster);
-    let mut conn = open(through, PATIENCE).expect("a connection");
-    std::thread::scope(|scope| {
+    let mut conn = open(through, 3 * PATIENCE).expect("a connection");
+    let reply = std::thread::scope(|scope| {
         let value = "v".repeat(256 << 20);
         let set = scope.spawn(move || conn.call(&["SET", "long", &value]));
         let is_on_its_way = || used(&cluster) > before + (16 << 20);
         assert!(process::eventually(PATIENCE, is_on_its_way), "nothing is staged");
-        cluster.kill9(leader);
-        let reply = set.join().expect("no panic");
-        assert!(reply.is_err(), "{reply:?}");
+        (0..count).for_each(|at| cluster.kill9((leader + at) % 3));
+        set.join().expect("no panic")
     });
-    let mut next = open(through, PATIENCE).expect("a connection");
-    assert_eq!(call(&mut next, "INCR counted").int(), Some(1));
-    assert_eq!(call(&mut next, "GET counted").text(), "1");
-    assert_eq!(call(&mut next, "EXISTS long").int(), Some(0));
+    cluster.up(leader);
+    assert_eq!(insist(through, &["SETRANGE", "next", "0", "own"]).int(), Some(3));
+    assert_eq!(insist(through, &["GET", "next"]).text(), "own");
+    (reply, insist(through, &["STRLEN", "long"]).int())
 }
 
 /// Many long values in one pipeline are not all made at once where the shard is led.

@@ -484,9 +484,20 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
         &["COPY", "count", "copy", "DB", "100"],
         &["CAIRN.DB", "SNAPSHOT", "before"],
     ];
+    let of_engine_4: [&[&str]; 8] = [
+        &["LMOVEM", "from", "to", "LEFT", "LEFT"],
+        &["BLMOVEM", "from", "to", "LEFT", "LEFT", "0.01"],
+        &["XREAD", "MAXCOUNT", "1", "BLOCK", "10", "STREAMS", "stream", "0"],
+        &["SUNIONCARD", "1", "set"],
+        &["CAIRN.IN", "ada", "SET", "key", "x"],
+        &["CAIRN.IN", "bob", "DBSIZE"],
+        &["CAIRN.DB", "BRANCH", "NAME", "run"],
+        &["ACL", "SETUSER", "ada", "home=ada"],
+    ];
     let news = match Build::released().engine_version() {
-        1 => [&of_engine_2[..], &of_engine_3].concat(),
-        2 => of_engine_3.to_vec(),
+        1 => [&of_engine_2[..], &of_engine_3, &of_engine_4].concat(),
+        2 => [&of_engine_3[..], &of_engine_4].concat(),
+        3 => of_engine_4.to_vec(),
         version => panic!("engine version {version} executes all of these"),
     };
     let ask = |cluster: &Cluster, through: usize, request: &[&str]| {
@@ -511,6 +522,41 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
         let taken = || !ask(&cluster, through % 3, request).is_error();
         assert!(eventually(PATIENCE, taken), "{}: {:?}", request[0], ask(&cluster, 0, request));
     }
+    cluster.assert_equal();
+}
+
+/// A branch that is made beside the released build has no base on any replica.
+// Promise: databases.md#merges
+#[test]
+#[ignore = "tests/rigs/versions/run runs it"]
+fn merges_wait_until_the_released_build_is_gone() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = of_released(&scratch);
+    let say = |cluster: &Cluster, line: &str| {
+        let words = ["CAIRN.IN", "100", "CAIRN.DB"].into_iter().chain(line.split(' '));
+        cluster.node(0).connect().call(&words.collect::<Vec<_>>()).expect("answered")
+    };
+    let mut old = Vec::new();
+    for at in 0..3 {
+        let branch = ["CAIRN.IN", "100", "CAIRN.DB", "BRANCH"];
+        old.push(insist(cluster.node(0).address(), &branch).text());
+        for line in ["MERGE %", "ADOPT % IFUNCHANGED", "CHANGES k DB %", "SET SCHEDULE 60 1"] {
+            let reply = say(&cluster, &line.replace('%', &old[at]));
+            assert!(reply.is_error() && !reply.text().starts_with("NOBASE"), "{line}: {reply:?}");
+        }
+        cluster.stop(at);
+        cluster.program_for(at, binary());
+        cluster.up(at);
+        assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
+    }
+    for branch in old {
+        let merge = format!("MERGE {branch}");
+        assert!(eventually(PATIENCE, || say(&cluster, &merge).text().starts_with("NOBASE")));
+        assert_eq!(say(&cluster, &format!("ADOPT {branch}")).text(), "OK");
+    }
+    let new = say(&cluster, "BRANCH").text();
+    insist(cluster.node(1).address(), &["CAIRN.IN", &new, "SET", "k", "v"]);
+    assert_eq!(say(&cluster, &format!("MERGE {new}")).items()[1].int(), Some(1));
     cluster.assert_equal();
 }
 

@@ -182,7 +182,8 @@ fn a_long_argument_goes_with_the_write_that_is_refused_on_trial() {
     let mut conn = node.connect();
     check(&mut conn, &[("SELECT 42", "OK"), ("CAIRN.DB SET MAXMEMORY 1200kb", "OK")]);
     check(&mut conn, &[("FT.CREATE i SCHEMA t TAG", "OK")]);
-    let tags: String = (0..3000).map(|n| format!("{n:0100},")).collect();
+    // Tags that share little keep their length when they are packed.
+    let tags: String = (0..3000).map(|n| format!("{n:x<100},")).collect();
     let words = ["HSET", "d", "t", &tags, "more", &"x".repeat(800_000)];
     // More than the node could hold, if their stages stayed.
     (0..20).for_each(|_| assert!(ask(&mut conn, &words).text().starts_with("OOM this database")));

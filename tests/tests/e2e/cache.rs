@@ -144,14 +144,14 @@ fn no_estimate_refuses_a_script() {
     assert_eq!(node.connect().call(&["EVAL", script, "0"]).expect("a reply").text(), "50000");
 }
 
-/// An index adds many times what its document has, and the next write of the entry begins above the limit.
+/// An index adds to what its document takes, and the next write of the entry begins above the limit.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
 fn a_full_cache_with_an_index_takes_every_write_and_stays_full() {
     let (_scratch, node) = start(Medium::Memory, "16mb", "allkeys-lru");
     check(&mut node.connect(), &[("FT.CREATE i PREFIX 1 d: SCHEMA t TEXT", "OK")]);
     (0..5).for_each(|round| LOAD.write(node.address(), round));
-    pour(node.address(), documents(0..3000, 50)).expect("a cache takes every write");
+    pour(node.address(), documents(0..12_000, 50)).expect("a cache takes every write");
     assert!(node.number("evicted_keys") > 5000);
     assert!(eventually(PATIENCE, || node.number("used_memory") < 18 << 20));
     assert!(node.number("used_memory") > 13 << 20, "{}", node.info("used_memory"));

@@ -17,10 +17,10 @@ use crate::backup::{back_up, restore, text};
 use crate::direct::{await_calm, ends_well, redis_cluster, with_direct_ports};
 use crate::shards::{check, said};
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const DENIED: &str = "NOPERM No permissions to access database";
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const DENIED: &str = "NOPERM No permissions to access database";
 
-fn start(scratch: &Scratch) -> Node {
+pub(crate) fn start(scratch: &Scratch) -> Node {
     NodeOptions::new(scratch.path()).set("memory", "256mb").start()
 }
 
@@ -29,11 +29,14 @@ fn words(lines: impl IntoIterator<Item = String>) -> Vec<Vec<String>> {
 }
 
 /// Sends the lines as one pipeline.
-fn pipeline<S: ToString>(conn: &mut Conn, lines: impl IntoIterator<Item = S>) -> Vec<Reply> {
+pub(crate) fn pipeline<S: ToString>(
+    conn: &mut Conn,
+    lines: impl IntoIterator<Item = S>,
+) -> Vec<Reply> {
     conn.call_all(&words(lines.into_iter().map(|line| line.to_string()))).expect("answered")
 }
 
-fn texts(replies: &[Reply]) -> Vec<String> {
+pub(crate) fn texts(replies: &[Reply]) -> Vec<String> {
     replies.iter().map(Reply::text).collect()
 }
 
@@ -386,6 +389,9 @@ fn families_move_between_shards_with_their_history_while_they_are_used() {
         check(&mut conn, &[(&format!("CAIRN.IN {db} AT last GET n"), &rounds)]);
         let told = pipeline(&mut conn, [format!("CAIRN.IN {db} CAIRN.DB INFO")]);
         assert!(texts(told[0].items()).join(" ").contains("maxmemory 9000000"));
+        pipeline(&mut conn, [format!("CAIRN.IN {branch} HSET doc:3 t new")]);
+        pipeline(&mut conn, [format!("CAIRN.IN {db} CAIRN.DB MERGE {branch}")]);
+        assert_eq!(found(&db.to_string()), Some(3), "{db} after a merge");
     }
     numbers.remove(&3);
     assert_eq!(listed(&mut conn), numbers.into_iter().collect::<Vec<i64>>());

@@ -182,10 +182,10 @@ fn the_version_is_the_same_everywhere() {
     let (_scratch, node) = lone_node();
     let mut conn = node.connect();
     let mut ask = |line: &str| conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered");
-    assert_eq!(ask("HELLO").items()[3].text(), "7.4.0");
-    assert!(ask("LOLWUT").text().contains("Redis ver. 7.4.0"));
-    assert_eq!(ask("EVAL return(redis.REDIS_VERSION) 0").text(), "7.4.0");
-    assert_eq!(node.info("redis_version"), "7.4.0");
+    assert_eq!(ask("HELLO").items()[3].text(), "8.8.0");
+    assert!(ask("LOLWUT").text().contains("Redis ver. 8.8.0"));
+    assert_eq!(ask("EVAL return(redis.REDIS_VERSION) 0").text(), "8.8.0");
+    assert_eq!(node.info("redis_version"), "8.8.0");
 }
 
 /// As Redis counts: what never ran is no call.

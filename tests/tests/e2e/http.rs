@@ -200,14 +200,14 @@ const FAINT: &str = r#"(() => {
 })()"#;
 
 /// Whether people can read the page, in a window of any width, by day and by night.
-fn assert_readable(browser: &mut Browser) {
+pub fn assert_readable(browser: &mut Browser, page: &str) {
     for (width, is_dark) in [(360, false), (360, true), (1280, true), (1280, false)] {
         browser.look(width, is_dark);
-        let wide = browser.evaluate("document.documentElement.scrollWidth");
-        assert_eq!(wide, width, "the page is wider than its window");
-        assert_eq!(browser.evaluate(FAINT), "", "at {width}, dark: {is_dark}");
+        // The window takes its new size a moment later.
+        browser.until(&format!("document.documentElement.scrollWidth === {width}"));
+        assert_eq!(browser.evaluate(FAINT), "", "{page} at {width}, dark: {is_dark}");
         if let Some(dir) = std::env::var_os("CAIRN_SCREENSHOTS") {
-            browser.shoot(&Path::new(&dir).join(format!("{width}-{is_dark}.png")));
+            browser.shoot(&Path::new(&dir).join(format!("{page}-{width}-{is_dark}.png")));
         }
     }
 }
@@ -220,7 +220,7 @@ fn assert_named(browser: &mut Browser) {
     let links: Vec<&Value> = nodes.iter().filter(|node| role(node, "link")).collect();
     assert!(links.len() >= 2 && links.iter().all(|link| link["name"]["value"] != ""), "{links:?}");
     assert!(nodes.iter().any(|node| role(&node, "status")));
-    assert!(nodes.iter().filter(|node| role(node, "heading")).count() >= 6);
+    assert!(nodes.iter().filter(|node| role(node, "heading")).count() >= 5);
 }
 
 /// What only the nodes that are left know of data that lie over several shards.
@@ -242,6 +242,15 @@ fn spread_data_are_shown_with_their_snapshots_and_no_dead_leaders() {
     let is_there = || status()["snapshots"].as_array().is_some_and(|all| all.len() == 1);
     assert!(process::eventually(PATIENCE, is_there), "{}", status());
     assert_eq!(status()["snapshots"][0]["name"], "before");
+    for name in ["ada", "bob", "eve"] {
+        insist(address, &["CAIRN.IN", name, "SET", "owner", name]);
+        let read = || crate::console::send(at, &[], &format!("CAIRN.IN {name} GET owner")).body;
+        assert!(
+            process::eventually(PATIENCE, || read() == format!(r#"[{{"value":"{name}"}}]"#)),
+            "{}",
+            read()
+        );
+    }
     let dead = [1, 2].map(|node| cluster.node(node).address().to_string());
     [1, 2].into_iter().for_each(|node| cluster.kill9(node));
     let leads = || {
@@ -283,28 +292,42 @@ fn the_console_of_any_node_shows_the_cluster_and_a_dead_node() {
     browser.open(&format!("http://{at}/"));
     browser.until("document.querySelectorAll('article').length === 3");
     browser.until("/^All is well: 3 nodes/.test(document.getElementById('verdict').textContent)");
-    browser.until("document.getElementById('slow').textContent.includes('<img src=x')");
-    browser.until("document.getElementById('snapshots').textContent.includes('<b>before</b>')");
-    browser.until("document.getElementById('holders').textContent.includes('<img src=x')");
-    browser.until("document.getElementById('kinds').textContent.includes('CAIRN.SNAPSHOT CREATE')");
-    browser.until("document.getElementById('clients').textContent.includes('127.0.0.1')");
+    for (page, part, text) in [
+        ("commands", "slow", "<img src=x"),
+        ("commands", "kinds", "CAIRN.SNAPSHOT CREATE"),
+        ("commands", "clients", "127.0.0.1"),
+        ("memory", "snapshots", "<b>before</b>"),
+        ("memory", "holders", "<img src=x"),
+        ("load", "plots", "commands a second"),
+    ] {
+        browser.evaluate(&format!("location.hash = '/{page}'"));
+        browser
+            .until(&format!("document.getElementById('{part}')?.textContent.includes('{text}')"));
+        assert_eq!(browser.evaluate("document.images.length"), 0, "texts are no markup");
+        if ["clients", "holders", "plots"].contains(&part) {
+            assert_readable(&mut browser, page);
+        }
+    }
     browser.evaluate("document.getElementById('today').click()");
     browser.until("document.getElementById('plots-title').textContent === 'The last 24 hours'");
     browser.evaluate("document.getElementById('lately').click()");
-    assert_eq!(browser.evaluate("document.images.length"), 0, "texts are no markup");
+    browser.evaluate("location.hash = '/cluster'");
     let gone = cluster.node(dead).address().to_string();
     cluster.kill9(dead);
     let is_silent =
         || nodes().iter().any(|n| n["address"] == gone.as_str() && n["answers"] == false);
     assert!(process::eventually(PATIENCE, is_silent), "{:?}", nodes());
-    browser.until(&format!("document.getElementById('problems').textContent.includes('{gone}')"));
+    browser.until(&format!("document.getElementById('problems')?.textContent.includes('{gone}')"));
     browser.until("document.querySelector('article.silent') !== null");
-    assert_readable(&mut browser);
+    assert_readable(&mut browser, "cluster");
     assert_named(&mut browser);
     assert_eq!(browser.complaints, [""; 0]);
     assert_eq!(status(at, "/ready", &[]), 200);
     cluster.kill9(leader);
     let is_ready = || status(at, "/ready", &[]) == 200;
     assert!(process::eventually(PATIENCE, || !is_ready()), "one of three cannot serve");
+    browser
+        .until("document.getElementById('verdict').textContent.endsWith('no majority answers.')");
+    browser.until("document.querySelector('.leads') === null");
     assert_eq!(status(at, "/health", &[]), 200);
 }

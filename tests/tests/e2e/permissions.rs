@@ -66,6 +66,10 @@ impl Request {
 
     /// Whether it reaches keys by a pattern or through an index: then only who may read all keys may do that.
     fn names_others(&self) -> bool {
+        // A merge may change any key, and its conflicts name fields.
+        if self.spec.name == "cairn.db|merge" {
+            return true;
+        }
         THROUGH_AN_INDEX.contains(&self.spec.name)
             || self.spec.name.starts_with("sort") && self.words.iter().any(|word| word == "GET")
     }

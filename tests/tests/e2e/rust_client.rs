@@ -1,5 +1,8 @@
 //! The Rust library against real nodes.
 
+mod artifacts;
+mod once;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -54,7 +57,7 @@ async fn urls_reach_a_node_by_tls_and_by_its_socket() -> Result<(), Error> {
     let url = format!("{anonymous}&ssl_certfile={dir}/me.pem&ssl_keyfile={dir}/me.key");
     let client = Client::connect(&url).await?;
     let long = vec![7; 8 << 20];
-    in_time(client.set("k", &long)).await?;
+    in_time(client.set_owned("k", long.clone())).await?;
     let _node = node.kill9().start();
     assert!(client.get("k").await? == Some(long));
     let local = Client::connect(format!("unix://:a%2Fb@{dir}/socket?db=3")).await?;
@@ -93,11 +96,11 @@ async fn a_paused_node_and_a_killed_one_are_left() -> Result<(), Error> {
     process::pause(cluster.node(leader).pid());
     // The long value fills the socket, so the client's write never returns.
     let all = async {
-        tokio::join!(biased; client.get("k"), client.set("long", vec![0; 16 << 20]), news.next())
+        tokio::join!(biased; client.get("k"), client.append("long", vec![0; 16 << 20]), news.next())
     };
     let (read, write, event) = in_time(all).await;
     assert_eq!(read?, Some(b"v".to_vec()));
-    assert!(matches!(write, Err(Error::ConnectionLost(_))), "{write:?}");
+    assert_eq!(write?, 16 << 20);
     assert_eq!(event.transpose()?, Some(Event::Gap));
     while let Some(key) = scan.next().await {
         keys.insert(key?);
@@ -125,7 +128,7 @@ async fn handles_reach_databases_snapshots_and_branches() -> Result<(), Error> {
     let watch = branch.watching(["n"]).await?;
     incr().query::<()>().await?;
     assert_eq!(watch.commit::<()>(incr()).await?, None);
-    agent.db_adopt(branch.database_number()).await?;
+    agent.db_adopt(branch.database_id()).await?;
     assert_eq!(agent.incr("n").await?, 4);
     assert_eq!(agent.open_snapshot("one").await?.get("n").await?, Some(b"1".to_vec()));
 

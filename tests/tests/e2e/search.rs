@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use cairn_client::commands::search::{IndexOn, SearchField, SearchOptions};
+use cairn_client::commands::vector_sets::{Like, VAddOptions, VSimOptions};
 use cairn_client::{Client, Error, Options};
 use cairn_tests::bench::pour;
 use cairn_tests::cluster::{Cluster, await_spread, insist, layout, open};
@@ -303,4 +304,40 @@ fn the_client_library_finds_documents_by_their_vectors() {
     });
     let wanted = (b"note:2".to_vec(), vec![(b"d".to_vec(), b"9".to_vec())]);
     assert_eq!(told.expect("the node answers").documents, [wanted]);
+}
+
+#[test]
+fn vector_sets_and_suggestions_move_to_other_shards() -> Result<(), Error> {
+    let (_scratch, node) = lone_node();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime").block_on(async {
+        let (client, keys) =
+            (Client::open(Options::new(node.address().to_string())).await?, ["a", "b", "c"]);
+        for key in keys {
+            let options = VAddOptions { attributes: Some(r#"{"n":1}"#), ..VAddOptions::default() };
+            assert!(client.vadd(key, "east", &[2.0, 0.0], options).await?);
+            assert!(client.vadd(key, "north", &[0.0, 2.0], VAddOptions::default()).await?);
+            ask(node.address(), &format!("FT.SUGADD words{{{key}}} tea 1"));
+        }
+        ask(node.address(), "CAIRN.CLUSTER SHARDS 2");
+        assert!(eventually(PATIENCE, || {
+            let layout = layout(node.address());
+            layout["is_moving"] == false && layout["shards"][2]["slots"][0].is_array()
+        }));
+        for key in keys {
+            let options = VSimOptions { filter: Some(".n == 1"), ..VSimOptions::default() };
+            assert_eq!(
+                client.vsim(key, Like::Vector(&[0.0, 1.0]), options).await?,
+                [(b"east".to_vec(), 0.5)]
+            );
+            assert_eq!(client.vemb(key, "east").await?, Some(vec![2.0, 0.0]));
+            assert_eq!(client.vrange(key, Some(b"east"), 5).await?, [b"north"]);
+            assert!(client.vrem(key, "east").await? && client.vinfo(key).await?.is_some());
+            assert_eq!(
+                ask(node.address(), &format!("FT.SUGGET words{{{key}}} t")).items()[0].text(),
+                "tea"
+            );
+        }
+        Ok(())
+    })
 }

@@ -312,3 +312,16 @@ fn a_thousand_handshakes_that_are_not_gone_on_with_keep_nobody_out() {
         matches!(&end, Ok(0)) || matches!(&end, Err(e) if e.kind() != ErrorKind::WouldBlock);
     assert!(is_closed, "{end:?}");
 }
+
+// Promise: sentinel.md#the-sentinel-port
+#[test]
+fn the_sentinel_port_speaks_tls_where_the_data_port_does() {
+    let port = ports::claim(1);
+    let mut tls = TlsNode::start(&[("port", "0"), ("sentinel-port", &port.to_string())]);
+    let data_port = tls.address.port();
+    tls.address.set_port(port);
+    let request = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"];
+    let named = tls.connect(Some("client")).call(&request).expect("answered");
+    assert_eq!(named.items()[1].text(), data_port.to_string());
+    assert!(tls.connect(None).call(&request).is_err(), "it has shown no certificate");
+}

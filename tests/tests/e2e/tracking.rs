@@ -257,6 +257,9 @@ fn who_monitors_is_shown_what_redis_shows() {
         "SELECT 3",
         "MGET a b",
         "LCS a b",
+        "EVAL redis.call('set','a',1)redis.pcall('nosuch')redis.call('select',4)redis.call('get','a') 0",
+        // This script is cut off after a millisecond, and runs again.
+        "EVAL redis.call('incr','a')for\ti=1,1e6\tdo\tend;redis.call('time') 0",
         "BLPOP none 0.01",
         "DEL last",
     ];
@@ -272,7 +275,7 @@ fn who_monitors_is_shown_what_redis_shows() {
             let (seconds, micros) = time.split_once('.').expect("microseconds");
             assert!(seconds.parse::<u64>().is_ok() && micros.len() == 6, "{line}");
             let (from, command) = rest.split_once("] ").expect("who asks");
-            let (db, _) = from.split_once(" 127.0.0.1:").expect("an address");
+            let db = from.split_once(" 127.0.0.1:").map_or(from, |(db, _)| db);
             lines.push(format!("{db} {command}"));
         }
         let refused = monitor.call(&["GET", "a"]).expect("answered");

@@ -1,5 +1,8 @@
 //! The basics of every floor: failures, versions, and the time and seed of an operation.
 
+pub(crate) mod case;
+mod case_table;
+pub(crate) mod characters;
 pub(crate) mod effects;
 pub(crate) mod expiry;
 pub(crate) mod failure;

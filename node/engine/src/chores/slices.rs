@@ -3,15 +3,18 @@
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{encode_op, operations};
 use cairn_protocol::resp::Argv;
-use cairn_store::{Db, Spare, View};
+use cairn_store::{Db, Role, Spare, View};
 
 use crate::entry::engine::Engine;
 use crate::index::catalogue;
 use crate::index::elements::Index;
+use crate::index::vector::approximate::Approximate;
 use crate::keyspace::backlog::{BYTES_MAX, SEEN_MAX, has_room, is_for, waits};
 
 /// Keys that one slice takes in...
 const KEYS_MAX: usize = 128;
+/// ... and where each of them may split a partition of vectors.
+const APPROXIMATE_KEYS_MAX: usize = 12;
 
 /// Keys that an index is to take in next.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +78,9 @@ impl Engine {
 
     /// Whether an index of a database waits for keys.
     pub fn waits_to_index(&self, db: Db) -> bool {
-        waits(&self.derived.indexes, &self.store.view().knowing(db), db)
+        let view = self.store.view().knowing(db);
+        // No client searches a base.
+        !matches!(view.role(db), Ok(Some(Role::Base))) && waits(&self.derived.indexes, &view, db)
     }
 }
 
@@ -83,6 +88,8 @@ fn slice_of(view: &View<'_>, index: &Index) -> cairn_store::Result<Option<Slice>
     let db = index.db;
     let Some(state) = catalogue::state(view, db, &index.name)? else { return Ok(None) };
     let (mut keys, mut seen, mut bytes) = (Vec::new(), 0, 0);
+    let keys_max =
+        Approximate::all(&index.definition).next().map_or(KEYS_MAX, |_| APPROXIMATE_KEYS_MAX);
     let next = view.scan(db, state.cursor, &mut |record| {
         seen += 1;
         let key = record.key()?;
@@ -90,7 +97,7 @@ fn slice_of(view: &View<'_>, index: &Index) -> cairn_store::Result<Option<Slice>
             bytes += record.bytes();
             keys.push(key.into_owned());
         }
-        Ok(seen < SEEN_MAX && keys.len() < KEYS_MAX && bytes < BYTES_MAX)
+        Ok(seen < SEEN_MAX && keys.len() < keys_max && bytes < BYTES_MAX)
     })?;
     Ok(Some(Slice { db, index: index.name.clone(), identity: state.identity, next, seen, keys }))
 }

@@ -15,7 +15,7 @@ pub(crate) mod internal;
 mod iterate;
 pub(crate) mod json;
 pub(crate) mod keys;
-mod lists;
+pub(crate) mod lists;
 pub(crate) mod object;
 pub(crate) mod scripts;
 pub(crate) mod search;
@@ -24,8 +24,10 @@ pub(crate) mod snapshots;
 pub(crate) mod sort;
 pub(crate) mod streams;
 mod strings;
+mod suggestions;
 #[cfg(test)]
 pub(crate) mod test;
+mod vector_sets;
 pub(crate) mod zsets;
 
 use cairn_protocol::command::{AnsweredBy, CommandId};
@@ -45,7 +47,7 @@ const _: () = {
         let has_handler = match spec.answered_by {
             AnsweredBy::Read => matches!(handler(spec.id), Handler::Read(_)),
             AnsweredBy::Write => {
-                matches!(handler(spec.id), Handler::Write(_) | Handler::Several | Handler::Units)
+                matches!(handler(spec.id), Handler::Write(_) | Handler::Several | Handler::Records)
             }
             AnsweredBy::Script => matches!(handler(spec.id), Handler::Rehearsed),
             AnsweredBy::Server | AnsweredBy::Attempt => {
@@ -66,8 +68,8 @@ pub(crate) enum Handler {
     Write(Write),
     /// The engine itself: it is made of others.
     Several,
-    /// The engine itself: it is about which keys the shard has.
-    Units,
+    /// It concerns system records of which the engine has a copy: units, the map of shards, receipts.
+    Records,
     /// Whoever leads the shard, and has agreed on what comes of it ([`Scripts`](crate::Scripts)).
     Rehearsed,
     /// The server: the command is about the connection or the node, not about the data.
@@ -78,7 +80,7 @@ pub(crate) enum Handler {
 #[inline]
 pub(crate) const fn handler(command: CommandId) -> Handler {
     use CommandId as Id;
-    use Handler::{Elsewhere, Read, Rehearsed, Several, Units, Write};
+    use Handler::{Elsewhere, Read, Records, Rehearsed, Several, Write};
     match command {
         Id::Get => Read(strings::get),
         Id::Set => Write(strings::set),
@@ -228,6 +230,8 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::SRandMember => Read(sets::srandmember),
         Id::SInter => Read(sets::sinter),
         Id::SInterCard => Read(sets::sintercard),
+        Id::SUnionCard => Read(sets::sunioncard),
+        Id::SDiffCard => Read(sets::sdiffcard),
         Id::SInterStore => Write(sets::sinterstore),
         Id::SUnion => Read(sets::sunion),
         Id::SUnionStore => Write(sets::sunionstore),
@@ -250,6 +254,7 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::LRem => Write(lists::lrem),
         Id::LPos => Read(lists::lpos),
         Id::LMove => Write(lists::lmove),
+        Id::LMoveM => Write(lists::lmovem),
         Id::RPopLPush => Write(lists::rpoplpush),
 
         Id::XAdd => Write(streams::xadd),
@@ -346,10 +351,14 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::DbBranch => Write(databases::branch),
         Id::DbAdopt => Write(databases::adopt),
         Id::DbDiff => Read(databases::diff),
+        Id::DbMerge => Write(databases::merge),
+        Id::DbChanges => Read(databases::changes),
         Id::DbSet => Write(databases::set),
         Id::DbInfo => Read(databases::info),
         Id::DbForget => Write(databases::forget),
         Id::DbList => Read(databases::list),
+        Id::InternalName => Read(databases::names::find),
+        Id::InternalNames => Write(databases::names::change),
         Id::InternalDatabase => Write(databases::internal::change),
 
         Id::SnapshotCreate => Write(snapshots::create),
@@ -364,6 +373,9 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::FtAliasAdd => Write(search::alias_add),
         Id::FtAliasUpdate => Write(search::alias_update),
         Id::FtAliasDel => Write(search::alias_del),
+        Id::FtAliasList => Read(search::alias_list),
+        Id::FtSynUpdate => Write(search::synonyms::update),
+        Id::FtSynDump => Read(search::synonyms::dump),
         Id::FtList => Read(search::list),
         Id::FtInfo => Read(search::info),
         Id::FtTagVals => Read(search::tag_values),
@@ -374,6 +386,24 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::FtSearch => Read(search::search),
         Id::FtHybrid => Read(search::hybrid),
         Id::FtProfile => Read(search::profile),
+        Id::FtSugAdd => Write(suggestions::add),
+        Id::FtSugDel => Write(suggestions::del),
+        Id::FtSugGet => Read(suggestions::get),
+        Id::FtSugLen => Read(suggestions::len),
+
+        Id::VAdd => Write(vector_sets::vadd),
+        Id::VRem => Write(vector_sets::vrem),
+        Id::VSetAttr => Write(vector_sets::vsetattr),
+        Id::VSim => Read(vector_sets::vsim),
+        Id::VCard => Read(vector_sets::vcard),
+        Id::VDim => Read(vector_sets::vdim),
+        Id::VEmb => Read(vector_sets::vemb),
+        Id::VGetAttr => Read(vector_sets::vgetattr),
+        Id::VInfo => Read(vector_sets::vinfo),
+        Id::VIsMember => Read(vector_sets::vismember),
+        Id::VLinks => Read(vector_sets::vlinks),
+        Id::VRandMember => Read(vector_sets::vrandmember),
+        Id::VRange => Read(vector_sets::vrange),
 
         Id::InternalArtifact => Write(artifacts::change),
         Id::InternalArtifactOf => Read(artifacts::describe),
@@ -382,7 +412,9 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::InternalReclaim => Write(internal::reclaim),
         Id::InternalExpire => Write(internal::expire),
         Id::InternalExec => Several,
-        Id::InternalUnits | Id::InternalShardMap => Units,
+        Id::InternalUnits | Id::InternalShardMap | Id::InternalRecall | Id::InternalReceipts => {
+            Records
+        }
         Id::InternalLimits => Write(internal::limits),
         Id::InternalMemory => Write(internal::memory),
         Id::InternalEvict => Write(internal::evict),

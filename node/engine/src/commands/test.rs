@@ -159,6 +159,14 @@ impl Bench {
         self.apply(&op)
     }
 
+    /// Makes one key of the dump of another.
+    pub(crate) fn dump_and_restore(&mut self, from: &str, to: &str) {
+        let reply = self.run_line(&format!("DUMP {from}"));
+        let start = memchr::memchr(b'\n', &reply).expect("a line") + 1;
+        let payload = &reply[start..reply.len() - 2];
+        assert_eq!(self.run(&[b"RESTORE", to.as_bytes(), b"0", payload]), b"+OK\r\n");
+    }
+
     /// Stages a whole argument.
     pub(crate) fn stage(&mut self, id: u64, bytes: &[u8]) {
         let reply = self.internal(|out| encode_stage(out, id, 0, bytes));

@@ -113,12 +113,12 @@ impl Applying {
         engine.set_evicts_behind(self.evicts_behind);
         let start = w.position();
         engine.watches.events.open();
-        let applied = match self.voided(engine, op) {
-            None => engine.apply_in_parts(op, key, &self.at(), w, parts),
-            Some(reply) => {
-                w.error(&reply);
-                engine.skip(op, &self.at())
-            }
+        // The receipt of a void operation may be the very thing that has failed.
+        let applied = match op.once().filter(|_| !engine.is_void(self.position)) {
+            None => self.execute(engine, op, key, w, parts),
+            Some(once) => engine.once((op, once), &self.at(), (w, parts), |engine, w| {
+                self.execute(engine, op, key, w, None)
+            }),
         };
         let effects = applied.map_err(|fatal| {
             w.truncate_to(start);
@@ -129,6 +129,22 @@ impl Applying {
         engine.watches.events.close();
         self.position.op += 1;
         Ok(effects)
+    }
+
+    #[inline]
+    fn execute(
+        &self,
+        engine: &mut Engine,
+        op: &OpRef<'_>,
+        key: Option<Key<'_>>,
+        w: &mut Writer<'_>,
+        parts: Option<Parts<'_>>,
+    ) -> Result<Effects, Fatal> {
+        let Some(reply) = self.voided(engine, op) else {
+            return engine.apply_in_parts(op, key, &self.at(), w, parts);
+        };
+        w.error(&reply);
+        engine.skip(op, &self.at())
     }
 
     /// Counts the next operation as done, for its trial was [kept](Engine::keep_trial).
@@ -156,8 +172,13 @@ impl Applying {
     }
 
     /// Ends the entry.
-    pub fn finish(&self, engine: &mut Engine) {
+    ///
+    /// # Errors
+    /// The last receipt could not be stored. No operation is to blame, and the replica must apply nothing more.
+    pub fn finish(&self, engine: &mut Engine) -> Result<(), Fatal> {
+        engine.store_receipt()?;
         engine.finish_entry(self.term, self.position.entry, self.first.now_ms);
+        Ok(())
     }
 }
 

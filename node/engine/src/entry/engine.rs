@@ -21,6 +21,7 @@ use crate::entry::transaction::{Parts, Transaction};
 use crate::entry::void::Void;
 use crate::index::derived::AllDerived;
 use crate::keyspace::admission::Room;
+use crate::keyspace::receipts::Receipts;
 use crate::keyspace::staged::{apply_staged, drop_stages};
 use crate::keyspace::units::{Holding, Units};
 use crate::keyspace::{Door, WriteContext, fetch};
@@ -60,6 +61,9 @@ pub struct Engine {
     pub(crate) crowded: BTreeSet<Db>,
     /// Operations to skip, each with the entry that says so. They stay until an epoch holds that entry.
     pub(crate) voids: Vec<(Void, LogIndex)>,
+    pub(crate) receipts: Receipts,
+    /// Room for the reply of an operation that is executed once.
+    pub(crate) reply: Vec<u8>,
 }
 
 impl Engine {
@@ -85,6 +89,8 @@ impl Engine {
             derived: AllDerived::default(),
             crowded: BTreeSet::new(),
             voids: Vec::new(),
+            receipts: Receipts::default(),
+            reply: Vec::new(),
         };
         engine.follow_units();
         engine
@@ -123,6 +129,7 @@ impl Engine {
     pub(crate) fn follow_store(&mut self) {
         self.limits = Limits::of(&self.store.view());
         self.room.forget();
+        self.receipts.discard();
         self.follow_units();
         self.follow_indexes();
     }
@@ -142,6 +149,14 @@ impl Engine {
     /// The script that is being executed aside.
     pub fn running(&self) -> &Arc<Running> {
         &self.running
+    }
+
+    /// The indexes of the databases 0 to 15, and those of them that are being filled.
+    pub fn index_counts(&self) -> [[usize; 2]; Db::CLASSIC as usize] {
+        let (view, indexes) = (self.store.view(), &self.derived.indexes);
+        std::array::from_fn(|db| {
+            indexes.with(&view, Db(db as u64), |set| [set.len(), set.filling().count()])
+        })
     }
 
     /// Says which version the entry needs whose operations come next. Without this it is the usual one.
@@ -191,21 +206,21 @@ impl Engine {
         w: &mut Writer<'_>,
         parts: Option<Parts<'_>>,
     ) -> Result<Effects, Fatal> {
-        self.as_agreed(op, |engine| engine.execute(op, key, at, w, parts))
+        self.as_agreed(op.command, |engine| engine.execute(op, key, at, w, parts))
     }
 
     /// Gives an operation the room of one that is agreed on, and makes an error of its panic.
     #[inline]
-    fn as_agreed(
+    pub(crate) fn as_agreed(
         &mut self,
-        op: &OpRef<'_>,
+        command: CommandId,
         run: impl FnOnce(&mut Engine) -> Result<Effects, Fatal>,
     ) -> Result<Effects, Fatal> {
         self.store.begin_entry();
         self.store.set_agreed(!self.store.is_on_trial() || self.room.trial_may_exceed);
         let applied = unless_panic(|| run(self)).unwrap_or_else(|source| {
             self.break_off();
-            Err(Fatal { command: op.command.spec().name, source })
+            Err(Fatal { command: command.spec().name, source })
         });
         self.store.set_agreed(false);
         applied
@@ -218,7 +233,7 @@ impl Engine {
         self.end_exec();
     }
 
-    /// Passes over a void operation. It takes its numbers, and its stages go.
+    /// Passes over a void or repeated operation. It takes its numbers, and its stages go.
     #[cold]
     pub(crate) fn skip(&mut self, op: &OpRef<'_>, at: &At) -> Result<Effects, Fatal> {
         let parts: Vec<OpRef<'_>> = match op.command {
@@ -228,7 +243,7 @@ impl Engine {
             }
             _ => vec![*op],
         };
-        self.as_agreed(op, |engine| {
+        self.as_agreed(op.command, |engine| {
             for part in &parts {
                 engine.is_next_denied();
                 let dropped = drop_stages(&mut engine.context(part.command, Db::STAGE, *at), part);
@@ -260,9 +275,11 @@ impl Engine {
             Handler::Write(write) => write,
             Handler::Read(_) => return self.read_hashed(spec, Db(op.db), argv, key, at, w),
             Handler::Several => return self.exec(op, at, w, parts),
-            Handler::Units => {
+            Handler::Records => {
                 let changed = match op.command {
                     CommandId::InternalShardMap => self.change_shard_map(argv, w),
+                    CommandId::InternalRecall => Ok(self.recall(op, w)),
+                    CommandId::InternalReceipts => self.change_receipts(argv, w),
                     _ => self.change_units(argv, w),
                 };
                 return changed.map_err(|source| Fatal { command: spec.name, source });
@@ -319,8 +336,10 @@ impl Engine {
         if may_have_block && is_executed {
             self.after_write(spec, db, now_ms).map_err(fatal)?;
         }
-        if op.command == CommandId::SnapshotRollback {
-            self.follow_units();
+        match op.command {
+            CommandId::SnapshotRollback => self.follow_units(),
+            CommandId::InternalClock => self.follow_clock().map_err(fatal)?,
+            _ => {}
         }
         match outcome {
             Ok(()) => Ok(effects),
@@ -363,10 +382,16 @@ impl Engine {
 
     /// Counts the next operation; says whether it is denied.
     #[inline]
-    fn is_next_denied(&mut self) -> bool {
-        let number = self.number;
-        self.number = number.wrapping_add(1);
-        !self.denied.is_empty() && self.denied.contains(&number)
+    pub(crate) fn is_next_denied(&mut self) -> bool {
+        let is_denied = self.denies_next();
+        self.number = self.number.wrapping_add(1);
+        is_denied
+    }
+
+    /// The same without counting it.
+    #[inline]
+    pub(crate) fn denies_next(&self) -> bool {
+        !self.denied.is_empty() && self.denied.contains(&self.number)
     }
 
     /// Takes note of whether keys are evicted where there is no room.

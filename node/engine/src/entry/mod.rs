@@ -6,6 +6,7 @@ pub(crate) mod databases;
 pub(crate) mod engine;
 pub(crate) mod long;
 pub(crate) mod observers;
+pub(crate) mod once;
 pub(crate) mod read;
 pub(crate) mod transaction;
 pub(crate) mod units;

@@ -11,6 +11,7 @@ use crate::base::failure::Fatal;
 use crate::base::seed::{At, Draws};
 use crate::entry::engine::Engine;
 use crate::keyspace::fetch::{Prefetch, WINDOW, first_key};
+use crate::keyspace::receipts::Kept;
 
 const ADMITTED: &[u8] = b"admitted";
 
@@ -20,13 +21,21 @@ pub fn encode_exec(out: &mut Vec<u8>, body: &[u8]) {
     encode_op(out, CommandId::InternalExec, 0, Argv::from(&[&b"_exec"[..], body]));
 }
 
-/// The same for operations that their leader has admitted on trial: no limit refuses them any more. Only the
-/// fourth engine knows this form.
-pub(crate) fn encode_admitted(out: &mut Vec<u8>, body: &[u8]) {
-    encode_op(out, CommandId::InternalExec, 0, Argv::from(&[&b"_exec"[..], body, ADMITTED]));
+/// The same for the operations of a script. No limit refuses those that their leader has admitted on trial. A script
+/// that is executed once brings its outcome along, which only the leader knows. Both need the fourth engine.
+pub(crate) fn encode_rehearsed(
+    out: &mut Vec<u8>,
+    body: &[u8],
+    is_admitted: bool,
+    told: Option<Kept<'_>>,
+) {
+    let (form, reply) = told.map(Kept::encode).unwrap_or_default();
+    let words = [&b"_exec"[..], body, if is_admitted { ADMITTED } else { b"" }, &[form], reply];
+    let count = if told.is_some() { words.len() } else { 2 + usize::from(is_admitted) };
+    encode_op(out, CommandId::InternalExec, 0, Argv::from(&words[..count]));
 }
 
-/// Whether a transaction has that form.
+/// Whether a transaction was admitted on trial.
 pub(crate) fn is_admitted(op: &OpRef<'_>) -> bool {
     op.argv().get(2) == Some(ADMITTED)
 }

@@ -15,6 +15,7 @@ use crate::base::effects::Effects;
 use crate::entry::engine::Engine;
 use crate::keyspace::RECORD;
 use crate::keyspace::admission::Verdict;
+use crate::keyspace::names;
 use crate::keyspace::shard_map::read_shard_map;
 use crate::keyspace::system::{SHARD_MAP, UNITS};
 use crate::keyspace::units::{
@@ -245,6 +246,9 @@ impl Engine {
             }
             for slot in unit.slots() {
                 self.door().drop_slot(db, slot)?;
+                let name = names::record_name(slot);
+                let directory = self.store.key(&name);
+                self.door().remove_record(&directory)?;
             }
         }
         Ok(())

@@ -64,9 +64,8 @@ impl IndexCache {
         if let Some(cell) = self.cell(db) {
             return look(cell.get_or_init(|| IndexSet::read(view, db)));
         }
-        let totals = view.totals();
-        // The sum of derived data leaves out snapshots.
-        let has_none = totals.derived_bytes == 0 && totals.snapshots == 0;
+        // The sum of derived data leaves out snapshots and bases.
+        let has_none = db.member() < Db::CLASSIC && view.totals().derived_bytes == 0;
         if has_none || !db.is_in_table() || view.is_empty(db.derived()) {
             return look(&IndexSet::default());
         }

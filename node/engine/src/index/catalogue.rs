@@ -10,11 +10,14 @@
 use std::collections::BTreeMap;
 
 use cairn_protocol::Cause;
+use cairn_protocol::command::newer::{CREATE_ASCII, CREATE_UNICODE};
 use cairn_store::{Db, Encoding, Meta, Record, Store, Tree, Type, View};
 
-use super::definition::{Definition, words};
+use super::definition::{Definition, text_version, words};
 use super::elements::{Index, State};
+use super::runs::Lists;
 use crate::base::failure::{Failure, Outcome};
+use crate::query::text::words::TextVersion;
 
 const DEFINITION: u8 = b'd';
 const ELEMENTS: u8 = b'e';
@@ -159,6 +162,14 @@ pub(crate) fn creation<'a>(name: &'a [u8], kept: &'a [u8]) -> Vec<&'a [u8]> {
     [&b"FT.CREATE"[..], name].into_iter().chain(words(kept).unwrap_or_default()).collect()
 }
 
+/// The same for another shard, where the index is to read text as it does here.
+pub(crate) fn recreation<'a>(name: &'a [u8], kept: &'a [u8]) -> Vec<&'a [u8]> {
+    let mut words = creation(name, kept);
+    let is_ascii = text_version(kept) == Some(TextVersion::Ascii);
+    words[0] = if is_ascii { CREATE_ASCII } else { CREATE_UNICODE };
+    words
+}
+
 /// Keeps an index that has no elements yet.
 pub(crate) fn create(
     store: &mut Store,
@@ -170,7 +181,11 @@ pub(crate) fn create(
     put_definition(store, db, name, definition)?;
     let elements = elements_name(name);
     let key = store.key(&elements);
-    store.build(db.derived(), &key, LISTS, |edit| edit.set_words(state.words()))
+    let is_packed = store.has_fourth_engine();
+    store.build(db.derived(), &key, LISTS, |edit| {
+        edit.set_words(state.words())?;
+        if is_packed { Lists::begin_packed(edit) } else { Ok(()) }
+    })
 }
 
 /// Gives an index another definition.

@@ -3,16 +3,19 @@
 
 use cairn_store::Edit;
 
-use super::postings::{Number, Postings};
+use super::definition::Definition;
+use super::postings::{Elements, Number, Postings};
+use super::runs::Lists;
+use super::vector::approximate::Approximate;
 use super::vector::codes;
 
 /// Those of one document. They take about as much of the heap as of the index.
 #[derive(Default)]
 pub(crate) struct Change {
-    /// The names and values of the elements, back to back.
-    bytes: Vec<u8>,
-    /// The lengths of each name and of its value. An element without a value goes.
-    lens: Vec<(u32, Option<u16>)>,
+    put: Elements,
+    gone: Elements,
+    /// How many more elements there are afterwards.
+    more: i64,
     /// The codes that vector fields have from now on.
     codes: Vec<(usize, Vec<u8>)>,
     pub(crate) words: i64,
@@ -22,41 +25,42 @@ pub(crate) struct Change {
 
 impl Change {
     /// Has the new postings of a field take the place of its old ones. Elements that stay as they are cost nothing.
-    pub(crate) fn replace(&mut self, field: usize, mut old: Postings, new: Postings) {
+    pub(crate) fn replace(&mut self, field: usize, old: Postings, new: Postings) {
         self.words += i64::from(new.len) - i64::from(old.len);
         if !old.codes.is_empty() || !new.codes.is_empty() {
             self.new_bytes += new.codes.len() as u64;
             self.codes.push((field, new.codes));
         }
-        for (name, value) in &new.elements {
-            if old.elements.remove(name).as_ref() != Some(value) {
+        let mut old = old.elements.iter().peekable();
+        self.more += new.elements.iter().len() as i64 - old.len() as i64;
+        for (name, value) in new.elements.iter() {
+            while let Some((gone, _)) = old.next_if(|(had, _)| *had < name) {
+                self.gone.push(&[gone], &[]);
+            }
+            if old.next_if(|(had, _)| *had == name).is_none_or(|(_, had)| had != value) {
                 self.new_bytes += (name.len() + value.len()) as u64;
-                self.push(name, Some(value));
+                self.put.push(&[name], value);
             }
         }
-        old.elements.keys().for_each(|name| self.push(name, None));
+        old.for_each(|(gone, _)| self.gone.push(&[gone], &[]));
     }
 
-    fn push(&mut self, name: &[u8], value: Option<&[u8]>) {
-        self.lens.push((name.len() as u32, value.map(|value| value.len() as u16)));
-        self.bytes.extend_from_slice(name);
-        self.bytes.extend_from_slice(value.unwrap_or_default());
-    }
-
-    pub(crate) fn make(&self, edit: &mut Edit<'_>, number: Number) -> cairn_store::Result<()> {
+    pub(crate) fn make(
+        &self,
+        edit: &mut Edit<'_>,
+        lists: &mut Lists,
+        definition: &Definition,
+        number: Number,
+    ) -> cairn_store::Result<()> {
         for (field, codes) in &self.codes {
             let codes = Some(&codes[..]).filter(|codes| !codes.is_empty());
-            codes::put(edit, &codes::head(*field, number), codes)?;
+            match Approximate::of(definition, *field) {
+                Some(field) => field.put(edit, number, codes)?,
+                None => codes::put(edit, &codes::head(*field, number), codes)?,
+            }
         }
-        let mut rest = &self.bytes[..];
-        let mut take = |len: usize| rest.split_off(..len).expect("pushed with its length");
-        for &(name_len, value_len) in &self.lens {
-            let name = take(name_len as usize);
-            match value_len {
-                Some(len) => edit.put_named(name, take(len.into()))?,
-                None => edit.remove_named(name)?,
-            };
-        }
-        Ok(())
+        let gone = self.gone.iter().map(|(name, _)| (name, None));
+        let put = self.put.iter().map(|(name, value)| (name, Some(value)));
+        lists.change(edit, (number, self.more), gone.chain(put))
     }
 }

@@ -30,6 +30,11 @@ pub(crate) trait Derived: Send + Sync {
     /// the `fields` of a hash that it names gives its arguments.
     fn words_bytes(&self, bytes: u64, fields: Option<Argv<'_>>) -> u64;
 
+    /// The content that it may add for a value of so many bytes beside its words, and the bytes that it may copy.
+    fn upkeep(&self, _bytes: u64) -> (u64, u64) {
+        (0, 0)
+    }
+
     /// Whether it has left a key out so far. Any change may bring all of that key's value in.
     fn lacks(&self, _view: &View<'_>, _key: &[u8]) -> bool {
         false

@@ -14,6 +14,8 @@ use crate::base::failure::{Failure, Outcome};
 use crate::query::budget::Budget;
 use crate::query::expression::{VALUE_BYTES, Value as Shown};
 use crate::query::pipeline::Row;
+use crate::query::text::language::Language;
+use crate::query::text::words::TextVersion;
 use crate::values::json::{self, Document, Node, Path};
 use crate::values::members::Members;
 
@@ -25,6 +27,8 @@ const REPEATED_BYTES_MAX: u64 = 1024;
 const SHARED_BYTES: usize = 1024;
 /// ... and the other fields have this in place of their number, and then where the values begin.
 const SHARED: [u8; 4] = [0xff; 4];
+/// The kind of a first value that names the language of the others. With it a text differs when its language does.
+const LANGUAGE: u8 = 5;
 
 /// Where values stand in a key.
 #[derive(Clone, Debug)]
@@ -36,10 +40,15 @@ pub(crate) enum Locator {
 }
 
 impl Locator {
-    pub(crate) fn parse(source: Source, text: &[u8]) -> Outcome<Locator> {
-        match source {
-            Source::Hash => Ok(Locator::Member(text.to_vec())),
-            Source::Json => Path::parse(text).map(Locator::Path),
+    pub(crate) fn parse(definition: &Definition, text: &[u8]) -> Outcome<Locator> {
+        let is_older = definition.analysis.version == TextVersion::Ascii;
+        match (definition.source, text) {
+            (Source::Hash, _) => Ok(Locator::Member(text.to_vec())),
+            // RediSearch reads `$t` as `$.t`. Older indexes take the `$` for a part of the name.
+            (Source::Json, [b'$', rest @ ..]) if Path::spells_legacy(text) && !is_older => {
+                Path::parse(&[b"$.", rest].concat()).map(Locator::Path)
+            }
+            (Source::Json, _) => Path::parse(text).map(Locator::Path),
         }
     }
 
@@ -49,7 +58,7 @@ impl Locator {
         match definition.field(name) {
             Some((_, field)) => Ok(Some(field.place.clone())),
             None if definition.source == Source::Json && !name.starts_with(WHOLE) => Ok(None),
-            None => Locator::parse(definition.source, name).map(Some),
+            None => Locator::parse(definition, name).map(Some),
         }
     }
 }
@@ -78,11 +87,19 @@ pub(crate) fn values(
     record: Option<&Record<'_>>,
 ) -> cairn_store::Result<Values> {
     let mut out = Values::new();
-    if let Some(record) = record.filter(|record| is_of(definition.source, record)) {
+    if let Some(record) = record.filter(|record| is_of(definition.source, record))
+        && definition.admits(view, record)?
+    {
+        let language = definition.language_of(view, record)?;
         let mut long: Vec<Range<usize>> = Vec::new();
         for field in &definition.fields {
             let start = out.len();
-            push_field(&mut out, view, record, field)?;
+            let is_stemmed = matches!(field.kind, Kind::Text { stemmed: true, .. });
+            push_counted(&mut out, |out| {
+                let language = language.filter(|_| is_stemmed);
+                language.iter().for_each(|it| push_bytes(out, LANGUAGE, it.name().as_bytes()));
+                Ok(u32::from(language.is_some()) + push_field(out, view, record, field)?)
+            })?;
             if let Some(same) = long.iter().find(|it| out[it.start..it.end] == out[start..]) {
                 out.truncate(start);
                 out.extend(SHARED.into_iter().chain(same.start.to_le_bytes()));
@@ -101,7 +118,7 @@ pub(crate) fn values_of(
     field: &Field,
 ) -> cairn_store::Result<Values> {
     let mut out = Values::new();
-    push_field(&mut out, view, record, field)?;
+    push_counted(&mut out, |out| push_field(out, view, record, field))?;
     Ok(out)
 }
 
@@ -118,8 +135,8 @@ fn push_field(
     view: &View<'_>,
     record: &Record<'_>,
     field: &Field,
-) -> cairn_store::Result<()> {
-    push_counted(out, |out| match &field.place {
+) -> Outcome<u32> {
+    match &field.place {
         Locator::Member(name) => {
             let text = member(view, record, name)?;
             text.iter().for_each(|text| push(out, Value::Text(text)));
@@ -129,7 +146,7 @@ fn push_field(
             Some(document) => push_matches(out, &document, path, field.kind),
             None => Ok(0),
         },
-    })
+    }
 }
 
 /// Writes the number of a field's values before them. A path that takes too much work stands for a value that no field
@@ -307,6 +324,10 @@ fn push(out: &mut Values, value: Value<'_>) {
         Value::Bool(value) => (2 + u8::from(value), &[]),
         Value::Other => (4, &[]),
     };
+    push_bytes(out, kind, bytes);
+}
+
+fn push_bytes(out: &mut Values, kind: u8, bytes: &[u8]) {
     out.push(kind);
     out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
     out.extend_from_slice(bytes);
@@ -351,6 +372,15 @@ pub(crate) fn each(field: &[u8]) -> impl Iterator<Item = Value<'_>> {
         rest = behind;
         Some(value)
     })
+    .skip(usize::from(field.get(4) == Some(&LANGUAGE)))
+}
+
+/// The language of those values, if their document names one.
+pub(crate) fn language(field: &[u8]) -> Option<Language> {
+    match take(field.get(4..).filter(|values| values.first() == Some(&LANGUAGE))?)? {
+        (Value::Text(name), _) => Language::named(name),
+        _ => None,
+    }
 }
 
 fn take(bytes: &[u8]) -> Option<(Value<'_>, &[u8])> {
@@ -358,7 +388,7 @@ fn take(bytes: &[u8]) -> Option<(Value<'_>, &[u8])> {
     let (len, rest) = rest.split_first_chunk::<4>()?;
     let (bytes, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
     let value = match kind {
-        0 => Value::Text(bytes),
+        0 | LANGUAGE => Value::Text(bytes),
         1 => Value::Number(f64::from_bits(u64::from_le_bytes(bytes.try_into().ok()?))),
         2 | 3 => Value::Bool(kind == 3),
         _ => Value::Other,

@@ -8,7 +8,10 @@ use super::catalogue;
 use super::change::Change;
 use super::definition::{Definition, Field, Kind};
 use super::document::{Fields, Locator, values};
+use super::lengths;
 use super::postings::{DOCUMENT, ERROR, KEY, KEY_MAX, Number, Postings, with_number};
+use super::runs::Lists;
+use super::vector::approximate;
 use crate::index::derived::Derived;
 
 /// The state of an index as a whole, beside its elements.
@@ -134,6 +137,10 @@ impl Derived for Index {
         tree.is_ok_and(|tree| matches!(number_of(&tree, key), Ok(None)))
     }
 
+    fn upkeep(&self, bytes: u64) -> (u64, u64) {
+        approximate::upkeep(&self.definition, bytes)
+    }
+
     fn words_bytes(&self, bytes: u64, fields: Option<Argv<'_>>) -> u64 {
         let has_words = |field: &&Field| {
             !field.unindexed && matches!(field.kind, Kind::Text { .. } | Kind::Tag(_))
@@ -185,11 +192,13 @@ impl Index {
             Some(known) => known.number,
             None => free_number(&tree, state.last)?,
         };
-        let mut change = Change::default();
+        let (mut change, mut lists) = (Change::default(), Lists::of(&tree)?);
+        let are_packed = lists.are_packed();
         let mut refusal = (!is_gone && key.len() > KEY_MAX)
             .then(|| format!("its name has {} bytes, and {KEY_MAX} is the most", key.len()));
         let old = Fields::new(before).take(known.map_or(0, |known| known.fields));
-        let postings = |at, values| Postings::of(&self.definition, number, at, values);
+        let postings =
+            |at, values| Postings::of((&self.definition, are_packed), number, at, values);
         let each_old = old.clone().map(Some).chain(std::iter::repeat(None));
         for (at, (has, had)) in Fields::new(now).zip(each_old).enumerate() {
             if refusal.is_some() || had == Some(has) {
@@ -215,12 +224,16 @@ impl Index {
                 change.replace(at, postings(at, had).unwrap_or_default(), Postings::default());
             }
         }
-        change.make(edit, number)?;
+        change.make(edit, &mut lists, &self.definition, number)?;
         let words = known.map_or(0, |known| known.words);
         state.words = state.words.saturating_add_signed(change.words);
         let fields = self.definition.fields.len();
         let changed =
             Known { number, fields, words: words.saturating_add_signed(change.words as i32) };
+        let length = (!is_gone && refusal.is_none()).then_some(changed.words);
+        if are_packed && length != known.map(|known| known.words) {
+            lengths::set(edit, number, length)?;
+        }
         match (known, is_gone || refusal.is_some()) {
             (Some(known), true) => {
                 edit.remove_named(&known.name(key))?;

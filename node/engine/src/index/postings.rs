@@ -12,19 +12,27 @@
 //! | `m` field, number | the document lacks the field |
 //! | `e` and 0 to 1 | why the last document was left out, and its key |
 //!
+//! A packed index has the postings, from `t` to `m`, in [runs](super::runs) instead:
+//!
+//! | name | value |
+//! |---|---|
+//! | `s` | its segments |
+//! | `r` run, list, number | a page |
+//! | `o` term, 0, field, number, and perhaps a part | positions that are too many for a block |
+//! | `l` three bytes of a number | the [lengths](super::lengths) of documents |
+//!
 //! Vectors have their [codes](super::vector::codes) in the first list.
 //!
 //! Numbers stand with their first byte first, so that they have the same order as their bytes.
 
-use std::collections::BTreeMap;
-
 use cairn_protocol::number::parse_f64;
 
 use super::definition::{Definition, Field, Kind, Source};
-use super::document::{Value, each, mismatch};
-use super::vector::codes;
+use super::document::{Value, each, language, mismatch};
+use super::vector::{approximate, codes};
 use crate::query::text::terms::Terms;
 use crate::values::geo::Position;
+use crate::values::stream::bytes::push_number;
 
 /// The number of a document.
 pub(crate) type Number = u32;
@@ -37,13 +45,19 @@ pub(crate) const NUMERIC: u8 = b'n';
 pub(crate) const PLACE: u8 = b'p';
 pub(crate) const MISSING: u8 = b'm';
 pub(crate) const ERROR: u8 = b'e';
+pub(crate) const SEGMENTS: u8 = b's';
+pub(crate) const RUN: u8 = b'r';
+pub(crate) const APART: u8 = b'o';
+pub(crate) const LENGTHS: u8 = b'l';
 
 /// The longest tag: of a longer one only the beginning counts, here and in queries.
 pub(crate) const TAG_MAX: usize = 4096;
 /// The longest name of a key that is indexed.
 pub(crate) const KEY_MAX: usize = 14_000;
 /// Bytes of positions in one element.
-const POSITIONS_MAX: usize = 900;
+const PART_BYTES: usize = 900;
+/// Bytes of positions that a block has of one posting.
+pub(crate) const POSITIONS_BYTES_MAX: usize = 128;
 
 /// A tag or term as names have it: no 0 in it, which ends it, and in the same order.
 pub(crate) fn push_word(name: &mut Vec<u8>, word: &[u8]) {
@@ -114,10 +128,48 @@ pub(crate) fn place(text: &[u8]) -> Option<Position> {
     Position::new(parse_f64(longitude)?, parse_f64(latitude)?)
 }
 
+/// Names with their values, back to back.
+#[derive(Default)]
+pub(crate) struct Elements {
+    bytes: Vec<u8>,
+    /// Where each begins, and the lengths of its name and its value.
+    spans: Vec<(usize, u16, u16)>,
+}
+
+impl Elements {
+    /// Adds one, whose name has these parts.
+    #[inline]
+    pub(crate) fn push(&mut self, name: &[&[u8]], value: &[u8]) {
+        let begin = self.bytes.len();
+        name.iter().for_each(|part| self.bytes.extend_from_slice(part));
+        self.spans.push((begin, (self.bytes.len() - begin) as u16, value.len() as u16));
+        self.bytes.extend_from_slice(value);
+    }
+
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> {
+        self.spans.iter().map(|&(begin, name, value)| {
+            let (name, rest) = self.bytes[begin..].split_at(name.into());
+            (name, &rest[..value.into()])
+        })
+    }
+
+    pub(crate) fn len_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Brings the names into order, each once.
+    fn sort(&mut self) {
+        let name = |&(begin, len, _): &(usize, u16, u16)| &self.bytes[begin..][..len.into()];
+        self.spans.sort_unstable_by_key(name);
+        self.spans.dedup_by_key(|span| name(span));
+    }
+}
+
 /// The postings of one field of a document.
 #[derive(Default)]
 pub(crate) struct Postings {
-    pub(crate) elements: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// In the order of their names.
+    pub(crate) elements: Elements,
     /// The codes of its vectors.
     pub(crate) codes: Vec<u8>,
     /// Words, without stop words, each as often as its field's weight says.
@@ -130,7 +182,7 @@ impl Postings {
     /// # Errors
     /// Why the document cannot be indexed: a value has the wrong type.
     pub(crate) fn of(
-        definition: &Definition,
+        (definition, are_packed): (&Definition, bool),
         number: Number,
         at: usize,
         values: &[u8],
@@ -138,6 +190,7 @@ impl Postings {
         let (field, mut postings) = (&definition.fields[at], Postings::default());
         let mut is_missing = true;
         let mut terms = Terms::default();
+        terms.language = language(values);
         for value in each(values) {
             is_missing = false;
             if !field.unindexed {
@@ -150,16 +203,30 @@ impl Postings {
         if let Kind::Text { weight, .. } = field.kind {
             postings.len = terms.len.saturating_mul(occurrence(weight));
         }
-        for (term, positions) in terms.positions {
-            let mut name = term_name(&term);
-            name.push(at as u8);
-            postings.put_positions(with_number(name, number), &positions);
-        }
+        let ([a, b, c, d], mut value) = (number.to_be_bytes(), Vec::new());
+        let end = [0, at as u8, a, b, c, d];
+        terms.each(|term, positions| {
+            value.clear();
+            push_positions(
+                &mut value,
+                0,
+                &positions[..positions.len().min(POSITIONS_BYTES_MAX + 1)],
+            );
+            if value.len() <= POSITIONS_BYTES_MAX {
+                postings.elements.push(&[&[TERM], term, &end], &value);
+            } else if are_packed {
+                postings.elements.push(&[&[TERM], term, &end], &[]);
+                postings.put_in_parts(&[&[APART], term, &end].concat(), positions);
+            } else {
+                postings.put_in_parts(&[&[TERM], term, &end].concat(), positions);
+            }
+        });
+        postings.elements.sort();
         Ok(postings)
     }
 
     fn put(&mut self, name: Vec<u8>) {
-        self.elements.insert(name, Vec::new());
+        self.elements.push(&[&name], &[]);
     }
 
     fn add(
@@ -174,7 +241,7 @@ impl Postings {
         match (field.kind, value) {
             (Kind::Text { stemmed, .. }, Value::Text(text)) => {
                 if text.is_empty() && field.empty {
-                    terms.positions.entry(Vec::new()).or_default().push(0);
+                    terms.add_empty();
                 }
                 terms.add(text, &definition.analysis, stemmed);
             }
@@ -213,38 +280,39 @@ impl Postings {
             (Kind::Vector(space), Value::Text(blob)) => {
                 let numbers = space.numbers(blob).ok_or_else(|| mismatch(field, value))?;
                 codes::push(space, numbers, &mut self.codes);
+                approximate::admit(definition, at, &self.codes)?;
             }
             _ => return Err(mismatch(field, value)),
         }
         Ok(())
     }
 
-    /// Positions as differences, seven bits a byte.
-    fn put_positions(&mut self, name: Vec<u8>, positions: &[u32]) {
+    fn put_in_parts(&mut self, name: &[u8], positions: &[u32]) {
         let (mut value, mut last, mut part) = (Vec::new(), 0, 0u16);
+        let mut put = |part: u16, value: &[u8]| {
+            self.elements.push(&[name, &part.to_be_bytes()[..if part > 0 { 2 } else { 0 }]], value);
+        };
         for &position in positions {
-            if value.len() + 5 > POSITIONS_MAX {
-                self.elements.insert(part_of(&name, part), std::mem::take(&mut value));
-                part = part.saturating_add(1);
+            if value.len() + 5 > PART_BYTES {
+                // The last part has the last positions, if there are more than all parts hold.
+                if part < u16::MAX {
+                    put(part, &value);
+                    part += 1;
+                }
+                value.clear();
             }
-            let mut left = position.wrapping_sub(last);
-            last = position;
-            while left >= 0x80 {
-                value.push(left as u8 | 0x80);
-                left >>= 7;
-            }
-            value.push(left as u8);
+            push_positions(&mut value, std::mem::replace(&mut last, position), &[position]);
         }
-        self.elements.insert(part_of(&name, part), value);
+        put(part, &value);
     }
 }
 
-fn part_of(name: &[u8], part: u16) -> Vec<u8> {
-    let mut name = name.to_vec();
-    if part > 0 {
-        name.extend_from_slice(&part.to_be_bytes());
+/// Appends positions as differences, seven bits a byte.
+#[inline]
+pub(crate) fn push_positions(value: &mut Vec<u8>, mut last: u32, positions: &[u32]) {
+    for &position in positions {
+        push_number(value, position.wrapping_sub(std::mem::replace(&mut last, position)).into());
     }
-    name
 }
 
 /// How often a term stands in a part of its positions.
@@ -252,9 +320,10 @@ pub(crate) fn frequency(value: &[u8]) -> u32 {
     value.iter().filter(|&&byte| byte < 0x80).count() as u32
 }
 
-/// Adds the positions of the next part to those before.
-pub(crate) fn read_positions(value: &[u8], positions: &mut Vec<u32>) {
-    let (mut last, mut number, mut shift) = (positions.last().copied().unwrap_or(0), 0u32, 0);
+/// Appends the positions that [`push_positions`] has written.
+#[inline]
+pub(crate) fn read_positions(value: &[u8], mut last: u32, positions: &mut Vec<u32>) {
+    let (mut number, mut shift) = (0u32, 0);
     for &byte in value {
         number |= u32::from(byte & 0x7f).checked_shl(shift).unwrap_or(0);
         shift += 7;
@@ -266,30 +335,25 @@ pub(crate) fn read_positions(value: &[u8], positions: &mut Vec<u32>) {
     }
 }
 
-/// A posting of a term.
-pub(crate) struct Posting<'a> {
-    pub(crate) term: &'a [u8],
-    pub(crate) field: u8,
-    pub(crate) number: Number,
+/// The list and the document of a posting; `None` for any other name, and for a later part of positions.
+#[inline]
+pub(crate) fn split_posting(name: &[u8]) -> Option<(&[u8], Number)> {
+    let (list, number) = name.split_last_chunk()?;
+    let is_posting = match list {
+        [TERM, term @ .., 0, _] => !term.contains(&0),
+        [TAG | NUMERIC | PLACE | MISSING, ..] => true,
+        _ => false,
+    };
+    is_posting.then_some((list, Number::from_be_bytes(*number)))
 }
 
-/// Reads the name of an element below [`TERM`].
-pub(crate) fn term_posting(name: &[u8]) -> Option<Posting<'_>> {
-    let end = name.iter().position(|&byte| byte == 0)?;
-    let (field, rest) = name.get(end + 1..)?.split_first()?;
-    let number = Number::from_be_bytes(*rest.first_chunk()?);
-    Some(Posting { term: &name[1..end], field: *field, number })
-}
-
-/// Reads the tag of an element below [`TAG`], as [`push_word`] has written it.
-pub(crate) fn tag_of(name: &[u8]) -> Option<&[u8]> {
-    let tag = name.get(2..)?;
-    tag.get(..tag.iter().position(|&byte| byte == 0)?)
-}
-
-/// The number of the document with which a name ends.
-pub(crate) fn last_number(name: &[u8]) -> Option<Number> {
-    name.last_chunk::<4>().map(|number| Number::from_be_bytes(*number))
+/// The term of a list, or its tag as [`push_word`] has written it; and its field.
+#[inline]
+pub(crate) fn word_of(list: &[u8]) -> Option<(&[u8], u8)> {
+    match list {
+        [TERM, word @ .., 0, field] | [TAG, field, word @ .., 0] => Some((word, *field)),
+        _ => None,
+    }
 }
 
 /// The first name behind all that begin with this one.

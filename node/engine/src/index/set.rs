@@ -88,6 +88,10 @@ impl IndexSet {
         self.by_name.is_empty()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.by_name.len()
+    }
+
     pub(crate) fn heap_bytes(&self) -> usize {
         self.heap_bytes
     }

@@ -1,6 +1,5 @@
 //! Changing databases as a whole, and telling those who listen to their keys.
 
-use cairn_protocol::command::CommandId;
 use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Facts, Role};
 
@@ -15,7 +14,9 @@ impl WriteContext<'_> {
     pub(crate) fn database(&self, text: &[u8]) -> Outcome<Db> {
         let db = database::parse(text, Db::CLASSIC)?;
         // An older build has refused the operations of older entries, and a replay must do the same.
-        if database::is_newer(db) && self.version < database::ENGINE_VERSION {
+        if database::is_newer(db) && self.version < database::ENGINE_VERSION
+            || database::is_allocated(db) && self.version < database::NAMES_VERSION
+        {
             return Err(WireError::DbOutOfRange.into());
         }
         Ok(Db(db))
@@ -56,6 +57,14 @@ impl WriteContext<'_> {
         Ok(renew(self.store.inner, &self.store.derived.indexes, db)?)
     }
 
+    /// The same once the leader has seen to it.
+    pub(crate) fn renew_tended(&mut self, db: Db) -> Outcome {
+        if self.facts(db)?.rules.schedule.seconds > 0 {
+            self.store.inner.set_due(db, None)?;
+        }
+        self.renew(db)
+    }
+
     /// Remembers beyond its end that a database's family has given the numbers below `next`.
     pub(crate) fn note_numbers(&mut self, db: Db, next: u64) -> Outcome {
         if self.version < FOURTH_ENGINE || next == 0 {
@@ -86,15 +95,26 @@ impl WriteContext<'_> {
     /// Has `to` begin anew with all that `from` has.
     pub(crate) fn fork(&mut self, from: Db, to: Db) -> Outcome {
         self.may_fork()?;
+        self.watches.touch_all(self.store.view(), self.now_ms, to, Some(from))?;
+        self.fork_unseen(from, to)
+    }
+
+    /// The same outside a trial, for a database that no client has read: a new one, or a base.
+    pub(crate) fn fork_unseen(&mut self, from: Db, to: Db) -> Outcome {
         self.room.forget();
         self.effects.changed += 1;
-        // Nobody has read a database that is being made.
-        if !matches!(self.command, CommandId::DbBranch | CommandId::DbSnapshot) {
-            self.watches.touch_all(self.store.view(), self.now_ms, to, Some(from))?;
-        }
         self.store.forget_indexes(to);
         self.store.inner.fork_db(from, to)?;
         self.renew(to)
+    }
+
+    /// Takes note that `origin` has all changes of `branch`. Nothing happens unless the branch merges into it.
+    pub(crate) fn renew_base(&mut self, branch: Db, origin: Db) -> Outcome {
+        let base =
+            self.store.view().base_of(branch)?.filter(|(_, it)| it.origin == origin.member());
+        let Some((base, facts)) = base else { return Ok(()) };
+        self.put_facts(base, &Facts { made_ms: self.now_ms, ..facts })?;
+        self.fork_unseen(branch, base)
     }
 
     /// Deletes a database with its snapshots; the first of a family, with all its relatives.
@@ -118,13 +138,16 @@ impl WriteContext<'_> {
         self.put_facts(db, &Facts { rules, next_member, used_ms: self.now_ms, ..Facts::default() })
     }
 
-    /// Deletes one database alone.
+    /// Deletes one database alone, and a branch with its base.
     pub(crate) fn forget_one(&mut self, db: Db) -> Outcome {
         // Only the root block knows of numbers that were given before the switch to engine version 4.
         self.note_numbers(db, self.facts(db.family())?.next_member)?;
         self.room.forget();
         self.effects.changed += 1;
         self.watches.touch_all(self.store.view(), self.now_ms, db, None)?;
+        if let Some((base, _)) = self.store.view().base_of(db)? {
+            self.store.forget_db(base)?;
+        }
         self.store.forget_indexes(db);
         Ok(self.store.inner.forget_db(db)?)
     }

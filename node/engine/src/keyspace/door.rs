@@ -10,7 +10,6 @@ use cairn_store::{Db, Edit, Encoding, Key, Meta, Record, Store, StoreError};
 
 use super::WriteContext;
 use super::following::Followed;
-use crate::base::expiry::has_passed;
 use crate::base::failure::Outcome;
 use crate::index::derived::AllDerived;
 use crate::observe::events::Named;
@@ -167,12 +166,12 @@ impl WriteContext<'_> {
     }
 
     /// Copies a key that is there to another place, whatever is there.
-    pub(crate) fn copy(&mut self, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Outcome {
+    pub(crate) fn copy(&mut self, (db, from): (Db, &Key<'_>), to_db: Db, to: &Key<'_>) -> Outcome {
         self.follow(to_db, to)?;
         if self.watches.is_attended() {
             self.watches.events.count_keys(&self.store, to_db);
         }
-        self.store.inner.copy(self.db, from, to_db, to)?;
+        self.store.inner.copy(db, from, to_db, to)?;
         self.note_change(to_db, to);
         Ok(())
     }
@@ -243,7 +242,7 @@ impl WriteContext<'_> {
 
     /// Gives an existing key a deadline, or none; one that has passed deletes the key.
     pub(crate) fn set_deadline(&mut self, key: &Key<'_>, deadline_ms: Option<u64>) -> Outcome {
-        if has_passed(deadline_ms, self.now_ms) {
+        if self.is_too_late(deadline_ms) {
             self.remove(key)?;
             return Ok(());
         }

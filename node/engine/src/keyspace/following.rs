@@ -124,6 +124,8 @@ impl Door<'_> {
             }
             Ok(())
         })?;
+        // The pages of an index depend on the order of its changes, and tries differ among replicas.
+        all.sort_by(|one, other| one.0.cmp(&other.0));
         for (name, derived, [before, nothing]) in all {
             if before != nothing {
                 derived.change(self.inner, (db, &name), [&before, &nothing], u64::MAX)?;

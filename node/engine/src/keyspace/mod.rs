@@ -19,7 +19,11 @@ mod json;
 mod lists;
 pub(crate) mod member_numbers;
 mod members;
+mod merged;
+mod modules;
+pub mod names;
 pub(crate) mod policy;
+pub(crate) mod receipts;
 pub(crate) mod rules;
 mod shard;
 pub(crate) mod shard_map;
@@ -51,6 +55,7 @@ use crate::base::effects::Effects;
 use crate::base::expiry::{exists_at, has_passed};
 use crate::base::failure::{Failure, Outcome};
 use crate::base::seed::At;
+use crate::base::version::FOURTH_ENGINE;
 use crate::keyspace::admission::Room;
 use crate::keyspace::units::Units;
 use crate::observe::events::{EventMark, Named};
@@ -352,6 +357,14 @@ impl WriteContext<'_> {
         };
         self.expire(db, key, fields)?;
         Ok(None)
+    }
+
+    /// Whether a key with this deadline is deleted instead of written. A family arrives from another shard with its
+    /// expired keys, since merges need those of a base.
+    #[inline]
+    pub(crate) fn is_too_late(&self, deadline_ms: Option<u64>) -> bool {
+        has_passed(deadline_ms, self.now_ms)
+            && !(self.is_arriving && self.db != Db(0) && self.version >= FOURTH_ENGINE)
     }
 
     /// As [`find`](Self::find), counting a hit or a miss: for commands that reply with the value.

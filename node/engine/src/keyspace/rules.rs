@@ -1,14 +1,16 @@
 //! The rules of a database with a root block, whatever the command: whether it may be used, its deadline, its limit,
 //! and what its leader has to do for it.
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::spec::{Shards, Space};
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_protocol::database_name::{NO_BRANCH, NO_SUCH_BRANCH};
+use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Role, Store, StoreError, View};
 
 use crate::index::cache::IndexCache;
 use crate::keyspace::admission::limit_of;
 use crate::keyspace::backlog;
+use crate::keyspace::names::name_of;
 
 /// A use in the log stands for the reads in this part of the database's time to live. A later read waits until its own
 /// use is there. Reads are noted in the background from half that time on, so those of a busy database never wait.
@@ -21,10 +23,27 @@ const NOTED_EVERY_MS: u64 = 60_000;
 /// The refusal of a snapshot or a branch that is not there. No write makes one anew, or a client that holds an old
 /// number would go on as if the keys had been deleted.
 pub(crate) fn check_exists(view: &View<'_>, db: Db) -> Result<Option<WireError>, StoreError> {
-    let is_gone = db.member() >= Db::CLASSIC && view.role(db)?.is_none();
+    if db.member() < Db::CLASSIC {
+        return if database::is_allocated(db.0) { check_named(view, db) } else { Ok(None) };
+    }
+    if db.member() == NO_BRANCH && view.role(db)?.is_none() {
+        return Ok(Some(NO_SUCH_BRANCH));
+    }
+    let is_gone = matches!(view.role(db)?, None | Some(Role::Base));
     Ok(is_gone.then(|| {
         WireError::Custom(format!(
             "NOSUCHDB the snapshot or branch {} does not exist any more",
+            db.0
+        ))
+    }))
+}
+
+/// The refusal of an allocated number that no name has.
+fn check_named(view: &View<'_>, db: Db) -> Result<Option<WireError>, StoreError> {
+    let is_gone = view.role(db)?.is_none() && name_of(view, db)?.is_none();
+    Ok(is_gone.then(|| {
+        WireError::Custom(format!(
+            "NOSUCHDB no name has the number {}: use the database's name",
             db.0
         ))
     }))
@@ -79,6 +98,9 @@ pub(crate) fn before_read(
             }
         }
     }
+    if database::is_placeholder(cx.db.0) && cx.db.member() == 0 {
+        return Ok(None);
+    }
     check_exists(&cx.view, cx.db)
 }
 
@@ -90,12 +112,16 @@ pub(crate) fn with_family(db: Db) -> impl Iterator<Item = Db> {
 /// Has a database be due when its leader next has something to do for it.
 pub(crate) fn renew(store: &mut Store, indexes: &IndexCache, db: Db) -> Result<(), StoreError> {
     let view = store.view().knowing(db);
-    let Some((used_ms, ttl_ms)) = view.used_and_ttl_ms(db)? else { return Ok(()) };
+    let Some(facts) = view.facts(db)?.filter(|it| it.role != Role::Base) else { return Ok(()) };
     // A limit outlives the deadline. Where nothing else is left, the next write starts the time again.
     let has_only_rules =
         view.family_bytes(db)? == 0 && view.relatives(db)?.0 == 0 && limit_of(&view, db)?.is_some();
-    let mut times = vec![deadline_ms(used_ms, ttl_ms).filter(|_| !has_only_rules)];
-    let is_snapshot = view.role(db)? == Some(Role::Snapshot);
+    let mut times =
+        vec![deadline_ms(facts.used_ms, facts.rules.ttl_ms).filter(|_| !has_only_rules)];
+    // A period that has begun stays due until the leader has seen to it.
+    let seen_ms = view.due_ms(db)?.map_or(u64::MAX, |due_ms| due_ms - 1).min(store.clock_ms());
+    times.push(facts.rules.schedule.next_after(seen_ms));
+    let is_snapshot = facts.role == Role::Snapshot;
     if db.is_in_table() && !is_snapshot {
         // Damage is told by whoever reclaims: the database stays due for that.
         let of_fields = view.deadline_of_fields(db, 0).map(|first| first.map(|it| it.ms()));

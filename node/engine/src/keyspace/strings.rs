@@ -7,7 +7,6 @@ use cairn_store::layout::pool::CHUNK_BYTES;
 use cairn_store::{Db, Encoding, Key, Meta, Store, Type};
 
 use super::WriteContext;
-use crate::base::expiry::has_passed;
 use crate::base::failure::Outcome;
 use crate::keyspace::system;
 use crate::values::string;
@@ -39,7 +38,7 @@ impl WriteContext<'_> {
         position: usize,
         deadline_ms: Option<u64>,
     ) -> Outcome {
-        if has_passed(deadline_ms, self.now_ms) {
+        if self.is_too_late(deadline_ms) {
             self.remove(key)?;
             return Ok(());
         }

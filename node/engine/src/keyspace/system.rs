@@ -8,6 +8,8 @@
 //! | users | `server::acl` | as they were before it | the first | no |
 //! | scripts and functions | `rehearsal::scripts` | those of the snapshot | yes | no |
 //! | the numbers that snapshots and branches have had | `member_numbers` | as they were before it | each its own | no |
+//! | the names of databases | `names` | as they were before it | each its own | some minutes after their databases |
+//! | receipts | `receipts` | as they were before it | each its own | after two minutes |
 //! | the map of the shards | `shard_map` | there is none | the first | no |
 //! | which keys the shard has | `units` | there is none | each its own | no |
 //!
@@ -15,6 +17,7 @@
 
 use std::sync::Arc;
 
+use cairn_protocol::once::SenderKind;
 use cairn_protocol::slot::slot_of;
 use cairn_store::{Db, Record, View, cursor_at};
 
@@ -24,6 +27,8 @@ pub const USERS: &[u8] = b"{acl}";
 pub const SCRIPTS: &[u8] = b"{script}";
 /// The same of the numbers that snapshots and branches have had.
 pub(crate) const NUMBERS: &[u8] = b"{numbers}";
+/// The same of the names of databases.
+pub(crate) const NAMES: &[u8] = b"{names}";
 /// Under which name the map of the shards lies.
 pub const SHARD_MAP: &[u8] = b"{cluster}shards";
 /// Under which name lies which keys the shard has.
@@ -42,6 +47,10 @@ pub enum SystemRecord {
     Script,
     /// Numbers that snapshots and branches have had.
     Numbers,
+    /// The names of one slot's databases.
+    Names,
+    /// The replies to a sender's newest request.
+    Receipt,
     /// Anything else.
     Other,
 }
@@ -54,6 +63,10 @@ impl SystemRecord {
             _ if name.starts_with(USERS) => SystemRecord::Users,
             _ if name.starts_with(SCRIPTS) => SystemRecord::Script,
             _ if name.starts_with(NUMBERS) => SystemRecord::Numbers,
+            _ if name.starts_with(NAMES) => SystemRecord::Names,
+            _ if SenderKind::ALL.iter().any(|it| name.starts_with(it.tag())) => {
+                SystemRecord::Receipt
+            }
             SHARD_MAP | UNITS | GROWING => SystemRecord::Other,
             _ => match name.try_into() {
                 Ok(number) => SystemRecord::Staged(u64::from_le_bytes(number)),
@@ -64,7 +77,13 @@ impl SystemRecord {
 
     /// Whether a rollback leaves it as it is now, and brings back none of the snapshot's.
     pub(crate) fn outlives_rollback(self) -> bool {
-        matches!(self, SystemRecord::Users | SystemRecord::Numbers)
+        matches!(
+            self,
+            SystemRecord::Users
+                | SystemRecord::Numbers
+                | SystemRecord::Names
+                | SystemRecord::Receipt
+        )
     }
 
     /// Whether a rollback deletes it: nobody will name it any more.
@@ -79,16 +98,16 @@ impl SystemRecord {
     }
 }
 
-/// With more users than this, a walk through the other records passes over their slot.
-const USERS_WALKED_MAX: u64 = 10_000;
+/// With more users, directories of names or receipts than this, a walk through the other records passes over their slot.
+const WALKED_MAX: u64 = 10_000;
 
 /// How many users there are, and a few more.
 pub fn count_users(view: &View<'_>) -> u64 {
     view.slot_len(Db::STAGE, slot_of(USERS)).unwrap_or(0)
 }
 
-/// Shows `visit` the system records until it returns false. It may not be shown users, nor the one staged argument in
-/// 16,384 that lies in their slot.
+/// Shows `visit` the system records until it returns false. It may not be shown those, nor the rare staged
+/// argument that lies in one of their slots.
 ///
 /// # Errors
 /// As [`View::scan`].
@@ -96,18 +115,20 @@ pub fn scan_but_users<'a>(
     view: &View<'a>,
     visit: &mut dyn FnMut(&Record<'a>) -> cairn_store::Result<bool>,
 ) -> cairn_store::Result<()> {
-    let (skips, mut goes_on) = (count_users(view) > USERS_WALKED_MAX, true);
-    let mut from = |cursor| {
+    let [nodes, clients] = SenderKind::ALL.map(SenderKind::slot);
+    let crowded = [slot_of(USERS), slot_of(NAMES), nodes, clients]
+        .map(|slot| (view.slot_len(Db::STAGE, slot).unwrap_or(0) > WALKED_MAX).then_some(slot));
+    let (mut next, mut goes_on) = (Some(0), true);
+    while let Some(cursor) = next.take().filter(|_| goes_on) {
         view.scan(Db::STAGE, cursor, &mut |record| {
-            if skips && record.key()?.starts_with(USERS) || !goes_on {
+            let slot = slot_of(&record.key()?);
+            if crowded.contains(&Some(slot)) {
+                next = Some(cursor_at(u64::from(slot.get()) + 1, 0));
                 return Ok(false);
             }
-            goes_on = visit(record)?;
+            goes_on = goes_on && visit(record)?;
             Ok(goes_on)
-        })
-    };
-    if from(0)? != 0 && skips {
-        from(cursor_at(u64::from(slot_of(USERS).get()) + 1, 0))?;
+        })?;
     }
     Ok(())
 }

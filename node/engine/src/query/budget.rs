@@ -36,6 +36,11 @@ impl Budget {
         Budget { is_brief, ..Budget::default() }
     }
 
+    /// A budget of only so many elements.
+    pub(crate) fn of_elements(elements: u64) -> Budget {
+        Budget { work: WORK_MAX - elements, ..Budget::default() }
+    }
+
     /// Counts elements that are looked at.
     #[inline]
     pub(crate) fn charge(&mut self, elements: u64) -> Outcome {
@@ -82,11 +87,6 @@ impl Budget {
     /// The bytes that are kept now.
     pub(crate) fn held_bytes(&self) -> u64 {
         self.bytes
-    }
-
-    /// The bytes that could be kept beside those.
-    pub(crate) fn room_bytes(&self) -> u64 {
-        MEMORY_MAX.saturating_sub(self.bytes)
     }
 
     /// Gives back all but so many bytes. The work of making them stays charged.

@@ -1,6 +1,7 @@
 //! Search without an index: words, the syntax of queries, expressions and pipelines.
 
 pub(crate) mod arguments;
+pub(crate) mod attributes;
 pub(crate) mod budget;
 pub(crate) mod expression;
 pub(crate) mod pipeline;

@@ -13,7 +13,7 @@ use cairn_protocol::{WireError, database};
 use cairn_store::Db;
 
 use super::scripts::NoteRead;
-use super::{Rehearsal, Stage};
+use super::{Rehearsal, Stage, names};
 use crate::base::failure::Fatal;
 use crate::commands::sort;
 
@@ -66,20 +66,20 @@ impl Calls<'_> {
         argv: Argv<'_>,
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
+        let mut instead = None;
         let admitted = self.admit(argv).and_then(|spec| {
             if let Some(user) = &self.user {
                 self.home = stage.permit(user, (spec, self.db, argv), true)?;
             }
+            instead = self.in_numbers(stage, spec, argv)?;
             Ok(spec)
         });
-        if let (Some(home), Ok(spec)) = (self.home, &admitted)
-            && let Some(words) = databases::from_home(home, spec.id, argv)
-        {
+        if let Some(words) = instead {
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
             return self.call(rehearsal, stage, Argv::from(&words[..]), w);
         }
         match admitted {
-            Err(refusal) => w.error(&refusal),
+            Err(ref refusal) => w.error(refusal),
             Ok(spec) if matches!(spec.id, CommandId::Publish | CommandId::SPublish) => {
                 rehearsal.publish(spec, argv)?;
                 let receivers = stage.receivers(spec.id == CommandId::SPublish, &argv[1]);
@@ -95,7 +95,26 @@ impl Calls<'_> {
             Ok(spec) if may_wait(spec, argv) => self.attempt(rehearsal, stage, (spec, argv), w)?,
             Ok(spec) => self.execute(rehearsal, stage, (spec, argv), w)?,
         }
+        if let Ok(spec) = admitted {
+            stage.trace((spec, self.db, argv));
+        }
         Ok(())
+    }
+
+    /// The words that the engine has to get for a command; None if they are the script's.
+    fn in_numbers(
+        &self,
+        stage: &mut dyn Stage,
+        spec: &Spec,
+        argv: Argv<'_>,
+    ) -> Result<Option<Vec<Vec<u8>>>, WireError> {
+        let mut words = Ok(None);
+        if databases::has_names(spec.id, argv) {
+            stage.look(&mut |view| {
+                words = names::with_numbers(&view, (self.home, self.db), spec.id, argv)
+            });
+        }
+        Ok(words?.or_else(|| databases::from_home(self.home?, spec.id, argv)))
     }
 
     /// Executes what is tried for a command that waits elsewhere.

@@ -9,6 +9,7 @@
 
 mod calls;
 mod limits;
+mod names;
 pub(crate) mod scripts;
 mod stage;
 
@@ -32,9 +33,10 @@ use crate::base::failure::Fatal;
 use crate::base::seed::{At, Draws, mix};
 use crate::base::version::LONG_OPERATIONS;
 use crate::entry::engine::Engine;
-use crate::entry::transaction::{encode_admitted, encode_exec};
+use crate::entry::transaction::encode_rehearsed;
 use crate::keyspace::Touch;
 use crate::keyspace::admission::Verdict;
+use crate::keyspace::receipts::Kept;
 use crate::room::margin::forks;
 
 /// Bytes of operations that a script may come to, ...
@@ -113,12 +115,14 @@ impl Rehearsal {
         &self.ops
     }
 
-    /// Appends the one operation that executes them.
-    pub fn encode_all(&self, out: &mut Vec<u8>) {
-        match self.admission.is_logged {
-            true => encode_admitted(out, &self.ops),
-            false => encode_exec(out, &self.ops),
-        }
+    /// Appends the one operation that executes them, with the outcome that a receipt is to keep.
+    pub fn encode_all(&self, out: &mut Vec<u8>, told: Option<Kept<'_>>) {
+        encode_rehearsed(out, &self.ops, self.admission.is_logged, told);
+    }
+
+    /// Appends one that only leaves that outcome: for the trial, which has had the operations already.
+    pub fn encode_outcome(out: &mut Vec<u8>, told: Kept<'_>) {
+        encode_rehearsed(out, &[], true, Some(told));
     }
 
     /// What all commands did.
@@ -306,6 +310,9 @@ impl Engine {
     /// # Errors
     /// [`Fatal`] when the store is damaged: this replica must apply nothing more.
     pub fn end_trial(&mut self) -> Result<(), Fatal> {
+        if self.store.is_on_trial() {
+            self.receipts.discard();
+        }
         let undone = self.store.undo_trial();
         self.set_trial_may_exceed(false);
         self.set_evicts_behind(false);

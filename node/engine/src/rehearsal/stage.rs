@@ -91,6 +91,9 @@ pub trait Stage {
         is_tried: bool,
     ) -> Result<Option<u64>, WireError>;
 
+    /// Takes note of a command that a script has called, for MONITOR.
+    fn trace(&mut self, _command: (&'static Spec, Db, Argv<'_>)) {}
+
     /// Takes what a script says to the node's log, at one of Redis's levels.
     fn log(&mut self, level: i64, text: &[u8]);
 }

@@ -133,7 +133,7 @@ fn before_the_switch_a_write_without_room_spoils_its_trial() {
         assert_eq!(shortage.is_some_and(|it| it.spoils_trial), is_spoiled, "{command}");
     }
     let mut op = Vec::new();
-    rehearsal.encode_all(&mut op);
+    rehearsal.encode_all(&mut op, None);
     assert_eq!(OpRef::decode(&op).unwrap().argv().len(), 2, "older builds know no other form");
 }
 

@@ -5,7 +5,7 @@
 //! takes. An estimate that is too low costs some of the pool's [spare room](Spare), or makes the pool longer for a while.
 
 use cairn_protocol::command::keys::{keys_and_flags, keys_of};
-use cairn_protocol::command::spec::{Categories, Group, KeyFlags, Space};
+use cairn_protocol::command::spec::{Categories, KeyFlags, Space, ValueType};
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, databases};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::{OpRef, Ops, operations};
@@ -15,7 +15,9 @@ use cairn_store::{Db, Demand, Spare, Store};
 use crate::base::failure::foresee;
 use crate::commands::bits;
 use crate::entry::engine::Engine;
-use crate::room::effort::{paths, renames};
+use crate::index::catalogue;
+use crate::keyspace::names;
+use crate::room::effort::{is_wide_with, paths, renames};
 use crate::values::string;
 
 /// The copies on the way to a key or a member, among those of many. The mean is below half of this.
@@ -119,6 +121,8 @@ impl Estimate {
 
     /// Adds a command or a transaction.
     pub fn add(&mut self, engine: &Engine, op: &OpRef<'_>) {
+        // The operations of a request share a receipt.
+        self.keys += u64::from(op.once().is_some_and(|once| once.step == 0 && once.part <= 1));
         if op.command != CommandId::InternalExec {
             return foresee(op, || self.add_command(engine, op));
         }
@@ -146,9 +150,13 @@ impl Estimate {
             Deleted | Indexed => self.keys += args.saturating_sub(1),
             DeletedIf | Tables => self.keys += 4,
             All | Database => self.own = self.own.and(Store::demand_of_drop()),
-            Family => {
-                let (relatives, _) = engine.store.view().relatives(Db(op.db)).unwrap_or_default();
-                add(&mut self.copied_bytes, WAY_BYTES + relatives * WAY_TO_KEY_BYTES);
+            Family => self.family(engine, op),
+            Merged => self.merge(engine, op),
+            Names => {
+                let record = names::record_name(cairn_protocol::database::slot(op.db));
+                self.keys += 1;
+                self.write(engine, op, 1);
+                return add(&mut self.doubted_bytes, engine.content_bytes(Db::STAGE, &record));
             }
             Units | Index => add(&mut self.copied_bytes, PLACE_BYTES + engine.effort(op)),
             Stage | Definition | Part | Stretched | OtherDatabase | Elements | Moved
@@ -161,6 +169,27 @@ impl Estimate {
         }
         if engine.store.may_have_derived() {
             self.index(engine, op);
+        }
+    }
+
+    /// Adds a command that may change each root block of a family.
+    fn family(&mut self, engine: &Engine, op: &OpRef<'_>) {
+        let (relatives, _) = engine.store.view().relatives(Db(op.db)).unwrap_or_default();
+        add(&mut self.copied_bytes, WAY_BYTES + relatives * WAY_TO_KEY_BYTES);
+    }
+
+    /// Adds a merge, which may copy each key that its branch has changed.
+    fn merge(&mut self, engine: &Engine, op: &OpRef<'_>) {
+        let (keys, bytes) = engine.changes_of_branch(op).unwrap_or_default();
+        let bytes = bytes.saturating_add(self.unseen_bytes);
+        self.family(engine, op);
+        self.keys += keys;
+        add(&mut self.doubted_bytes, bytes.saturating_mul(MADE_TIMES));
+        add(&mut self.copied_bytes, keys.saturating_mul(PLACE_BYTES));
+        let mut sides = databases::named(op.command, op.argv()).map(|(_, db)| db).chain([op.db]);
+        if sides.any(|db| !engine.store.is_empty(Db(db).derived())) {
+            add(&mut self.doubted_bytes, bytes.saturating_mul(SCATTERED_TIMES));
+            add(&mut self.index_copied_bytes, bytes.saturating_mul(WORDS_COPIED_TIMES));
         }
     }
 
@@ -185,16 +214,22 @@ impl Estimate {
         use Space::*;
         let (spec, argv, unseen_bytes) = (op.command.spec(), op.argv(), self.unseen_bytes);
         let (args, own_bytes) = (argv.len() as u64, self.own.bytes);
-        let is_in_order = matches!(spec.group, Group::List | Group::Stream);
+        let is_in_order = matches!(spec.value_type, ValueType::List | ValueType::Stream);
         self.keys += 1;
-        self.write(engine, op, if is_in_order { 1 + args / 8 } else { args.max(2) - 1 });
+        let is_dense = is_in_order || spec.value_type == ValueType::VectorSet;
+        self.write(engine, op, if is_dense { 1 + args / 8 } else { args.max(2) - 1 });
         let own_bytes = self.own.bytes - own_bytes;
         let held = || engine.bytes_of_keys(op).saturating_add(unseen_bytes);
         let scattered = || engine.effort_beyond(op).saturating_mul(SCATTERED_TIMES);
         let (doubted_bytes, copied_bytes) = match spec.space {
+            // A name lies twice, and a number may be longer than its text. The rare split is left to the spare room.
+            _ if spec.value_type == ValueType::VectorSet => {
+                (2 * own_bytes + UNPACKED_BYTES, 2 * PLACE_BYTES)
+            }
+            _ if spec.value_type == ValueType::Suggestions => (2 * own_bytes, 0),
             Elements if is_in_order => (0, scattered()),
             Elements | FieldDeadlines => (0, args * WAY_TO_KEY_BYTES),
-            Less if spec.group == Group::List => {
+            Less if spec.value_type == ValueType::List => {
                 let count =
                     argv.get(2).and_then(|it| parse_u64(it.strip_prefix(b"-").unwrap_or(it)));
                 (
@@ -207,9 +242,23 @@ impl Estimate {
                 )
             }
             Less => (0, scattered().saturating_add(args * WAY_TO_KEY_BYTES)),
+            // The elements are written anew before their old blocks are free.
+            Moved if is_wide_with(spec, argv) => {
+                let bytes = engine.effort_beyond(op).saturating_add(unseen_bytes);
+                self.unseen_bytes = bytes;
+                (bytes, bytes / 4)
+            }
+            // A definition is written anew as a whole, and has each synonym twice with its group.
+            Definition if matches!(op.command, CommandId::FtAlter | CommandId::FtSynUpdate) => {
+                let (view, db) = (engine.store.view(), Db(op.db));
+                let name = catalogue::resolve(&view, db, &argv[1]).unwrap_or_default();
+                let old = catalogue::definition(&view, db, &name).unwrap_or_default();
+                let new_bytes = 2 * (own_bytes + args * argv[2].len() as u64);
+                (Store::cost(name.len() + 1, old.len() as u64 + new_bytes), 0)
+            }
             Groups => (engine.effort_beyond(op), scattered()),
             Part if spec.categories.contains(Categories::HYPERLOGLOG) => (UNPACKED_BYTES, 0),
-            Part if spec.group == Group::Stream => (0, scattered()),
+            Part if spec.value_type == ValueType::Stream => (0, scattered()),
             Stretched => {
                 let len = match op.command {
                     CommandId::SetRange => argv.get(2).and_then(parse_u64).unwrap_or(0),
@@ -307,6 +356,9 @@ impl Estimate {
                         true => derived.words_bytes(new_bytes.saturating_add(old_bytes), None),
                         false => derived.words_bytes(new_bytes, fields),
                     };
+                    let (added, copied) = derived.upkeep(new_bytes.max(old_bytes));
+                    add(&mut self.doubted_bytes, if new_bytes > 0 { added } else { 0 });
+                    add(&mut self.index_copied_bytes, copied);
                     add(&mut self.doubted_bytes, new_bytes);
                     add(&mut self.doubted_bytes, words.saturating_mul(SCATTERED_TIMES));
                     let is_kept = fields.is_some() && words == 0;

@@ -2,7 +2,7 @@ use cairn_store::Db;
 
 use crate::commands::internal::{encode_memory, encode_stage};
 use crate::commands::test::{self, Bench};
-use crate::entry::transaction::{encode_admitted, encode_exec};
+use crate::entry::transaction::{encode_exec, encode_rehearsed};
 use crate::keyspace::admission::MARGIN_PART;
 
 const LIMIT_BYTES: u64 = 1 << 20;
@@ -105,7 +105,8 @@ fn a_transaction_is_judged_once_when_it_begins() {
         let commands = ["RPOP jobs", "LLEN jobs", "LPUSH taken a"];
         assert_eq!(exec(&mut bench, encode_exec, &commands), "*3 -OOM :1 -OOM");
         // What a script wrote has been judged by its leader.
-        assert_eq!(exec(&mut bench, encode_admitted, &commands), "*3 $1 a :0 :2");
+        let admitted = |out: &mut Vec<u8>, body: &[u8]| encode_rehearsed(out, body, true, None);
+        assert_eq!(exec(&mut bench, admitted, &commands), "*3 $1 a :0 :2");
         assert_eq!(exec(&mut bench, encode_exec, &["DEL a", "DEL b"]), "*2 :1 :1");
         bench.check(&[("SET k v", "+OK")]);
     }

@@ -10,6 +10,7 @@ use cairn_protocol::resp::{Proto, Writer};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::{Db, Store, StoreError};
 
+use crate::base::effects::Effects;
 use crate::base::failure::Fatal;
 use crate::base::seed::At;
 use crate::entry::engine::Engine;
@@ -133,6 +134,20 @@ impl Engine {
     /// # Errors
     /// As [`Engine::apply`].
     pub fn try_out(&mut self, op: &OpRef<'_>, at: &At) -> Result<Option<Shortage>, Fatal> {
+        let Some(once) = op.once() else { return self.try_first(op, at) };
+        // The trial may have another attempt at the same operation, so it keeps receipts too.
+        let mut shortage = None;
+        self.once((op, once), at, (&mut Writer::suppressed(), None), |engine, w| {
+            if op.command == CommandId::InternalRecall {
+                return Ok(engine.recall(op, w));
+            }
+            shortage = engine.try_first(op, at)?;
+            Ok(Effects::default())
+        })?;
+        Ok(shortage)
+    }
+
+    fn try_first(&mut self, op: &OpRef<'_>, at: &At) -> Result<Option<Shortage>, Fatal> {
         if op.command != CommandId::InternalExec {
             return self.try_writes(std::iter::once((*op, *at)), true);
         }

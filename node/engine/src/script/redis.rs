@@ -14,8 +14,8 @@ use super::native::{Call, native, number, truncated};
 use super::thrown::Thrown;
 
 /// The version whose behaviour scripts find; INFO names the same.
-pub const REDIS_VERSION: &str = "7.4.0";
-const REDIS_VERSION_NUM: i64 = 0x0007_0400;
+pub const REDIS_VERSION: &str = "8.8.0";
+const REDIS_VERSION_NUM: i64 = 0x0008_0800;
 
 /// What FUNCTION LOAD lets a library use.
 pub(super) fn loading_library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> {

@@ -9,9 +9,11 @@ use crate::index::catalogue;
 use crate::index::change::Change;
 use crate::index::document::{Fields, is_of, values};
 use crate::index::elements::{Index, State, document, number_of};
+use crate::index::lengths;
 use crate::index::postings::{ERROR, KEY_MAX, Number, Postings};
+use crate::index::runs::Lists;
 use crate::index::set::IndexSet;
-use crate::index::vector::codes;
+use crate::index::vector::{approximate, codes};
 use crate::keyspace::backlog::{TAKEN_BYTES, position};
 
 /// Bytes of a key's name that a finding shows.
@@ -57,7 +59,8 @@ impl<'a> Check<'a> {
     fn root(&mut self, view: View<'a>, snapshot: Option<&[u8]>) -> Result<()> {
         Db::classic().try_for_each(|db| self.database(view, db, snapshot))?;
         view.databases(0, &mut |db, view| {
-            if db.is_in_table() {
+            // No client searches a base, or could mend its indexes.
+            if db.is_in_table() && view.role(db)? != Some(Role::Base) {
                 self.database(*view, db, snapshot)?;
             }
             Ok(true)
@@ -101,7 +104,10 @@ fn faults<'n>(view: &View<'_>, db: Db, names: &'n [Vec<u8>]) -> Result<Vec<(&'n 
     let (mut faults, mut tallies) = (Vec::new(), BTreeMap::new());
     for name in names {
         match catalogue::find(view, db, name) {
-            Ok((_, tree)) => drop(tallies.insert(&name[..], Tally::new(tree)?)),
+            Ok((index, tree)) => match approximate::fault(&index.definition, &tree)? {
+                Some(fault) => faults.push((&name[..], fault)),
+                None => drop(tallies.insert(&name[..], Tally::new(tree)?)),
+            },
             Err(Failure::Store(error)) => return Err(error),
             Err(_) => faults.push((&name[..], "has a definition that cannot be read".to_owned())),
         }
@@ -141,6 +147,7 @@ impl Keys {
 /// An index, and what the keys so far account for.
 struct Tally<'a> {
     tree: Tree<'a>,
+    lists: Lists,
     state: State,
     missing: Keys,
     differing: Keys,
@@ -154,7 +161,8 @@ impl<'a> Tally<'a> {
     fn new(tree: Tree<'a>) -> Result<Tally<'a>> {
         let (state, missing, differing) = (State::of(&tree)?, Keys::default(), Keys::default());
         let (documents, elements, vectors, words) = (0, 0, 0, 0);
-        Ok(Tally { tree, state, missing, differing, documents, elements, vectors, words })
+        let lists = Lists::of(&tree)?;
+        Ok(Tally { tree, lists, state, missing, differing, documents, elements, vectors, words })
     }
 
     fn add(&mut self, view: &View<'_>, index: &Index, key: &[u8], of: &Record<'_>) -> Result<()> {
@@ -163,9 +171,14 @@ impl<'a> Tally<'a> {
             return Ok(());
         }
         let values = values(definition, view, Some(of))?;
+        // The FILTER of the index leaves the key out.
+        if values.is_empty() {
+            return Ok(());
+        }
+        let form = (definition, self.lists.are_packed());
         let postings = |number, fields: usize| -> Option<Vec<Postings>> {
             let each = Fields::new(&values).take(fields).enumerate();
-            each.map(|(at, values)| Postings::of(definition, number, at, values).ok()).collect()
+            each.map(|(at, values)| Postings::of(form, number, at, values).ok()).collect()
         };
         let (all, is_ahead) = (
             definition.fields.len(),
@@ -176,7 +189,7 @@ impl<'a> Tally<'a> {
             let most_bytes = if self.state.failures > 0 { TAKEN_BYTES } else { u64::MAX };
             let mut change = Change::default();
             let is_taken = |(at, values)| {
-                let new = Postings::of(definition, 0, at, values);
+                let new = Postings::of(form, 0, at, values);
                 new.map(|new| change.replace(at, Postings::default(), new)).is_ok()
                     && change.new_bytes <= most_bytes
             };
@@ -208,10 +221,18 @@ impl<'a> Tally<'a> {
         self.elements += 2;
         // Huge weights overflow the count of a document's words.
         let mut has_all = u64::from(words) == len || len > i32::MAX as u64;
+        if self.lists.are_packed() {
+            let mut length = None;
+            lengths::walk(&self.tree, number, |row| {
+                length = row.of(number);
+                false
+            })?;
+            has_all &= length == Some(words.min(lengths::LONG));
+        }
         for (at, postings) in fields.iter().enumerate() {
-            self.elements += postings.elements.len() as u64;
-            for (name, value) in &postings.elements {
-                has_all &= self.tree.named(name)? == Some(&value[..]);
+            self.elements += postings.elements.iter().len() as u64;
+            for (name, value) in postings.elements.iter() {
+                has_all &= self.lists.get(&self.tree, name)?.as_deref() == Some(value);
             }
             if !postings.codes.is_empty() {
                 self.vectors += 1;
@@ -228,8 +249,15 @@ impl<'a> Tally<'a> {
     fn fault(&self) -> Result<Option<String>> {
         let Tally { tree, state, missing, differing, .. } = self;
         let notes = tree.names_before(&[ERROR + 1])? - tree.names_before(&[ERROR])?;
-        let entries = tree.names_before(&[0xff])? - notes + tree.len();
-        let wanted = self.elements + self.vectors;
+        let mut lengths = 0;
+        lengths::walk(tree, 0, |row| {
+            lengths += row.documents().count() as u64;
+            true
+        })?;
+        let entries = self.lists.count_elements(tree)? + lengths.saturating_sub(self.documents)
+            - notes
+            + tree.len();
+        let wanted = self.elements + self.vectors + approximate::count_elements(tree)?;
         Ok(Some(if missing.count > 0 {
             format!("lacks {} of its keys, such as '{}'", missing.count, missing.first)
         } else if differing.count > 0 {
@@ -258,7 +286,7 @@ fn finding(
     let facts = view.facts(db)?.unwrap_or_default();
     let mut place = match facts.role {
         Role::Plain => db.to_string(),
-        Role::Branch => format!("the branch {} of {}", db.0, db.family()),
+        Role::Branch | Role::Base => format!("the branch {} of {}", db.0, db.family()),
         Role::Snapshot => {
             format!("the snapshot '{}' of {}", facts.name.escape_ascii(), db.relative(facts.origin))
         }

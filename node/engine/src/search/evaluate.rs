@@ -6,23 +6,29 @@
 mod expand;
 mod nearest;
 mod nearness;
+pub(super) mod numbers;
 mod places;
+pub(super) mod postings;
 mod single;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use cairn_store::{Db, Record, Tree, View};
 use roaring::RoaringBitmap;
 
 pub(crate) use nearest::{Among, Near, Reach};
 
+use self::numbers::Union;
+use self::postings::{Blocks, POSTINGS_AN_ELEMENT};
 use crate::base::failure::Outcome;
 use crate::index::definition::{Definition, Field};
-use crate::index::elements::{State, document};
+use crate::index::elements::{Known, State, document};
+use crate::index::lengths;
 use crate::index::postings::{
-    DOCUMENT, MISSING, NUMERIC, Number, PLACE, TERM, behind, last_number, number_of_bits,
-    ordered_bits, tag_name, term_name, term_posting, with_number,
+    DOCUMENT, MISSING, NUMERIC, Number, PLACE, TERM, behind, number_of_bits, ordered_bits,
+    tag_name, term_name, with_number, word_of,
 };
+use crate::index::runs::Lists;
 use crate::keyspace::{Hold, ReadContext};
 use crate::query::budget::Budget;
 use crate::query::syntax::ast::{Bound, Kind, Node, TagValue};
@@ -41,6 +47,8 @@ pub(crate) struct Evaluation<'a> {
     pub(crate) view: View<'a>,
     pub(crate) db: Db,
     pub(crate) tree: Tree<'a>,
+    pub(crate) lists: Lists,
+    known_blocks: BTreeMap<Vec<u8>, Blocks<'a>>,
     pub(crate) definition: &'a Definition,
     pub(crate) budget: Budget,
     /// The SLOP and the INORDER of the command.
@@ -52,17 +60,23 @@ pub(crate) struct Evaluation<'a> {
 
 impl<'a> Evaluation<'a> {
     /// For one command that reads.
-    pub(crate) fn new(cx: &ReadContext<'a>, definition: &'a Definition, tree: Tree<'a>) -> Self {
-        Evaluation {
+    pub(crate) fn new(
+        cx: &ReadContext<'a>,
+        definition: &'a Definition,
+        tree: Tree<'a>,
+    ) -> Outcome<Self> {
+        Ok(Evaluation {
             view: cx.view,
             db: cx.db,
             tree,
+            lists: Lists::of(&tree)?,
+            known_blocks: BTreeMap::new(),
             definition,
             budget: Budget::new(cx.hold == Hold::Lock),
             slop: None,
             in_order: false,
             distances: Vec::new(),
-        }
+        })
     }
 
     /// Counts elements that are looked at.
@@ -105,11 +119,13 @@ impl<'a> Evaluation<'a> {
 
     /// Those of the documents that a part of a query matches; the cheapest way depends on how many they are.
     pub(crate) fn narrow(&mut self, found: &RoaringBitmap, part: &Node) -> Outcome<RoaringBitmap> {
+        // A look at one document costs as much as so many postings.
+        let postings = LOOK_UP * if self.lists.are_packed() { 2 * POSTINGS_AN_ELEMENT } else { 1 };
         match &part.kind {
             _ if found.is_empty() => Ok(RoaringBitmap::new()),
             Kind::VectorRange { .. } => self.within_radius(part, Among::These(found)),
             _ => match self.look_ups(part) {
-                Some(each) if self.most(part)? / each.max(1) > found.len() * LOOK_UP => {
+                Some(each) if self.most(part)? / each.max(1) > found.len() * postings => {
                     self.retain(found, part)
                 }
                 _ => Ok(self.matches(part)? & found),
@@ -119,10 +135,10 @@ impl<'a> Evaluation<'a> {
 
     /// VECTOR_RANGE
     fn within_radius(&mut self, part: &Node, among: Among<'_>) -> Outcome<RoaringBitmap> {
-        let Kind::VectorRange { field, radius, blob, distance_as, .. } = &part.kind else {
+        let Kind::VectorRange { field, radius, blob, distance_as, effort, .. } = &part.kind else {
             return Ok(RoaringBitmap::new());
         };
-        let reach = Reach { count: u64::MAX, radius: Some(*radius) };
+        let reach = Reach::new(u64::MAX, Some(*radius), effort);
         let found = self.nearest((field, blob), among, reach)?;
         if let Some(name) = distance_as {
             self.yield_distances(name, &found);
@@ -135,24 +151,20 @@ impl<'a> Evaluation<'a> {
         match &node.kind {
             Kind::All | Kind::Optional(_) => self.all(),
             Kind::Nothing => Ok(RoaringBitmap::new()),
-            Kind::Word { word, stem } => {
-                let mut found = RoaringBitmap::new();
-                for term in terms_of(word, stem.as_deref()) {
-                    self.add_term(node, &term, &mut found)?;
-                }
-                Ok(found)
-            }
             Kind::Prefix(prefix) => {
-                let mut from = vec![TERM];
-                from.extend_from_slice(prefix);
-                self.add_terms(node, &from)
+                let (from, fields) = ([&[TERM], &prefix[..]].concat(), self.fields_of(node));
+                let has = |field| fields.as_ref().is_none_or(|fields| fields.contains(&field));
+                self.between([&from, &behind(&from)], &|list| {
+                    word_of(list).is_some_and(|it| has(it.1))
+                })
             }
-            Kind::Suffix(_) | Kind::Infix(_) | Kind::Wildcard(_) | Kind::Fuzzy { .. } => {
-                let mut found = RoaringBitmap::new();
-                for term in self.expand(&node.kind)? {
-                    self.add_term(node, &term, &mut found)?;
-                }
-                Ok(found)
+            Kind::Word { .. }
+            | Kind::Suffix(_)
+            | Kind::Infix(_)
+            | Kind::Wildcard(_)
+            | Kind::Fuzzy { .. } => {
+                let (terms, fields) = (self.terms_in(node)?, self.fields_of(node));
+                self.with_terms(&terms, fields.as_deref())
             }
             Kind::Phrase(words) => self.phrase(node, words),
             Kind::And(parts) => self.all_of(node, parts),
@@ -165,7 +177,10 @@ impl<'a> Evaluation<'a> {
             }
             Kind::Not(part) => Ok(self.all()? - self.matches(part)?),
             Kind::Tags { field, values } => self.tags(field, values),
-            Kind::Range { field, min, max } => self.range(field, *min, *max),
+            Kind::Range { field, min, max } => match self.range(field, *min, *max) {
+                Some([from, to]) => self.between([&from, &to], &|_| true),
+                None => Ok(RoaringBitmap::new()),
+            },
             Kind::Geo { field, lon, lat, radius, unit } => {
                 self.near(field, *lon, *lat, radius * unit.metres())
             }
@@ -184,40 +199,21 @@ impl<'a> Evaluation<'a> {
         self.definition.field(name).filter(|(_, field)| field.kind.name() == kind)
     }
 
-    /// Shows `visit` the names that begin with this one, with what is kept under each, until it says `false`.
-    pub(crate) fn walk(
+    /// Shows `visit` the facts about each document.
+    pub(crate) fn each_document(
         &mut self,
-        prefix: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        documents: u64,
+        mut visit: impl FnMut(Known),
     ) -> Outcome {
-        self.walk_from(prefix, &mut |name, value| name.starts_with(prefix) && visit(name, value))
+        self.charge(documents + LOOK_UP)?;
+        Ok(self.tree.named_from(&[DOCUMENT], false, &mut |name, value| {
+            Ok(name.starts_with(&[DOCUMENT]) && Known::read(name, value).map(&mut visit).is_some())
+        })?)
     }
 
-    /// The same for all names from one on.
-    fn walk_from(&mut self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Outcome {
-        let (tree, mut outcome, mut seen) = (self.tree, Ok(()), 0);
-        tree.named_from(from, false, &mut |name, value| {
-            if !visit(name, value) {
-                return Ok(false);
-            }
-            seen += 1;
-            if seen == 256 {
-                outcome = self.charge(std::mem::take(&mut seen));
-            }
-            Ok(outcome.is_ok())
-        })?;
-        outcome?;
-        self.charge(seen + LOOK_UP)
-    }
-
-    /// The documents at the ends of the names that begin so.
+    /// The documents of the lists whose names begin so.
     fn below(&mut self, prefix: &[u8]) -> Outcome<RoaringBitmap> {
-        let mut found = RoaringBitmap::new();
-        self.walk(prefix, &mut |name, _| {
-            found.extend(last_number(name));
-            true
-        })?;
-        Ok(found)
+        self.between([prefix, &behind(prefix)], &|_| true)
     }
 
     /// Every document.
@@ -228,11 +224,17 @@ impl<'a> Evaluation<'a> {
             found.insert_range(1..=state.last as Number);
             return Ok(found);
         }
-        self.walk(&[DOCUMENT], &mut |name, _| {
-            found.extend(name.get(1..5).and_then(last_number));
-            true
-        })?;
-        Ok(found)
+        let mut found = Union::new();
+        if self.lists.are_packed() {
+            self.charge(state.documents / POSTINGS_AN_ELEMENT)?;
+            lengths::walk(&self.tree, 0, |row| {
+                found.extend(row.documents());
+                true
+            })?;
+        } else {
+            self.each_document(state.documents, |known| found.extend([known.number]))?;
+        }
+        Ok(found.finish())
     }
 
     /// Whether the documents have the numbers from 1 to the last one that was given.
@@ -248,38 +250,6 @@ impl<'a> Evaluation<'a> {
         let names = node.fields.as_ref()?;
         let fields = names.iter().filter_map(|name| self.field(name, "TEXT"));
         Some(fields.map(|(at, _)| at as u8).collect())
-    }
-
-    fn add_term(&mut self, node: &Node, term: &[u8], found: &mut RoaringBitmap) -> Outcome {
-        let (name, fields) = (term_name(term), self.fields_of(node));
-        let Some(fields) = fields else {
-            return self.walk(&name, &mut |name, _| {
-                found.extend(term_posting(name).map(|posting| posting.number));
-                true
-            });
-        };
-        for field in fields {
-            let name = [&name[..], &[field]].concat();
-            self.walk(&name, &mut |name, _| {
-                found.extend(term_posting(name).map(|posting| posting.number));
-                true
-            })?;
-        }
-        Ok(())
-    }
-
-    /// The documents of all terms whose names begin so.
-    fn add_terms(&mut self, node: &Node, from: &[u8]) -> Outcome<RoaringBitmap> {
-        let (fields, mut found) = (self.fields_of(node), RoaringBitmap::new());
-        self.walk(from, &mut |name, _| {
-            if let Some(posting) = term_posting(name)
-                && fields.as_ref().is_none_or(|fields| fields.contains(&posting.field))
-            {
-                found.insert(posting.number);
-            }
-            true
-        })?;
-        Ok(found)
     }
 
     fn tags(&mut self, field: &[u8], values: &[TagValue]) -> Outcome<RoaringBitmap> {
@@ -305,23 +275,12 @@ impl<'a> Evaluation<'a> {
         Ok(found)
     }
 
-    fn range(&mut self, field: &[u8], min: Bound, max: Bound) -> Outcome<RoaringBitmap> {
-        let mut numbers = Vec::new();
-        let at = self.field(field, "NUMERIC").map(|(at, _)| at);
-        let Some((prefix, first, last)) = at.and_then(|at| bits_between(at, min, max)) else {
-            return Ok(RoaringBitmap::new());
-        };
-        self.walk_from(&[&prefix[..], &first.to_be_bytes()].concat(), &mut |name, _| {
-            let bits = name.strip_prefix(&prefix[..]).and_then(|rest| rest.first_chunk());
-            let is_within = bits.is_some_and(|bits| u64::from_be_bytes(*bits) <= last);
-            if is_within {
-                numbers.extend(last_number(name));
-            }
-            is_within
-        })?;
-        // In order they are put in ten times as fast.
-        numbers.sort_unstable();
-        Ok(numbers.into_iter().collect())
+    /// The names between which the lists of a range of numbers stand.
+    fn range(&self, field: &[u8], min: Bound, max: Bound) -> Option<[Vec<u8>; 2]> {
+        let (at, _) = self.field(field, "NUMERIC")?;
+        let first = ordered_bits(min.value).checked_add(u64::from(!min.inclusive))?;
+        let last = ordered_bits(max.value).checked_sub(u64::from(!max.inclusive))?;
+        (first <= last).then(|| names_between([NUMERIC, at as u8], first, last))
     }
 
     fn near(&mut self, field: &[u8], lon: f64, lat: f64, radius_m: f64) -> Outcome<RoaringBitmap> {
@@ -331,14 +290,10 @@ impl<'a> Evaluation<'a> {
         let Some(area) = area(lon, lat, radius_m) else { return Ok(found) };
         for cell in area.cells() {
             let (first, last) = cell.scores();
-            let (first, last) = (ordered_bits(first), ordered_bits(last));
-            self.walk_from(&[&prefix[..], &first.to_be_bytes()].concat(), &mut |name, _| {
-                let bits = name.strip_prefix(&prefix[..]).and_then(|rest| rest.first_chunk());
-                let Some(bits) = bits.map(|bits| u64::from_be_bytes(*bits)) else { return false };
-                if bits <= last && is_within(&area, Position::of_score(number_of_bits(bits))) {
-                    found.extend(last_number(name));
-                }
-                bits <= last
+            let [from, to] = names_between(prefix, ordered_bits(first), ordered_bits(last));
+            found |= self.between([&from, &to], &|list| {
+                let score = list.last_chunk().map(|bits| number_of_bits(u64::from_be_bytes(*bits)));
+                score.is_some_and(|score| is_within(&area, Position::of_score(score)))
             })?;
         }
         Ok(found)
@@ -373,21 +328,24 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// How many documents a part matches at the most, told without going through them.
+    /// About how many documents a part matches at the most, told without going through them.
     fn most(&mut self, node: &Node) -> Outcome<u64> {
         self.charge(match &node.kind {
             Kind::Tags { values, .. } => values.len() as u64 * COUNT_WORK,
             _ => COUNT_WORK,
         })?;
-        let between = |tree: &Tree<'_>, from: &[u8], to: &[u8]| -> Outcome<u64> {
-            Ok(tree.names_before(to)?.saturating_sub(tree.names_before(from)?))
-        };
         Ok(match &node.kind {
             Kind::Word { word, stem } => {
                 let mut sum = 0;
                 for term in terms_of(word, stem.as_deref()) {
                     let name = term_name(&term);
-                    sum += between(&self.tree, &name, &behind(&name))?;
+                    // Counting in each segment would cost more than finding the blocks, which are needed anyway.
+                    sum += match self.lists.are_packed() {
+                        true => {
+                            self.blocks(&term)?.iter().map(|(_, block)| block.len() as u64).sum()
+                        }
+                        false => self.lists.count(&self.tree, &name, &behind(&name))?,
+                    };
                 }
                 sum
             }
@@ -396,21 +354,14 @@ impl<'a> Evaluation<'a> {
                 for value in values {
                     let TagValue::Exact(tag) = value else { return Ok(u64::MAX) };
                     let name = tag_name(at, tag);
-                    sum += between(&self.tree, &name, &behind(&name))?;
+                    sum += self.lists.count(&self.tree, &name, &behind(&name))?;
                 }
                 sum
             }
-            Kind::Range { field, min, max } => {
-                let at = self.field(field, "NUMERIC").map(|(at, _)| at);
-                match at.and_then(|at| bits_between(at, *min, *max)) {
-                    Some((prefix, first, last)) => {
-                        let first = [&prefix[..], &first.to_be_bytes()].concat();
-                        let last = [&prefix[..], &last.to_be_bytes()].concat();
-                        between(&self.tree, &first, &behind(&with_number(last, Number::MAX)))?
-                    }
-                    None => 0,
-                }
-            }
+            Kind::Range { field, min, max } => match self.range(field, *min, *max) {
+                Some([from, to]) => self.lists.count(&self.tree, &from, &to)?,
+                None => 0,
+            },
             Kind::Or(parts) => {
                 let mut sum = 0u64;
                 for part in parts {
@@ -443,11 +394,10 @@ pub(crate) fn terms_of(word: &[u8], stem: Option<&[u8]>) -> Vec<Vec<u8>> {
     terms
 }
 
-/// The prefix of a field's numbers, and the first and last of their bit patterns between two bounds.
-fn bits_between(field: usize, min: Bound, max: Bound) -> Option<([u8; 2], u64, u64)> {
-    let first = ordered_bits(min.value).checked_add(u64::from(!min.inclusive))?;
-    let last = ordered_bits(max.value).checked_sub(u64::from(!max.inclusive))?;
-    (first <= last).then_some(([NUMERIC, field as u8], first, last))
+/// The name of the list of one number, and the first name behind that of another.
+fn names_between(prefix: [u8; 2], first: u64, last: u64) -> [Vec<u8>; 2] {
+    let [from, last] = [first, last].map(|bits| [&prefix[..], &bits.to_be_bytes()].concat());
+    [from, behind(&last)]
 }
 
 pub(super) fn area(lon: f64, lat: f64, radius_m: f64) -> Option<Area> {

@@ -16,6 +16,7 @@ pub(crate) mod evaluate;
 pub(crate) mod gather;
 pub(crate) mod gone;
 pub(crate) mod inquiry;
+mod own;
 pub(crate) mod part;
 pub(crate) mod redefinition;
 pub(crate) mod request;

@@ -73,7 +73,7 @@ pub struct Redefinition {
 }
 
 impl Redefinition {
-    /// For FT.CREATE, FT.ALTER, FT.DROPINDEX or a change of an alias, whose arity was checked.
+    /// For FT.CREATE, FT.ALTER, FT.SYNUPDATE, FT.DROPINDEX or a change of an alias, whose arity was checked.
     pub fn new(command: CommandId, db: u64, argv: Argv<'_>) -> Redefinition {
         Redefinition {
             db,
@@ -116,7 +116,10 @@ impl Redefinition {
         if holders.is_empty() || units.is_some_and(|units| !are_all(self.db, units)) {
             return Plan::Wait;
         }
-        let by_alias = matches!(self.command, CommandId::FtAlter | CommandId::FtDropIndex);
+        let by_alias = matches!(
+            self.command,
+            CommandId::FtAlter | CommandId::FtDropIndex | CommandId::FtSynUpdate
+        );
         if let Some(Meaning { index, .. }) = &holders[0].1
             && by_alias
             && self.told.is_empty()
@@ -194,9 +197,19 @@ impl Redefinition {
                 return Some((self.command, self.words.clone()));
             }
             (None, Some(_)) => drop_index,
-            (Some(wanted), None) => (CommandId::FtCreate, catalogue::creation(name, &wanted.kept)),
+            (Some(wanted), None) => {
+                (CommandId::FtCreate, catalogue::recreation(name, &wanted.kept))
+            }
             (Some(wanted), Some(has)) if wanted == has => return None,
             (Some(wanted), Some(has)) => match further_fields(&has.kept, &wanted.kept) {
+                Some(fields) if !is_alias(wanted) && fields.is_empty() => {
+                    let [has, wanted] = [has, wanted].map(|it| definition::split(&it.kept).0);
+                    wanted.beyond(has).map_or(drop_index, |group| {
+                        // The option keeps a first term from being read as one.
+                        let head = [b"FT.SYNUPDATE", name, group[0], b"SKIPINITIALSCAN"];
+                        (CommandId::FtSynUpdate, [&head, &group[1..]].concat())
+                    })
+                }
                 Some(fields) if !is_alias(wanted) => {
                     (CommandId::FtAlter, [&[&b"FT.ALTER"[..], name][..], &SEAM, &fields].concat())
                 }
@@ -259,9 +272,8 @@ impl Redefinition {
 
 /// The words with which FT.ALTER makes one definition of another, if it can.
 fn further_fields<'a>(has: &'a [u8], wanted: &'a [u8]) -> Option<Vec<&'a [u8]>> {
-    let (has_words, words) = (definition::words(has)?, definition::words(wanted)?);
-    let behind = words.strip_prefix(&has_words[..])?;
-    let fields = behind.strip_prefix(&SEAM).unwrap_or(behind);
+    let behind = definition::further_words(has, wanted)?;
+    let fields = behind.strip_prefix(&SEAM).unwrap_or(&behind);
     Definition::decode(has).ok()?.extend(Argv::from(fields)).ok()?;
     Some(fields.to_vec())
 }

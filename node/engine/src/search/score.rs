@@ -4,12 +4,16 @@ use std::collections::BTreeMap;
 
 use roaring::RoaringBitmap;
 
+use super::evaluate::numbers::Ranked;
+use super::evaluate::postings::{Blocks, POSTINGS_AN_ELEMENT, work_of};
 use super::evaluate::{Evaluation, FIELD_WORK, LOOK_UP};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::definition::Kind as FieldKind;
 use crate::index::document::{Value, each, values_of};
-use crate::index::elements::{Known, State, document};
-use crate::index::postings::{DOCUMENT, Number, frequency, occurrence, term_name, term_posting};
+use crate::index::elements::{State, document};
+use crate::index::lengths;
+use crate::index::postings::{Number, occurrence};
+use crate::index::runs::POSTINGS_MAX;
 use crate::query::syntax::ast::{Kind, Node};
 use crate::query::text::terms::{STEM_MARK, Terms};
 
@@ -72,6 +76,7 @@ impl Scorer {
     }
 
     /// The share of that weight for a document of `len` words, where documents have `average`.
+    #[inline]
     fn share(self, frequency: f64, len: f64, average: f64) -> f64 {
         match self {
             Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh => {
@@ -118,20 +123,28 @@ impl Scores {
     }
 
     pub(crate) fn highest(&self) -> f64 {
-        self.values.iter().copied().fold(0.0, f64::max)
+        self.values.iter().fold(0.0, |most, &value| if value > most { value } else { most })
     }
 
     /// The documents with the highest scores; the older of two equal ones comes first.
     pub(crate) fn best(&self, most: usize) -> Vec<Number> {
-        let mut places: Vec<usize> = (0..self.numbers.len()).collect();
-        let compare = |one: &usize, other: &usize| {
-            self.values[*other].total_cmp(&self.values[*one]).then(one.cmp(other))
-        };
-        if most < places.len() {
-            places.select_nth_unstable_by(most, compare);
+        let keep_best = |places: &mut Vec<usize>| {
+            places.sort_by(|one, other| self.values[*other].total_cmp(&self.values[*one]));
             places.truncate(most);
+        };
+        // No comparison with NaN holds, so all are taken until there are enough.
+        let (mut places, mut least) = (Vec::new(), f64::NAN);
+        for (at, &value) in self.values.iter().enumerate() {
+            if value <= least {
+                continue;
+            }
+            places.push(at);
+            if places.len() / 2 > most {
+                keep_best(&mut places);
+                least = places.last().map_or(f64::INFINITY, |last| self.values[*last]);
+            }
         }
-        places.sort_unstable_by(compare);
+        keep_best(&mut places);
         places.into_iter().map(|at| self.numbers[at]).collect()
     }
 }
@@ -154,7 +167,7 @@ struct Scoring<'s> {
     shared: Option<&'s Counts>,
     documents: f64,
     average: f64,
-    numbers: &'s [Number],
+    ranked: &'s Ranked,
     /// The words of each of these documents.
     lens: Vec<u32>,
 }
@@ -172,7 +185,8 @@ impl Evaluation<'_> {
         let State { documents, words, .. } = State::of(&self.tree)?;
         let mut with_term = BTreeMap::new();
         for term in self.terms_in(root)? {
-            let (count, _) = self.frequencies(&term, None, &RoaringBitmap::new())?;
+            let blocks = self.blocks(&term)?;
+            let count = self.documents_with(&term, &blocks)?;
             with_term.insert(term, count);
         }
         Ok(Counts { documents, words, with_term })
@@ -185,21 +199,27 @@ impl Evaluation<'_> {
         found: &RoaringBitmap,
         (scorer, shared): (Scorer, Option<&Counts>),
     ) -> Outcome<Scores> {
-        self.charge(found.len())?;
-        let numbers: Vec<Number> = found.iter().collect();
-        let (mut values, own) = (vec![0.0; numbers.len()], self.definition.score);
+        self.charge(2 * found.len() / POSTINGS_AN_ELEMENT)?;
+        let ranked = Ranked::of(found);
         if scorer == Scorer::DocScore {
-            values.fill(own);
-            return Ok(Scores { numbers, values });
+            let values = found.iter().map(|it| self.own_score(it)).collect::<Outcome<_>>()?;
+            return Ok(Scores { numbers: ranked.numbers, values });
         }
         let state = State::of(&self.tree)?;
         let (documents, words) =
             shared.map_or((state.documents, state.words), |all| (all.documents, all.words));
-        let (documents, lens) = (documents as f64, self.lens(found, state.documents)?);
+        let (documents, lens) = (documents as f64, self.lens(&ranked.numbers, state.documents)?);
         let average = words as f64 / documents.max(1.0);
-        let scoring = Scoring { scorer, shared, documents, average, numbers: &numbers, lens };
+        let scoring = Scoring { scorer, shared, documents, average, ranked: &ranked, lens };
+        let mut values = vec![0.0; ranked.numbers.len()];
         self.add_scores(&scoring, (root, root.weight), found, &mut values)?;
+        let (numbers, definition) = (ranked.numbers, self.definition);
+        if scorer == Scorer::Bm25Std && definition.score == 1.0 && definition.score_field.is_none()
+        {
+            return Ok(Scores { numbers, values });
+        }
         for (value, number) in values.iter_mut().zip(&numbers) {
+            let own = self.own_score(*number)?;
             *value = match scorer {
                 Scorer::DisMax => *value,
                 Scorer::Bm25StdTanh => libm::tanh(*value * own / 4.0),
@@ -215,20 +235,40 @@ impl Evaluation<'_> {
     }
 
     /// The words of each document.
-    fn lens(&mut self, found: &RoaringBitmap, documents: u64) -> Outcome<Vec<u32>> {
-        let mut lens = Vec::with_capacity(found.len() as usize);
-        if found.len() * LOOK_UP > documents {
-            self.walk(&[DOCUMENT], &mut |name, value| {
-                let known = Known::read(name, value).filter(|known| found.contains(known.number));
-                lens.extend(known.map(|known| known.words));
-                true
-            })?;
-            lens.resize(found.len() as usize, 0);
-            return Ok(lens);
-        }
-        for number in found {
+    fn lens(&mut self, numbers: &[Number], documents: u64) -> Outcome<Vec<u32>> {
+        let mut lens = Vec::with_capacity(numbers.len());
+        while self.lists.are_packed()
+            && let Some(&from) = numbers.get(lens.len())
+        {
             self.charge(LOOK_UP)?;
-            lens.push(document(&self.tree, number)?.map_or(0, |(_, known)| known.words));
+            let before = lens.len();
+            lengths::walk(&self.tree, from, |row| {
+                let (rest, last) = (&numbers[lens.len()..], row.first + (lengths::ROW - 1));
+                let count =
+                    rest[..rest.len().min(lengths::ROW as usize)].partition_point(|it| *it <= last);
+                lens.extend(rest[..count].iter().map(|number| row.of(*number).unwrap_or(0)));
+                rest.get(count)
+                    .is_some_and(|next| u64::from(next.wrapping_sub(last) / lengths::ROW) < LOOK_UP)
+            })?;
+            if lens.len() == before {
+                break;
+            }
+        }
+        if lens.is_empty() && numbers.len() as u64 * LOOK_UP > documents {
+            self.each_document(documents, |known| {
+                lens.extend(
+                    (numbers.get(lens.len()) == Some(&known.number)).then_some(known.words),
+                );
+            })?;
+        }
+        lens.resize(numbers.len(), lengths::LONG);
+        if lens.contains(&lengths::LONG) {
+            for (len, number) in
+                lens.iter_mut().zip(numbers).filter(|(len, _)| **len == lengths::LONG)
+            {
+                self.charge(LOOK_UP)?;
+                *len = document(&self.tree, *number)?.map_or(0, |(_, known)| known.words);
+            }
         }
         Ok(lens)
     }
@@ -258,30 +298,51 @@ impl Evaluation<'_> {
             Kind::Optional(part) => std::slice::from_ref(&**part),
             Kind::All => {
                 self.charge(found.len())?;
-                for at in
-                    found.iter().filter_map(|number| scoring.numbers.binary_search(&number).ok())
+                for at in found
+                    .iter()
+                    .filter_map(|number| scoring.ranked.numbers.binary_search(&number).ok())
                 {
                     values[at] += scoring.score(at, weight, 1.0);
                 }
                 return Ok(());
             }
             _ => {
-                let fields = self.fields_of(node);
+                let (fields, numbers) = (self.fields_of(node), &scoring.ranked.numbers);
+                let has_all = found.len() == numbers.len() as u64;
                 for term in self.terms_in(node)? {
-                    let (with_term, frequencies) =
-                        self.frequencies(&term, fields.as_deref(), found)?;
-                    let shared = scoring.shared.and_then(|all| all.with_term.get(&term));
-                    let with_term = shared.copied().unwrap_or(with_term) as f64;
-                    let weight = weight * scoring.scorer.rarity(scoring.documents, with_term);
+                    let blocks = self.blocks(&term)?;
+                    let with_term = match scoring.shared.and_then(|all| all.with_term.get(&term)) {
+                        Some(shared) => *shared,
+                        None => self.documents_with(&term, &blocks)?,
+                    };
+                    let weight =
+                        weight * scoring.scorer.rarity(scoring.documents, with_term as f64);
                     // A pattern may have many terms, so each touches only its own documents.
-                    for (number, frequency) in frequencies {
-                        let Ok(at) = scoring.numbers.binary_search(&number) else { continue };
-                        let score = scoring.score(at, weight, frequency.into());
-                        values[at] = match &best {
-                            Some(before) => values[at].max(before[at] + score),
-                            None => values[at] + score,
-                        };
-                    }
+                    let add = |places: &[u32], frequencies: &[u32]| {
+                        let all = places.iter().map(|at| *at as usize).zip(frequencies);
+                        if has_all && scoring.scorer == Scorer::Bm25Std {
+                            // The usual search spends most of its time here, so this loop has no choices.
+                            let (lens, average) = (&scoring.lens[..], scoring.average);
+                            return all.for_each(|(at, &frequency)| {
+                                values[at] += weight
+                                    * Scorer::Bm25Std.share(
+                                        frequency.into(),
+                                        lens[at].into(),
+                                        average,
+                                    );
+                            });
+                        }
+                        for (at, &frequency) in
+                            all.filter(|(at, _)| has_all || found.contains(numbers[*at]))
+                        {
+                            let score = scoring.score(at, weight, frequency.into());
+                            values[at] = match &best {
+                                Some(before) => values[at].max(before[at] + score),
+                                None => values[at] + score,
+                            };
+                        }
+                    };
+                    self.frequencies((&term, &blocks), fields.as_deref(), scoring.ranked, add)?;
                 }
                 return Ok(());
             }
@@ -298,38 +359,58 @@ impl Evaluation<'_> {
         Ok(())
     }
 
-    /// The number of documents with a term, and its frequency in those found that have it in one of the fields. As in
-    /// RediSearch the frequency is that of the whole document.
+    /// The number of documents with a term.
+    fn documents_with(&mut self, term: &[u8], blocks: &Blocks<'_>) -> Outcome<u64> {
+        match is_in_one_field(blocks) {
+            true => Ok(blocks.iter().map(|(_, block)| block.len() as u64).sum()),
+            false => Ok(self.with_terms(&[term], None)?.len()),
+        }
+    }
+
+    /// Shows `visit` the documents that have a term in one of the fields, some at a time: each as its place, and the
+    /// term's frequency. As in RediSearch the frequency is that of the whole document.
     fn frequencies(
         &mut self,
-        term: &[u8],
+        (term, blocks): (&[u8], &Blocks<'_>),
         fields: Option<&[u8]>,
-        found: &RoaringBitmap,
-    ) -> Outcome<(u64, Vec<(Number, u32)>)> {
-        let (definition, mut with_term, mut postings) =
-            (self.definition, RoaringBitmap::new(), Vec::new());
-        self.walk(&term_name(term), &mut |name, value| {
-            let Some(posting) = term_posting(name) else { return true };
-            with_term.insert(posting.number);
-            if found.contains(posting.number)
-                && let Some(field) = definition.fields.get(usize::from(posting.field))
-            {
-                let is_meant = fields.is_none_or(|fields| fields.contains(&posting.field));
-                let frequency = frequency(value).saturating_mul(count_of(field.kind, term));
-                postings.push((posting.number, frequency, is_meant));
+        ranked: &Ranked,
+        mut visit: impl FnMut(&[u32], &[u32]),
+    ) -> Outcome {
+        let mut columns = [[0; POSTINGS_MAX]; 2];
+        let (is_whole, mut parts) = (is_in_one_field(blocks), Vec::new());
+        for (field, block) in blocks.iter() {
+            self.charge(work_of(block))?;
+            let Some(own) = self.definition.fields.get(usize::from(*field)) else { continue };
+            let (count, (places, frequencies)) =
+                (count_of(own.kind, term), ranked.meet(block, &mut columns));
+            if count > 1 || frequencies.contains(&0) {
+                for (&at, frequency) in places.iter().zip(&mut *frequencies) {
+                    let mut apart = Vec::new();
+                    if *frequency == 0 {
+                        self.positions_apart(
+                            (term, *field),
+                            ranked.numbers[at as usize],
+                            &mut apart,
+                        )?;
+                    }
+                    *frequency = (*frequency + apart.len() as u32).saturating_mul(count);
+                }
             }
-            true
-        })?;
-        postings.sort_by_key(|(number, ..)| *number);
-        let documents = postings.chunk_by(|one, other| one.0 == other.0);
-        let meant = documents.filter(|postings| postings.iter().any(|posting| posting.2));
-        let sum = |postings: &[(Number, u32, bool)]| {
-            (
-                postings[0].0,
-                postings.iter().fold(0u32, |sum, posting| sum.saturating_add(posting.1)),
-            )
-        };
-        Ok((with_term.len(), meant.map(sum).collect()))
+            match (is_whole, fields.is_none_or(|fields| fields.contains(field))) {
+                (true, true) => visit(places, frequencies),
+                (true, false) => break,
+                (false, is_meant) => {
+                    parts.extend(places.iter().zip(frequencies).map(|it| (*it.0, *it.1, is_meant)))
+                }
+            }
+        }
+        parts.sort_by_key(|(at, ..)| *at);
+        for own in
+            parts.chunk_by(|one, other| one.0 == other.0).filter(|own| own.iter().any(|it| it.2))
+        {
+            visit(&[own[0].0], &[own.iter().fold(0u32, |sum, it| sum.saturating_add(it.1))]);
+        }
+        Ok(())
     }
 
     /// The frequency of a document's commonest term. Only TFIDF asks for it, so it is counted here and not kept.
@@ -340,18 +421,23 @@ impl Evaluation<'_> {
             let FieldKind::Text { stemmed, .. } = field.kind else { continue };
             let (values, mut terms) = (values_of(&self.view, &record, field)?, Terms::default());
             self.charge(FIELD_WORK + values.len() as u64)?;
+            terms.language = definition.language_of(&self.view, &record)?;
             for value in each(&values) {
                 if let Value::Text(text) = value {
                     terms.add(text, &definition.analysis, stemmed);
                 }
             }
-            for (term, positions) in terms.positions {
-                let count = u64::from(count_of(field.kind, &term)) * positions.len() as u64;
-                *frequencies.entry(term).or_default() += count;
-            }
+            terms.each(|term, positions| {
+                let count = u64::from(count_of(field.kind, term)) * positions.len() as u64;
+                *frequencies.entry(term.to_vec()).or_default() += count;
+            });
         }
         Ok(frequencies.into_values().max().unwrap_or(1) as f64)
     }
+}
+
+fn is_in_one_field(blocks: &Blocks<'_>) -> bool {
+    blocks.first().map(|(field, _)| field) == blocks.last().map(|(field, _)| field)
 }
 
 /// The count of each occurrence of a term in a field.

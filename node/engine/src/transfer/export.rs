@@ -8,6 +8,7 @@ use cairn_store::{Db, Role, Type, View};
 use crate::base::expiry::exists_at;
 use crate::base::failure::Failure;
 use crate::keyspace::census::Census;
+use crate::keyspace::names::name_of;
 use crate::keyspace::units::Units;
 use crate::rehearsal::library_codes;
 use crate::values::dumped::Dumped;
@@ -63,6 +64,7 @@ pub fn export(
             match view.role(db)? {
                 _ if !db.is_in_table() || !shard.1.shows_family(db) => {}
                 Some(Role::Plain) => all.push((db, shard)),
+                Some(Role::Base) => {}
                 _ => done.left_out += 1,
             }
             Ok(true)
@@ -77,6 +79,9 @@ pub fn export(
         }
         if last.replace(db) != Some(db) {
             let (keys, expires) = sizes(shards, db, now_ms);
+            if let Some(name) = name_of(view, db).map_err(|damage| damage.to_string())? {
+                writer.database_name(&name, &mut out);
+            }
             writer.database(db.0, keys, expires, &mut out);
         }
         let mut failed = None;
@@ -95,7 +100,7 @@ pub fn export(
                         done.lasting_hashes += 1;
                         Dumped::Stored(write::HASH, Typed::of(view, record)?)
                     }
-                    value => value,
+                    value => value.with_graph()?,
                 };
                 writer.key(value.kind(), &key, record.deadline_ms(), &mut out);
                 value.each_piece(&mut |piece| {

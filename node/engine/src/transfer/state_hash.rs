@@ -4,8 +4,11 @@ use cairn_store::hash::{mix, siphash13};
 use cairn_store::{Db, Record, StoreError, Tree, Trees, Value, View};
 
 use crate::commands::databases::internal::DatabaseChange;
+use crate::keyspace::system::SystemRecord;
 use crate::values::json::Document;
 use crate::values::limits::{FIRST_LATE_LIMIT, LIMITS};
+use crate::values::module::Module;
+use crate::values::rdb::entries;
 
 /// Nobody chooses what is hashed to deceive; the key only has to be the same everywhere.
 const KEY: [u64; 2] = [0x6361_6972_6e2d_7374, 0x6174_652d_6861_7368];
@@ -49,7 +52,14 @@ pub fn state_hash(view: View<'_>) -> Result<u64, StoreError> {
 pub fn value_hash(view: &View<'_>, record: &Record<'_>) -> Result<u64, StoreError> {
     let mut state = State(0);
     state.word(record.ty() as u64);
-    state.contents(view, record)?;
+    match Module::of(view, record) {
+        // The partitions of a vector set depend on the order of its writes.
+        Ok(value) => entries::write(&value, &mut |bytes| {
+            state.bytes(bytes);
+            Ok(())
+        })?,
+        Err(_) => state.contents(view, record)?,
+    }
     Ok(state.0)
 }
 
@@ -66,6 +76,10 @@ impl State {
 
     fn database(&mut self, view: &View<'_>, db: Db, number: u64) -> Result<(), StoreError> {
         let scanned = view.scan(db, 0, &mut |record| {
+            // Replicas may keep different replies.
+            if db == Db::STAGE && SystemRecord::named(&record.key()?) == SystemRecord::Receipt {
+                return Ok(true);
+            }
             self.word(number);
             self.record(view, record)?;
             Ok(true)

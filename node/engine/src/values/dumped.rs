@@ -2,7 +2,8 @@
 
 use cairn_store::{Record, Tree, Value, View};
 
-use super::rdb::{fields, payload, write};
+use super::module::vector_set::VectorSet;
+use super::rdb::{fields, graph, payload, write};
 use super::typed::{EachPiece, Piece, Typed, string};
 use crate::base::failure::Outcome;
 
@@ -46,6 +47,17 @@ impl<'a> Dumped<'a> {
             Dumped::Stored(kind, _) | Dumped::Ready(kind, _) => *kind,
             Dumped::Expiring(..) => fields::KIND,
         }
+    }
+
+    /// The value, if it is a vector set.
+    pub(crate) fn vectors(&self) -> Option<VectorSet<'a>> {
+        if let Dumped::Stored(_, Typed::Module(value)) = self { value.vectors().ok() } else { None }
+    }
+
+    /// The same with the graph without which Redis refuses a vector set.
+    pub(crate) fn with_graph(self) -> Outcome<Dumped<'a>> {
+        let (Some(set), kind) = (self.vectors(), self.kind()) else { return Ok(self) };
+        Ok(graph::written(&set)?.map_or(self, |bytes| Dumped::Ready(kind, bytes)))
     }
 
     /// The same, of which the pieces can be shown again at no cost.

@@ -17,7 +17,7 @@ use super::zset::ZSet;
 use crate::base::failure::Outcome;
 
 /// Elements of a list or a stream, and bytes of a long string, that are compared at once.
-const PAGE_ELEMENTS: u64 = 1024;
+pub(super) const PAGE_ELEMENTS: u64 = 1024;
 const PAGE_BYTES: u64 = 64 << 10;
 
 pub(super) fn same_lists<'a>(a: &List<'a>, b: &List<'a>) -> Result<bool> {
@@ -81,7 +81,7 @@ fn same_pages<'a>(len: u64, pages: impl Fn(u64) -> Result<[Vec<Value<'a>>; 2]>) 
     Ok(true)
 }
 
-fn page_of_list<'a>(list: &List<'a>, from: u64) -> Result<Vec<Value<'a>>> {
+pub(super) fn page_of_list<'a>(list: &List<'a>, from: u64) -> Result<Vec<Value<'a>>> {
     let mut page = Vec::new();
     match list {
         List::Packed(packed) => {
@@ -97,7 +97,7 @@ fn page_of_list<'a>(list: &List<'a>, from: u64) -> Result<Vec<Value<'a>>> {
     Ok(page)
 }
 
-fn page_of_stream<'a>(stream: &Stream<'a>, from: u64) -> Result<Vec<Value<'a>>> {
+pub(super) fn page_of_stream<'a>(stream: &Stream<'a>, from: u64) -> Result<Vec<Value<'a>>> {
     let mut page = Vec::new();
     stream.walk(from, PAGE_ELEMENTS, false, &mut |entry| {
         page.push(entry);
@@ -110,10 +110,14 @@ fn page_of_stream<'a>(stream: &Stream<'a>, from: u64) -> Result<Vec<Value<'a>>> 
 pub(super) fn same_streams<'a>(a: &Stream<'a>, b: &Stream<'a>) -> Result<bool> {
     let totals = |stream: &Stream<'_>| stream.totals().map(|all| Totals { next_group: 0, ..all });
     let pages = |from| Ok([page_of_stream(a, from)?, page_of_stream(b, from)?]);
-    if a.len() != b.len() || totals(a)? != totals(b)? || !same_pages(a.len(), pages)? {
-        return Ok(false);
-    }
-    // Both have as many groups, and a packed stream has none.
+    Ok(a.len() == b.len()
+        && totals(a)? == totals(b)?
+        && same_pages(a.len(), pages)?
+        && same_readers(a, b)?)
+}
+
+/// Whether two streams that have as many groups have the same ones. A packed stream has none.
+pub(super) fn same_readers(a: &Stream<'_>, b: &Stream<'_>) -> Result<bool> {
     let (Some(a), Some(b)) = (a.groups(), b.groups()) else { return Ok(true) };
     let mut is_same = true;
     a.each_group(&mut |(name, own)| {

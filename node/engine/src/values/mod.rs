@@ -2,6 +2,7 @@
 
 pub(crate) mod bitfield;
 pub(crate) mod bits;
+pub(crate) mod changes;
 pub(crate) mod digest;
 pub(crate) mod dumped;
 mod equal;
@@ -16,11 +17,15 @@ pub(crate) mod limits;
 pub(crate) mod list;
 pub(crate) mod long_double;
 pub(crate) mod members;
+pub(crate) mod merging;
+pub(crate) mod module;
 pub(crate) mod packed;
+pub(crate) mod parts;
 pub mod rdb;
 pub(crate) mod set;
 pub(crate) mod stream;
 pub(crate) mod string;
 pub(crate) mod typed;
+pub(crate) mod vectors;
 pub(crate) mod xxh3;
 pub(crate) mod zset;

@@ -8,7 +8,8 @@ use super::equal::{same_bytes, same_lists, same_members, same_nodes, same_scores
 use super::json::Document;
 use super::list::List;
 use super::members::Members;
-use super::rdb::{modules, write};
+use super::module::Module;
+use super::rdb::{entries, modules, write};
 use super::stream::{Stream, serial};
 use super::zset::ZSet;
 use crate::base::failure::{Failure, Outcome};
@@ -23,6 +24,7 @@ pub(crate) enum Typed<'a> {
     Json(Document<'a>),
     /// Its description.
     Artifact(Value<'a>),
+    Module(Module<'a>),
 }
 
 impl<'a> Typed<'a> {
@@ -36,6 +38,7 @@ impl<'a> Typed<'a> {
             Type::Stream => Typed::Stream(Stream::of(view, record)?),
             Type::Json => Typed::Json(Document::open(view, record)?.ok_or(WireError::WrongType)?),
             Type::Artifact => Typed::Artifact(record.value()),
+            Type::Module => Typed::Module(Module::of(view, record)?),
         })
     }
 
@@ -47,6 +50,7 @@ impl<'a> Typed<'a> {
             Typed::Set(members) | Typed::Hash(members) => members.len(),
             Typed::ZSet(set) => set.len(),
             Typed::Stream(stream) => stream.len(),
+            Typed::Module(value) => value.len(),
         }
     }
 
@@ -60,6 +64,7 @@ impl<'a> Typed<'a> {
             }
             Typed::ZSet(own) => same_scores(own, &ZSet::of(view, other)?)?,
             Typed::Stream(own) => same_streams(own, &Stream::of(view, other)?)?,
+            Typed::Module(own) => own.equals(&Module::of(view, other)?)?,
             Typed::Json(own) => match Document::open(view, other)? {
                 Some(other) => same_nodes(&own.root()?, &other.root()?)?,
                 None => false,
@@ -76,7 +81,7 @@ impl<'a> Typed<'a> {
             Typed::ZSet(_) => write::ZSET,
             Typed::Hash(_) => write::HASH,
             Typed::Stream(_) => write::STREAM,
-            Typed::Json(_) => modules::KIND,
+            Typed::Json(_) | Typed::Module(_) => modules::KIND,
             Typed::Artifact(_) => return Err(no_form()),
         })
     }
@@ -121,6 +126,9 @@ impl<'a> Typed<'a> {
                     string(value, each).map(|()| true)
                 })
             }
+            Typed::Module(value) => {
+                Ok(entries::write(value, &mut |bytes| each(Piece::Short(bytes)))?)
+            }
             _ => Ok(each(Piece::Short(&self.written_whole()?.ok_or_else(no_form)?))?),
         }
     }
@@ -133,7 +141,8 @@ fn no_form() -> Failure {
 /// Whether two keys of a view have the same type and value. Their names and deadlines do not count.
 pub(crate) fn same_value<'a>(view: &View<'a>, a: &Record<'a>, b: &Record<'a>) -> Outcome<bool> {
     let is_alike = a.value().as_inline().is_some_and(|bytes| Some(bytes) == b.value().as_inline());
-    Ok(a.ty() == b.ty() && (is_alike || Typed::of(view, a)?.equals(view, b)?))
+    Ok(a.ty() == b.ty()
+        && (is_alike || a.offset() == b.offset() || Typed::of(view, a)?.equals(view, b)?))
 }
 
 /// What a value is made of, as it stands behind its kind.

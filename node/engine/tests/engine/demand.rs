@@ -314,7 +314,7 @@ fn the_limit_admits_whatever_room_was_made_for() {
         for step in 0..1200 {
             let typical = [10, 100, 1000, 8000][step / 300];
             let words = any_of_table(&mut rng, 1 + seed % 40, typical, node.now_ms);
-            if words[0] == b"CAIRN.SNAPSHOT" {
+            if words[0] == b"CAIRN.SNAPSHOT" || words[0] == b"CAIRN.DB" && words[1] == b"ROLLBACK" {
                 // A rollback brings back what was admitted once, and asks for nothing.
                 continue;
             }
@@ -328,9 +328,10 @@ fn the_limit_admits_whatever_room_was_made_for() {
             assert!(
                 !reply.starts_with(b"-OOM") && after <= before + need + AHEAD_BYTES,
                 "step {step} of seed {seed}: {} words of {} ask for more than {need}, {after} is more \
-                 than {before}",
+                 than {before}: {}",
                 words.len(),
-                words[0].escape_ascii()
+                words[0].escape_ascii(),
+                reply.escape_ascii()
             );
             if step % 20 == 0 {
                 node.commit();

@@ -153,7 +153,7 @@ fn apply(engine: &mut Engine, entry: &[u8], index: u64, w: &mut Writer<'_>) -> E
     let mut told = Told { engine, w, effects: Effects::default() };
     apply_entry(&mut told, &entry, &mut applying, None).unwrap();
     let effects = told.effects;
-    applying.finish(engine);
+    applying.finish(engine).expect("its receipts are stored");
     effects
 }
 
@@ -197,7 +197,7 @@ fn value<'a>(store: &'a Store, record: &Record<'a>) -> cairn_store::Result<Vec<u
         })?;
         return Ok(out);
     }
-    if record.ty() == Type::Json {
+    if matches!(record.ty(), Type::Json | Type::Module) {
         return Ok(cairn_engine::value_hash(&store.view(), record)?.to_le_bytes().to_vec());
     }
     let tree = store.tree(record).filter(|_| record.ty() == Type::Stream);

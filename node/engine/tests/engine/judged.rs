@@ -66,6 +66,8 @@ fn fill(replica: &mut Replica, names: &[&str], group: Group, value: &str) {
             "XGROUP CREATE KEY group 0",
         ],
         Group::HyperLogLog => &["PFADD KEY VALUE"],
+        Group::VectorSet => &["VADD KEY VALUES 2 1 2 VALUE", "VADD KEY VALUES 2 2 1 member:0"],
+        Group::Suggestion => &["FT.SUGADD KEY member:0 1 PAYLOAD VALUE"],
         Group::Json => &[
             r#"JSON.SET KEY $ {"vector":[2,3],"flag":true,"list":[2,[3]]}"#,
             "JSON.SET KEY $.text QUOTED",

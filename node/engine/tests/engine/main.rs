@@ -13,6 +13,7 @@ mod judged;
 mod kill;
 mod lists;
 mod members;
+mod merges;
 mod model;
 mod oracle;
 mod rehearsal;

@@ -10,7 +10,8 @@ use cairn_store::Db;
 use super::harness::Rng;
 
 /// Types of values. A key's name begins with that of its own.
-pub const TYPES: [&str; 8] = ["string", "hash", "list", "set", "zset", "stream", "sketch", "json"];
+pub const TYPES: [&str; 10] =
+    ["string", "hash", "list", "set", "zset", "stream", "sketch", "json", "vectors", "suggestions"];
 
 /// Which of them the commands of a chapter are for; `None` if for any.
 pub fn type_of(group: Group) -> Option<usize> {
@@ -23,6 +24,8 @@ pub fn type_of(group: Group) -> Option<usize> {
         Group::Stream => Some(5),
         Group::HyperLogLog => Some(6),
         Group::Json => Some(7),
+        Group::VectorSet => Some(8),
+        Group::Suggestion => Some(9),
         _ => None,
     }
 }
@@ -216,7 +219,9 @@ impl Request<'_> {
         if self.words.iter().any(|word| word == b"STREAMS") && arg.kind == ArgType::Key {
             self.streams = Some(times);
         }
-        if matches!(arg.name, "numkeys" | "numfields" | "numids" | "num-vertices") {
+        if matches!(arg.name, "numkeys" | "numfields" | "numids" | "num-vertices")
+            || arg.token == "VALUES"
+        {
             self.counted = Some((self.words.len() - 1, 0));
         }
     }
@@ -245,6 +250,14 @@ impl Request<'_> {
                 rng.below(3).to_string()
             }
             (_, "number") if self.group == Group::Json => rng.pick(&["2", "0.5", "-1"]).to_owned(),
+            (_, "element" | "string")
+                if matches!(self.group, Group::VectorSet | Group::Suggestion) =>
+            {
+                member(rng)
+            }
+            (_, "prefix") => "member".to_owned(),
+            (_, "blob") => format!("{:08}", rng.below(100_000_000)),
+            (_, "attributes") => any_json(rng, typical),
             (ArgType::Pattern, _) => "*".to_owned(),
             (_, "group" | "groupname") => format!("group:{}", rng.below(2)),
             (_, "consumer" | "consumername") => format!("consumer:{}", rng.below(3)),
@@ -256,8 +269,10 @@ impl Request<'_> {
                 _ => format!("{now_ms}-{}", rng.below(members)),
             },
             (_, "min-idle-time") => "0".to_owned(),
-            (_, "start") if self.group == Group::Stream => "-".to_owned(),
-            (_, "end") if self.group == Group::Stream => "+".to_owned(),
+            (_, "start") if matches!(self.group, Group::Stream | Group::VectorSet) => {
+                "-".to_owned()
+            }
+            (_, "end") if matches!(self.group, Group::Stream | Group::VectorSet) => "+".to_owned(),
             (ArgType::UnixTime, name) if name.ends_with("milliseconds") => {
                 (now_ms + rng.below(200_000)).to_string()
             }

@@ -28,6 +28,7 @@ fn deliver(replica: &mut Replica, keys: u64) {
             format!("XGROUP CREATE stream:{key} group:0 0 MKSTREAM"),
             format!("XADD stream:{key} * field value"),
             format!("XREADGROUP GROUP group:0 consumer:0 STREAMS stream:{key} >"),
+            format!("VADD vectors:{key} VALUES 2 1 2 member:{key}"),
             format!("DEL json:{key}"),
             format!(
                 r#"JSON.SET json:{key} $ {{"text":"v","vector":[2,3],"flag":true,"list":[2,[3]],"n":3}}"#
@@ -93,8 +94,10 @@ fn who_watches_a_key_is_told_of_each_write_that_changes_it() {
             }
         }
     }
-    // The first changes only a snapshot, where nobody watches here. The second hardly finds a relative by chance.
-    for spec in writes().filter(|spec| !matches!(spec.id, CommandId::DbDrop | CommandId::DbAdopt)) {
+    // The first changes only a snapshot, where nobody watches here. The others hardly find a relative by chance.
+    for spec in writes().filter(|spec| {
+        !matches!(spec.id, CommandId::DbDrop | CommandId::DbAdopt | CommandId::DbMerge)
+    }) {
         let changes = spec.changes != ChangedKeys::Nothing;
         assert_eq!(changing.contains(spec.name), changes, "{} changes keys, or not", spec.name);
     }
@@ -129,6 +132,10 @@ fn reads_are_put_off_whose_effort_grows_with_their_keys() {
         let (number, member) = (n.to_string(), format!("member:{n}"));
         run(&["RPUSH", "list:0", &number]);
         run(&["HSET", "hash:0", &member, "v"]);
+        if n < 1100 {
+            run(&["VADD", "vectors:0", "VALUES", "2", "1000", &number, &member]);
+        }
+        run(&["FT.SUGADD", "suggestions:0", &member, "1"]);
         run(&["SADD", "set:0", &member]);
         // A search for places judges several scores in the time of one member.
         run(&["ZADD", "zset:0", &number, &member, &number, &format!("other:{n}")]);
@@ -141,7 +148,7 @@ fn reads_are_put_off_whose_effort_grows_with_their_keys() {
     let create = "FT.CREATE name:0 PREFIX 1 document: SCHEMA member:0 TAG v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2";
     run(&create.split(' ').collect::<Vec<_>>());
     for n in 0..950 {
-        run(&["HSET", &format!("document:{n}"), "member:0", &n.to_string(), "v", "x"]);
+        run(&["HSET", &format!("document:{n}"), "member:0", &format!("{n},-{n}"), "v", "x"]);
     }
     for spec in TABLE.iter().filter(|spec| spec.answered_by == AnsweredBy::Read) {
         let grows = match spec.effort {

@@ -48,7 +48,7 @@ pub use hosting::ReplicaHost;
 pub use layout::Troubles;
 pub use moment::SnapshotOrder;
 use standing::{Standing, Standings};
-pub use steering::Order;
+pub use steering::{ORDER_WITHIN, Order};
 
 /// With whom replicas of other shards than the first agree; for the one that begins its group, with itself.
 pub type Configure = Box<dyn Fn(bool) -> ReplicaConfig + Send + Sync>;
@@ -73,6 +73,8 @@ pub struct Settings {
     pub zone: String,
     /// Where clients of Redis Cluster reach it: see [`Standing::direct`].
     pub direct: String,
+    /// The same for clients of Redis Sentinel.
+    pub sentinel: String,
     /// How many replicas a shard is to have, where nobody has said otherwise.
     pub replicas: u16,
     /// How many shards a cluster begins with; 1 until somebody orders more.

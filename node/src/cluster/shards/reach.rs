@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_protocol::ids::NodeId;
 
 use super::Keeper;
+use super::standing::Standing;
 use crate::routing::Way;
 
 /// A node that has said nothing for so long does not answer.
@@ -30,19 +31,49 @@ impl Keeper {
         }
     }
 
+    /// The leader of the first shard, which ROLE calls the master.
+    pub fn first_leader(&self) -> Option<NodeId> {
+        self.leader(&Way::Here(self.shards.first().clone()))
+    }
+
     /// Whether a node has answered lately.
     pub fn answers(&self, node: NodeId) -> bool {
-        node == self.node()
-            || self.standings.heard(node).is_some_and(|(at, _)| self.now() - at < ANSWERS)
+        self.silence(node).is_some_and(|silence| silence < ANSWERS)
+    }
+
+    /// The time since a node has answered; None if it never has.
+    pub fn silence(&self, node: NodeId) -> Option<Duration> {
+        match node == self.node() {
+            true => Some(Duration::ZERO),
+            false => self.standings.heard(node, |at, _| at).map(|at| self.now() - at),
+        }
+    }
+
+    /// A node's `--zone`; empty if it has named none.
+    pub fn zone(&self, node: NodeId) -> String {
+        self.said(node, &self.settings.zone, |said| &said.zone)
     }
 
     /// Host and port at which clients of Redis Cluster reach a node; None where it has not said so. Without a
     /// host it is where they reach the node anyway.
     pub fn direct_address(&self, node: NodeId) -> Option<(String, u16)> {
-        let said = match node == self.node() {
-            true => self.settings.direct.clone(),
-            false => self.standings.heard(node)?.1,
-        };
+        self.address(node, &self.said(node, &self.settings.direct, |said| &said.direct))
+    }
+
+    /// The same for clients of Redis Sentinel.
+    pub fn sentinel_address(&self, node: NodeId) -> Option<(String, u16)> {
+        self.address(node, &self.said(node, &self.settings.sentinel, |said| &said.sentinel))
+    }
+
+    /// A text of another node's standing, or this node's `own`.
+    fn said(&self, node: NodeId, own: &str, text: fn(&Standing) -> &String) -> String {
+        match node == self.node() {
+            true => own.to_owned(),
+            false => self.standings.heard(node, |_, said| text(said).clone()).unwrap_or_default(),
+        }
+    }
+
+    fn address(&self, node: NodeId, said: &str) -> Option<(String, u16)> {
         let (host, port) = said.rsplit_once(':')?;
         let port = port.parse().ok()?;
         if !host.is_empty() || self.peers.is_none() {

@@ -67,6 +67,8 @@ pub struct Standing {
     /// HOST:PORT for clients of Redis Cluster; without a host, that of its other clients; empty if there is
     /// none.
     pub direct: String,
+    /// The same for clients of Redis Sentinel.
+    pub sentinel: String,
     /// The shards that it leads.
     pub leads: BTreeMap<ShardId, Led>,
 }
@@ -84,6 +86,7 @@ impl Standing {
             replicas: here.len() as u64,
             zone: settings.zone.clone(),
             direct: settings.direct.clone(),
+            sentinel: settings.sentinel.clone(),
             leads: leads.map(|replica| (replica.shard(), led(replica, map))).collect(),
         }
     }
@@ -112,6 +115,7 @@ impl Standing {
             "replicas": self.replicas,
             "zone": self.zone,
             "direct": self.direct,
+            "sentinel": self.sentinel,
             "leads": leads.collect::<Vec<_>>(),
         });
         told.to_string().into()
@@ -150,6 +154,7 @@ impl Standing {
             replicas: number(&told, "replicas"),
             zone: text("zone"),
             direct: text("direct"),
+            sentinel: text("sentinel"),
             leads: told["leads"].as_array().into_iter().flatten().filter_map(led).collect(),
         })
     }
@@ -215,10 +220,9 @@ impl Standings {
         self.0.lock().clone()
     }
 
-    /// The moment at which a node was heard, and where it said that clients of Redis Cluster reach it.
-    pub fn heard(&self, node: NodeId) -> Option<(Instant, String)> {
-        let known = self.0.lock();
-        known.get(&node).map(|(heard, standing)| (*heard, standing.direct.clone()))
+    /// A part of what a node has said, or of the moment at which it was asked.
+    pub fn heard<T>(&self, node: NodeId, part: impl FnOnce(Instant, &Standing) -> T) -> Option<T> {
+        self.0.lock().get(&node).map(|(asked, standing)| part(*asked, standing))
     }
 
     /// How the leader of a shard knows it, and who that is.
@@ -351,6 +355,7 @@ mod tests {
             replicas: 3,
             zone: "a \"quoted\" one".to_owned(),
             direct: "db.example:7379".to_owned(),
+            sentinel: ":26379".to_owned(),
             leads: [(ShardId(2), led)].into(),
         };
         assert_eq!(Standing::decode(&standing.encode()), Some(standing));

@@ -36,7 +36,7 @@ const STEADY: Duration = Duration::from_secs(1);
 /// Into so many grains the smallest node's memory is divided when shards are weighed against each other.
 const GRAINS: u64 = 64;
 /// How long an order may take: it waits for nothing but an agreement.
-const ORDER_WITHIN: Duration = Duration::from_secs(10);
+pub const ORDER_WITHIN: Duration = Duration::from_secs(10);
 
 /// What an operator wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +51,8 @@ pub enum Order {
     Move(ShardId, NodeId, NodeId),
     /// Have all shards do something with a snapshot.
     Snapshot(SnapshotOrder),
+    /// Have another node lead the first shard.
+    HandOver,
 }
 
 impl Order {
@@ -63,6 +65,7 @@ impl Order {
             Order::Drain(node, false) => format!("undrain {node}"),
             Order::Move(shard, from, to) => format!("move {shard} {from} {to}"),
             Order::Snapshot(order) => format!("snapshot {}", order.encode()),
+            Order::HandOver => "hand-over".to_owned(),
         }
     }
 
@@ -78,6 +81,7 @@ impl Order {
                 Order::Move(ShardId(shard.parse().ok()?), node(from)?, node(to)?)
             }
             ["snapshot", order] => Order::Snapshot(SnapshotOrder::decode(order)?),
+            ["hand-over"] => Order::HandOver,
             _ => return None,
         })
     }
@@ -320,6 +324,7 @@ impl Keeper {
         let mut map = known.unwrap_or_else(|| ShardMap::unspread(self.settings.replicas));
         let done = match order {
             Order::Snapshot(order) => return self.change_snapshots(&map, order).await,
+            Order::HandOver => return self.hand_over().await,
             Order::Shards(count) => self.spread(&mut map, count),
             _ if map.shards.is_empty() => {
                 Err("the data are in one shard, of which each node has a replica: spread them first, with \
@@ -335,6 +340,13 @@ impl Keeper {
             Order::Move(shard, from, to) => self.move_replica(&mut map, shard, from, to),
         }?;
         self.agree(map).await.map(|()| done)
+    }
+
+    async fn hand_over(&self) -> Result<String, String> {
+        match self.shards.first().replica().hand_over(None).await {
+            true => Ok("another node leads".to_owned()),
+            false => Err("no other node took over: see CAIRN.RAFT STATUS".to_owned()),
+        }
     }
 
     fn spread(&self, map: &mut ShardMap, count: usize) -> Result<String, String> {

@@ -10,6 +10,8 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use super::backup::{
     BackupArgs, RestoreArgs, backup_args, backup_command, restore_args, restore_command,
 };
+use super::call::{CallArgs, call_args};
+use super::client_tools::{ClientToolArgs, client_tool_args, client_tool_commands};
 use super::cluster::{ClusterArgs, cluster_args, cluster_command};
 use super::import::{
     ExportArgs, ImportArgs, export_args, export_command, import_args, import_command,
@@ -17,6 +19,8 @@ use super::import::{
 use super::load::{ConfigError, FileValues, Given, settings_from};
 use super::options::{OPTIONS, OptionRow};
 use super::reach::{HealthArgs, health_args, health_command, node_args, own_settings, tls_args};
+use super::redis;
+use super::redis::flags::{Line, is_called};
 use super::settings::Settings;
 use super::values::{memory_value, or_auto, path, text_value};
 use crate::ops::versions;
@@ -34,6 +38,8 @@ pub enum Invocation {
     Repair(RepairArgs),
     /// Ask a running node whether it answers, or is ready to serve.
     Health(HealthArgs),
+    /// Send one command, as `redis-cli`.
+    Call(CallArgs),
     /// Run a cluster on this machine.
     Dev(DevArgs),
     /// Show or change how the data lie over shards and nodes.
@@ -46,6 +52,8 @@ pub enum Invocation {
     Import(Box<ImportArgs>),
     /// Write the data of one moment for Redis.
     Export(ExportArgs),
+    /// Serve an agent, or work on databases or models.
+    ClientTool(Box<ClientToolArgs>),
 }
 
 /// Arguments of `cairn check`.
@@ -107,11 +115,13 @@ const AFTER: &str = "\
 Bytes take units: k, m, g, t (powers of 1000) and kb, mb, gb, tb or Ki, Mi, Gi, Ti (powers of 1024).
 Every option is also an environment variable (in brackets above) and a key of the TOML file given
 with --config. A flag wins over the environment, that over the file, that over the default.
+Redis's flags and a redis.conf are taken, too. A redis.conf wins over the environment.
 
 Examples:
   cairn                                       a node on 127.0.0.1:6379, data in ./cairn-data
   cairn --dir /dev/shm/cairn --memory 8gb     data in memory that outlives the process
   cairn --bind 0.0.0.0 --config cairn.toml    all interfaces; the password in the file
+  cairn redis.conf --maxmemory 1gb            options as redis-server takes them
   cairn check --dir ./cairn-data --deep       verify a stopped node's pool, every checksum
   cairn inspect --dir ./cairn-data            what a pool and a log are made of
   cairn repair --dir ./cairn-data             what can be kept of a log that a start refuses
@@ -121,6 +131,9 @@ Examples:
   cairn restore --from FILE --dir ./new-data  a new node of it
   cairn import redis://10.0.0.9:6379          data out of Redis or Valkey, or a dump.rdb
   cairn export dump.rdb                       data for Redis or Valkey
+  cairn db diff ada/run1                      what a branch has changed
+  cairn model push tiny v2 ./checkpoint       a new version of a model
+  cairn mcp --db ada                          memories and files for an agent
 
 Signals: SIGTERM and SIGINT finish what was accepted, commit, and exit with 0. SIGHUP does nothing.";
 
@@ -137,12 +150,21 @@ Nothing is changed. Takes about half a percent of the pool's size in memory.";
 pub fn parse_command_line(
     args: impl IntoIterator<Item = OsString>,
 ) -> Result<Invocation, CommandLineError> {
-    let matches = command().try_get_matches_from(args).map_err(CommandLineError::Usage)?;
+    let mut args = args.into_iter().peekable();
+    if args.peek().is_some_and(|program| is_called(program, "cli")) {
+        return call_args(args).map(Invocation::Call).map_err(CommandLineError::Usage);
+    }
+    let line = Line::split(args).map_err(CommandLineError::Config)?;
+    let matches = command().try_get_matches_from(&line.own).map_err(CommandLineError::Usage)?;
     let serve = |matches: &ArgMatches| {
-        let settings = server_settings(matches).map_err(CommandLineError::Config)?;
+        let settings = server_settings(matches, &line).map_err(CommandLineError::Config)?;
         Ok(Invocation::Server(Box::new(settings)))
     };
     match matches.subcommand() {
+        Some((tool, _)) if tool != "server" && line.file.is_some() => {
+            let advice = format!("name the file after the command: cairn {tool} --config FILE");
+            Err(CommandLineError::Usage(command().error(ErrorKind::ArgumentConflict, advice)))
+        }
         Some(("check", sub)) => Ok(Invocation::Check(check_args(sub))),
         Some(("inspect", sub)) => Ok(Invocation::Inspect(inspect_args(sub))),
         Some(("repair", sub)) => Ok(Invocation::Repair(repair_args(sub))),
@@ -158,6 +180,9 @@ pub fn parse_command_line(
         Some(("import", sub)) => import_invocation(sub),
         Some(("export", sub)) => {
             health_args(sub).map(|node| Invocation::Export(export_args(node, sub)))
+        }
+        Some(("mcp" | "db" | "model", sub)) => {
+            client_tool_args(&matches, sub).map(|args| Invocation::ClientTool(Box::new(args)))
         }
         Some((_, sub)) => serve(sub),
         None => serve(&matches),
@@ -177,9 +202,15 @@ fn import_invocation(matches: &ArgMatches) -> Result<Invocation, CommandLineErro
     Ok(Invocation::Import(Box::new(args)))
 }
 
-pub(super) fn server_settings(matches: &ArgMatches) -> Result<Settings, ConfigError> {
+pub(super) fn server_settings(matches: &ArgMatches, line: &Line) -> Result<Settings, ConfigError> {
     let (path, file) = config_file(matches)?;
     let mut settings = settings_from(&[&|row| from_matches(matches, row), &|row| file.get(row)])?;
+    let is_flag = |name: &str| {
+        OPTIONS.iter().any(|row| row.name == name)
+            && matches.value_source(name) == Some(ValueSource::CommandLine)
+    };
+    redis::apply(&mut settings, &[&file.directives[..], &line.directives].concat(), is_flag)?;
+    let path = line.file.as_ref().or(path);
     settings.config_file = path.map(|path| std::path::absolute(path).unwrap_or(path.clone()));
     Ok(settings)
 }
@@ -217,7 +248,7 @@ pub(super) fn is_service_link(value: &str) -> bool {
 pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<String> {
     let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value));
     let is_known = |name: &str| {
-        [CONFIG_VARIABLE, DEV_VARIABLE].contains(&name)
+        [CONFIG_VARIABLE, DEV_VARIABLE, cairn_tools::TOKEN_VARIABLE].contains(&name)
             || ["CAIRN_USER", "CAIRN_BACKUP_TO", "CAIRN_RESTORE_FROM", "CAIRN_IMPORT_FROM"]
                 .contains(&name)
             || OPTIONS.iter().any(|row| row.env_name() == name)
@@ -308,6 +339,7 @@ pub(super) fn command() -> Command {
         .subcommand(restore_command(dir_arg()))
         .subcommand(import_command(node_args()))
         .subcommand(export_command(node_args()))
+        .subcommands(client_tool_commands())
 }
 
 fn check_command() -> Command {
@@ -413,7 +445,7 @@ pub(super) fn config_arg() -> Arg {
 fn server_args() -> Vec<Arg> {
     let config = config_arg()
         .help_heading("Configuration")
-        .help("TOML file with options by their long names");
+        .help("TOML file with options by their long names, or a redis.conf");
     std::iter::once(config).chain(OPTIONS.iter().map(option_arg)).collect()
 }
 
@@ -492,6 +524,8 @@ mod tests {
     fn a_flag_may_hold_several_addresses_and_negative_numbers() {
         let two = settings(&["--bind", "127.0.0.1", "--bind", "::1"]);
         assert_eq!(two.bind.len(), 2);
+        let as_redis = settings(&["--bind", "127.0.0.1", "::1", "--databases", "32"]);
+        assert_eq!((as_redis.bind, as_redis.databases), (two.bind, 16));
         assert_eq!(settings(&["--slowlog-log-slower-than", "-1"]).slowlog_slower_than_us, -1);
     }
 

@@ -41,7 +41,7 @@ const PEERS_KNOW_IT_BY: &str = "--peer-cert and --peer-key are for the other nod
 const PEERS_TRUST_IT_BY: &str = "--cluster-secret is what the nodes of a cluster share";
 const SERVICE_MANAGER: &str = "that is for whoever starts the process, as systemd's CPUAffinity";
 const NO_FILES: &str = "the data lie in the pool, and `cairn export` writes them for Redis";
-const LEADS_OR_FOLLOWS: &str = "a node follows the leader of its cluster";
+const LEADS_OR_FOLLOWS: &str = "a node follows the leader of the cluster that --join names";
 
 pub(super) const FACTS: &[Fact] = &[
     // Every acknowledged write is in a log first, and there are no dump files.
@@ -71,7 +71,11 @@ pub(super) const FACTS: &[Fact] = &[
     instead("replica-announce-port", "0", CLIENTS_FIND_IT_BY),
     instead("slave-announce-port", "0", CLIENTS_FIND_IT_BY),
     // Nodes find each other without Redis Cluster's bus, and always speak TLS among themselves.
-    fact("cluster-enabled", "no"),
+    instead(
+        "cluster-enabled",
+        "no",
+        "--join forms a cluster, and --direct-port serves its clients",
+    ),
     fact("cluster-config-file", ""),
     instead("cluster-port", "0", PEERS_FIND_IT_BY),
     instead("cluster-announce-ip", "", CLIENTS_FIND_IT_BY),
@@ -87,7 +91,7 @@ pub(super) const FACTS: &[Fact] = &[
     instead("tls-client-key-file-pass", "", PEERS_KNOW_IT_BY),
     fact("tls-dh-params-file", ""),
     // Clients.
-    fact("maxmemory-clients", "0"),
+    instead("maxmemory-clients", "0", "client-output-buffer-limit bounds each client"),
     fact("io-threads-do-reads", "yes"),
     fact("bind-source-addr", ""),
     fact("socket-mark-id", "0"),

@@ -75,7 +75,7 @@ const OOM_SCORES: Kind = Kind::Text(|text| {
         false => Err("argument must be three integers between -2000 and 2000".to_owned()),
     }
 });
-const LATENCY_PERCENTILES: &str = "latency-tracking-info-percentiles";
+pub(super) const LATENCY_PERCENTILES: &str = "latency-tracking-info-percentiles";
 const PERCENTILES: Kind = Kind::Text(|text| {
     let of = |word: &str| word.parse().ok().filter(|share| (0.0..=100.0).contains(share));
     let shares = text_value(text).split_ascii_whitespace().map(of);

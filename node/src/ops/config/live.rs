@@ -12,6 +12,8 @@ use super::settings::Settings;
 
 /// Redis's name of what `--durability` says.
 const APPENDFSYNC: &str = "appendfsync";
+/// Valkey's name of `--zone`.
+const AVAILABILITY_ZONE: &str = "availability-zone";
 
 /// Why `CONFIG SET` changed nothing. [`SetError::text`] is Redis's wording.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,6 +136,7 @@ fn set_one(settings: &mut Settings, name: String, value: &[u8]) -> Result<(), Se
 }
 
 fn row_of(name: &str) -> Option<&'static OptionRow> {
+    let name = if name == AVAILABILITY_ZONE { "zone" } else { name };
     OPTIONS.iter().find(|row| row.config_name == name)
 }
 
@@ -141,7 +144,8 @@ fn parameters(settings: &Settings) -> impl Iterator<Item = (&'static str, String
     let rows = OPTIONS.iter().map(|row| (row.config_name, (row.get)(settings)));
     let facts = FACTS.iter().map(|fact| (fact.name, fact.value.to_owned()));
     let fsync = (APPENDFSYNC, settings.durability.name().to_owned());
-    rows.chain(facts).chain(std::iter::once(fsync)).chain(settings.kept.iter())
+    let zone = (AVAILABILITY_ZONE, settings.zone.clone());
+    rows.chain(facts).chain([fsync, zone]).chain(settings.kept.iter())
 }
 
 #[cfg(test)]

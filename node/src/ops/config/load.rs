@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::options::{OPTIONS, OptionRow};
+use super::redis::{self, Directive};
 use super::settings::Settings;
 use crate::ops::text;
 
@@ -21,6 +22,13 @@ pub enum ConfigError {
         /// The file.
         path: PathBuf,
         /// Where and what.
+        reason: String,
+    },
+    /// A directive of Redis's that cannot be followed.
+    Directive {
+        /// The file and its line, or the command line.
+        source: String,
+        /// Why not, and what to do.
         reason: String,
     },
     /// A value that its option refuses.
@@ -43,6 +51,7 @@ impl std::fmt::Display for ConfigError {
             ConfigError::Content { path, reason } => {
                 write!(f, "in the configuration file {}: {reason}", path.display())
             }
+            ConfigError::Directive { source, reason } => write!(f, "{source}: {reason}"),
             ConfigError::Value { source, value, reason } => {
                 write!(f, "{source} '{value}': {reason} (see cairn --help)")
             }
@@ -82,6 +91,8 @@ pub(super) fn settings_from(sources: &[&Source<'_>]) -> Result<Settings, ConfigE
 pub(super) struct FileValues {
     path: PathBuf,
     table: toml::Table,
+    /// Those of a redis.conf, in place of the table.
+    pub(super) directives: Vec<Directive>,
 }
 
 impl FileValues {
@@ -91,6 +102,11 @@ impl FileValues {
     }
 
     pub(super) fn parse(path: &Path, text: &str) -> Result<FileValues, ConfigError> {
+        if redis::file::is_redis_conf(path, text) {
+            let mut values = FileValues::default();
+            redis::file::parse(path, text, 0, &mut values.directives)?;
+            return Ok(values);
+        }
         let content = |reason| ConfigError::Content { path: path.to_owned(), reason };
         let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
             // The error as a whole shows the line too, and that may hold a password.
@@ -112,7 +128,7 @@ impl FileValues {
                 return Err(content(format!("'{key}' must be a string, a number or a list")));
             }
         }
-        Ok(FileValues { path: path.to_owned(), table })
+        Ok(FileValues { path: path.to_owned(), table, directives: Vec::new() })
     }
 
     pub(super) fn get(&self, row: &OptionRow) -> Option<Given> {

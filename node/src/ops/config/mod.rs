@@ -1,10 +1,12 @@
 //! Configuration: every option is one row of [`OPTIONS`], and the command line, the environment,
 //! the TOML file, `CONFIG GET` / `SET` and `--help` are all derived from that row.
 //!
-//! Precedence: flag, then `CAIRN_*` environment, then the file, then the default.
+//! Precedence: flag, then a redis.conf, then `CAIRN_*` environment, then the TOML file, then the default.
 
 mod backup;
+mod call;
 mod cli;
+mod client_tools;
 mod cluster;
 mod facts;
 mod import;
@@ -14,6 +16,7 @@ mod load;
 mod notify;
 mod options;
 mod reach;
+mod redis;
 mod secret_files;
 mod settings;
 mod slot_stats;
@@ -22,10 +25,12 @@ mod values;
 
 pub use crate::ops::config::inert::KeptValues;
 pub use backup::{BackupArgs, RestoreArgs};
+pub use call::CallArgs;
 pub use cli::{
     CheckArgs, CommandLineError, DEV_VARIABLE, DevArgs, InspectArgs, Invocation, RepairArgs,
     parse_command_line, unknown_variables,
 };
+pub use client_tools::ClientToolArgs;
 pub use cluster::ClusterArgs;
 pub use import::{ExportArgs, ImportArgs, ImportExisting, ImportFrom, SourceServer};
 pub use live::{Config, SetError};
@@ -33,6 +38,7 @@ pub use load::ConfigError;
 pub use notify::Notify;
 pub use options::{Change, Group, OPTIONS, OptionRow};
 pub use reach::{HealthArgs, TlsArgs};
+pub use redis::{Directive, Needless};
 pub use secret_files::{read_or_make_secret, read_secret, read_secret_files};
 pub use settings::{
     AnnounceRole, AuthClients, DIRECT_PORT_OFFSET, DerivedPort, Durability, HTTP_PORT_OFFSET,

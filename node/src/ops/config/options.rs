@@ -5,6 +5,7 @@ mod limits;
 mod network;
 mod observability;
 mod security;
+mod sentinel;
 mod storage;
 mod tls;
 
@@ -19,6 +20,8 @@ pub enum Group {
     Network,
     /// The other nodes.
     Cluster,
+    /// The port for clients of Redis Sentinel.
+    Sentinel,
     /// Who may connect.
     Security,
     /// Encryption between clients and this node.
@@ -36,6 +39,7 @@ impl Group {
             Group::Storage => "Storage",
             Group::Network => "Network",
             Group::Cluster => "Cluster",
+            Group::Sentinel => "Sentinel",
             Group::Security => "Security",
             Group::Tls => "TLS for clients",
             Group::Limits => "Limits per client",
@@ -90,6 +94,7 @@ const GROUPS: &[&[OptionRow]] = &[
     storage::ROWS,
     network::ROWS,
     cluster::ROWS,
+    sentinel::ROWS,
     security::ROWS,
     tls::ROWS,
     limits::ROWS,
@@ -154,7 +159,7 @@ mod tests {
             ("port", "x", "argument couldn't be parsed into an integer"),
             ("port", "65536", "argument must be between 0 and 65535 inclusive"),
             ("port", "-1", "argument must be between 0 and 65535 inclusive"),
-            ("databases", "17", "argument must be between 1 and 16 inclusive"),
+            ("databases", "0", "argument must be between 1 and 2147483647 inclusive"),
             ("memory", "lots", "argument must be a memory value"),
             ("protected-mode", "maybe", "argument must be 'yes' or 'no'"),
             ("durability", "never", "argument(s) must be one of the following: always, everysec"),

@@ -13,6 +13,8 @@ use super::cli::{
     CommandLineError, EnvIfSet, command, config_arg, config_file, is_service_link, server_settings,
 };
 use super::load::{ConfigError, settings_from};
+use super::redis;
+use super::redis::flags::{Line, is_called};
 use super::settings::{DerivedPort, HTTP_PORT_OFFSET, Settings, TlsSettings};
 use super::url::ServerUrl;
 use super::values::{integer, path};
@@ -56,7 +58,7 @@ pub struct TlsArgs {
 
 pub(super) fn health_command() -> Command {
     Command::new("health")
-        .about("Exit with 0 when a node answers: a probe for images without a shell")
+        .about("Exit with 0 when a node answers: a probe for containers")
         .arg(Arg::new("host").long("host").default_value("127.0.0.1").help("Where the node is"))
         .arg(
             Arg::new("port")
@@ -102,7 +104,7 @@ pub(super) fn health_command() -> Command {
                 .help("The port to ask, under TLS, where --port is 0"),
         )
         .args(connection_args())
-        .arg(config_arg().help("The node's TOML file of options: says what is not given here"))
+        .arg(config_arg().help("The node's file of options: says what is not given here"))
         .arg(Arg::new("ready").long("ready").action(ArgAction::SetTrue).help(
             "Ask whether it can read what its cluster has agreed on: not without a majority, nor \
              when it was taken out. PING alone it answers then too",
@@ -111,7 +113,7 @@ pub(super) fn health_command() -> Command {
 
 /// How a tool speaks TLS with a node; the names are redis-cli's. The node's own certificate, which its
 /// environment names, is one that a health check in its container can show.
-fn connection_args() -> [Arg; 6] {
+pub(super) fn connection_args() -> [Arg; 6] {
     let file = |name: &'static str| Arg::new(name).long(name).value_name("FILE").value_parser(path);
     let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
     [
@@ -149,6 +151,22 @@ fn health_tls_port(text: &str) -> Result<u16, String> {
 
 /// What is given, over what the node beside says of itself, or else the file of options.
 pub(super) fn health_args(matches: &ArgMatches) -> Result<HealthArgs, CommandLineError> {
+    let (mut args, tls) = args_without_url(matches)?;
+    if let Some(url) = matches.get_one::<String>("url") {
+        let url = ServerUrl::parse(url).map_err(|why| {
+            CommandLineError::Usage(
+                command().error(ErrorKind::ValueValidation, format!("--url: {why}")),
+            )
+        })?;
+        args.take(url, tls);
+    }
+    Ok(args)
+}
+
+/// The same before `--url` is read, and the files for TLS that a URL may need.
+pub(super) fn args_without_url(
+    matches: &ArgMatches,
+) -> Result<(HealthArgs, TlsArgs), CommandLineError> {
     let beside = node_beside(matches);
     let own = match (&beside, own_settings(matches)) {
         (Some(own), _) => own.clone(),
@@ -189,7 +207,7 @@ pub(super) fn health_args(matches: &ArgMatches) -> Result<HealthArgs, CommandLin
         DerivedPort::Off => None,
     };
     let tls = tls_args(matches, own.tls);
-    let mut args = HealthArgs {
+    let args = HealthArgs {
         host: text("host").unwrap_or_default(),
         port,
         tls: is_tls.then(|| tls.clone()),
@@ -200,15 +218,7 @@ pub(super) fn health_args(matches: &ArgMatches) -> Result<HealthArgs, CommandLin
         // Only the probe has it.
         ready: matches.try_get_one::<bool>("ready").ok().flatten() == Some(&true),
     };
-    if let Some(url) = text("url") {
-        let url = ServerUrl::parse(&url).map_err(|why| {
-            CommandLineError::Usage(
-                command().error(ErrorKind::ValueValidation, format!("--url: {why}")),
-            )
-        })?;
-        args.take(url, tls);
-    }
-    Ok(args)
+    Ok((args, tls))
 }
 
 impl HealthArgs {
@@ -244,13 +254,14 @@ fn node_beside(matches: &ArgMatches) -> Option<Settings> {
 fn settings_of(line: &[u8]) -> Option<Settings> {
     let words = line.strip_suffix(b"\0")?.split(|byte| *byte == 0);
     let words: Vec<OsString> = words.map(|word| OsString::from_vec(word.to_vec())).collect();
-    if Path::new(words.first()?).file_name()? != "cairn" {
+    if Path::new(words.first()?).file_name()? != "cairn" && !is_called(&words[0], "server") {
         return None;
     }
-    let matches = command().try_get_matches_from(words).ok()?;
+    let line = Line::split(words).ok()?;
+    let matches = command().try_get_matches_from(&line.own).ok()?;
     match matches.subcommand() {
-        None => server_settings(&matches).ok(),
-        Some(("server", sub)) => server_settings(sub).ok(),
+        None => server_settings(&matches, &line).ok(),
+        Some(("server", sub)) => server_settings(sub, &line).ok(),
         Some(_) => None,
     }
 }
@@ -268,7 +279,11 @@ pub(super) fn own_settings(matches: &ArgMatches) -> Result<Settings, ConfigError
         "http-port",
     ];
     let (_, file) = config_file(matches)?;
-    settings_from(&[&|row| file.get(row).filter(|_| ROWS.contains(&row.name))])
+    let mut settings = settings_from(&[&|row| file.get(row).filter(|_| ROWS.contains(&row.name))])?;
+    let mut directives = file.directives;
+    directives.retain(|it| it.name == "dir" || ROWS.contains(&&*it.name));
+    redis::apply(&mut settings, &directives, |_| false)?;
+    Ok(settings)
 }
 
 pub(super) fn tls_args(matches: &ArgMatches, own: TlsSettings) -> TlsArgs {

@@ -9,7 +9,7 @@ use std::path::Path;
 use super::settings::Settings;
 use crate::ops::{entropy, text};
 
-/// Fills in the password and the cluster's secret from the files that the options name. A node that
+/// Fills in the passwords and the cluster's secret from the files that the options name. A node that
 /// begins a cluster makes the secret's file where there is none, so that nodes which share a
 /// directory share a secret that nobody had to invent.
 ///
@@ -19,6 +19,10 @@ pub fn read_secret_files(settings: &mut Settings) -> Result<(), String> {
     if let Some(path) = &settings.requirepass_file {
         refuse_both("requirepass", &settings.requirepass)?;
         settings.requirepass = read_secret(path)?;
+    }
+    if let Some(path) = &settings.sentinel.password_file {
+        refuse_both("sentinel-password", &settings.sentinel.password)?;
+        settings.sentinel.password = read_secret(path)?;
     }
     if let Some(path) = &settings.cluster_secret_file {
         refuse_both("cluster-secret", &settings.cluster_secret)?;

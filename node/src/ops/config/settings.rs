@@ -9,6 +9,7 @@ use cairn_engine::{Eviction, EvictionPolicy};
 use super::inert::KeptValues;
 use super::notify::Notify;
 use super::options::OPTIONS;
+use super::redis::{Directive, Needless};
 use super::slot_stats::SlotMetrics;
 use super::values::{bind_text, integer, text_value};
 use crate::ops::telemetry::LogLevel;
@@ -27,6 +28,21 @@ pub const HTTP_PORT_OFFSET: u16 = 2000;
 
 /// How far the direct port is above the clients' when it is not given.
 pub const DIRECT_PORT_OFFSET: u16 = 1000;
+
+/// The options of the Sentinel port.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sentinel {
+    /// The port.
+    pub port: DerivedPort,
+    /// The name by which clients ask for the master.
+    pub master_name: String,
+    /// Empty for none.
+    pub password: String,
+    /// The file that holds the password.
+    pub password_file: Option<PathBuf>,
+    /// Where clients reach the port; empty for the host of the data port.
+    pub advertise: String,
+}
 
 /// A port that follows from the clients'.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -210,6 +226,7 @@ pub struct Settings {
     /// Scrubbing, in MiB a second.
     pub scrub_mib: u64,
     pub databases: u64,
+    pub approximate_vectors: bool,
     pub bind: Vec<IpAddr>,
     /// Those of them that are left out where this machine does not have them.
     pub bind_if_there: Vec<IpAddr>,
@@ -218,6 +235,8 @@ pub struct Settings {
     pub http_port: DerivedPort,
     pub http_bind: Vec<IpAddr>,
     pub http_bind_if_there: Vec<IpAddr>,
+    /// None: only for callers who could use the client port.
+    pub http_data: Option<bool>,
     pub tls: TlsSettings,
     /// None: beside the data. An empty path: no socket.
     pub unixsocket: Option<PathBuf>,
@@ -233,6 +252,10 @@ pub struct Settings {
     pub advertise: String,
     pub client_advertise: String,
     pub direct_advertise: String,
+    /// The port for clients of Redis Sentinel.
+    pub sentinel: Sentinel,
+    /// Whether a node that stops names another one to its clients.
+    pub names_moving_endpoint: bool,
     pub peer_port: u16,
     pub cluster_secret: String,
     pub cluster_secret_file: Option<PathBuf>,
@@ -248,6 +271,8 @@ pub struct Settings {
     pub requirepass_file: Option<PathBuf>,
     pub protected_mode: bool,
     pub aclfile: Option<PathBuf>,
+    /// The `user` lines of a redis.conf.
+    pub users: Vec<Directive>,
     pub acllog_max_len: usize,
     /// New users may use all channels unless their rules say otherwise.
     pub users_hear_all: bool,
@@ -270,6 +295,8 @@ pub struct Settings {
     pub busy_reply_threshold_ms: u64,
     /// What CONFIG SET has set without effect.
     pub kept: KeptValues,
+    /// Redis's directives that were given, and have no effect.
+    pub needless: Needless,
 }
 
 impl Settings {
@@ -287,6 +314,11 @@ impl Settings {
     /// has that: 127.0.0.1 alone is what clients were always promised.
     pub fn binds_by_default(&self) -> bool {
         bind_text(&self.bind, &self.bind_if_there) == DEFAULT_BIND
+    }
+
+    /// Whether an `aclfile` or a redis.conf says who the users are.
+    pub fn names_users(&self) -> bool {
+        self.aclfile.is_some() || !self.users.is_empty()
     }
 
     /// How keys are chosen that go when memory is full.
@@ -325,6 +357,7 @@ impl Settings {
             epoch_ops: None,
             scrub_mib: 200,
             databases: 16,
+            approximate_vectors: false,
             bind: Vec::new(),
             bind_if_there: Vec::new(),
             port: 0,
@@ -332,6 +365,7 @@ impl Settings {
             http_port: DerivedPort::default(),
             http_bind: Vec::new(),
             http_bind_if_there: Vec::new(),
+            http_data: None,
             tls: TlsSettings::default(),
             unixsocket: None,
             unixsocketperm: 0,
@@ -345,6 +379,8 @@ impl Settings {
             advertise: String::new(),
             client_advertise: String::new(),
             direct_advertise: String::new(),
+            sentinel: Sentinel::default(),
+            names_moving_endpoint: true,
             peer_port: 0,
             cluster_secret: String::new(),
             cluster_secret_file: None,
@@ -358,6 +394,7 @@ impl Settings {
             requirepass: String::new(),
             requirepass_file: None,
             aclfile: None,
+            users: Vec::new(),
             acllog_max_len: 0,
             users_hear_all: false,
             protected_mode: true,
@@ -378,6 +415,7 @@ impl Settings {
             latency_threshold_ms: 0,
             busy_reply_threshold_ms: 0,
             kept: KeptValues::default(),
+            needless: Needless::new(),
         }
     }
 }

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::number::parse_i64;
+use cairn_protocol::once::Once;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::frame::{elements, reply_end};
 use cairn_protocol::slot_map::Unit;
+use cairn_protocol::{Cause, WireError};
+use futures_util::future::join_all;
 
 use super::super::Table;
 use super::super::router::Lost;
@@ -19,6 +21,8 @@ use crate::ops::clock;
 
 /// Keys of one part: what a shard deletes or reads at once.
 const KEYS_AT_ONCE: usize = 4096;
+/// Words of a command whose parts can have names.
+pub const NAMED_WORDS_MAX: usize = 2048;
 
 /// A key and the arguments behind it that belong to it.
 fn words_of_key(spec: &Spec) -> usize {
@@ -42,13 +46,25 @@ impl Asker<'_> {
             return Ok(Outcome::Refused(WireError::WrongArity(spec.name)));
         }
         let mut left: Vec<usize> = keys_of(spec, argv).collect();
-        let (mut sum, mut found, mut is_first) = (0, BTreeMap::new(), true);
+        let (mut sum, mut found, mut is_first) = (0, BTreeMap::new(), self.once.is_none());
+        let mut has_begun = false;
         while !left.is_empty() {
             let table = self.shards.table();
-            // Of several units one may be there, and another not: from then on each is asked for alone.
-            let parts = self.parts_of(&table, spec, argv, &left, !is_first);
+            // Of several units one may be there, and another not: from then on each is asked for alone. A
+            // repetition must have the same parts wherever the units are by then.
+            let mut parts = self.parts_of(&table, spec, argv, &left, !is_first);
             is_first = false;
-            let replies = self.ask_all(spec, &parts).await?;
+            let replies = match self.once {
+                None => self.ask_all(spec, &parts).await?,
+                Some(once) => self.ask_once(spec, &mut parts, once).await?,
+            };
+            has_begun |= replies.iter().any(|it| !it.reply.starts_with(b"-"));
+            let is_barred = |it: &ShardReply| Cause::of_reply(&it.reply) == Some(Cause::NoReceipt);
+            if has_begun && replies.iter().any(is_barred) {
+                // That refusal would tell the client that it may send all parts without their name.
+                let why = "a shard has no room for the receipt of its part: send the same again";
+                return Ok(Outcome::Refused(Cause::TryAgain.error(why)));
+            }
             left.clear();
             for (part, ShardReply { reply, is_elsewhere }) in parts.into_iter().zip(replies) {
                 if is_elsewhere {
@@ -86,6 +102,33 @@ impl Asker<'_> {
         })
     }
 
+    /// Has each shard execute its parts in one batch, each named by the place of its first key.
+    async fn ask_once(
+        &self,
+        spec: &'static Spec,
+        parts: &mut [Part],
+        once: Once,
+    ) -> Result<Vec<ShardReply>, Lost> {
+        parts.sort_by_key(|part| part.way.shard());
+        let mut asked = Vec::new();
+        for parts in parts.chunk_by(|one, next| one.way.shard() == next.way.shard()) {
+            asked.push(self.ask_for_each(&parts[0].way, move |batch| {
+                for part in parts {
+                    let words: Vec<&[u8]> = part.words.iter().map(Vec::as_slice).collect();
+                    batch.push_write(spec, self.db, Argv::from(&words[..]), false);
+                    batch.name_last(Some(Once { part: part.keys[0] as u16, ..once }));
+                }
+            }));
+        }
+        let mut each = Vec::new();
+        for answer in join_all(asked).await {
+            for (reply, is_elsewhere) in answer?.each() {
+                each.push(ShardReply { reply: reply.to_vec(), is_elsewhere });
+            }
+        }
+        Ok(each)
+    }
+
     /// Divides keys, each with what stands behind it, among the shards that have them.
     fn parts_of(
         &self,
@@ -100,7 +143,8 @@ impl Asker<'_> {
             let unit = Unit::of(self.db, &argv[key]);
             let shard = table.holder(unit);
             let Some(way) = table.way(shard) else { continue };
-            let group: (ShardId, Option<Unit>) = (shard, by_unit.then_some(unit));
+            // The holder may change meanwhile, and a unit stays in one part.
+            let group: Result<Unit, ShardId> = if by_unit { Ok(unit) } else { Err(shard) };
             let at = open.get(&group).copied().filter(|at| parts[*at].keys.len() < KEYS_AT_ONCE);
             let at = at.unwrap_or_else(|| {
                 parts.push(Part::of(way, &[argv[0].to_vec()]));

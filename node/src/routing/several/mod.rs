@@ -4,12 +4,13 @@
 //! Whoever asks is an [`Asker`]: a client's connection, or any other part of the node that needs an answer of all
 //! shards. [`divided`] has the commands whose keys lie in several shards, [`everywhere`] those that concern a whole
 //! database, [`census`] those that count its keys, [`search`] and [`definitions`] those about indexes,
-//! [`snapshots`] what is known of snapshots.
+//! [`snapshots`] what is known of snapshots, [`names`] the numbers of names.
 
 mod census;
 mod definitions;
 mod divided;
 mod everywhere;
+mod names;
 mod outcome;
 mod reply;
 mod search;
@@ -19,9 +20,12 @@ use std::time::Duration;
 
 use cairn_engine::Touch;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_protocol::once::Once;
 use cairn_protocol::resp::{Argv, Proto};
 use futures_util::future::join_all;
 
+pub use divided::NAMED_WORDS_MAX;
+pub use names::{NameQuestion, integer_in};
 pub use outcome::Outcome;
 pub use reply::{LaneReplies, ShardReply, take_lane};
 pub use search::Searched;
@@ -56,6 +60,8 @@ pub struct Asker<'a> {
     pub takes_stale: bool,
     /// Only the shards that this node leads are meant, as clients of Redis Cluster ask each master for what it has.
     pub means_led_here: bool,
+    /// The name that the client has given its command.
+    pub once: Option<Once>,
 }
 
 /// The part of a command that one shard is asked.
@@ -101,6 +107,17 @@ impl Asker<'_> {
     /// # Errors
     /// As [`Asker::execute`].
     pub async fn ask(&self, way: &Way, fill: impl FnOnce(&mut Batch)) -> Result<ShardReply, Lost> {
+        let answer = self.ask_for_each(way, fill).await?;
+        let is_elsewhere = answer.again.iter().any(Option::is_some);
+        Ok(ShardReply { reply: answer.replies, is_elsewhere })
+    }
+
+    /// The same with the replies told apart.
+    async fn ask_for_each(
+        &self,
+        way: &Way,
+        fill: impl FnOnce(&mut Batch),
+    ) -> Result<LaneReplies, Lost> {
         let mut submission = Submission::new();
         {
             let mut batch = submission.batch();
@@ -115,9 +132,7 @@ impl Asker<'_> {
         let take = |batch: &mut Batch, replies: &mut Vec<u8>| {
             self.stats.count_effects(&batch.take_replies(replies));
         };
-        let answer = take_lane(way, &submission, take).await?;
-        let is_elsewhere = answer.again.iter().any(Option::is_some);
-        Ok(ShardReply { reply: answer.replies, is_elsewhere })
+        take_lane(way, &submission, take).await
     }
 
     /// Has each shard execute its part at the same time; the replies in the order of the parts.

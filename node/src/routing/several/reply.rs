@@ -25,6 +25,16 @@ pub struct LaneReplies {
     pub again: Vec<Option<Sent>>,
 }
 
+impl LaneReplies {
+    /// Each command's reply, and whether another shard has yet to execute it.
+    pub(super) fn each(&self) -> impl Iterator<Item = (&[u8], bool)> {
+        let starts = std::iter::once(&0).chain(&self.ends);
+        starts.zip(&self.ends).enumerate().map(|(at, (&from, &end))| {
+            (&self.replies[from..end], self.again.get(at).is_some_and(Option::is_some))
+        })
+    }
+}
+
 /// Takes the replies of a batch that `way` has executed; `take` moves those that are known already, and counts them.
 ///
 /// # Errors

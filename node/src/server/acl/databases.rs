@@ -1,10 +1,11 @@
 //! Which databases a user may use, and which a command needs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_protocol::command::spec::{Group, Shards};
-use cairn_protocol::command::{AnsweredBy, Categories, CommandId, Spec, databases};
+use cairn_protocol::command::spec::Shards;
+use cairn_protocol::command::{AnsweredBy, Categories, CommandId, Flags, Spec, databases};
 use cairn_protocol::database::{self, CLASSIC, FAMILIES};
+use cairn_protocol::database_name::{is_of_database, placeholder};
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::Argv;
 
@@ -16,30 +17,70 @@ pub enum Databases {
     /// `alldbs`
     #[default]
     All,
-    /// `db=1,2`, or none after `resetdbs`.
-    Only(BTreeSet<u64>),
+    /// `db=1,2,ada`, or none after `resetdbs`. Each name has its number as far as that is known, or a placeholder.
+    Only(BTreeSet<u64>, BTreeMap<Vec<u8>, u64>),
+}
+
+/// The database that a user sees as database 0.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Home {
+    /// Its number; a placeholder while that of its name is not known.
+    pub db: u64,
+    /// Its name.
+    pub name: Option<Vec<u8>>,
+}
+
+impl Home {
+    /// The home that a rule gives a user; None if it is about something else.
+    pub fn of_rule(rule: &[u8]) -> Option<Result<Option<Home>, BadRule>> {
+        if rule.eq_ignore_ascii_case(b"nohome") {
+            return Some(Ok(None));
+        }
+        Some(match value_of(rule, "home=")? {
+            name if is_of_database(name) => {
+                Ok(Some(Home { db: placeholder(name), name: Some(name.to_vec()) }))
+            }
+            text => number(text).and_then(|db| {
+                (db >= CLASSIC).then_some(Some(Home { db, name: None })).ok_or(BadRule::Home)
+            }),
+        })
+    }
+
+    /// Its name, or else its number.
+    pub fn describe(&self) -> String {
+        self.name
+            .as_ref()
+            .map_or_else(|| self.db.to_string(), |name| name.escape_ascii().to_string())
+    }
 }
 
 impl Databases {
-    /// The databases that a rule in lower case allows; None if it is about something else.
+    /// The databases that a rule allows; None if it is about something else.
     pub fn of_rule(rule: &[u8]) -> Option<Result<Databases, BadRule>> {
-        let numbers = match rule {
+        let (names, numbers): (Vec<&[u8]>, Vec<&[u8]>) = match &rule.to_ascii_lowercase()[..] {
             b"alldbs" => return Some(Ok(Databases::All)),
-            b"resetdbs" => return Some(Ok(Databases::Only(BTreeSet::new()))),
-            _ => rule.strip_prefix(b"db=")?.split(|byte| *byte == b','),
+            b"resetdbs" => Default::default(),
+            _ => value_of(rule, "db=")?
+                .split(|byte| *byte == b',')
+                .partition(|it| is_of_database(it)),
         };
-        Some(numbers.map(number).collect::<Result<_, _>>().map(Databases::Only))
+        let names = names.into_iter().map(|name| (name.to_vec(), placeholder(name))).collect();
+        let numbers: Result<_, _> = numbers.into_iter().map(number).collect();
+        Some(numbers.map(|numbers| Databases::Only(numbers, names)))
     }
 
     /// The rule that makes them.
     pub fn describe(&self) -> String {
-        match self {
-            Databases::All => "alldbs".to_owned(),
-            Databases::Only(some) if some.is_empty() => "resetdbs".to_owned(),
-            Databases::Only(some) => {
-                format!("db={}", some.iter().map(u64::to_string).collect::<Vec<_>>().join(","))
-            }
-        }
+        let Databases::Only(numbers, names) = self else { return "alldbs".to_owned() };
+        let names = names.keys().map(|name| name.escape_ascii().to_string());
+        let all: Vec<_> = numbers.iter().map(u64::to_string).chain(names).collect();
+        if all.is_empty() { "resetdbs".to_owned() } else { format!("db={}", all.join(",")) }
+    }
+
+    /// The names among them, with their numbers.
+    pub fn names(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        let names = if let Databases::Only(_, names) = self { Some(names) } else { None };
+        names.into_iter().flatten().map(|(name, db)| (&name[..], *db))
     }
 
     /// Whether a user with that home may use a database. A home keeps its user out of all other families.
@@ -48,7 +89,18 @@ impl Databases {
         home.is_none_or(|home| home == family)
             && match self {
                 Databases::All => true,
-                Databases::Only(some) => some.contains(&family),
+                Databases::Only(numbers, names) => {
+                    numbers.contains(&family) || names.values().any(|named| *named == family)
+                }
+            }
+    }
+
+    /// The same of a name, before it is looked up.
+    fn allow_name(&self, home: Option<&Home>, name: &[u8]) -> bool {
+        home.is_none_or(|home| home.name.as_deref() == Some(name))
+            && match self {
+                Databases::All => true,
+                Databases::Only(_, names) => names.contains_key(name),
             }
     }
 
@@ -58,7 +110,7 @@ impl Databases {
     /// The database that it may not use.
     pub fn check(
         &self,
-        home: Option<u64>,
+        home: Option<&Home>,
         spec: &Spec,
         db: u64,
         argv: Argv<'_>,
@@ -70,6 +122,15 @@ impl Databases {
         let is_at_home = spec.id == CommandId::FlushAll && home.is_some();
         if needs_all(spec, argv) && !is_at_home {
             return Err(Denied::Database(None));
+        }
+        let (whole_home, home) = (home, home.map(|home| home.db));
+        for (at, name) in databases::names(spec.id, argv) {
+            let family = name.family_number(home, db);
+            if !family
+                .map_or_else(|name| self.allow_name(whole_home, name), |db| self.allow(home, db))
+            {
+                return Err(Denied::DatabaseName(at));
+            }
         }
         let named = databases::named(spec.id, argv).map(|(_, db)| database::seen_from(home, db));
         let mut used = named.chain(uses_selected(spec).then_some(db));
@@ -83,13 +144,17 @@ fn number(text: &[u8]) -> Result<u64, BadRule> {
     number.filter(|db| *db < FAMILIES).ok_or(BadRule::Database)
 }
 
-/// The home that a rule in lower case gives a user; None if it is about something else.
-pub fn home_of_rule(rule: &[u8]) -> Option<Result<Option<u64>, BadRule>> {
-    if rule == b"nohome" {
-        return Some(Ok(None));
-    }
-    let home = number(rule.strip_prefix(b"home=")?);
-    Some(home.and_then(|home| if home < CLASSIC { Err(BadRule::Home) } else { Ok(Some(home)) }))
+/// The rest of a rule that begins with `key`, in whatever case.
+fn value_of<'a>(rule: &'a [u8], key: &str) -> Option<&'a [u8]> {
+    let (first, value) = rule.split_at_checked(key.len())?;
+    first.eq_ignore_ascii_case(key.as_bytes()).then_some(value)
+}
+
+/// Whether the names in a user's rules must have their numbers before a command. A client can always log in anew, and an
+/// operator can make room for a name.
+pub fn needs_numbers(spec: &Spec) -> bool {
+    uses_selected(spec)
+        || !spec.flags.contains(Flags::NO_AUTH) && !spec.flags.contains(Flags::ADMIN)
 }
 
 /// Whether a command reads or changes the selected database. The commands of a script are judged one by one.
@@ -99,7 +164,7 @@ fn uses_selected(spec: &Spec) -> bool {
             let has_keys = !spec.keys.is_empty() && !spec.categories.contains(Categories::PUBSUB);
             has_keys || spec.id == CommandId::Debug || spec.parent == Some(CommandId::Debug)
         }
-        _ => spec.group != Group::Scripting && spec.id != CommandId::SwapDb,
+        _ => !spec.categories.contains(Categories::SCRIPTING) && spec.id != CommandId::SwapDb,
     }
 }
 

@@ -6,32 +6,68 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use super::user::{User, merge_selectors};
+use crate::ops::config::Settings;
 use crate::ops::text;
+
+/// The users that the options name: those of the `aclfile`, or of the `user` lines of a redis.conf.
+///
+/// # Errors
+/// The lines that are wrong.
+pub fn configured(settings: &Settings) -> Result<Vec<User>, String> {
+    let hear_all = settings.users_hear_all;
+    if let Some(path) = &settings.aclfile {
+        return read(path, hear_all);
+    }
+    collect(settings.users.iter().map(|line| {
+        (line.source.clone(), user_with(line.args.iter().map(String::as_bytes), hear_all))
+    }))
+}
+
+/// Refuses a file without users where no password takes their place. A failed copy or a missing secret leaves such
+/// a file.
+///
+/// # Errors
+/// The reason, and what to do.
+pub fn refuse_empty(settings: &Settings, users: &[User]) -> Result<(), String> {
+    match &settings.aclfile {
+        Some(path) if users.is_empty() && settings.requirepass.is_empty() => Err(format!(
+            "{} has no users, which would let everybody in: restore it, set requirepass, or write \
+             'user default on nopass ~* &* +@all' into it",
+            path.display()
+        )),
+        _ => Ok(()),
+    }
+}
 
 /// The users of a file; `hear_all`: they may use all channels unless their rules say otherwise.
 ///
 /// # Errors
 /// All lines that are wrong, for people.
-pub fn read(path: &Path, hear_all: bool) -> Result<Vec<User>, String> {
+fn read(path: &Path, hear_all: bool) -> Result<Vec<User>, String> {
     let content = text::read(path)
         .map_err(|why| format!("cannot read the users in {}: {why}", path.display()))?;
+    let lines = (1..).zip(content.lines().map(str::trim));
+    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    collect(lines.map(|(number, line)| {
+        let user =
+            text::foreign_blank(line).map_or_else(|| user_of(line.as_bytes(), hear_all), Err);
+        (format!("{}:{number}", path.display()), user)
+    }))
+}
+
+/// The users of some lines, each of which comes with its place.
+fn collect(
+    lines: impl Iterator<Item = (String, Result<User, String>)>,
+) -> Result<Vec<User>, String> {
     let (mut users, mut wrong) = (Vec::<User>::new(), Vec::new());
-    for (number, line) in content.lines().enumerate().map(|(at, line)| (at + 1, line.trim())) {
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        let user = match text::foreign_blank(line) {
-            Some(why) => Err(why),
-            None => user_of(line.as_bytes(), hear_all),
-        };
+    for (place, user) in lines {
         match user {
             Ok(user) if users.iter().any(|known| known.name() == user.name()) => {
-                let name = String::from_utf8_lossy(user.name()).into_owned();
-                wrong
-                    .push(format!("{}:{number}: the user '{name}' is there twice", path.display()));
+                let name = String::from_utf8_lossy(user.name());
+                wrong.push(format!("{place}: the user '{name}' is there twice"));
             }
             Ok(user) => users.push(user),
-            Err(why) => wrong.push(format!("{}:{number}: {why}", path.display())),
+            Err(why) => wrong.push(format!("{place}: {why}")),
         }
     }
     if wrong.is_empty() { Ok(users) } else { Err(wrong.join("; ")) }
@@ -42,6 +78,14 @@ fn user_of(line: &[u8], hear_all: bool) -> Result<User, String> {
     if words.next() != Some(b"user") {
         return Err("a line should begin with 'user', the user's name and its rules".to_owned());
     }
+    user_with(words, hear_all)
+}
+
+/// The user of a name and its rules.
+fn user_with<'a>(
+    mut words: impl Iterator<Item = &'a [u8]>,
+    hear_all: bool,
+) -> Result<User, String> {
     let mut user = User::new_where(hear_all, words.next().ok_or("the user has no name")?);
     let rules = merge_selectors(words).map_err(|word| {
         format!("the selector '{}' is not closed", String::from_utf8_lossy(&word))

@@ -48,7 +48,7 @@ const NAMES: &[u8] = b"500";
 /// Has a member know the users, and lets clients in once it does. Ends when it hears itself what the cluster agrees on.
 pub async fn learn(shared: &Shared, stats: &Stats) {
     let (replica, start) = (shared.first_replica(), clock::now());
-    let has_file = shared.config.get().aclfile.is_some();
+    let has_file = shared.config.get().names_users();
     let awaits_file =
         || has_file && shared.acl.changes() == 0 && clock::now() - start < FILE_WITHIN;
     loop {

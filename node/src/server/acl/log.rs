@@ -46,6 +46,7 @@ pub fn reason(denied: Denied, spec: &'static Spec, argv: Argv<'_>) -> (Reason, V
         Denied::Command => (Reason::Command, spec.name.into()),
         Denied::Database(Some(db)) => (Reason::Database, db.to_string().into()),
         Denied::Database(None) => (Reason::Database, spec.name.into()),
+        Denied::DatabaseName(at) => (Reason::Database, argv.get(at).unwrap_or_default().into()),
         Denied::Key(at) => (Reason::Key, argv.get(at).unwrap_or_default().into()),
         Denied::Channel(at) => (Reason::Channel, argv.get(at).unwrap_or_default().into()),
     }

@@ -19,8 +19,8 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use cairn_engine::KEEPS_USERS;
 use cairn_engine::system::count_users;
+use cairn_engine::{KEEPS_USERS, names};
 use cairn_protocol::WireError;
 use cairn_protocol::cluster::pubsub::Subject;
 use cairn_protocol::command::{CommandId, Spec};
@@ -255,6 +255,7 @@ fn take_over(shared: &Shared, found: Users) {
             client.kill();
             continue;
         };
+        let user = user.after(&before);
         if Arc::ptr_eq(&before, &user) || before == user {
             continue;
         }
@@ -283,6 +284,15 @@ fn take_over(shared: &Shared, found: Users) {
 /// Says so if this node can be reached from other machines and nobody needs a password.
 pub fn warn_if_open(shared: &Shared) {
     let settings = shared.config.get();
+    if settings.names_users()
+        && settings.requirepass.is_empty()
+        && shared.acl.kept_user(DEFAULT, None).is_none()
+    {
+        tracing::warn!(
+            "'default' is not among the users, so a client that does not log in may do everything: add \
+             'user default off'"
+        );
+    }
     let is_reached = settings.bind.iter().any(|ip| !ip.to_canonical().is_loopback());
     let asks_certificate =
         !settings.has_plain_port() && settings.tls.auth_clients == AuthClients::Yes;
@@ -328,6 +338,7 @@ pub fn permit(
     let user = newer.or_else(|| shared.acl.kept_user(name, (changes > 0).then_some(view)));
     let user = user.or_else(|| (name == DEFAULT).then(|| shared.acl.usual(&settings)));
     let user = user.unwrap_or_else(|| Arc::new(User::new(name)));
+    let user = user.with_numbers(|name| names::number_of(&view, name).map(|db| db.0));
     let Err(denied) = user.check(spec, db.0, argv) else { return Ok(user.home()) };
     if is_tried {
         let (reason, object) = log::reason(denied, spec, argv);

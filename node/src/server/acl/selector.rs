@@ -10,7 +10,7 @@ use cairn_protocol::command::{Categories, CommandId, Flags, Spec, TABLE, lookup_
 use cairn_protocol::glob;
 use cairn_protocol::resp::Argv;
 
-use super::databases::Databases;
+use super::databases::{Databases, Home};
 
 /// What may be done with the keys that a pattern covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,6 +78,8 @@ pub enum Denied {
     Command,
     /// This database, or all of them together.
     Database(Option<u64>),
+    /// The database whose name is this argument.
+    DatabaseName(usize),
     /// The key at this position.
     Key(usize),
     /// The channel at this position.
@@ -135,6 +137,15 @@ impl Selector {
         &self.databases
     }
 
+    /// Takes note of the number of a database's name.
+    pub(super) fn learn_number(&mut self, name: &[u8], db: u64) {
+        if let Databases::Only(_, names) = &mut self.databases
+            && let Some(known) = names.get_mut(name)
+        {
+            *known = db;
+        }
+    }
+
     /// Whether it allows all channels.
     pub fn has_all_channels(&self) -> bool {
         self.all_channels
@@ -153,7 +164,7 @@ impl Selector {
             b"resetchannels" => (self.all_channels, self.channels) = (false, Vec::new()),
             b"allcommands" | b"+@all" => self.allow_all(true),
             b"nocommands" | b"-@all" => self.allow_all(false),
-            _ => match Databases::of_rule(&word) {
+            _ => match Databases::of_rule(rule) {
                 Some(databases) => self.databases = databases?,
                 None => return self.apply_named(rule),
             },
@@ -292,7 +303,7 @@ impl Selector {
     /// What it denies.
     pub fn check(
         &self,
-        home: Option<u64>,
+        home: Option<&Home>,
         spec: &'static Spec,
         db: u64,
         argv: Argv<'_>,
@@ -332,7 +343,12 @@ impl Selector {
             .map(|known| &known.pattern[..])
     }
 
-    fn allows_command(&self, spec: &Spec, argv: Argv<'_>) -> bool {
+    /// Whether its patterns let every key be read.
+    pub fn reads_all_keys(&self) -> bool {
+        self.all_keys || self.keys.iter().any(|known| known.reads && known.pattern[..] == *b"*")
+    }
+
+    pub(super) fn allows_command(&self, spec: &Spec, argv: Argv<'_>) -> bool {
         let row = spec.id.row();
         if self.all_commands || self.commands[row] || spec.flags.contains(Flags::NO_AUTH) {
             return true;
@@ -450,11 +466,14 @@ pub fn is_search(spec: &Spec) -> bool {
 }
 
 /// Where a command is about keys that it does not name, so that it needs the right to all keys: SORT with a pattern,
-/// and commands about an index, which may have any. A search that is sent by itself is judged by the prefixes of its
-/// index instead.
+/// a merge, and commands about an index, which may have any. A search that is sent by itself is judged by the prefixes
+/// of its index instead.
 fn other_keys(spec: &Spec, argv: Argv<'_>) -> Option<usize> {
     if is_search(spec) || spec.id == CommandId::FtDropIndex {
         return Some(1);
+    }
+    if spec.id == CommandId::DbMerge {
+        return Some(2);
     }
     if !matches!(spec.id, CommandId::Sort | CommandId::SortRo) {
         return None;
@@ -489,7 +508,12 @@ pub fn denied_text(
         Denied::Database(Some(db)) if in_full => {
             write!(text, "User {user} has no permissions to access database {db}")
         }
-        Denied::Database(_) => write!(text, "No permissions to access database"),
+        Denied::DatabaseName(at) if in_full => {
+            write!(text, "User {user} has no permissions to access database {}", shown(at))
+        }
+        Denied::Database(_) | Denied::DatabaseName(_) => {
+            write!(text, "No permissions to access database")
+        }
         Denied::Key(at) if in_full => {
             write!(text, "User {user} has no permissions to access the '{}' key", shown(at))
         }

@@ -1,10 +1,12 @@
 //! A user: passwords, and what is allowed.
 
+use std::sync::Arc;
+
 use cairn_protocol::command::Spec;
 use cairn_protocol::resp::Argv;
 use ring::digest::{SHA256, digest};
 
-use super::databases::home_of_rule;
+use super::databases::Home;
 use super::selector::{BadRule, Denied, Selector};
 
 /// The user of a client that has not said who it is.
@@ -23,12 +25,13 @@ enum Sanitize {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     name: Vec<u8>,
+    name_hash: u64,
     is_on: bool,
     /// Any password does.
     is_open: bool,
     sanitize: Sanitize,
     /// The database that it sees as database 0.
-    home: Option<u64>,
+    home: Option<Home>,
     /// SHA-256 of each, in hexadecimal digits.
     passwords: Vec<String>,
     /// The first is the user's own; what one of them allows is allowed.
@@ -45,6 +48,7 @@ impl User {
     pub fn new_where(hear_all: bool, name: &[u8]) -> User {
         User {
             name: name.to_vec(),
+            name_hash: cairn_store::hash::siphash13(&[0; 2], name),
             is_on: false,
             is_open: false,
             sanitize: Sanitize::default(),
@@ -90,6 +94,11 @@ impl User {
         &self.name
     }
 
+    /// A hash of that, the same on all nodes.
+    pub fn name_hash(&self) -> u64 {
+        self.name_hash
+    }
+
     /// Whether clients need no password to be this user.
     pub fn is_open(&self) -> bool {
         self.is_on && self.is_open
@@ -102,12 +111,52 @@ impl User {
 
     /// The database that it sees as database 0, and whose family it cannot leave.
     pub fn home(&self) -> Option<u64> {
-        self.home
+        self.home.as_ref().map(|home| home.db)
+    }
+
+    /// The name of that database.
+    pub fn home_name(&self) -> Option<&[u8]> {
+        self.home.as_ref()?.name.as_deref()
+    }
+
+    /// Its home as its rules say it.
+    pub fn describe_home(&self) -> Option<String> {
+        self.home.as_ref().map(Home::describe)
+    }
+
+    /// The names of databases in its rules, each with its number or a placeholder. The cluster keeps only the names.
+    pub fn named_databases(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        let listed = self.selectors.iter().flat_map(|selector| selector.databases().names());
+        self.home_name().zip(self.home()).into_iter().chain(listed)
+    }
+
+    /// The number or placeholder of one of these names.
+    pub fn number_of(&self, name: &[u8]) -> Option<u64> {
+        self.named_databases().find(|(known, _)| *known == name).map(|(_, db)| db)
+    }
+
+    /// The same user with the numbers that `find` has for these names.
+    #[must_use]
+    pub fn with_numbers(self: &Arc<User>, find: impl Fn(&[u8]) -> Option<u64>) -> Arc<User> {
+        let mut user = Arc::clone(self);
+        for (name, known) in self.named_databases() {
+            let Some(db) = find(name).filter(|db| *db != known) else { continue };
+            let User { home, selectors, .. } = Arc::make_mut(&mut user);
+            home.iter_mut().filter(|it| it.name.as_deref() == Some(name)).for_each(|it| it.db = db);
+            selectors.iter_mut().for_each(|selector| selector.learn_number(name, db));
+        }
+        user
+    }
+
+    /// The same with the numbers that an earlier user of the connection knew.
+    #[must_use]
+    pub fn after(self: &Arc<User>, earlier: &User) -> Arc<User> {
+        self.with_numbers(|name| earlier.number_of(name))
     }
 
     /// Whether it may use a database in some way.
     pub fn may_use(&self, db: u64) -> bool {
-        self.selectors.iter().any(|selector| selector.databases().allow(self.home, db))
+        self.selectors.iter().any(|selector| selector.databases().allow(self.home(), db))
     }
 
     /// Whether a client that gives this password is this user.
@@ -147,7 +196,7 @@ impl User {
                 let name = std::mem::take(&mut self.name);
                 *self = User { sanitize: Sanitize::Always, ..User::new_where(hear_all, &name) };
             }
-            word => match home_of_rule(word) {
+            _ => match Home::of_rule(rule) {
                 Some(home) => self.home = home?,
                 None => return self.apply_other(hear_all, rule),
             },
@@ -195,7 +244,7 @@ impl User {
     pub fn check(&self, spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<(), Denied> {
         let mut worst = Denied::Command;
         for selector in &self.selectors {
-            match selector.check(self.home, spec, db, argv) {
+            match selector.check(self.home.as_ref(), spec, db, argv) {
                 Ok(()) => return Ok(()),
                 Err(denied) => worst = worst.max(denied),
             }
@@ -203,9 +252,15 @@ impl User {
         Err(worst)
     }
 
+    /// Whether the user may execute a command with some key, in some database.
+    pub fn has_command(&self, spec: &Spec) -> bool {
+        let words: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
+        self.selectors.iter().any(|it| it.allows_command(spec, Argv::from(&words[..])))
+    }
+
     /// The patterns of the keys that the user may read by a command.
     pub fn readable(&self, spec: &Spec, db: u64, argv: Argv<'_>) -> Vec<Vec<u8>> {
-        let there = self.selectors.iter().filter(|it| it.databases().allow(self.home, db));
+        let there = self.selectors.iter().filter(|it| it.databases().allow(self.home(), db));
         let patterns = there.flat_map(|selector| selector.readable(spec, argv));
         patterns.map(<[u8]>::to_vec).collect()
     }
@@ -246,7 +301,7 @@ impl User {
     /// The rules that make this user of a new one, as ACL LIST shows them.
     pub fn describe(&self) -> Vec<u8> {
         let mut text = self.flags().join(" ").into_bytes();
-        if let Some(home) = self.home {
+        if let Some(home) = self.describe_home() {
             text.extend_from_slice(format!(" home={home}").as_bytes());
         }
         for password in &self.passwords {

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{Categories, TABLE, resolve};
+use cairn_protocol::database_name;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::{After, Context, SharedSettings, lossy};
 use crate::ops::{clock, entropy};
+use crate::routing::names::in_replica;
 use crate::server::acl::databases::Databases;
 use crate::server::acl::file;
 use crate::server::acl::records::UserChange;
@@ -87,9 +89,9 @@ pub(super) fn get_user(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
     w.array(user.passwords().len());
     user.passwords().iter().for_each(|password| w.bulk(password.as_bytes()));
     describe(own, w);
-    if let Some(home) = user.home() {
+    if let Some(home) = user.describe_home() {
         w.bulk(b"home");
-        w.bulk(home.to_string().as_bytes());
+        w.bulk(home.as_bytes());
     }
     w.bulk(b"selectors");
     w.array(others.len());
@@ -149,6 +151,11 @@ pub(super) fn dry_run(
     let no_such = |what, name| WireError::Custom(format!("ERR {what} '{}' not found", lossy(name)));
     let user = cx.shared.acl.user(&argv[2], &cx.shared.config.get());
     let user = user.ok_or_else(|| no_such("User", &argv[2]))?;
+    let user = user.with_numbers(|name| {
+        let mut here = cx.shared.shards.here().into_iter();
+        here.find_map(|shard| in_replica(shard.replica(), name))
+            .or_else(|| cx.shared.name_cache.get(name))
+    });
     let asked = argv.slice_from(3);
     let spec = resolve(asked).map_err(|error| match error {
         WireError::WrongArity(_) => error,
@@ -230,6 +237,7 @@ pub(super) fn set_user(
             WireError::Custom(format!("ERR Error in ACL SETUSER modifier '{rule}': {why}"))
         })?;
     }
+    check_names(cx, &user)?;
     w.ok();
     Ok(change(UserChange { put: vec![user], remove: Vec::new() }))
 }
@@ -255,6 +263,16 @@ pub(super) fn del_user(
     })
 }
 
+/// Refuses rules with names of databases while an older member could not read them.
+fn check_names(cx: &Context<'_>, user: &User) -> Result<(), WireError> {
+    match user.named_databases().next().is_some()
+        && !cx.shared.first_replica().all_have_fourth_engine()
+    {
+        true => Err(database_name::NOT_UPGRADED),
+        false => Ok(()),
+    }
+}
+
 fn change(users: UserChange) -> After {
     After::Change(SharedSettings::of_users(users))
 }
@@ -262,9 +280,11 @@ fn change(users: UserChange) -> After {
 /// ACL LOAD
 pub(super) fn load(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<After, WireError> {
     let settings = cx.shared.config.get();
-    let path = settings.aclfile.as_ref().ok_or(NO_FILE)?;
-    let put = file::read(path, settings.users_hear_all)
+    settings.aclfile.as_ref().ok_or(NO_FILE)?;
+    let put = file::configured(&settings)
+        .and_then(|users| file::refuse_empty(&settings, &users).map(|()| users))
         .map_err(|why| WireError::Custom(format!("ERR {why}")))?;
+    put.iter().try_for_each(|user| check_names(cx, user))?;
     w.ok();
     Ok(change(cx.shared.acl.in_their_place(put)))
 }

@@ -5,11 +5,11 @@ use std::mem::discriminant;
 use cairn_engine::Touch;
 use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
-use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::resp::{Argv, Proto, Writer};
 
 use super::{After, Context, lossy};
 use crate::ops::clock;
-use crate::server::clients::registry::{Class, Filter, Trait, Unblock};
+use crate::server::clients::registry::{Class, EndpointType, Filter, Trait, Unblock};
 use crate::server::commands::session::ReplyMode;
 
 /// CLIENT INFO
@@ -250,7 +250,7 @@ pub(super) fn set_name(
 }
 
 /// A client's name, if CLIENT LIST can print it.
-pub(super) fn checked_name(name: &[u8]) -> Result<String, WireError> {
+pub(crate) fn checked_name(name: &[u8]) -> Result<String, WireError> {
     printable(name).ok_or(WireError::Static(
         "ERR Client names cannot contain spaces, newlines or special characters.",
     ))
@@ -283,6 +283,43 @@ pub(super) fn set_info(
     });
     w.ok();
     Ok(())
+}
+
+/// CLIENT MAINT_NOTIFICATIONS ON|OFF [MOVING-ENDPOINT-TYPE type]
+pub(super) fn maint_notifications(
+    cx: &Context<'_>,
+    argv: Argv<'_>,
+    w: &mut Writer<'_>,
+) -> Result<(), WireError> {
+    let is_on = on_off(&argv[2])?;
+    let wanted = match argv.len() {
+        3 => EndpointType::None,
+        5 if argv[3].eq_ignore_ascii_case(b"moving-endpoint-type") => endpoint_type(&argv[4])?,
+        _ => return Err(WireError::Syntax),
+    };
+    if is_on && cx.session.is_direct {
+        return Err(WireError::Static(
+            "ERR maintenance notifications are not supported in cluster mode",
+        ));
+    }
+    if is_on && cx.session.proto == Proto::Resp2 {
+        return Err(WireError::Static("ERR maintenance notifications need RESP3: send HELLO 3"));
+    }
+    cx.client.set_moving_endpoint(is_on.then_some(wanted));
+    w.ok();
+    Ok(())
+}
+
+/// A node advertises one address, be it a name or a number.
+fn endpoint_type(word: &[u8]) -> Result<EndpointType, WireError> {
+    match word.to_ascii_lowercase().as_slice() {
+        b"internal-ip" | b"internal-fqdn" => Ok(EndpointType::Internal),
+        b"external-ip" | b"external-fqdn" => Ok(EndpointType::External),
+        b"none" => Ok(EndpointType::None),
+        _ => Err(WireError::Static(
+            "ERR the endpoint type is internal-ip, internal-fqdn, external-ip, external-fqdn or none",
+        )),
+    }
 }
 
 /// CLIENT NO-EVICT ON|OFF

@@ -111,7 +111,8 @@ fn slots(seen: &Topology, w: &mut Writer<'_>) {
             w.bulk(node.host.as_bytes());
             w.int(node.port.into());
             w.bulk(node.id.as_bytes());
-            w.map(0);
+            w.map(usize::from(!node.zone.is_empty()));
+            zone(node, w);
         }
     }
 }
@@ -132,7 +133,7 @@ fn shards(seen: &Topology, w: &mut Writer<'_>) {
         for node in nodes {
             let role = if node.master.is_some() { "replica" } else { "master" };
             let health = if node.is_there { "online" } else { "failed" };
-            w.map(7);
+            w.map(7 + usize::from(!node.zone.is_empty()));
             w.bulk(b"id");
             w.bulk(node.id.as_bytes());
             w.bulk(b"port");
@@ -147,7 +148,16 @@ fn shards(seen: &Topology, w: &mut Writer<'_>) {
             w.int(i64::try_from(seen.applied).unwrap_or(i64::MAX));
             w.bulk(b"health");
             w.bulk(health.as_bytes());
+            zone(node, w);
         }
+    }
+}
+
+/// The field by which Valkey tells a node's zone, if it has one.
+fn zone(node: &Node, w: &mut Writer<'_>) {
+    if !node.zone.is_empty() {
+        w.bulk(b"availability-zone");
+        w.bulk(node.zone.as_bytes());
     }
 }
 

@@ -1,4 +1,4 @@
-//! HELLO, AUTH, RESET, SELECT, PING.
+//! HELLO, AUTH, RESET, SELECT, PING, and CAIRN.ONCE without a command.
 
 use cairn_protocol::WireError;
 use cairn_protocol::database;
@@ -9,15 +9,20 @@ use super::replication::leads_something;
 use super::{Context, client, lossy};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
+use crate::server::Shared;
 use crate::server::acl::log::{Entry, Reason};
 use crate::server::acl::user::DEFAULT;
 use crate::server::commands::session::{ReplyMode, Session};
 use crate::server::stats::info::REDIS_VERSION;
 
 /// PING [message]
-pub(super) fn ping(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
+pub(crate) fn ping(
+    only_listens: bool,
+    argv: Argv<'_>,
+    w: &mut Writer<'_>,
+) -> Result<(), WireError> {
     match argv.len() {
-        1 | 2 if cx.session.only_listens() => {
+        1 | 2 if only_listens => {
             w.array(2);
             w.bulk(b"pong");
             w.bulk(argv.get(1).unwrap_or_default());
@@ -27,6 +32,22 @@ pub(super) fn ping(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Resu
         _ => return Err(WireError::WrongArity("ping")),
     }
     Ok(())
+}
+
+/// CAIRN.ONCE. A request that has a command in it never comes here.
+pub(super) fn once(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
+    if argv.len() > 1 {
+        return Err(WireError::WrongArity("cairn.once"));
+    }
+    check_receipts(cx.shared)?;
+    w.int(cx.shared.first_replica().wall_ms() as i64 * 1000);
+    Ok(())
+}
+
+/// Refuses CAIRN.ONCE while a member might stop at an operation with a name.
+pub(in crate::server) fn check_receipts(shared: &Shared) -> Result<(), WireError> {
+    let refusal = "NOONCE CAIRN.ONCE can be used once all nodes of the cluster run this version";
+    shared.first_replica().all_have_fourth_engine().then_some(()).ok_or(WireError::Static(refusal))
 }
 
 /// SELECT index
@@ -50,19 +71,27 @@ pub(super) fn auth(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Result<(), WireError> {
-    match argv.len() {
-        2 if cx.shared.acl.default_user(&cx.shared.config.get()).is_open() => {
-            return Err(WireError::Static(
-                "ERR AUTH <password> called without any password configured for the default user. \
-                 Are you sure your configuration is correct?",
-            ));
-        }
-        2 => log_in(cx, argv, (DEFAULT, &argv[1]))?,
-        3 => log_in(cx, argv, (&argv[1], &argv[2]))?,
-        _ => return Err(WireError::Syntax),
-    }
+    let is_open = || cx.shared.acl.default_user(&cx.shared.config.get()).is_open();
+    let login = credentials(argv, is_open)?;
+    log_in(cx, argv, login)?;
     w.ok();
     Ok(())
+}
+
+/// The user and the password of an AUTH. `is_open` says whether the default user needs none.
+pub(crate) fn credentials(
+    argv: Argv<'_>,
+    is_open: impl FnOnce() -> bool,
+) -> Result<(&[u8], &[u8]), WireError> {
+    match (argv.get(1), argv.get(2), argv.get(3)) {
+        (Some(_), None, _) if is_open() => Err(WireError::Static(
+            "ERR AUTH <password> called without any password configured for the default user. \
+             Are you sure your configuration is correct?",
+        )),
+        (Some(password), None, _) => Ok((DEFAULT, password)),
+        (Some(user), Some(password), None) => Ok((user, password)),
+        _ => Err(WireError::Syntax),
+    }
 }
 
 /// Without a password set the default user may log in with any, as in Redis.
@@ -81,9 +110,59 @@ fn log_in(
         return Err(WireError::WrongPass);
     };
     cx.client.set_names(|names| names.user = name.to_vec());
-    cx.client.set_user(&user);
-    cx.session.log_in(user);
+    cx.session.log_in(&user);
+    cx.client.set_user(&cx.session.user);
     Ok(())
+}
+
+/// The arguments of HELLO. Of several logins or names the last counts.
+pub(crate) struct Hello<'a> {
+    pub proto: Proto,
+    pub name: Option<String>,
+    pub login: Option<(&'a [u8], &'a [u8])>,
+}
+
+impl<'a> Hello<'a> {
+    /// The answer to a client that has not logged in.
+    pub const NO_AUTH: WireError = WireError::Static(
+        "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
+         HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and \
+         select the RESP protocol version at the same time",
+    );
+
+    /// `proto` is the protocol that the connection speaks so far.
+    pub fn parse(argv: Argv<'a>, mut proto: Proto) -> Result<Hello<'a>, WireError> {
+        if let Some(version) = argv.get(1) {
+            proto = match parse_i64(version) {
+                Some(2) => Proto::Resp2,
+                Some(3) => Proto::Resp3,
+                Some(_) => return Err(WireError::NoProto),
+                None => {
+                    let text = "ERR Protocol version is not an integer or out of range";
+                    return Err(WireError::Static(text));
+                }
+            };
+        }
+        let (mut name, mut login) = (None, None);
+        let mut at = 2;
+        while let Some(option) = argv.get(at) {
+            match (option.to_ascii_lowercase().as_slice(), argv.len() - at - 1) {
+                (b"auth", 2..) => {
+                    login = argv.get(at + 1).zip(argv.get(at + 2));
+                    at += 3;
+                }
+                (b"setname", 1..) => {
+                    name = Some(client::checked_name(&argv[at + 1])?);
+                    at += 2;
+                }
+                _ => {
+                    let text = format!("ERR Syntax error in HELLO option '{}'", lossy(option));
+                    return Err(WireError::Custom(text));
+                }
+            }
+        }
+        Ok(Hello { proto, name, login })
+    }
 }
 
 /// HELLO [version [AUTH user password] [SETNAME name]]
@@ -92,46 +171,12 @@ pub(super) fn hello(
     argv: Argv<'_>,
     out: &mut Vec<u8>,
 ) -> Result<(), WireError> {
-    let mut proto = cx.session.proto;
-    if let Some(version) = argv.get(1) {
-        proto = match parse_i64(version) {
-            Some(2) => Proto::Resp2,
-            Some(3) => Proto::Resp3,
-            Some(_) => return Err(WireError::NoProto),
-            None => {
-                let text = "ERR Protocol version is not an integer or out of range";
-                return Err(WireError::Static(text));
-            }
-        };
-    }
-    let (mut name, mut login) = (None, None);
-    let mut at = 2;
-    while let Some(option) = argv.get(at) {
-        match (option.to_ascii_lowercase().as_slice(), argv.len() - at - 1) {
-            (b"auth", 2..) => {
-                login = Some((&argv[at + 1], &argv[at + 2]));
-                at += 3;
-            }
-            (b"setname", 1..) => {
-                name = Some(client::checked_name(&argv[at + 1])?);
-                at += 2;
-            }
-            _ => {
-                let text = format!("ERR Syntax error in HELLO option '{}'", lossy(option));
-                return Err(WireError::Custom(text));
-            }
-        }
-    }
-    // Of several the last counts.
+    let Hello { proto, name, login } = Hello::parse(argv, cx.session.proto)?;
     if let Some(login) = login {
         log_in(cx, argv, login)?;
     }
     if !cx.session.authenticated {
-        return Err(WireError::Static(
-            "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
-             HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and \
-             select the RESP protocol version at the same time",
-        ));
+        return Err(Hello::NO_AUTH);
     }
     if let Some(name) = name {
         cx.client.set_names(|names| names.name = name);
@@ -142,28 +187,38 @@ pub(super) fn hello(
     Ok(())
 }
 
-fn greet(cx: &Context<'_>, w: &mut Writer<'_>) {
-    w.map(7);
+/// Writes the first fields of the reply to HELLO; so many `more` are to follow.
+pub(crate) fn begin_greeting(id: u64, mode: &str, more: usize, w: &mut Writer<'_>) {
+    w.map(5 + more);
     // "redis", because clients branch on it.
     for (field, text) in [("server", "redis"), ("version", REDIS_VERSION)] {
         w.bulk(field.as_bytes());
         w.bulk(text.as_bytes());
     }
     w.bulk(b"proto");
-    w.int(cx.session.proto.number());
+    w.int(w.proto().number());
     w.bulk(b"id");
-    w.int(i64::try_from(cx.client.id).unwrap_or(i64::MAX));
+    w.int(i64::try_from(id).unwrap_or(i64::MAX));
+    w.bulk(b"mode");
+    w.bulk(mode.as_bytes());
+}
+
+fn greet(cx: &Context<'_>, w: &mut Writer<'_>) {
+    let zone = &cx.settings.zone;
     let mode = if cx.session.is_direct { "cluster" } else { "standalone" };
     // Every node takes writes, and there are clients that send none to who greets as a replica. Those of Redis Cluster
     // want to know.
     let is_replica = cx.session.is_direct && !leads_something(cx.shared);
     let role = if is_replica { "replica" } else { "master" };
-    for (field, text) in [("mode", mode), ("role", role)] {
-        w.bulk(field.as_bytes());
-        w.bulk(text.as_bytes());
-    }
+    begin_greeting(cx.client.id, mode, 2 + usize::from(!zone.is_empty()), w);
+    w.bulk(b"role");
+    w.bulk(role.as_bytes());
     w.bulk(b"modules");
     super::diagnostics::modules(w);
+    if !zone.is_empty() {
+        w.bulk(b"availability_zone");
+        w.bulk(zone.as_bytes());
+    }
 }
 
 /// RESET
@@ -185,6 +240,7 @@ pub(super) fn reset(cx: &mut Context<'_>, out: &mut Vec<u8>) -> Result<(), WireE
     });
     cx.client.set_no_evict(false);
     cx.client.set_no_touch(false);
+    cx.client.set_moving_endpoint(None);
     Writer::new(out, cx.session.proto).simple("RESET");
     Ok(())
 }

@@ -5,10 +5,10 @@
 mod acl;
 mod admin;
 mod any_caller;
-mod client;
+pub(super) mod client;
 mod cluster;
 mod config;
-mod connection;
+pub(super) mod connection;
 mod cursor;
 mod debug;
 mod diagnostics;
@@ -16,7 +16,7 @@ mod hot_keys;
 mod migrate;
 mod pause;
 mod persistence;
-mod pubsub;
+pub(super) mod pubsub;
 mod replication;
 pub mod session;
 mod shards;
@@ -34,6 +34,7 @@ use cairn_protocol::ids::NodeId;
 use cairn_protocol::resp::{Argv, Writer};
 
 pub(super) use self::any_caller::answer_script;
+pub(super) use self::connection::check_receipts;
 pub(super) use self::debug::Population;
 pub(super) use self::migrate::Migration;
 use super::Shared;
@@ -176,10 +177,11 @@ fn run(
     }
     let w = &mut Writer::new(out, cx.session.proto);
     match spec.id {
-        Id::Ping => connection::ping(cx, argv, w)?,
+        Id::Ping => connection::ping(cx.session.only_listens(), argv, w)?,
         Id::Echo => w.bulk(&argv[1]),
         // A request that has a command in it never comes here.
         Id::In => return Err(WireError::Syntax),
+        Id::Once => connection::once(cx, argv, w)?,
         Id::Select => connection::select(cx, argv, w)?,
         Id::Time => admin::time(w),
         Id::Auth => connection::auth(cx, argv, w)?,
@@ -214,6 +216,7 @@ fn run(
         Id::ClientGetName => client::get_name(cx, w),
         Id::ClientSetName => client::set_name(cx, argv, w)?,
         Id::ClientSetInfo => client::set_info(cx, argv, w)?,
+        Id::ClientMaintNotifications => client::maint_notifications(cx, argv, w)?,
         Id::ClientNoEvict => client::no_evict(cx, argv, w)?,
         Id::ClientNoTouch => client::no_touch(cx, argv, w)?,
         Id::ClientReply => client::reply(cx, argv, w)?,
@@ -339,6 +342,14 @@ pub(super) fn refusal_in_transaction(command: CommandId) -> Option<&'static str>
 pub(super) fn is_for_subscribers(command: CommandId) -> bool {
     let others = matches!(command, CommandId::Ping | CommandId::Quit | CommandId::Reset);
     others || answers_by_message(command)
+}
+
+/// The answer to any other command of such a client.
+pub(super) fn not_for_subscribers(name: &str) -> WireError {
+    WireError::Custom(format!(
+        "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
+         allowed in this context"
+    ))
 }
 
 /// The text of an argument for an error message.

@@ -9,7 +9,7 @@ use crate::server::Shared;
 use crate::server::messages::pubsub::subscriber::Subscriber;
 
 /// How a subject's commands call themselves in their replies.
-fn verbs(subject: Subject) -> (&'static [u8], &'static [u8]) {
+pub(crate) fn verbs(subject: Subject) -> (&'static [u8], &'static [u8]) {
     match subject {
         Subject::Channel => (b"subscribe", b"unsubscribe"),
         Subject::Pattern => (b"psubscribe", b"punsubscribe"),
@@ -67,7 +67,7 @@ pub(super) fn unsubscribe(
     cx.client.outbox.move_to(&mut cx.session.before_reply);
 }
 
-fn confirm(verb: &[u8], name: Option<&[u8]>, count: usize, w: &mut Writer<'_>) {
+pub(crate) fn confirm(verb: &[u8], name: Option<&[u8]>, count: usize, w: &mut Writer<'_>) {
     w.push(3);
     w.bulk(verb);
     match name {

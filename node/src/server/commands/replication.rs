@@ -17,6 +17,8 @@ pub(super) fn role(cx: &mut Context<'_>, w: &mut Writer<'_>) {
     let (role, members) = (replica.role(), replica.members());
     let is_master = match cx.session.is_direct {
         true => leads_something(cx.shared),
+        // Ruby's redis-client asks a Sentinel again only when its master denies being one.
+        false if cx.shared.identity.sentinel_port > 0 && replica.is_missed() => false,
         false => is_master(role, &cx.shared.config.get(), &cx.client.names()),
     };
     if is_master {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use cairn_engine::Touch;
+use cairn_protocol::once::Once;
 use cairn_protocol::resp::{Limits, Proto};
 use cairn_protocol::{WireError, database};
 
@@ -72,6 +73,14 @@ pub struct Session {
     pub db: u64,
     /// The one that SELECT chose, while CAIRN.IN has named another.
     pub selected: Option<u64>,
+    /// The name that CAIRN.ONCE has given the command at hand, until it is used up.
+    pub once: Option<Once>,
+    /// That prefix has been read.
+    pub has_entered_once: bool,
+    /// The databases that the command at hand names have been looked up.
+    pub has_replaced_names: bool,
+    /// Its user's rules name databases that have not been looked up.
+    pub lacks_numbers: bool,
     /// May it run commands?
     pub authenticated: bool,
     /// Who it is, ...
@@ -116,6 +125,10 @@ impl Session {
             proto: Proto::Resp2,
             db: user.home().unwrap_or(0),
             selected: None,
+            once: None,
+            has_entered_once: false,
+            has_replaced_names: false,
+            lacks_numbers: lacks_numbers(&user),
             authenticated: user.is_open(),
             is_restricted: !user.is_all_powerful(),
             user,
@@ -136,13 +149,19 @@ impl Session {
     }
 
     /// Its client has logged in as `user`.
-    pub fn log_in(&mut self, user: Arc<User>) {
+    pub fn log_in(&mut self, user: &Arc<User>) {
         self.authenticated = true;
-        self.become_user(user);
+        self.become_user(user.after(&self.user));
+    }
+
+    /// Takes note of the number of a name in its user's rules.
+    pub fn learn_number(&mut self, name: &[u8], db: u64) {
+        self.become_user(self.user.with_numbers(|known| (known == name).then_some(db)));
     }
 
     fn become_user(&mut self, user: Arc<User>) {
         self.is_restricted = !user.is_all_powerful();
+        self.lacks_numbers = lacks_numbers(&user);
         if user.home() != self.user.home() {
             *self.selected.as_mut().unwrap_or(&mut self.db) = user.home().unwrap_or(0);
         }
@@ -173,7 +192,7 @@ impl Session {
             self.acl_version = acl.version();
             // The connection of one who is gone is closed; what it has sent already is not executed.
             let gone = || Arc::new(User::new(self.user.name()));
-            let user = acl.user(self.user.name(), settings).unwrap_or_else(gone);
+            let user = acl.user(self.user.name(), settings).unwrap_or_else(gone).after(&self.user);
             if !user.is_all_powerful() && user != self.user || user.home() != self.user.home() {
                 // What it has queued was judged by other rules.
                 self.queue.iter_mut().for_each(|queue| queue.fail());
@@ -191,6 +210,8 @@ impl Session {
 
     /// To be called after each command: moves a skip on to the command it is meant for.
     pub fn end_command(&mut self) {
+        (self.once, self.has_entered_once) = (None, false);
+        self.has_replaced_names = false;
         if let Some(db) = self.selected.take() {
             self.db = db;
         }
@@ -231,6 +252,10 @@ impl Session {
             ..Limits::AUTHENTICATED
         }
     }
+}
+
+fn lacks_numbers(user: &User) -> bool {
+    user.named_databases().any(|(_, db)| database::is_placeholder(db))
 }
 
 #[cfg(test)]

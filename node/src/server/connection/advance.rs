@@ -87,7 +87,8 @@ impl Connection {
             if let Err(detour) = taken {
                 self.close(&mut pass.run, scratch, requests);
                 match detour {
-                    Detour::Stop(next) => return next,
+                    Detour::Stop(next) if self.session.once.is_none() => return next,
+                    Detour::Stop(next) => return self.claim_before(next, requests.argv(*at)),
                     Detour::Turn(way) => {
                         self.turn_to(scratch, way);
                         return Next::Turn;
@@ -126,7 +127,7 @@ impl Connection {
                 let enough = self.queue_exec(scratch) >= SUBMIT_BYTES;
                 Ok((enough || pass.is_exact).then_some(Next::Submit))
             }
-            AnsweredBy::Server if spec.timing.is_at_once() => {
+            AnsweredBy::Server if spec.timing.is_at_once() && self.session.once.is_none() => {
                 let (start, from) = (pass.is_exact.then(clock::now), scratch.out.len());
                 self.run_in_place(scratch, pass.requests, spec, at);
                 // Behind a write its reply lies elsewhere.
@@ -153,6 +154,12 @@ impl Connection {
         let (requests, argv) = (pass.requests, pass.requests.argv(at));
         if is_search(spec) && self.needs_node(spec, argv) {
             return Err(Next::FanOut(spec, Target::Database(Merge::Documents)).into());
+        }
+        if self.session.once.is_some() {
+            return match staging::is_needed(argv) {
+                true => Err(Next::Claim(spec).into()),
+                false => self.take_write(pass, scratch, spec, at),
+            };
         }
         if is_long(spec) && self.reads_here() {
             return Err(Next::PinnedRead(spec).into());
@@ -266,6 +273,7 @@ impl Connection {
             true => batch.push_script_as(spec, db, argv, self.session.user.name(), silent),
             false => batch.push_write(spec, db, argv, silent),
         }
+        batch.name_last(self.session.once);
         batch.held_bytes()
     }
 

@@ -29,7 +29,9 @@ impl Connection {
         }
         let argv = requests.argv(at);
         // Where one of them finds nothing, none behind it does: whatever they ask for is the same.
-        let is_same = |next: &usize| requests.whole(*next).iter().eq(requests.whole(at).iter());
+        let is_same = |next: &usize| {
+            !requests.is_named(at) && requests.whole(*next).iter().eq(requests.whole(at).iter())
+        };
         let behind = (at + 1..requests.len()).take_while(is_same);
         let count = 1 + behind.count();
         let op = OpRef::decode(&attempt.op).map_err(|_| Gone)?;

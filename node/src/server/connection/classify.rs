@@ -17,6 +17,7 @@ use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::routing::Way;
 use crate::routing::target::Target;
+use crate::server::acl::databases::needs_numbers;
 use crate::server::acl::log::{self, Entry};
 use crate::server::acl::selector::{Denied, denied_text};
 use crate::server::acl::user::User;
@@ -53,12 +54,25 @@ pub(super) enum Next {
     LogUses,
     /// RESTORE with a value of a newer server: it is to be had in an older form first.
     Newer,
-    /// The request at hand is to read a snapshot, which has to be found by its name.
-    Snapshot,
+    /// The request at hand needs numbers that have to be asked for.
+    Find(Sought),
+    /// The request at hand has a name that no operation can carry: the log is to note that it was begun.
+    Claim(&'static Spec),
     /// These words are to be run in the place of the request at hand.
     Instead(Vec<Vec<u8>>),
     /// A line of HTTP: nothing behind it is to be executed.
     Http,
+}
+
+/// The names that a request waits for.
+#[derive(Clone, Copy)]
+pub(super) enum Sought {
+    /// Those in its user's rules.
+    User,
+    /// The database or the snapshot behind CAIRN.IN.
+    Prefix,
+    /// The databases among the arguments of this command.
+    Arguments(&'static Spec),
 }
 
 /// Why a request is neither answered nor added to the pending batch.
@@ -88,14 +102,31 @@ impl Connection {
         known: Option<&'static Spec>,
         is_attended: bool,
     ) -> Result<&'static Spec, Detour> {
-        let (argv, mut entered) = (requests.argv(at), Ok(()));
-        if requests.has_prefix(at) && self.session.selected.is_none() {
-            entered = self.enter_database(requests.whole(at), argv);
-            if entered.is_ok() && requests.frames.hidden(at) > 2 {
-                return Err(Next::Snapshot.into());
+        let (argv, mut entered, mut resolved) = (requests.argv(at), Ok(()), None);
+        if self.session.lacks_numbers
+            && self.session.authenticated
+            && resolve(argv).is_ok_and(needs_numbers)
+        {
+            return Err(Next::Find(Sought::User).into());
+        }
+        if requests.has_prefix(at) {
+            if requests.is_named(at) && !self.session.has_entered_once {
+                entered =
+                    self.enter_once(requests.whole(at), argv).map(|spec| resolved = Some(spec));
+            }
+            if let Some(words) = requests.in_database(at)
+                && self.session.selected.is_none()
+            {
+                entered = entered.and_then(|()| self.enter_database(words, (requests, at)));
+                if entered.is_ok()
+                    && (self.session.selected.is_none() || words.len() - argv.len() > 2)
+                {
+                    return Err(Next::Find(Sought::Prefix).into());
+                }
             }
         }
-        let spec = match known.map_or_else(|| entered.and_then(|()| self.admit(argv)), Ok) {
+        let spec = match known.map_or_else(|| entered.and_then(|()| self.admit(resolved, argv)), Ok)
+        {
             Ok(spec) => spec,
             Err(_) if is_http(argv) => return Err(Next::Http.into()),
             Err(refusal) => {
@@ -104,6 +135,9 @@ impl Connection {
         };
         if is_attended && self.is_paused(spec, argv) {
             return Err(Next::Pause(spec).into());
+        }
+        if databases::has_names(spec.id, argv) && !self.session.has_replaced_names {
+            return Err(Next::Find(Sought::Arguments(spec)).into());
         }
         if self.session.is_restricted
             && let Some(home) = self.session.user.home()
@@ -151,8 +185,12 @@ impl Connection {
     }
 
     /// The row that answers a request, if this session may ask for it.
-    fn admit(&self, argv: Argv<'_>) -> Result<&'static Spec, WireError> {
-        let spec = resolve(argv)?;
+    fn admit(
+        &self,
+        resolved: Option<&'static Spec>,
+        argv: Argv<'_>,
+    ) -> Result<&'static Spec, WireError> {
+        let spec = resolved.map_or_else(|| resolve(argv), Ok)?;
         if !self.session.authenticated && !spec.flags.contains(Flags::NO_AUTH) {
             return Err(WireError::NoAuth);
         }
@@ -162,11 +200,7 @@ impl Connection {
             return Err(WireError::Static("ERR Replica can't interact with the keyspace"));
         }
         if self.session.only_listens() && !commands::is_for_subscribers(spec.id) {
-            return Err(WireError::Custom(format!(
-                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
-                 are allowed in this context",
-                spec.name
-            )));
+            return Err(commands::not_for_subscribers(spec.name));
         }
         if self.session.is_restricted && !self.leaves_keys_to_shards(spec, argv) {
             self.check_permission(&self.session.user, spec, db, argv)?;
@@ -214,7 +248,9 @@ impl Connection {
         self.thread.stats.count(
             match denied {
                 Denied::Command => Counter::acl_access_denied_cmd,
-                Denied::Key(_) | Denied::Database(_) => Counter::acl_access_denied_key,
+                Denied::Key(_) | Denied::Database(_) | Denied::DatabaseName(_) => {
+                    Counter::acl_access_denied_key
+                }
                 Denied::Channel(_) => Counter::acl_access_denied_channel,
             },
             1,
@@ -235,6 +271,7 @@ impl Connection {
         // The connection of one who is gone is about to be closed.
         let gone = || Arc::new(User::new(name));
         let user = self.thread.shared.acl.user(name, &settings).unwrap_or_else(gone);
+        let user = user.after(&self.session.user);
         let words: Vec<&[u8]> = self.waits_for.iter().map(Vec::as_slice).collect();
         self.check_permission(
             &user,

@@ -20,7 +20,7 @@ impl Connection {
         }
         self.follow_table();
         let (db, mut all) = (self.session.db, Vec::<Wanted<'_>>::new());
-        for at in (0..requests.len()).filter(|&at| !requests.has_prefix(at)) {
+        for at in (0..requests.len()).filter(|&at| requests.in_database(at).is_none()) {
             let argv = requests.argv(at);
             let Ok(spec) = resolve(argv) else { continue };
             if spec.id == CommandId::Select {

@@ -1,7 +1,7 @@
 //! Commands that several shards have a part in, as a client's connection answers them.
 
-use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::Merge;
+use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::tally::{note_call, note_failure};
@@ -27,6 +27,16 @@ impl Connection {
         let ordered = match target {
             Target::Together => self.order_snapshot(spec, argv).await,
             Target::Database(Merge::Documents) => Some(self.search(spec, argv).await?),
+            _ if self.makes_approximate(spec) => {
+                let words = cairn_engine::with_approximation(argv);
+                let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+                Some(
+                    self.asker()
+                        .execute(spec, Argv::from(&words[..]), target)
+                        .await
+                        .map_err(|_| Gone)?,
+                )
+            }
             _ => None,
         };
         let outcome = match ordered {
@@ -45,6 +55,14 @@ impl Connection {
         Ok(())
     }
 
+    /// Whether `--approximate-vectors` applies to a command. Fields stay exact while a member could not read the choice.
+    fn makes_approximate(&self, spec: &Spec) -> bool {
+        let shared = &self.thread.shared;
+        matches!(spec.id, CommandId::FtCreate | CommandId::FtAlter)
+            && shared.config.get().approximate_vectors
+            && shared.first_replica().all_have_fourth_engine()
+    }
+
     /// Asks several shards for this client.
     pub(super) fn asker(&self) -> Asker<'_> {
         Asker {
@@ -56,6 +74,7 @@ impl Connection {
             touch: self.session.touch,
             takes_stale: self.session.readonly,
             means_led_here: self.session.is_direct,
+            once: self.session.once,
         }
     }
 

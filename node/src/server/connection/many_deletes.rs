@@ -16,8 +16,8 @@ use cairn_protocol::resp::Argv;
 use cairn_store::Spare;
 
 use crate::routing::client::ShardClient;
+use crate::routing::several::integer_in;
 use crate::routing::staging;
-use crate::shard::batch::error_code;
 use crate::shard::replica::Replica;
 use crate::shard::room;
 
@@ -100,19 +100,10 @@ fn add(mut replies: &[u8], deleted: &mut i64) -> Option<WireError> {
     while let Some(end) = replies.iter().position(|byte| *byte == b'\n') {
         let (reply, rest) = replies.split_at(end + 1);
         replies = rest;
-        match number(reply) {
+        match integer_in(reply) {
             Ok(count) => *deleted += count,
             Err(error) => refusal = refusal.or(Some(error)),
         }
     }
     refusal
-}
-
-/// The number that a reply is.
-fn number(reply: &[u8]) -> Result<i64, WireError> {
-    let text = String::from_utf8_lossy(reply.get(1..).unwrap_or_default());
-    match text.trim_end().parse() {
-        Ok(number) if error_code(reply).is_none() => Ok(number),
-        _ => Err(WireError::Custom(text.trim_end().to_owned())),
-    }
 }

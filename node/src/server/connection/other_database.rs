@@ -2,33 +2,40 @@
 //! names its relatives.
 
 use cairn_protocol::WireError;
-use cairn_protocol::command::{CommandId, Spec, resolve};
-use cairn_protocol::number::parse_u64;
+use cairn_protocol::command::blocking::may_wait;
+use cairn_protocol::command::{AnsweredBy, CommandId, Spec, resolve};
+use cairn_protocol::database_name::DatabaseName;
 use cairn_protocol::resp::Argv;
+use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::slot_map::Unit;
 
-use super::spread::on_the_move;
-use super::{Connection, Gone};
-use crate::ops::clock;
+use super::classify::Sought;
+use super::{Connection, Gone, Requests};
+use crate::routing::several::integer_in;
 use crate::server::connection::thread::Scratch;
 
 impl Connection {
-    /// Has the next command be executed in the database that the words `CAIRN.IN db` before it name.
+    /// Has the next command be executed in the database that the words `CAIRN.IN db` before it name. No database is
+    /// entered for a name that has to be asked for.
     ///
     /// # Errors
     /// The refusal for the client.
     pub(super) fn enter_database(
         &mut self,
         whole: Argv<'_>,
-        command: Argv<'_>,
+        (requests, at): (Requests<'_>, usize),
     ) -> Result<(), WireError> {
         if !self.session.authenticated {
             return Err(WireError::NoAuth);
         }
-        let db = self.session.database(&whole[1], &self.thread.settings())?;
+        let number = self.session.database(&whole[1], &self.thread.settings());
+        let name = || DatabaseName::parse(&whole[1]);
+        if number.is_err() && name().is_none() {
+            return number.map(drop);
+        }
         if self.session.is_restricted {
             // A user without SELECT is meant to stay in one database.
-            let select = [&b"select"[..], &whole[1]];
+            let (select, db) = ([&b"select"[..], &whole[1]], self.session.db_of_command());
             self.check_permission(&self.session.user, CommandId::In.spec(), db, whole)?;
             self.check_permission(
                 &self.session.user,
@@ -37,54 +44,96 @@ impl Connection {
                 Argv::from(&select),
             )?;
         }
-        let spec = resolve(command)?;
+        let spec = resolve(requests.argv(at))?;
         if changes_session(spec) {
             let name = spec.name.to_ascii_uppercase();
             return Err(WireError::Custom(format!("ERR {name} cannot follow CAIRN.IN")));
         }
-        self.session.selected = Some(std::mem::replace(&mut self.session.db, db));
+        if let Ok(db) = number {
+            self.enter(db);
+        } else if let Some(db) = name().and_then(|name| self.known_database(name, (requests, at))) {
+            self.enter_named(db, spec, requests.argv(at));
+        }
         Ok(())
     }
 
-    /// Has it read the snapshot `name` of that database instead. False when the client was told why not.
-    pub(super) async fn enter_snapshot(
+    fn enter(&mut self, db: u64) {
+        self.session.selected = Some(std::mem::replace(&mut self.session.db, db));
+    }
+
+    /// The same by a name, which must keep its number while the client waits or watches there.
+    fn enter_named(&mut self, db: u64, spec: &Spec, argv: Argv<'_>) {
+        if spec.answered_by == AnsweredBy::Server || may_wait(spec, argv) {
+            self.client
+                .note_awaited(db, self.session.watching.is_some() || self.session.draft.is_some());
+        }
+        self.enter(db);
+    }
+
+    /// Asks for the numbers that the request at hand needs. True if the request has been answered meanwhile.
+    pub(super) async fn find_names(
         &mut self,
         scratch: &mut Scratch,
-        name: &[u8],
+        sought: Sought,
+        (requests, at): (Requests<'_>, usize),
     ) -> Result<bool, Gone> {
-        let (spec, db, start) = (CommandId::DbNumber.spec(), self.session.db, clock::now());
-        let words = [&b"cairn.db"[..], b"number", name];
-        let (argv, unit) = (Argv::from(&words), Unit::of_family(db));
-        if let Err(refusal) = self.check_version(spec, db, argv) {
-            self.refuse(scratch, None, &refusal);
-            return Ok(false);
-        }
-        self.follow_table();
-        self.current = self.way_of(unit);
-        let reply = loop {
-            let asked =
-                self.ask(&self.current(), |batch| batch.push_read(spec, db, argv, false)).await?;
-            if !asked.is_elsewhere {
-                break asked.reply;
-            }
-            if !self.turn_away(unit, start).await {
-                break self.written(|w| w.error(&on_the_move()));
-            }
+        let found = match sought {
+            Sought::User => self.find_numbers_of_user().await,
+            Sought::Prefix => self.enter_by_names(requests, at).await?,
+            Sought::Arguments(spec) => match self.with_numbers(spec, requests.argv(at)).await {
+                Ok(words) => return self.run_instead(scratch, &words).await.map(|()| true),
+                Err(refusal) => Err(refusal),
+            },
         };
-        let number = reply.strip_prefix(b":").and_then(|text| parse_u64(text.trim_ascii_end()));
-        match number {
-            Some(snapshot) => self.session.db = snapshot,
-            None => {
-                self.session.queue.iter_mut().for_each(|queue| queue.fail());
-                self.place(scratch, |w| w.raw(&reply));
+        let Err(refusal) = found else { return Ok(false) };
+        let refusal = self.spoil(refusal);
+        self.refuse(scratch, None, &refusal);
+        self.session.end_command();
+        Ok(true)
+    }
+
+    /// Runs these words in the place of the request at hand.
+    pub(super) async fn run_instead(
+        &mut self,
+        scratch: &mut Scratch,
+        words: &[Vec<u8>],
+    ) -> Result<(), Gone> {
+        let mut request = Vec::new();
+        push_request(&mut request, words.iter().map(Vec::as_slice));
+        self.run_rewritten(scratch, &request).await
+    }
+
+    /// Enters the database of `CAIRN.IN db [AT snapshot]` unless that is done, and then its snapshot.
+    async fn enter_by_names(
+        &mut self,
+        requests: Requests<'_>,
+        at: usize,
+    ) -> Result<Result<(), WireError>, Gone> {
+        let (words, argv) = (requests.in_database(at).ok_or(Gone)?, requests.argv(at));
+        if let (None, Some(name), Ok(spec)) =
+            (self.session.selected, DatabaseName::parse(&words[1]), resolve(argv))
+        {
+            match self.find_database(name, (requests, at)).await {
+                Ok(db) => self.enter_named(db, spec, argv),
+                Err(refusal) => return Ok(Err(refusal)),
             }
         }
-        Ok(number.is_some())
+        if words.len() - argv.len() == 2 {
+            return Ok(Ok(()));
+        }
+        let (spec, db) = (CommandId::DbNumber.spec(), self.session.db);
+        let question = [&b"cairn.db"[..], b"number", &words[3]];
+        let (argv, unit) = (Argv::from(&question), Unit::of_family(db));
+        if let Err(refusal) = self.check_version(spec, db, argv) {
+            return Ok(Err(refusal));
+        }
+        let reply = self.ask_holder(unit, |batch| batch.push_read(spec, db, argv, false)).await?;
+        Ok(integer_in(&reply).map(|snapshot| self.session.db = snapshot.cast_unsigned()))
     }
 }
 
 /// Whether a command chooses a database or a user, or begins or ends a transaction.
 fn changes_session(spec: &Spec) -> bool {
     use CommandId::{Auth, Discard, Exec, Hello, In, Multi, Reset, Select};
-    matches!(spec.id, Auth | Discard | Exec | Hello | In | Multi | Reset | Select)
+    matches!(spec.id, Auth | Discard | Exec | Hello | In | CommandId::Once | Multi | Reset | Select)
 }

@@ -111,6 +111,7 @@ impl Connection {
             session: self.number(),
             proto: self.session.proto,
             silent: self.session.is_silent(),
+            once: self.session.once,
         };
         let start = clock::now();
         let proposed = loop {

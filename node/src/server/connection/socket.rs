@@ -275,7 +275,7 @@ impl Socket {
 
     /// Closes a client whose replies are longer than the configuration allows, or must not be sent.
     pub(super) fn check_output(&self, bytes: u64) -> Result<(), Gone> {
-        if self.broken.get() {
+        if self.broken.get() || self.client.is_hung_up() {
             return Err(Gone);
         }
         let limit = self.client.output_limit(&self.thread.settings().output_limits).hard_bytes;

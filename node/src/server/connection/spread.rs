@@ -134,6 +134,9 @@ impl Connection {
     /// Takes note that the current shard does not have the keys of a command, and goes where they may be; false once
     /// they have been nowhere for too long. To be asked again and again.
     pub(super) async fn turn_away(&mut self, unit: Unit, since: std::time::Instant) -> bool {
+        if self.current.is_none() {
+            self.await_table().await;
+        }
         if let (Some(table), Some(current)) = (self.table(), &self.current) {
             table.note_elsewhere(unit, current.shard());
         }
@@ -150,12 +153,29 @@ impl Connection {
         argv: Argv<'_>,
         since: std::time::Instant,
     ) -> bool {
-        if self.current.is_none() {
-            self.await_table().await;
-        }
         match target::of(spec, self.session.db, argv) {
             Ok(Target::Unit(unit)) => self.turn_away(unit, since).await,
             _ => false,
+        }
+    }
+
+    /// The reply of whichever shard has a unit to the one command that `fill` puts into a batch.
+    pub(super) async fn ask_holder(
+        &mut self,
+        unit: Unit,
+        fill: impl Fn(&mut Batch),
+    ) -> Result<Vec<u8>, Gone> {
+        let start = clock::now();
+        self.follow_table();
+        self.current = self.way_of(unit);
+        loop {
+            let asked = self.ask(&self.current(), &fill).await?;
+            if !asked.is_elsewhere {
+                return Ok(asked.reply);
+            }
+            if !self.turn_away(unit, start).await {
+                return Ok(self.written(|w| w.error(&on_the_move())));
+            }
         }
     }
 

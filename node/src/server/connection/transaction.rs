@@ -188,6 +188,7 @@ impl Connection {
         let silent = self.drops_reply(scratch);
         let mut batch = self.open_batch(scratch);
         batch.push_exec(queue.ops(), queue.commands(), silent);
+        batch.name_last(self.session.once);
         batch.held_bytes()
     }
 
@@ -213,7 +214,7 @@ impl Connection {
                 // What is watched may have moved, and nobody knows whether it has changed there.
                 let is_known = self.thread.shared.shards.version() == self.watched_version;
                 match !is_known || self.table().is_some_and(|table| table.is_moving) {
-                    true => w.null_array(),
+                    true => return self.answer_broken(scratch, &queue).await,
                     false => w.error(&WireError::CrossSlot),
                 }
                 return After::Continue;
@@ -222,7 +223,8 @@ impl Connection {
         }
         let start = clock::now();
         let executed = loop {
-            let executed = match queue.writes() || !self.reads_here() {
+            let executed = match queue.writes() || self.session.once.is_some() || !self.reads_here()
+            {
                 true => self.exec_writes(scratch, &queue, watching.as_ref()).await,
                 false => match self.exec_reads(&queue, watching.as_ref()).await {
                     Some(executed) => executed,
@@ -246,9 +248,21 @@ impl Connection {
         };
         match executed {
             Executed::Done(parts) => return self.answer_all(scratch, &queue, &parts).await,
-            Executed::Broken => Writer::new(&mut scratch.out, proto).null_array(),
+            Executed::Broken => return self.answer_broken(scratch, &queue).await,
             Executed::Refused(reply) => scratch.out.extend_from_slice(&reply),
             Executed::Elsewhere => Writer::new(&mut scratch.out, proto).error(&on_the_move()),
+        }
+        After::Continue
+    }
+
+    /// Answers a transaction whose watched keys have changed. An earlier attempt at it may have changed them.
+    async fn answer_broken(&mut self, scratch: &mut Scratch, queue: &Queue) -> After {
+        if self.session.once.is_none() {
+            Writer::new(&mut scratch.out, self.session.proto).null_array();
+        } else if let Ok(reply) = Box::pin(self.give_up(super::once::unit_of(queue.ops()))).await {
+            scratch.out.extend_from_slice(&reply);
+        } else {
+            self.socket.break_off();
         }
         After::Continue
     }
@@ -286,6 +300,7 @@ impl Connection {
             batch.set_proto(self.session.proto);
             batch.set_origin(self.number());
             batch.push_exec_alone(&body, &commands, watching.map(Watching::guard));
+            batch.name_last(self.session.once);
             if queue.holds_scripts() {
                 batch.set_note_read(self.note_read());
             }
@@ -299,7 +314,7 @@ impl Connection {
         self.told_to_watch.set(false);
         if way.is_lost() {
             self.socket.break_off();
-            return Executed::Broken;
+            return Executed::Refused(Vec::new());
         }
         let is_elsewhere = way.batch().is_elsewhere();
         let ends = way.batch().take_parts();
@@ -381,7 +396,9 @@ impl Connection {
     /// Writes EXEC's reply; what the server answers is answered now.
     async fn answer_all(&mut self, scratch: &mut Scratch, queue: &Queue, parts: &Parts) -> After {
         let thread = Rc::clone(&self.thread);
-        Writer::new(&mut scratch.out, self.session.proto).array(queue.len());
+        // The replies may be those of an earlier attempt, which had other commands.
+        let count = if self.session.once.is_some() { parts.ends.len() } else { queue.len() };
+        Writer::new(&mut scratch.out, self.session.proto).array(count);
         let ran = || {
             let replied = parts.iter().map(<[u8]>::len);
             let ran = operations(queue.ops()).flatten().zip(replied);

@@ -59,7 +59,10 @@ impl Connection {
                 requests.has_prefix(*at)
                     && resolve(requests.argv(*at)).is_ok_and(may_use_by_reading)
             };
-            let named = |at| self.session.database(&requests.whole(at)[1], &settings).ok();
+            let named = |at| {
+                let text = requests.in_database(at)?.get(1)?;
+                self.session.database(text, &settings).ok().or_else(|| self.known_number(text))
+            };
             read.extend((at + 1..requests.len()).filter(reads).filter_map(named).map(Db));
         }
         if let Way::Here(router) = &self.current() {

@@ -24,6 +24,12 @@ struct Told {
     report: Result<Value, NoReport>,
 }
 
+impl Told {
+    fn answers(&self) -> bool {
+        !matches!(self.report, Err(NoReport::Silent(_)))
+    }
+}
+
 /// Asks every member.
 pub async fn status(shared: &Shared) -> Value {
     let own = shared.first_replica().status().node;
@@ -100,10 +106,19 @@ pub fn withhold(status: &mut Value, may: impl Fn(CommandId) -> bool, may_see_key
 
 /// What the page reads.
 fn assemble(own: NodeId, leader: Option<NodeId>, told: &[Told]) -> Value {
+    let voters = || told.iter().filter(|told| told.member.is_voter);
+    // Nodes can still give reports when they are too slow for their leader, or cut off from it alone.
+    let report = told.iter().find(|told| Some(told.member.node) == leader).map(|told| &told.report);
+    let is_missed = matches!(report, Some(Ok(report)) if report["misses_majority"] == true);
+    let has_majority =
+        !is_missed && voters().filter(|told| told.answers()).count() * 2 > voters().count();
+    // A node remembers its last leader, which can decide nothing without a majority.
+    let leader = leader.filter(|_| has_majority);
     let nodes: Vec<Value> = told.iter().map(|one| node(one, own, leader, told)).collect();
     json!({
         "now_ms": clock::wall_ms(),
         "is_cluster": told.iter().any(|told| !told.member.address.is_empty()),
+        "has_majority": has_majority,
         "problems": problems(told).iter().map(Problem::json).collect::<Vec<_>>(),
         "nodes": nodes,
     })
@@ -121,8 +136,8 @@ fn node(told: &Told, own: NodeId, leader: Option<NodeId>, all: &[Told]) -> Value
         "address": address(told),
         "is_own": member.node == own,
         "is_voter": member.is_voter,
-        "leads": Some(member.node) == leader,
-        "answers": !matches!(report, Err(NoReport::Silent(_))),
+        "leads": Some(member.node) == leader && told.answers(),
+        "answers": told.answers(),
         "lag": known("lag"),
         "silent_ms": known("silent_ms"),
         "console": console(told),
@@ -159,7 +174,7 @@ fn problems(told: &[Told]) -> Vec<Problem> {
     let seen = |told: &Told| Seen {
         address: address(told),
         is_voter: told.member.is_voter,
-        answers: !matches!(told.report, Err(NoReport::Silent(_))),
+        answers: told.answers(),
     };
     let is_member = |told: &&Told| !told.member.address.is_empty();
     let members: Vec<Seen> = told.iter().filter(is_member).map(seen).collect();
@@ -216,6 +231,18 @@ mod tests {
         assert_eq!(nodes[0]["console"], Value::Null, "only its own machine reaches that");
         assert_eq!(nodes[1]["console"], "http://10.0.0.2:8379/");
         assert_eq!(status["problems"].as_array().map(Vec::len), Some(1));
+    }
+
+    #[test]
+    fn nobody_leads_without_a_majority() {
+        let silent = |node| told(node, "h", Err(NoReport::Silent("no answer".into())));
+        let all = [told(1, "h", Ok(json!({}))), silent(2), silent(3)];
+        let status = assemble(NodeId(1), Some(NodeId(1)), &all);
+        assert_eq!(status["has_majority"], false);
+        assert_eq!(status["nodes"][0]["leads"], false);
+        let all =
+            [1, 2, 3].map(|node| told(node, "h", Ok(json!({ "misses_majority": node == 1 }))));
+        assert_eq!(assemble(NodeId(2), Some(NodeId(1)), &all)["has_majority"], false);
     }
 
     #[test]

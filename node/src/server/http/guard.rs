@@ -1,6 +1,7 @@
 //! Who gets in. Three kinds of callers are kept out:
 //!
-//! - who does not know the password of a user who may execute INFO, unless the default user needs none and may;
+//! - who does not know the password of a user (for figures: one who may execute INFO), unless the default user
+//!   needs none and may execute INFO;
 //!   and without a password, as on the clients' port, who comes from another machine while protected mode is on;
 //! - pages of other sites in a browser that can reach this node: browsers say whose page asks;
 //! - pages whose own name was made to lead here (DNS rebinding), for whose requests a browser sees no other
@@ -28,6 +29,21 @@ use crate::server::acl::user::{DEFAULT, User};
 /// How long who names a wrong password waits for the answer: a page can try many, a person few.
 pub const WRONG_PASSWORD: Duration = Duration::from_millis(500);
 
+/// The kinds of requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Asked {
+    /// Whether the node is there or ready, which anybody may ask.
+    Probe,
+    /// Figures that INFO tells, too.
+    Figures,
+    /// The console's files, and the caller's own rights.
+    Page,
+    /// The browser's question for a password, even if the default user needs none.
+    Login,
+    /// Commands of the console.
+    Commands,
+}
+
 /// A request, as far as it matters here.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller<'a> {
@@ -39,8 +55,8 @@ pub struct Caller<'a> {
     pub headers: &'a HeaderMap,
     /// From where.
     pub peer: SocketAddr,
-    /// It asks whether the node is there or ready, which anybody may.
-    pub is_probe: bool,
+    /// The kind of request.
+    pub asked: Asked,
 }
 
 /// Why a request is not answered.
@@ -92,8 +108,8 @@ impl Refusal {
                     .into()
             }
             Refusal::Password { .. } => {
-                "The password of one of the node's users is needed who may execute INFO; without a name it is \
-                 that of 'default'."
+                "The password of one of the node's users is needed; without a name it is that of 'default'. \
+                 For figures the user must be allowed INFO."
                     .into()
             }
         }
@@ -111,13 +127,16 @@ pub fn check(
     settings: &Settings,
     hostname: &str,
 ) -> Result<Option<Arc<User>>, Refusal> {
-    if ![Method::GET, Method::HEAD].contains(caller.method) {
+    let has_commands = caller.asked == Asked::Commands;
+    if !has_commands && ![Method::GET, Method::HEAD].contains(caller.method) {
         return Err(Refusal::Method);
     }
-    if !is_own_page(caller.headers) {
+    // A form cannot send this header. A script of another site needs a preflight for it, which is refused.
+    let is_marked = caller.headers.contains_key("x-cairn-console");
+    if !is_own_page(caller.headers) || has_commands && !is_marked {
         return Err(Refusal::OtherSite);
     }
-    if caller.is_probe {
+    if caller.asked == Asked::Probe {
         return Ok(None);
     }
     if acl.knows() == Knows::Nothing {
@@ -127,12 +146,14 @@ pub fn check(
     let named = name_and_password(caller.headers).and_then(|(name, password)| {
         acl.user(&name, settings).filter(|user| user.takes(&password))
     });
-    let nameless = usual.is_open().then(|| Arc::clone(&usual));
-    let Some(user) = named.into_iter().chain(nameless).find(|user| may(user, CommandId::Info))
-    else {
+    let named = named.filter(|user| caller.asked != Asked::Figures || may(user, CommandId::Info));
+    let is_open = caller.asked != Asked::Login && usual.is_open() && may(&usual, CommandId::Info);
+    let Some(user) = named.or_else(|| is_open.then(|| Arc::clone(&usual))) else {
         return Err(Refusal::Password { was_given: caller.headers.contains_key(AUTHORIZATION) });
     };
-    if !usual.is_open() {
+    // Any page can name a user who has no password.
+    let lacks_password = usual.is_open() || has_commands && user.is_open();
+    if !lacks_password {
         return Ok(Some(user));
     }
     if settings.protected_mode && !caller.peer.ip().to_canonical().is_loopback() {
@@ -207,7 +228,7 @@ fn is_own_name(host: &str, names: [&str; 3]) -> bool {
 }
 
 /// Name and password of HTTP's Basic authentication; without a name it is the default user's.
-fn name_and_password(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
+pub fn name_and_password(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, words) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let words = BASE64_STANDARD
         .decode(words.trim())
@@ -235,8 +256,13 @@ mod tests {
             map.append(*name, HeaderValue::from_str(value).expect("a header"));
         }
         let peer = SocketAddr::from((peer, 1));
-        let caller =
-            Caller { method: &Method::GET, authority: None, headers: &map, peer, is_probe: false };
+        let caller = Caller {
+            method: &Method::GET,
+            authority: None,
+            headers: &map,
+            peer,
+            asked: Asked::Figures,
+        };
         check(caller, &acl(), settings, "Machine-1").map(drop)
     }
 
@@ -352,12 +378,12 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(HOST, HeaderValue::from_static("load-balancer.example"));
         let peer = SocketAddr::from(([192, 0, 2, 1], 1));
-        let ask = |method: &Method, is_probe: bool| {
-            let caller = Caller { method, authority: None, headers: &headers, peer, is_probe };
+        let ask = |method: &Method, asked: Asked| {
+            let caller = Caller { method, authority: None, headers: &headers, peer, asked };
             check(caller, &acl(), &settings, "").map(drop)
         };
-        assert_eq!(ask(&Method::GET, true), Ok(()));
-        assert_eq!(ask(&Method::POST, true), Err(Refusal::Method));
-        assert_eq!(ask(&Method::GET, false), Err(Refusal::Password { was_given: false }));
+        assert_eq!(ask(&Method::GET, Asked::Probe), Ok(()));
+        assert_eq!(ask(&Method::POST, Asked::Probe), Err(Refusal::Method));
+        assert_eq!(ask(&Method::GET, Asked::Figures), Err(Refusal::Password { was_given: false }));
     }
 }

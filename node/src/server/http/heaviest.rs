@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_engine::names::name_of;
 use cairn_protocol::ids::ShardId;
 use cairn_store::databases::cursor_of;
 use cairn_store::{Db, View};
@@ -20,6 +21,7 @@ const TOLD: usize = 12;
 #[derive(Debug)]
 struct Family {
     db: Db,
+    name: Option<String>,
     bytes: u64,
     keys: u64,
     relatives: u64,
@@ -72,7 +74,8 @@ impl Heaviest {
         if place < TOLD {
             let limit_bytes = view.facts(db)?.map_or(0, |facts| facts.rules.limit_bytes);
             let (keys, relatives) = (view.len(db), view.relatives(db)?.0);
-            self.now.insert(place, Family { db, bytes, keys, relatives, limit_bytes });
+            let name = name_of(view, db)?.map(|name| name.escape_ascii().to_string());
+            self.now.insert(place, Family { db, name, bytes, keys, relatives, limit_bytes });
             self.now.truncate(TOLD);
         }
         Ok(())
@@ -81,9 +84,10 @@ impl Heaviest {
     /// In JSON.
     pub(super) fn told(&self) -> Value {
         let told = |family: &Family| {
-            let Family { db, bytes, keys, relatives, limit_bytes } = family;
+            let Family { db, name, bytes, keys, relatives, limit_bytes } = family;
             json!({
-                "db": db.0, "bytes": bytes, "keys": keys, "relatives": relatives, "limit_bytes": limit_bytes,
+                "db": db.0, "name": name,
+                "bytes": bytes, "keys": keys, "relatives": relatives, "limit_bytes": limit_bytes,
             })
         };
         self.whole.as_ref().unwrap_or(&self.now).iter().map(told).collect()

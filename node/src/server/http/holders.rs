@@ -138,7 +138,7 @@ impl Seen {
         }
         let place = self.largest.partition_point(|large| large.bytes >= bytes);
         if place < TOLD {
-            let (key, ty) = (key.into_owned(), record.ty().name());
+            let (key, ty) = (key.into_owned(), record.ty().name(record.encoding()));
             self.largest.insert(place, Large { bytes, db, key, ty });
             self.largest.truncate(TOLD);
         }

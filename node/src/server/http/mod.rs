@@ -1,4 +1,4 @@
-//! The HTTP port: the console, the metrics and the probes. Nothing can be changed through it.
+//! The HTTP port: the console, the metrics and the probes.
 //!
 //! | path | answers |
 //! |---|---|
@@ -6,13 +6,15 @@
 //! | `/metrics` | what Prometheus collects |
 //! | `/health` | 200 while the node runs |
 //! | `/ready` | 200 while it should be sent clients, else 503: the judgement of [`readiness`] |
-//! | `/api/status` | the console's own: it changes with the page |
+//! | `/console/*`, `/login`, `/api/*` | the console's own: they change with the page |
 //!
 //! [`derived_port`] says where it listens, [`serve`] bounds what a caller may take up, [`guard`] who gets in;
 //! [`report`] and [`problems`] are this node in words, [`cluster`] gathers those of all, [`history`] keeps
 //! what the plots show, [`holders`] finds what the memory is full of, [`prometheus`] names the metrics.
+//! [`relay`] executes the commands of the pages about databases, for the callers that [`exposure`] allows.
 
 mod cluster;
+mod exposure;
 mod guard;
 mod heaviest;
 pub mod history;
@@ -20,6 +22,7 @@ pub mod holders;
 mod page;
 pub mod problems;
 mod prometheus;
+mod relay;
 mod report;
 mod serve;
 
@@ -28,14 +31,16 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use cairn_protocol::command::CommandId;
 use http_body_util::Full;
 use hyper::body::{Body, Incoming};
 use hyper::header::{
     ALLOW, CACHE_CONTROL, CONNECTION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName,
-    HeaderValue, REFERRER_POLICY, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
+    HeaderValue, LOCATION, REFERRER_POLICY, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
+    X_FRAME_OPTIONS,
 };
-use hyper::{Request, Response, StatusCode};
-use serde_json::Value;
+use hyper::{Method, Request, Response, StatusCode};
+use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 pub use serve::HttpThread;
@@ -47,12 +52,13 @@ use super::stats::info::{self, Snapshot};
 use super::stats::readiness;
 use crate::ops::metrics::{Counter, Shard as Stats};
 use crate::ops::{clock, host};
-use guard::{Caller, Refusal};
-use page::Page;
+use guard::{Asked, Caller, Refusal};
+use relay::Accept;
 
 /// For so long the answer to one page does for others: each asks all nodes.
 const STATUS_FOR: Duration = Duration::from_secs(1);
 
+const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// How this node is, for other nodes' consoles; None once it is gone.
@@ -70,48 +76,85 @@ struct Site {
     shared: Arc<Shared>,
     /// Of this thread.
     stats: Arc<Stats>,
-    page: Page,
+    accept: Accept,
     hostname: String,
     /// How the cluster was when a page asked last, and since when that is there.
     status: Mutex<Option<(Instant, Value)>>,
 }
 
 impl Site {
-    fn new(shared: Arc<Shared>) -> Site {
+    fn new(shared: Arc<Shared>, accept: Accept) -> Site {
         let stats = shared.metrics.shard();
         let status = Mutex::default();
-        Site { shared, stats, page: Page::new(), hostname: host::name(), status }
+        Site { shared, stats, accept, hostname: host::name(), status }
     }
 
-    /// Answers one request, whose body nobody reads.
-    async fn answer(&self, request: Request<Incoming>, peer: SocketAddr) -> Response<Full<Bytes>> {
-        let path = request.uri().path();
-        let caller = Caller {
-            method: request.method(),
-            authority: request.uri().authority().map(|authority| authority.as_str()),
-            headers: request.headers(),
-            peer,
-            is_probe: matches!(path, "/health" | "/ready"),
+    /// Answers one request that came from `peer` to the address `local`.
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        peer: SocketAddr,
+        local: SocketAddr,
+    ) -> Response<Full<Bytes>> {
+        let (head, mut body) = request.into_parts();
+        let path = head.uri.path();
+        let asked = match path {
+            "/health" | "/ready" => Asked::Probe,
+            "/login" => Asked::Login,
+            "/api/commands" if head.method == Method::POST => Asked::Commands,
+            _ if path == "/api/session" || page::file(path).is_some() => Asked::Page,
+            _ => Asked::Figures,
         };
+        let authority = head.uri.authority().map(|authority| authority.as_str());
+        let caller =
+            Caller { method: &head.method, authority, headers: &head.headers, peer, asked };
         let settings = self.shared.config.get();
+        let why_closed = |user: &User| exposure::why_closed(caller, local.ip(), user, &settings);
         let mut response = match guard::check(caller, &self.shared.acl, &settings, &self.hostname) {
+            Ok(Some(user)) if asked == Asked::Commands => match why_closed(&user) {
+                Some(why) => answer(StatusCode::FORBIDDEN, TEXT, why),
+                None => self.execute(caller, local, &user, &mut body).await,
+            },
+            Ok(Some(user)) if path == "/api/session" => session(&user, why_closed(&user)),
             Ok(user) => self.route(path, user.as_deref()).await,
             Err(refusal) => self.refuse(&refusal).await,
         };
-        if !request.body().is_end_stream() {
-            // What it sends would be taken for the next request.
+        if !body.is_end_stream() {
+            // The rest of the body would be taken for the next request.
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response
     }
 
+    async fn execute(
+        &self,
+        caller: Caller<'_>,
+        local: SocketAddr,
+        user: &User,
+        body: &mut Incoming,
+    ) -> Response<Full<Bytes>> {
+        let (_, password) = guard::name_and_password(caller.headers).unwrap_or_default();
+        // The port tells the console's connections from others, in CLIENT LIST and in the logs.
+        let address = SocketAddr::new(caller.peer.ip(), local.port());
+        match relay::execute(&self.accept, address, user, &password, body).await {
+            Ok(replies) => answer(StatusCode::OK, JSON, replies.to_string()),
+            Err((status, why)) => answer(status, TEXT, why),
+        }
+    }
+
     /// Shows what `user` may know.
     async fn route(&self, path: &str, user: Option<&User>) -> Response<Full<Bytes>> {
+        if let Some((kind, text)) = page::file(path) {
+            let mut response = answer(StatusCode::OK, kind, text);
+            response
+                .headers_mut()
+                .insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(page::POLICY));
+            return response;
+        }
         match path {
-            "/" => {
-                let mut response =
-                    answer(StatusCode::OK, "text/html; charset=utf-8", self.page.html());
-                response.headers_mut().insert(CONTENT_SECURITY_POLICY, self.page.policy());
+            "/login" => {
+                let mut response = answer(StatusCode::SEE_OTHER, TEXT, "");
+                response.headers_mut().insert(LOCATION, HeaderValue::from_static("/"));
                 response
             }
             "/metrics" => {
@@ -123,7 +166,7 @@ impl Site {
                 let mut status = self.status().await;
                 let may = |command| user.is_some_and(|user| guard::may(user, command));
                 cluster::withhold(&mut status, may, user.is_some_and(guard::may_see_keys));
-                answer(StatusCode::OK, "application/json", status.to_string())
+                answer(StatusCode::OK, JSON, status.to_string())
             }
             "/health" => answer(StatusCode::OK, TEXT, "ok\n"),
             // Why not is told by the console, to those who may know.
@@ -170,6 +213,20 @@ impl Site {
         }
         response
     }
+}
+
+/// Tells the page who looks at it, so that it offers only what can work.
+fn session(user: &User, why_closed: Option<&str>) -> Response<Full<Bytes>> {
+    let commands = relay::CHANGES.iter().chain(&[CommandId::Info]);
+    let allowed = commands.map(|id| id.spec()).filter(|spec| user.has_command(spec));
+    let session = json!({
+        "user": String::from_utf8_lossy(user.name()),
+        "has_password": !user.is_open(),
+        "home": user.describe_home(),
+        "commands": allowed.map(|spec| spec.name).collect::<Vec<_>>(),
+        "why_closed": why_closed,
+    });
+    answer(StatusCode::OK, JSON, session.to_string())
 }
 
 /// An answer that nobody keeps, frames, guesses the type of, or reads from another site.

@@ -1,47 +1,33 @@
-//! The console's page: one document, in which its style and its script lie. The browser is told what these
-//! two are, and takes no others, whatever a text in the page may contain.
+//! The console's files. The browser is told to take no other style or script, whatever a text in the page contains.
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use bytes::Bytes;
-use hyper::header::HeaderValue;
-use ring::digest::{SHA256, digest};
+/// The browser may load only this node's files, and may make no markup of a string.
+pub const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
+    img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+    require-trusted-types-for 'script'";
 
-const HTML: &str = include_str!("page/console.html");
-const STYLE: &str = include_str!("page/console.css");
-const SCRIPT: &str = include_str!("page/console.js");
-
-/// The page as it is sent.
-pub struct Page {
-    html: Bytes,
-    policy: HeaderValue,
+macro_rules! modules {
+    ($($name:literal)*) => {
+        &[$((concat!("/console/", $name, ".js"), include_str!(concat!("page/", $name, ".js")))),*]
+    };
 }
 
-impl Page {
-    /// Puts it together.
-    pub fn new() -> Page {
-        let html = HTML.replace("/*style*/", STYLE).replace("/*script*/", SCRIPT);
-        let hash = |text: &str| BASE64_STANDARD.encode(digest(&SHA256, text.as_bytes()));
-        let policy = format!(
-            "default-src 'none'; style-src 'sha256-{}'; script-src 'sha256-{}'; connect-src 'self'; img-src \
-             data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
-            hash(STYLE),
-            hash(SCRIPT)
-        );
-        // It is all ASCII; without one the strictest that there is would do.
-        let policy = HeaderValue::from_str(&policy)
-            .unwrap_or_else(|_| HeaderValue::from_static("default-src 'none'"));
-        Page { html: html.into(), policy }
-    }
+/// The scripts by their paths. Each imports only those before it.
+const MODULES: &[(&str, &str)] = modules!(
+    "dom" "words" "api" "widgets" "cluster" "load" "memory" "commands" "databases" "family" "changes"
+    "json" "value" "keys" "history" "compare" "indexes" "models" "database" "main"
+);
 
-    /// The document.
-    pub fn html(&self) -> Bytes {
-        self.html.clone()
-    }
-
-    /// What the browser may do with it.
-    pub fn policy(&self) -> HeaderValue {
-        self.policy.clone()
+/// The media type and the text of the file at `path`.
+pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
+    match path {
+        "/" => Some(("text/html; charset=utf-8", include_str!("page/console.html"))),
+        "/console/console.css" => {
+            Some(("text/css; charset=utf-8", include_str!("page/console.css")))
+        }
+        _ => {
+            let (_, text) = MODULES.iter().find(|(known, _)| *known == path)?;
+            Some(("text/javascript; charset=utf-8", text))
+        }
     }
 }
 
@@ -50,15 +36,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_needs_nothing_from_outside_and_makes_no_markup_of_texts() {
-        let page = Page::new();
-        let html = std::str::from_utf8(&page.html).expect("text");
-        assert!(html.contains(STYLE) && html.contains(SCRIPT));
-        for outside in ["src=", "@import", "url(", "https://", "<link rel=\"stylesheet"] {
-            assert!(!html.contains(outside), "{outside}");
-        }
-        for markup in ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval("] {
-            assert!(!SCRIPT.contains(markup), "{markup}");
+    fn scripts_import_only_earlier_ones_and_make_no_markup_of_texts() {
+        for (at, (path, script)) in MODULES.iter().enumerate() {
+            for import in script.lines().filter(|line| line.starts_with("import ")) {
+                let names = |path: &str| import.contains(&path.replace("/console", "'."));
+                assert!(MODULES[..at].iter().any(|(path, _)| names(path)), "{path}: {import}");
+            }
+            for markup in
+                ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval("]
+            {
+                assert!(!script.contains(markup), "{path}: {markup}");
+            }
         }
     }
 }

@@ -17,6 +17,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::task::LocalSet;
 
 use super::Site;
+use super::relay::Accept;
 use crate::server::Shared;
 
 /// Connections at once; more are closed.
@@ -46,6 +47,7 @@ impl HttpThread {
     pub fn start(
         listeners: Vec<std::net::TcpListener>,
         shared: &Arc<Shared>,
+        accept: Accept,
     ) -> io::Result<Option<HttpThread>> {
         if listeners.is_empty() {
             return Ok(None);
@@ -54,7 +56,7 @@ impl HttpThread {
         let (stop, stopped) = oneshot::channel();
         let shared = Arc::clone(shared);
         let thread = std::thread::Builder::new().name("cairn-http".into()).spawn(move || {
-            let site = Rc::new(Site::new(shared));
+            let site = Rc::new(Site::new(shared, accept));
             LocalSet::new().block_on(&runtime, async {
                 let room = Arc::new(Semaphore::new(CONNECTIONS));
                 for listener in listeners {
@@ -106,9 +108,10 @@ async fn accept_all(listener: std::net::TcpListener, site: Rc<Site>, room: Arc<S
 
 /// Answers one caller, who may ask again, and closes one that is slow to ask or to read.
 async fn serve(stream: TcpStream, peer: SocketAddr, site: Rc<Site>) {
+    let Ok(local) = stream.local_addr() else { return };
     let answer = service_fn(move |request| {
         let site = Rc::clone(&site);
-        async move { Ok::<_, Infallible>(site.answer(request, peer).await) }
+        async move { Ok::<_, Infallible>(site.answer(request, peer, local).await) }
     });
     let mut connection = std::pin::pin!(
         http1::Builder::new()

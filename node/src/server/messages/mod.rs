@@ -1,8 +1,9 @@
-//! Pushes to clients: published messages, events, invalidations and MONITOR.
+//! Pushes to clients: published messages, events, invalidations, MONITOR and MOVING.
 
 pub mod feeds;
 pub mod messenger;
 pub mod monitor;
+pub mod moving;
 pub mod notifications;
 pub mod pubsub;
 pub mod tracking;

@@ -1,7 +1,7 @@
 //! MONITOR: clients that are shown every command that this node executes for others.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -58,10 +58,10 @@ impl Monitors {
     pub fn show(
         &self,
         limits: &OutputLimits,
-        (now_us, db, from): (u64, u64, SocketAddr),
+        (now_us, db, from): (u64, u64, impl Display),
         (spec, argv): (&'static Spec, Argv<'_>),
     ) {
-        // What scripts call is not shown here, and so they are themselves, whatever their flags say.
+        // Scripts have SKIP_MONITOR only because Redis shows them earlier, before their commands.
         let is_script = spec.answered_by == AnsweredBy::Script;
         let is_hidden = [Flags::SKIP_MONITOR, Flags::ADMIN].iter().any(|f| spec.flags.contains(*f));
         let is_hidden = is_hidden && !is_script;
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     fn shown(words: &[&[u8]]) -> String {
-        let address = SocketAddr::from(([127, 0, 0, 1], 60866));
+        let address = std::net::SocketAddr::from(([127, 0, 0, 1], 60866));
         let monitors = Arc::<Monitors>::default();
         let client = Arc::new(Client::new(1, address, address, 3));
         assert!(!monitors.has_some());

@@ -79,6 +79,8 @@ pub struct Snapshot {
     pub tcp_port: u16,
     pub tls_port: u16,
     pub direct_port: u16,
+    pub sentinel_port: u16,
+    pub zone: String,
     pub unixsocket: String,
     /// It is told to a client of Redis Cluster.
     pub is_direct: bool,
@@ -98,6 +100,9 @@ pub struct Snapshot {
     /// Clients of other nodes that watch keys here.
     pub watching_clients_of_peers: u64,
     pub watched_keys: u64,
+    /// Those of each database, and how many of them are being filled.
+    pub indexes: [[usize; 2]; Db::CLASSIC as usize],
+    pub index_bytes: u64,
     /// Channels, patterns and shard channels that clients of this node subscribe to.
     pub subscriptions: [usize; 3],
     pub tracking: TrackingCounts,
@@ -144,6 +149,8 @@ pub struct Snapshot {
     pub leaked_pieces: u64,
     pub snapshots: u64,
     pub snapshots_kept_bytes: u64,
+    /// The replies that are kept for commands which may come again.
+    pub receipts_bytes: u64,
     /// The databases from 16 on and the branches, in the replicas of this node.
     pub databases: TableSums,
     /// In some shard, snapshots take the room that data could have.
@@ -213,6 +220,8 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
         tcp_port: identity.port,
         tls_port: identity.tls_port,
         direct_port: identity.direct_port,
+        sentinel_port: identity.sentinel_port,
+        zone: settings.zone.clone(),
         unixsocket: settings.unixsocket.clone().unwrap_or_default().display().to_string(),
         mapped_bytes: shared.mapped.usage().bytes,
         artifacts: shared.artifacts.shelf.usage(),
@@ -307,6 +316,7 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     snapshot.dead_bytes = usage.dead_bytes;
     snapshot.leaked_pieces = store.leaked().pieces;
     snapshot.snapshots_kept_bytes = usage.kept_bytes;
+    snapshot.receipts_bytes = store.receipts_bytes();
     snapshot.databases = store.view().totals();
     snapshot.filled_by_snapshots = store.is_filled_by_snapshots();
     // A damaged catalogue is told by CAIRN.SNAPSHOT LIST; INFO has no place for an error.
@@ -320,6 +330,7 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     snapshot.dropped_trees = store.trees_cut_off();
     snapshot.cached_scripts = cached_scripts(store.view());
     snapshot.watched_keys = engine.watches().len() as u64;
+    (snapshot.indexes, snapshot.index_bytes) = (engine.index_counts(), engine.index_bytes());
     let (view, now_ms) = (store.view(), shared.first_replica().wall_ms().max(store.clock_ms()));
     snapshot.keyspace = (0..databases).map(|db| keys_of(&view, Db(db), now_ms)).collect();
     let (term, index) = store.applied();
@@ -360,6 +371,7 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
         snapshot.dead_bytes += usage.dead_bytes;
         snapshot.leaked_pieces += store.leaked().pieces;
         snapshot.snapshots_kept_bytes += usage.kept_bytes;
+        snapshot.receipts_bytes += store.receipts_bytes();
         snapshot.databases = snapshot.databases.and(store.view().totals());
         snapshot.filled_by_snapshots |= store.is_filled_by_snapshots();
         snapshot.pool_bytes += usage.extents_bytes;
@@ -368,6 +380,10 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
         snapshot.has_switched &= store.has_fourth_engine();
         snapshot.dropped_trees += store.trees_cut_off();
         snapshot.watched_keys += engine.watches().len() as u64;
+        snapshot.index_bytes += engine.index_bytes();
+        for (most, own) in snapshot.indexes.iter_mut().zip(engine.index_counts()) {
+            *most = own.max(*most);
+        }
         // Each shard has its part of every snapshot, and every script.
         let snapshots = store.snapshots().map_or(0, |snapshots| snapshots.len() as u64);
         snapshot.snapshots = snapshot.snapshots.max(snapshots);
@@ -417,7 +433,8 @@ fn executable() -> String {
 type Section = (&'static str, fn(&Snapshot, &mut Lines));
 
 /// The modules that clients look for, though they are built in: each name with the version whose commands Cairn has.
-pub(crate) const MODULES: [(&str, i64); 2] = [("search", 80800), ("ReJSON", 80800)];
+pub(crate) const MODULES: [(&str, i64); 3] =
+    [("search", 80800), ("ReJSON", 80800), ("vectorset", 1)];
 
 /// In the order of Redis, ours last.
 const SECTIONS: &[Section] = &[
@@ -429,6 +446,7 @@ const SECTIONS: &[Section] = &[
     ("Replication", replication),
     ("CPU", cpu),
     ("Modules", modules),
+    ("Search", search),
     ("Commandstats", commandstats),
     ("Errorstats", errorstats),
     ("Latencystats", latencystats),
@@ -439,7 +457,7 @@ const SECTIONS: &[Section] = &[
 ];
 
 /// Sections that INFO leaves out unless they, `all` or `everything` are asked for.
-const ON_DEMAND: [&str; 2] = ["Commandstats", "Latencystats"];
+const ON_DEMAND: [&str; 3] = ["Commandstats", "Latencystats", "Search"];
 
 /// The text of INFO for `sections`, given in lower case; none means the default ones.
 pub fn render(snapshot: &Snapshot, sections: &[String]) -> String {
@@ -463,6 +481,7 @@ fn is_wanted(name: &str, sections: &[String]) -> bool {
         || sections.iter().any(|section| match section.as_str() {
             "default" => by_default,
             "all" | "everything" => true,
+            "modules" if name == "Search" => true,
             section => section.eq_ignore_ascii_case(name),
         })
 }
@@ -479,6 +498,13 @@ impl Lines {
         self.field(name, bytes);
         self.field(&format!("{name}_human"), human_bytes(bytes));
     }
+}
+
+fn search(info: &Snapshot, lines: &mut Lines) {
+    let [all, filling] = [0, 1].map(|at| info.indexes.iter().map(|it| it[at]).sum::<usize>());
+    lines.field("search_number_of_indexes", all);
+    lines.field("search_number_of_active_indexes_indexing", filling);
+    lines.bytes("search_used_memory_indexes", info.index_bytes);
 }
 
 fn modules(_: &Snapshot, lines: &mut Lines) {
@@ -510,6 +536,7 @@ fn server(s: &Snapshot, lines: &mut Lines) {
     lines.field("executable", &s.executable);
     lines.field("config_file", &s.config_file);
     lines.field("io_threads_active", u8::from(s.io_threads > 1));
+    lines.field("availability_zone", &s.zone);
 }
 
 fn clients(s: &Snapshot, lines: &mut Lines) {
@@ -615,6 +642,8 @@ fn stats(s: &Snapshot, lines: &mut Lines) {
     count(lines, C::expired_subkeys);
     count(lines, C::evicted_keys);
     count(lines, C::evicted_keys_idle_ms);
+    count(lines, C::repeated_batches);
+    count(lines, C::lost_batches);
     count(lines, C::room_waits);
     count(lines, C::room_wait_usec);
     count(lines, C::voided_operations);
@@ -755,6 +784,7 @@ fn cairn(s: &Snapshot, lines: &mut Lines) {
     lines.field("cairn_version", env!("CARGO_PKG_VERSION"));
     lines.field("engine_switched", u8::from(s.has_switched));
     lines.field("direct_port", s.direct_port);
+    lines.field("sentinel_port", s.sentinel_port);
     lines.field("medium", s.medium);
     lines.field("log_medium", s.log_medium);
     if let Some(Dax { map_sync, instruction }) = s.dax {
@@ -776,6 +806,7 @@ fn cairn(s: &Snapshot, lines: &mut Lines) {
     lines.field("log_held_bytes", s.log.held_bytes);
     lines.field("snapshots", s.snapshots);
     lines.field("snapshots_kept_bytes", s.snapshots_kept_bytes);
+    lines.field("receipts_bytes", s.receipts_bytes);
     lines.field("databases", s.databases.databases);
     lines.field("databases_keys", s.databases.keys);
     lines.field("databases_bytes", s.databases.bytes);
@@ -911,7 +942,7 @@ mod tests {
     #[test]
     fn the_default_leaves_out_what_redis_leaves_out() {
         let default = text(&[]);
-        assert!(default.starts_with("# Server\r\nredis_version:7.4"));
+        assert!(default.starts_with("# Server\r\nredis_version:8.8"));
         assert!(default.contains("\r\n\r\n# Keyspace\r\ndb1:keys=3,expires=1,avg_ttl=70\r\n"));
         assert!(default.contains("# Cairn\r\n"));
         assert!(!default.contains("Commandstats"));
@@ -923,6 +954,7 @@ mod tests {
     fn sections_are_chosen_by_name() {
         assert_eq!(text(&["keyspace"]), "# Keyspace\r\ndb1:keys=3,expires=1,avg_ttl=70\r\n");
         assert_eq!(text(&["nonsense"]), "");
+        assert!(text(&["search"]).starts_with("# Search\r\nsearch_number_of_indexes:0\r\n"));
         let two = text(&["cluster", "errorstats"]);
         assert_eq!(
             two,

@@ -31,6 +31,8 @@ pub struct Node {
     pub port: u16,
     /// The port of its peers.
     pub peer_port: u16,
+    /// Its `--zone`, or nothing.
+    pub zone: String,
     /// Whether it has answered lately.
     pub is_there: bool,
     /// The master whose data it has, if it is none itself.
@@ -85,6 +87,7 @@ impl Topology {
                     host,
                     port,
                     peer_port: peer_port(shared, &known, *node),
+                    zone: shared.keeper.zone(*node),
                     is_there: shared.keeper.answers(*node),
                     master: None,
                 })
@@ -220,6 +223,7 @@ mod tests {
             host: "10.0.0.1".to_owned(),
             port: 7379,
             peer_port: 16379,
+            zone: String::new(),
             is_there: true,
             master: None,
         }

@@ -1,4 +1,4 @@
-//! Ports that follow from the clients' unless they are given: that of the console, and the direct one.
+//! Ports that follow from the clients' unless they are given: that of the console, the direct one, and Sentinel's.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -42,6 +42,16 @@ pub const DIRECT: Purpose = Purpose {
     doing: "listen for clients of Redis Cluster",
     choice: |settings| settings.direct_port,
     addresses: |settings| (&settings.bind, &settings.bind_if_there),
+};
+
+/// Redis Sentinel.
+pub const SENTINEL: Purpose = Purpose {
+    option: "--sentinel-port",
+    offset: 20_000,
+    lacking: "no port for clients of Redis Sentinel",
+    doing: "listen for clients of Redis Sentinel",
+    choice: |settings| settings.sentinel.port,
+    ..DIRECT
 };
 
 /// Addresses that were taken; nobody can connect yet.

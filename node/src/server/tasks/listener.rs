@@ -19,7 +19,7 @@ use crate::server::Shared;
 use crate::server::clients::registry::Client;
 use crate::server::connection::thread::{Accepted, Arrival};
 
-const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+pub(crate) const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
 const PROTECTED: &[u8] = b"-DENIED Cairn is running in protected mode because protected mode is \
 enabled and no password is set for the default user. In this mode connections are only accepted \
@@ -116,7 +116,7 @@ pub async fn accept_local(listener: UnixListener, dealer: Dealer) {
     }
 }
 
-async fn accepted<T>(outcome: io::Result<T>) -> Option<T> {
+pub(crate) async fn accepted<T>(outcome: io::Result<T>) -> Option<T> {
     if let Err(error) = &outcome {
         // Usually no file descriptors: wait for some to be closed.
         tracing::warn!("cannot accept a connection: {error}");
@@ -137,7 +137,8 @@ impl Dealer {
         Dealer { shared, stats }
     }
 
-    fn take(&self, mut stream: std::net::TcpStream, address: SocketAddr) {
+    /// Has a connection served, or tells it why not.
+    pub fn take(&self, mut stream: std::net::TcpStream, address: SocketAddr) {
         match self.admit(&stream, address) {
             Ok(client) => self.deal(Accepted { stream, tls: None, client }),
             // It fits the socket's empty buffer; a peer that is gone already needs no explanation.
@@ -173,11 +174,7 @@ impl Dealer {
         self.stats.count(Counter::total_connections_received, 1);
         let socket = SockRef::from(stream);
         let local = socket.local_addr().ok();
-        // Without these it works, only slower or longer.
-        let _ = socket.set_tcp_nodelay(true);
-        if settings.tcp_keepalive_seconds > 0 {
-            let _ = socket.set_tcp_keepalive(&keepalive(settings.tcp_keepalive_seconds));
-        }
+        tune(&socket, &settings);
         let id = shared.clients.next_id();
         // A socket that is gone already has no address.
         let here = local.as_ref().and_then(SockAddr::as_socket).unwrap_or(address);
@@ -189,6 +186,15 @@ impl Dealer {
         let client = Arc::new(client);
         shared.clients.insert(Arc::clone(&client));
         Ok(client)
+    }
+}
+
+/// Sets the options of a client's socket.
+pub(crate) fn tune(socket: &Socket, settings: &Settings) {
+    // Without these it works, only slower or longer.
+    let _ = socket.set_tcp_nodelay(true);
+    if settings.tcp_keepalive_seconds > 0 {
+        let _ = socket.set_tcp_keepalive(&keepalive(settings.tcp_keepalive_seconds));
     }
 }
 
@@ -204,7 +210,7 @@ fn keepalive(seconds: u64) -> TcpKeepalive {
 }
 
 /// Whether a peer is kept out as long as clients need no password.
-fn is_protected(settings: &Settings, peer: SocketAddr) -> bool {
+pub(crate) fn is_protected(settings: &Settings, peer: SocketAddr) -> bool {
     settings.protected_mode && !peer.ip().to_canonical().is_loopback()
 }
 

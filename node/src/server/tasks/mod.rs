@@ -4,6 +4,7 @@ pub mod cron;
 pub mod derived_port;
 pub mod drain;
 pub mod handshake;
+pub mod held_names;
 pub mod io_thread;
 pub mod io_threads;
 pub mod listener;

@@ -6,6 +6,7 @@ use tokio::task::JoinSet;
 
 use crate::background::moving::Mover;
 use crate::background::{chores, recency};
+use crate::ops::clock;
 use crate::routing::router::Router;
 use crate::server::messages::notifications;
 use crate::server::{Shared, acl, commands};
@@ -30,6 +31,18 @@ pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     replica.scripting.ask_server_by(Box::new(move |replica, spec, argv, proto| {
         let shared = asked.upgrade()?;
         commands::answer_script(&shared, replica, (spec, argv), proto)
+    }));
+    let (asked, monitors) = (Arc::downgrade(shared), Arc::clone(&shared.monitors));
+    replica.scripting.monitor_by(Box::new(move || {
+        let shared = monitors.has_some().then(|| asked.upgrade())??;
+        let (monitors, limits) = (Arc::clone(&monitors), shared.config.get().output_limits);
+        Some(Box::new(move |op| {
+            monitors.show(
+                &limits,
+                (clock::wall_us(), op.db, "lua"),
+                (op.command.spec(), op.argv()),
+            );
+        }))
     }));
     notifications::listen_to(shared, replica);
 }

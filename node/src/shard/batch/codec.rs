@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_engine::{At, Effects, Engine, Fatal, Touch, Transaction, is_wide};
-use cairn_protocol::cluster::forward::{BROKEN, Commands, ELSEWHERE, NUMBERED};
+use cairn_protocol::cluster::forward::{BROKEN, Commands, ELSEWHERE, NUMBERED, UNLOGGED};
 use cairn_protocol::cluster::message::ForwardKind;
 use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
@@ -161,14 +161,16 @@ impl Batch {
         }
         let op = OpRef::decode(bytes).map_err(unreadable)?;
         let spec = op.command.spec();
+        let is_read = spec.answered_by == AnsweredBy::Read;
+        if if is_read { !spec.accepts(op.argv().len()) } else { source == Source::Read } {
+            return Err(unreadable(format_args!("{} is no read", spec.name)));
+        }
         if source == Source::Read {
-            if spec.answered_by != AnsweredBy::Read || !spec.accepts(op.argv().len()) {
-                return Err(unreadable(format_args!("{} is no read", spec.name)));
-            }
             self.commands.push(spec);
             return Ok(());
         }
         self.write_count += 1;
+        self.logs_reads |= is_read;
         self.wide |= is_wide(&op);
         self.scripts |= holds_scripts(&op);
         self.better_with = self.better_with.max(spec.better_with);
@@ -257,6 +259,11 @@ impl Batch {
             .collect();
     }
 
+    /// Whether one of the reads that are put off is such.
+    pub(crate) fn defers_any(&self, is_such: impl Fn(&OpRef<'_>) -> bool) -> bool {
+        self.deferred.iter().any(|(_, read)| is_such(&read.operation()))
+    }
+
     /// Forgets what its reads were answered, which is not to be told: they are asked again.
     pub(crate) fn unanswer(&mut self) {
         self.replies.clear();
@@ -277,6 +284,7 @@ impl Batch {
             (self.commands.len(), self.take_parts(), self.take_deferred());
         let mut parts = VecDeque::new();
         let mut flags = if alone && ends.is_none() { BROKEN } else { 0 };
+        flags |= if self.is_unlogged { UNLOGGED } else { 0 };
         if let Elsewhere::Steps(steps) = &self.elsewhere
             && !steps.is_empty()
         {
@@ -311,6 +319,7 @@ impl Batch {
     /// [`Unreadable`].
     pub fn take_answer(&mut self, flags: u32, payload: &[u8]) -> Result<(), Unreadable> {
         let mut rest = payload;
+        self.is_unlogged = flags & UNLOGGED != 0;
         if flags & ELSEWHERE != 0 {
             self.elsewhere = match flags & NUMBERED {
                 0 => Elsewhere::ByReply,

@@ -109,7 +109,9 @@ impl Batch {
                         self.apply_rehearsed(turn, applying, done, (step, located))?;
                     }
                     Located::Raw(reply) => self.replies.extend_from_slice(reply),
-                    Located::Operation(op, _) if op.command == CommandId::InternalExec => {
+                    Located::Operation(op, _)
+                        if op.command == CommandId::InternalExec || self.split.is_some() =>
+                    {
                         self.apply_transaction(turn.engine(), applying, done, op)?;
                     }
                     Located::Operation(op, key) => {

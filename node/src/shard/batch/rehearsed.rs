@@ -7,22 +7,24 @@
 //! A batch without scripts has a trial too, if only that can tell whether it stays within the memory limits and the
 //! pool. A step that does not is refused whole: the trial is taken back, and the batch is rehearsed again without it.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_engine::{
-    Asks, At, Effects, Engine, Fatal, PANICKED, Prefetch, Rehearsal, Scripts, Shortage, Stage,
-    Staged, WINDOW, forks, unless_panic,
+    Asks, At, Effects, Engine, Fatal, Kept, PANICKED, Prefetch, Rehearsal, SHORT_REPLY_BYTES,
+    Scripts, Shortage, Stage, Staged, WINDOW, encode_recall, forks, unless_panic,
 };
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
-use cairn_protocol::op::{OpRef, operations};
-use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::op::{OpRef, operations, set_once};
+use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::{Db, StoreError};
 
+use super::once::NOT_EXECUTED;
 use super::{Batch, KEEP_BYTES, Source, Step, error_code, split_off};
 use crate::ops::clock;
 use crate::shard::room;
@@ -141,6 +143,8 @@ pub(super) struct Answer<'t> {
 
 /// Room for the operations of a usual script.
 const OPERATIONS_BYTES: usize = 512;
+/// Long replies of scripts go into the log until a batch has so many bytes there.
+const TOLD_BYTES_MAX: usize = 3 << 20;
 
 /// What of a batch is exchanged for what a rehearsal made of it.
 #[derive(Debug, Default)]
@@ -234,6 +238,7 @@ impl Batch {
         let mut told = Told { is_final: true, ..mem::take(&mut self.told) };
         let mut buffer = Vec::with_capacity(OPERATIONS_BYTES);
         let (mut writes, mut needed) = (&self.writes[..], self.engine_version);
+        let mut needs_entry = false;
         for (number, step) in self.steps.iter().enumerate() {
             if step.source != Source::Write {
                 // A read has to see the data between two writes.
@@ -260,13 +265,26 @@ impl Batch {
                     self.refuse_last_step(refusal);
                     return Ok(Ending::Again);
                 }
-                told.is_final = false;
+                (told.is_final, needs_entry) = (false, true);
                 made.writes.extend_from_slice(bytes);
                 // A staged batch has one step, and its stage holds that still.
                 made.staged = self.staged;
                 with.check_room(bytes, if self.staged.is_some() { 0 } else { made.writes.len() })?;
                 made.steps.push(*step);
                 made.write_count += 1;
+                continue;
+            }
+            let (once, from) = (op.once(), made.writes.len());
+            if let Some(once) = once
+                && !with.stage.engine()?.is_first(&once, &at)?
+            {
+                // The first attempt may be part of this trial, so only the log has its reply.
+                let instead = format!("-{NOT_EXECUTED}\r\n");
+                let instead = Kept::Reply(self.proto, instead.as_bytes());
+                encode_recall(&mut made.writes, once, instead, None);
+                made.steps.push(Step { len: (made.writes.len() - from) as u32, ..*step });
+                made.write_count += 1;
+                (told.is_final, needs_entry) = (false, true);
                 continue;
             }
             let now_us = with.scripts.moment_us(at.now_ms, clock::wall_us());
@@ -279,10 +297,25 @@ impl Batch {
                 self.refuse_last_step(refusal);
                 return Ok(Ending::Again);
             }
-            let from = made.writes.len();
             let body = rehearsal.operations();
-            if !body.is_empty() {
-                rehearsal.encode_all(&mut made.writes);
+            needs_entry |= !body.is_empty() || once.is_some_and(|once| once.is_binding);
+            if !body.is_empty() || once.is_some() {
+                let reply = once.map(|_| told.last_reply(is_transaction, self.proto));
+                let kept = reply.as_deref().map(|reply| match reply.len() {
+                    _ if body.is_empty() && rehearsal.effects().elsewhere > 0 => Kept::Elsewhere,
+                    len if len > SHORT_REPLY_BYTES && from + len > TOLD_BYTES_MAX => Kept::Nothing,
+                    _ => Kept::Reply(self.proto, reply),
+                });
+                if let Some(kept) = kept {
+                    Rehearsal::encode_outcome(&mut made.writes, kept);
+                    set_once(&mut made.writes, from, once);
+                    let outcome = OpRef::decode(&made.writes[from..]);
+                    with.stage
+                        .try_out(&outcome.expect("encode_op and OpRef::decode agree"), &at)?;
+                    made.writes.truncate(from);
+                }
+                rehearsal.encode_all(&mut made.writes, kept);
+                set_once(&mut made.writes, from, once);
                 with.check_room(body, made.writes.len())?;
                 made.write_count += 1;
                 for part in operations(body).flatten() {
@@ -295,6 +328,13 @@ impl Batch {
             made.steps.push(Step { source: Source::Rehearsed, len, ..*step });
             told.is_final &= rehearsal.is_final();
             buffer = rehearsal.into_buffer();
+        }
+        if !needs_entry {
+            // Scripts that wrote nothing can be executed again, and need no receipts.
+            let scripts = made.steps.iter_mut().filter(|step| step.source == Source::Rehearsed);
+            scripts.for_each(|step| step.len = 0);
+            made.writes.clear();
+            made.write_count = 0;
         }
         mem::swap(&mut self.steps, &mut made.steps);
         mem::swap(&mut self.writes, &mut made.writes);
@@ -436,6 +476,18 @@ impl Told {
     /// The answer of the rehearsed step with this number.
     pub(super) fn answer(&self, number: usize) -> Answer<'_> {
         Answer { told: self, known: &self.steps[number] }
+    }
+
+    /// The whole reply of the last step, also of a transaction whose replies are wanted one by one.
+    fn last_reply(&self, is_transaction: bool, proto: Proto) -> Cow<'_, [u8]> {
+        let Some(known) = self.steps.last() else { return Cow::default() };
+        if !is_transaction || known.counts_exec {
+            return Cow::Borrowed(&self.replies[known.start..]);
+        }
+        let mut reply = Vec::new();
+        Writer::new(&mut reply, proto).array(known.ends.len());
+        reply.extend_from_slice(&self.replies[known.start..]);
+        Cow::Owned(reply)
     }
 
     /// Empties it for the batch's next use.

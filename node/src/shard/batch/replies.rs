@@ -114,10 +114,10 @@ impl Batch {
             let at = self.replies.len() - replies.0.len();
             let is_this =
                 |next: &&(usize, PinnedRead)| next.0 == at && next.1.silent == step.silent;
-            if step.source == Source::Read && put_off.next_if(is_this).is_some() {
+            let op = OpRef::decode(bytes).expect("encode_op and OpRef::decode agree");
+            if super::once::is_read(&op) && put_off.next_if(is_this).is_some() {
                 continue;
             }
-            let op = OpRef::decode(bytes).expect("encode_op and OpRef::decode agree");
             let inner = match op.command {
                 CommandId::InternalExec => op.argv().get(1),
                 CommandId::InternalAs => op.argv().get(2),
@@ -169,7 +169,7 @@ impl Batch {
                     Some(Sent { op: split_off(&mut reads, step.len).to_vec(), writes: false })
                 }
                 Source::Write | Source::Rehearsed => {
-                    Some(Sent { op: split_off(&mut writes, step.len).to_vec(), writes: true })
+                    Some(Sent::of_logged(split_off(&mut writes, step.len)))
                 }
             });
         }

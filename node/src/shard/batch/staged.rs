@@ -46,8 +46,7 @@ impl Batch {
 
     /// Whether its one step was answered with an error, or never proposed, for what its client watches has changed.
     pub(crate) fn is_refused(&self) -> bool {
-        let is_aborted = self.guard.is_some() && self.split.is_none();
-        is_aborted || self.replies.first() == Some(&b'-')
+        self.is_aborted() || self.replies.first() == Some(&b'-')
     }
 
     /// What an entry holds of it.

@@ -18,7 +18,8 @@ impl Batch {
             let is_new = op.db != 0 && op.db != Db::STAGE.0 && read.last() != Some(&Db(op.db));
             read.extend((is_new && may_use_by_reading(op.command.spec())).then_some(Db(op.db)));
         };
-        let writes = if self.scripts || self.inner_count > 0 { &self.writes[..] } else { &[] };
+        let may_read = self.scripts || self.inner_count > 0 || self.logs_reads;
+        let writes = if may_read { &self.writes[..] } else { &[] };
         for op in operations(&self.reads).chain(operations(writes)).flatten() {
             if op.command != CommandId::InternalExec {
                 note(&op);

@@ -4,16 +4,19 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use cairn_engine::{ENGINE_VERSION_USUAL, Staged};
+use cairn_protocol::ids::Term;
 use cairn_protocol::op::EntryHeader;
 use cairn_store::Demand;
 
-use crate::shard::batch::Submission;
+use crate::shard::batch::{Outcome, Submission};
 use crate::shard::eviction::Foreseen;
 use crate::shard::replica::Replica;
 
 /// An entry that was proposed here and is not applied yet.
 #[derive(Debug)]
 pub(super) struct InFlight {
+    /// The term in which it was proposed.
+    pub(super) term: Term,
     pub(super) now_ms: u64,
     /// The engine that it needs.
     pub(super) engine_version: u16,
@@ -38,6 +41,7 @@ impl InFlight {
         let foreseen = Foreseen::default();
         let (may_take_long, staged, evicts_behind) = (false, None, false);
         InFlight {
+            term: Term(0),
             now_ms,
             engine_version,
             seed,
@@ -75,6 +79,30 @@ impl Replica {
         let at = in_flight.iter().position(|entry| entry.seed == seed)?;
         self.pool_room.set_promised(false);
         in_flight.remove(at)
+    }
+
+    /// Gives back the batches that were proposed before `term`, once an entry of that term is applied. No log can
+    /// have them behind it, so they are never executed.
+    pub(super) fn give_back_older(&self, term: Term) {
+        let is_older = |entry: &mut InFlight| entry.term < term && !self.is_alone();
+        let next = || self.in_flight.lock().pop_front_if(is_older);
+        for entry in std::iter::from_fn(next) {
+            self.pool_room.set_promised(false);
+            entry.submissions.iter().for_each(|submission| submission.end(Outcome::NotLeader));
+        }
+    }
+
+    /// Has the batches that are not proposed yet look for the leader again.
+    pub(super) fn give_back_queued(&self) {
+        let queued = std::mem::take(&mut *self.queue.lock());
+        queued.iter().for_each(|submission| submission.end(Outcome::NotLeader));
+    }
+
+    /// Ends all that is in flight, where this replica will not see which of it is executed.
+    pub(super) fn leave_in_flight(&self) {
+        let in_flight = std::mem::take(&mut *self.in_flight.lock());
+        self.pool_room.set_promised(false);
+        in_flight.iter().flat_map(|entry| &entry.submissions).for_each(|left| self.leave(left));
     }
 
     /// The room that this node's entries may take, until they are applied.

@@ -58,6 +58,7 @@ impl Replica {
             self.waiters.tell();
         }
         if before != term.0 {
+            self.give_back_older(term);
             self.waiters.begin_term(term);
         }
     }

@@ -217,6 +217,7 @@ impl Replica {
             driver: Mutex::new(Proposer::new(&executor)),
             common_version: AtomicU16::new(ENGINE_VERSION_USUAL),
             in_flight: Mutex::default(),
+            senders: Default::default(),
             retention: LogRetention::new(&executor),
             backups: Default::default(),
             paging: Default::default(),

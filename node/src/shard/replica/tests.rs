@@ -123,6 +123,7 @@ fn an_entry_that_fails_half_way_leaves_nobody_waiting() {
         may_take_long: false,
         staged: None,
         evicts_behind: false,
+        term: Term(1),
     };
     let id = LogId::new(Term(1), LogIndex(group.applied().0 + 1));
     let applying = applying::begin_entry(&group, id, &entry.header(3)).expect("of this build");
@@ -202,6 +203,7 @@ fn what_others_may_take_on_their_way_is_waited_for_and_denies_nothing() {
         may_take_long: false,
         staged: None,
         evicts_behind: false,
+        term: Term(1),
     };
     group.in_flight.lock().push_back(ahead);
     let submission = set(b"key", b"value");

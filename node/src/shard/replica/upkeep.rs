@@ -94,6 +94,7 @@ impl Replica {
     /// half applied.
     pub(crate) fn replace(&self, store: Store, committer: Committer) {
         let (term, index) = store.applied();
+        self.leave_in_flight();
         let mut engine = self.engine.write();
         assert!(
             !self.progress.is_halfway.load(Ordering::Relaxed),

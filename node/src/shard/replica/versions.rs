@@ -22,6 +22,14 @@ impl Replica {
         !self.leads() || self.have_all(engine_version)
     }
 
+    /// The last check before the log. A node lets a command of the fourth engine pass while it follows the first shard,
+    /// and may lead the command's own shard, now or after an election.
+    pub(super) fn may_log(&self, engine_version: u16) -> bool {
+        engine_version < FOURTH_ENGINE
+            || self.is_cluster_upgraded()
+            || self.have_all(engine_version)
+    }
+
     /// Whether every member is known to have that engine.
     pub(super) fn have_all(&self, engine_version: u16) -> bool {
         engine_version <= self.engine_version() || engine_version <= self.note_upgraded()
@@ -54,6 +62,14 @@ impl Replica {
         let has_switched = |engine: &Engine| engine.store().has_fourth_engine();
         self.common_version.load(Ordering::Relaxed) >= FOURTH_ENGINE
             || self.engine.try_read_recursive().is_some_and(|engine| has_switched(&engine))
+    }
+
+    /// Whether every node of the cluster has the fourth engine, and so receipts and the names of databases.
+    pub(crate) fn all_have_fourth_engine(&self) -> bool {
+        let is_known = self.engine_version() >= FOURTH_ENGINE || self.is_cluster_upgraded();
+        // A busy engine is waited for: a wrong "no" would refuse a name, or send a batch that cannot be repeated.
+        let has_switched = || self.engine.read_recursive().store().has_fourth_engine();
+        is_known || has_switched() && self.note_upgraded() >= FOURTH_ENGINE
     }
 
     /// Takes note that the first shard has switched: every node of the cluster has the fourth engine, also one that

@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 
 use cairn_engine::{Engine, KeyId};
 use cairn_protocol::command::CommandId;
+use cairn_protocol::command::blocking::{least_len, moved_count};
 use cairn_protocol::command::databases;
 use cairn_protocol::command::keys::keys_and_flags;
-use cairn_protocol::command::spec::{Group, KeyFlags, Space, Spec};
+use cairn_protocol::command::spec::{Categories, KeyFlags, Space, ValueType};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_store::{Db, Type};
 
+use super::hand_over::serves;
 use super::queues::Queues;
 
 /// For so many clients at most something is tried behind a write that may bring any number of elements;
@@ -24,19 +26,22 @@ pub struct Gift {
     pub place: KeyId,
     /// How many at most.
     pub count: usize,
-    /// The chapter of the command that brings them: what brings elements to a list brings no members to
-    /// a sorted set.
-    pub from: Group,
+    /// The type that the key gets: elements of a list are of no use to a client that waits for a sorted set.
+    pub from: ValueType,
+    /// How many the key has in all, where that is known.
+    pub len: Option<u64>,
 }
 
 impl Gift {
+    /// One for a key whose length is not known.
+    pub fn new(place: KeyId, count: usize, from: ValueType) -> Gift {
+        Gift { place, count, from, len: None }
+    }
+
     /// Whether it may be something for `tried`.
-    pub fn may_serve(&self, tried: &Spec) -> bool {
-        match self.from {
-            from @ (Group::List | Group::SortedSet | Group::Stream) => from == tried.group,
-            Group::String | Group::Hash | Group::Set => false,
-            _ => true,
-        }
+    pub fn may_serve(&self, tried: &OpRef<'_>) -> bool {
+        (self.from == ValueType::Any || self.from == tried.command.spec().value_type)
+            && self.len.is_none_or(|len| len >= least_len(tried))
     }
 }
 
@@ -59,9 +64,11 @@ impl Written {
     }
 
     fn add(&mut self, engine: &Engine, op: &OpRef<'_>) {
-        use Space::{All, Database, Family, Snapshot, Tables, Units};
-        self.is_all |=
-            matches!(op.command.spec().space, All | Database | Family | Snapshot | Tables | Units);
+        use Space::{All, Database, Family, Merged, Snapshot, Tables, Units};
+        self.is_all |= matches!(
+            op.command.spec().space,
+            All | Database | Family | Merged | Snapshot | Tables | Units
+        );
         if self.is_all {
             return;
         }
@@ -81,16 +88,15 @@ impl Written {
     /// next.
     fn is_in_vain(&self, engine: &Engine, op: &OpRef<'_>, at: usize) -> bool {
         let spec = op.command.spec();
-        let is_source_empty = (spec.space, spec.group) == (Space::Moved, Group::List)
+        let is_source_empty = (spec.space, spec.value_type) == (Space::Moved, ValueType::List)
             && self.held(engine, op, 1).is_some_and(|held| held != Some(Type::List));
         let needs_one = matches!(op.command, CommandId::LPushX | CommandId::RPushX);
-        let has_no_room_for_it = match (self.held(engine, op, at), spec.group) {
-            (Some(None), _) => needs_one,
-            _ if !matches!(spec.space, Space::Elements | Space::Moved) => false,
-            (Some(Some(ty)), Group::List) => ty != Type::List,
-            (Some(Some(ty)), Group::SortedSet | Group::Geo) => ty != Type::ZSet,
-            (Some(Some(ty)), Group::Stream) => ty != Type::Stream,
-            _ => false,
+        let has_no_room_for_it = match self.held(engine, op, at) {
+            Some(None) => needs_one,
+            Some(Some(ty)) => {
+                matches!(spec.space, Space::Elements | Space::Moved) && !serves(ty, spec)
+            }
+            None => false,
         };
         is_source_empty || has_no_room_for_it
     }
@@ -114,25 +120,24 @@ pub fn add_gifts(
     if op.command == CommandId::SwapDb {
         written.add(engine, op);
         let places = databases.flat_map(|db| queues.keys_in(db)).take(UNKNOWN);
-        return gifts.extend(places.map(|place| Gift {
-            place,
-            count: UNKNOWN,
-            from: Group::Generic,
-        }));
+        return gifts.extend(places.map(|place| Gift::new(place, UNKNOWN, ValueType::Any)));
     }
     // MOVE and COPY name their key's place in another database by its number alone.
     let moved = argv.get(if op.command == CommandId::Copy { 2 } else { 1 }).unwrap_or_default();
     gifts.extend(databases.map(|db| {
         let place = (db, engine.hash(moved).hash);
-        Gift { place, count: UNKNOWN, from: Group::Generic }
+        Gift::new(place, UNKNOWN, ValueType::Any)
     }));
-    let count = match (spec.space, spec.group) {
-        (Space::Elements, Group::List) => argv.len().saturating_sub(2),
+    let count = match (spec.space, spec.value_type) {
+        (Space::Elements, ValueType::List) => argv.len().saturating_sub(2),
+        // Each with a longitude and a latitude.
+        (Space::Elements, _) if spec.categories.contains(Categories::GEO) => {
+            (argv.len().saturating_sub(2) / 3).max(1)
+        }
         // Each with its score.
-        (Space::Elements, Group::SortedSet) => (argv.len().saturating_sub(2) / 2).max(1),
-        // With a longitude and a latitude.
-        (Space::Elements, Group::Geo) => (argv.len().saturating_sub(2) / 3).max(1),
-        (Space::Part | Space::Moved, Group::List) => 1,
+        (Space::Elements, ValueType::ZSet) => (argv.len().saturating_sub(2) / 2).max(1),
+        (Space::Part, ValueType::List) => 1,
+        (Space::Moved, ValueType::List) => moved_count(argv).min(UNKNOWN as u64) as usize,
         _ => UNKNOWN,
     };
     for (at, flags) in keys_and_flags(spec, argv) {
@@ -143,9 +148,9 @@ pub fn add_gifts(
         if queues.waiting(place).next().is_none() || written.is_in_vain(engine, op, at) {
             continue;
         }
-        match gifts.iter_mut().find(|gift| gift.place == place && gift.from == spec.group) {
+        match gifts.iter_mut().find(|gift| gift.place == place && gift.from == spec.value_type) {
             Some(gift) => gift.count += count,
-            None => gifts.push(Gift { place, count, from: spec.group }),
+            None => gifts.push(Gift::new(place, count, spec.value_type)),
         }
     }
     written.add(engine, op);

@@ -9,7 +9,7 @@ use cairn_protocol::cluster::deliveries::{Found, Received};
 use cairn_protocol::command::blocking::{
     awaited, finds_nothing_without_keys, is_nothing, narrowed, reads_streams,
 };
-use cairn_protocol::command::spec::Group;
+use cairn_protocol::command::spec::ValueType;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_protocol::op::{OpRef, encode_op, operations};
@@ -232,10 +232,10 @@ pub fn execute(
 
 /// Whether an operation that is tried finds anything in a key of this type.
 pub fn serves(ty: Type, tried: &Spec) -> bool {
-    match tried.group {
-        Group::List => ty == Type::List,
-        Group::SortedSet => ty == Type::ZSet,
-        Group::Stream => ty == Type::Stream,
+    match tried.value_type {
+        ValueType::List => ty == Type::List,
+        ValueType::ZSet => ty == Type::ZSet,
+        ValueType::Stream => ty == Type::Stream,
         _ => true,
     }
 }

@@ -16,8 +16,8 @@ const COMMANDS: [(&str, &[&str]); 11] = [
     ("FT.ALIASUPDATE", &["ALIASUPDATE", "ALIASADD", "_ALIASADDIFNX"]),
     ("FT.ALIASDEL", &["ALIASDEL", "_ALIASDELIFX"]),
     ("FT.CONFIG", &["CONFIG"]),
-    // The target says that it lacks these.
     ("FT.SYNUPDATE", &["SYNUPDATE"]),
+    // The target says that it lacks these.
     ("FT.DICTADD", &["DICTADD"]),
     ("FT.DICTDEL", &["DICTDEL"]),
     ("FT._RESTOREIFNX", &["_RESTOREIFNX"]),

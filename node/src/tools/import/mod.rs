@@ -161,6 +161,8 @@ impl Load {
         while let Some(item) = file.next_item().map_err(|error| error.to_string())? {
             match item {
                 Item::Sizes { .. } => {}
+                Item::DatabaseName(_) if self.target.is_none() => {}
+                Item::DatabaseName(name) => self.databases.enter_named(&name)?,
                 Item::Library(code) => self.libraries.load(&code)?,
                 Item::Script(code) => self.scripts.add(&code),
                 Item::ModuleData(module) => {
@@ -173,7 +175,8 @@ impl Load {
                         "the index '{name}' is not copied: define it again with FT.CREATE"
                     ));
                 }),
-                Item::Key(key) => {
+                Item::Key(mut key) => {
+                    key.db = self.databases.at_target(key.db);
                     self.keys += 1;
                     self.send(&key)?;
                     report.progress(self.keys, file.at());

@@ -15,9 +15,10 @@ use std::sync::Arc;
 
 use cairn_engine::script::Sha;
 use cairn_protocol::command::newer::Add;
+use cairn_protocol::database;
 use cairn_protocol::number::parse_u64;
-use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::encode::push_request;
+use cairn_protocol::resp::{Argv, Value};
 
 use super::{deadlines, indexes};
 use crate::ops::config::HealthArgs;
@@ -30,12 +31,38 @@ const ARGS_MAX: usize = 8000;
 pub(super) struct Databases {
     node: Arc<HealthArgs>,
     known: BTreeMap<u64, bool>,
+    /// The target's number for the name that the file has given last.
+    named: Option<u64>,
 }
 
 impl Databases {
     /// Those of that node.
     pub(super) fn of(node: &Arc<HealthArgs>) -> Databases {
-        Databases { node: Arc::clone(node), known: BTreeMap::from([(0, true)]) }
+        Databases { node: Arc::clone(node), known: BTreeMap::from([(0, true)]), named: None }
+    }
+
+    /// Has the target give a number to the name of a file's next database.
+    ///
+    /// # Errors
+    /// It refuses the name.
+    pub(super) fn enter_named(&mut self, name: &[u8]) -> Result<(), String> {
+        let of_name = |why: String| format!("the database '{}': {why}", name.escape_ascii());
+        let mut peer = Peer::connect(&self.node, super::ANSWER)?;
+        peer.ask(&[b"SELECT", name]).map_err(of_name)?;
+        if let Value::Array(fields) = peer.ask(&[b"CAIRN.DB", b"INFO"]).map_err(of_name)?
+            && let [_, Value::Int(db), ..] = fields[..]
+        {
+            self.named = Some(db.cast_unsigned());
+            self.known.insert(db.cast_unsigned(), true);
+            return Ok(());
+        }
+        Err(of_name("the target does not tell its number".to_owned()))
+    }
+
+    /// The target's number for a database of a file.
+    pub(super) fn at_target(&self, db: u64) -> u64 {
+        let named = self.named.filter(|_| database::is_allocated(db));
+        named.map_or(db, |family| database::relative(family, database::member(db)))
     }
 
     /// Whether it has this one.

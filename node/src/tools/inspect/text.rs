@@ -248,7 +248,7 @@ fn tables(out: &mut Page, shape: &Shape) {
         .types
         .iter()
         .map(|((ty, encoding), s)| {
-            let name = format!("{}, {}", ty.name(), encoding.name());
+            let name = format!("{}, {}", ty.name(*encoding), encoding.name());
             named(name, &[s.keys, s.bytes, s.trees, s.tree_elements])
         })
         .collect();

@@ -88,7 +88,7 @@ impl Walk<'_> {
             self.database(at, state::DERIVED_ROW, db.derived())?;
             self.report.keys = keys;
             self.database(at, state::KEYS_ROW, db)?;
-            if self.store.view().role(db)? == Some(Role::Snapshot) {
+            if self.store.view().role(db)?.is_some_and(Role::is_frozen) {
                 self.report.keys = keys;
             }
             (self.progress)(self.report.keys, self.total);
@@ -104,7 +104,8 @@ impl Walk<'_> {
         }
         if db.member() > 0 {
             let (count, bytes) = sums.relatives.entry(db.family()).or_default();
-            (*count, *bytes) = (count.wrapping_sub(1), bytes.wrapping_sub(tally.bytes));
+            *count = count.wrapping_sub(tally.databases + tally.snapshots);
+            *bytes = bytes.wrapping_sub(tally.bytes);
         } else if view.relatives(db)? != (0, 0) {
             sums.relatives.insert(db, view.relatives(db)?);
         }

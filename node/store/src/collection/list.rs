@@ -1,7 +1,6 @@
 //! Lists: elements in order, by their place.
 
 use super::{Edit, Tree};
-use crate::blob::Type;
 use crate::blob::Value;
 use crate::error::Result;
 use crate::keyspace::{Key, Pile};
@@ -150,7 +149,7 @@ impl Edit<'_> {
         change: impl FnOnce(&mut List<'_>) -> Result<()>,
     ) -> Result<()> {
         self.store.recycle(8);
-        let beside = if self.ty == Type::Stream { self.beside_bytes()? } else { 0 };
+        let beside = if self.ty.has_two_lists() { self.beside_bytes()? } else { 0 };
         let (cell, before) = match part {
             Part::Elements => (self.tree_cell(), self.bytes.saturating_sub(beside)),
             Part::Beside => (self.order_cell(), beside),

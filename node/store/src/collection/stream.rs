@@ -139,11 +139,7 @@ impl<'a> Tree<'a> {
             let (name, value) = named(element, root)?;
             visit(name, value)
         };
-        match (reverse, spot.sought.place.checked_sub(1)) {
-            (false, _) => spot.walk(mem, root, &mut show),
-            (true, Some(before)) => list::walk(mem, root, before, true, &mut show),
-            (true, None) => Ok(()),
-        }
+        if reverse { spot.walk_back(mem, root, &mut show) } else { spot.walk(mem, root, &mut show) }
     }
 }
 
@@ -165,7 +161,7 @@ impl Edit<'_> {
     /// # Errors
     /// [`StoreError::Corrupt`].
     pub fn set_words(&mut self, words: [u64; STREAM_WORDS]) -> Result<()> {
-        assert_eq!(self.ty, crate::blob::Type::Stream, "no other collection has them");
+        assert!(self.ty.has_two_lists(), "no other collection has them");
         (1..).zip(words).try_for_each(|(index, word)| self.store.heap.set(self.word(index), word))
     }
 

@@ -61,8 +61,7 @@ impl Store {
             self.unsettle(place_of(db))?;
         }
         // Deadlines of the databases 0 to 15 are looked for without the table.
-        if due_ms != u64::MAX && db.is_in_table() && role_at(&self.heap.mem, at)? != Role::Snapshot
-        {
+        if due_ms != u64::MAX && db.is_in_table() && !role_at(&self.heap.mem, at)?.is_frozen() {
             self.hasten(db, due_ms)?;
         }
         let after = self.view_of(db, at).tally(db)?;

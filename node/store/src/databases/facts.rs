@@ -19,6 +19,42 @@ pub enum Role {
     Branch,
     /// The same, and nothing writes to it.
     Snapshot,
+    /// The state of a branch at its fork, or at its last merge. It has the number after the branch's, and its origin is
+    /// the database that the branch merges into. No client sees it, and no sum counts it.
+    Base,
+}
+
+impl Role {
+    /// Whether its keys never change, not even when they expire.
+    pub const fn is_frozen(self) -> bool {
+        matches!(self, Role::Snapshot | Role::Base)
+    }
+}
+
+/// How often a database takes a snapshot by itself.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Schedule {
+    /// The period, below 2^22; 0 is never.
+    pub seconds: u32,
+    /// How many of these snapshots stay, below 2^10.
+    pub keep: u16,
+}
+
+impl Schedule {
+    /// The form that the pool and the log have.
+    pub const fn to_bits(self) -> u32 {
+        self.seconds << 10 | self.keep as u32
+    }
+
+    /// Reads that form.
+    pub const fn from_bits(bits: u32) -> Schedule {
+        Schedule { seconds: bits >> 10, keep: (bits % (1 << 10)) as u16 }
+    }
+
+    /// When the next period begins.
+    pub fn next_after(self, ms: u64) -> Option<u64> {
+        ms.checked_add(1)?.checked_next_multiple_of(u64::from(self.seconds) * 1000)
+    }
 }
 
 /// An operator's rules for a database. The store keeps the rules, and the engine follows them. 0 stands for none.
@@ -34,6 +70,8 @@ pub struct Rules {
     pub keep: u16,
     /// One more than the number of branches that the family may have.
     pub branches_below: u16,
+    /// The snapshots that the database takes by itself.
+    pub schedule: Schedule,
 }
 
 /// The facts in a database's root block. All replicas agree on them.
@@ -41,7 +79,7 @@ pub struct Rules {
 pub struct Facts {
     /// How it came to be.
     pub role: Role,
-    /// The name of a snapshot.
+    /// The name of a snapshot, or of a branch that has one.
     pub name: Vec<u8>,
     /// The member of the family that a snapshot or a branch was made from.
     pub origin: u64,
@@ -109,6 +147,7 @@ pub(super) fn role_at(mem: &Mem, at: Offset) -> Result<Role> {
         0 => Ok(Role::Plain),
         1 => Ok(Role::Branch),
         2 => Ok(Role::Snapshot),
+        3 => Ok(Role::Base),
         _ => Err(StoreError::corrupt("a database with a role that none has", at)),
     }
 }
@@ -116,7 +155,8 @@ pub(super) fn role_at(mem: &Mem, at: Offset) -> Result<Role> {
 impl Facts {
     /// The words of a root block that hold the facts, each with its index.
     pub(super) fn words(&self) -> [(usize, u64); 7] {
-        let Rules { ttl_ms, limit_bytes, policy, keep, branches_below } = self.rules;
+        let Rules { ttl_ms, limit_bytes, policy, keep, branches_below, schedule } = self.rules;
+        let counts = u64::from(keep) | u64::from(branches_below) << 16;
         [
             (state::USED_MS, self.used_ms),
             (state::MADE_MS, self.made_ms),
@@ -124,7 +164,7 @@ impl Facts {
             (state::LIMIT_BYTES, limit_bytes),
             (state::INHERITED_BYTES, self.inherited_bytes),
             (state::MEMBERS, self.origin | self.next_member << 24 | u64::from(policy) << 48),
-            (state::COUNTS, u64::from(keep) | u64::from(branches_below) << 16),
+            (state::COUNTS, counts | u64::from(schedule.to_bits()) << 32),
         ]
     }
 }
@@ -245,8 +285,26 @@ impl<'a> View<'a> {
                 policy: (members >> 48) as u8,
                 keep: counts as u16,
                 branches_below: (counts >> 16) as u16,
+                schedule: Schedule::from_bits((counts >> 32) as u32),
             },
         }))
+    }
+
+    /// The [base](Role::Base) of a branch. A branch from before engine version 4 has none.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn base_of(&self, branch: Db) -> Result<Option<(Db, Facts)>> {
+        let base = branch.relative((branch.member() + 1) % MEMBERS);
+        Ok(self.facts(base)?.filter(|facts| facts.role == Role::Base).map(|facts| (base, facts)))
+    }
+
+    /// When a database is due, if ever.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn due_ms(&self, db: Db) -> Result<Option<u64>> {
+        Ok(Some(self.block_word(db, state::DUE_MS)?).filter(|due_ms| *due_ms > 0))
     }
 
     /// The size of a database with its derived data.
@@ -263,7 +321,7 @@ impl<'a> View<'a> {
         let view = self.knowing(db);
         Ok(match view.role(db)? {
             Some(Role::Snapshot) => TableSums { snapshots: 1, ..TableSums::default() },
-            Some(_) if db.is_in_table() => TableSums {
+            Some(Role::Plain | Role::Branch) if db.is_in_table() => TableSums {
                 databases: 1,
                 snapshots: 0,
                 keys: view.len(db),
@@ -351,7 +409,7 @@ impl<'a> View<'a> {
         }
         let (from, mut next) = (if db.is_in_table() { cursor_of(db) + 1 } else { 0 }, None);
         self.databases(from, &mut |db, view| {
-            next = (db.is_in_table() && view.role(db)? != Some(Role::Snapshot)).then_some(db);
+            next = (db.is_in_table() && !view.role(db)?.is_some_and(Role::is_frozen)).then_some(db);
             Ok(next.is_none())
         })?;
         Ok(next)

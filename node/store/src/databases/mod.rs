@@ -15,7 +15,7 @@ mod facts;
 mod forks;
 
 pub(crate) use change::Entered;
-pub use facts::{Facts, Role, Rules, TableSums};
+pub use facts::{Facts, Role, Rules, Schedule, TableSums};
 
 use cairn_protocol::slot_map::Unit;
 

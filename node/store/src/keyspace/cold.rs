@@ -42,6 +42,23 @@ impl View<'_> {
         missing.len() == before
     }
 
+    /// Whether the pool is larger than memory.
+    pub fn is_paged(&self) -> bool {
+        self.mem.media().page_cache().is_some_and(|cache| cache.is_scarce())
+    }
+
+    /// Reads the pages of many lookups together, and waits for them. The caller holds no lock.
+    pub fn fetch(&self, mut lookups: Vec<Lookup<'_>>) {
+        /// Enough for the ways through two tries.
+        const ROUNDS_MAX: usize = 16;
+        let Some(cache) = self.mem.media().page_cache() else { return };
+        for _ in 0..ROUNDS_MAX {
+            let mut missing = Vec::new();
+            lookups.retain_mut(|lookup| !self.note_missing(lookup, &mut missing));
+            cache.fetch(missing);
+        }
+    }
+
     fn probe_members(
         &self,
         record: &Record<'_>,

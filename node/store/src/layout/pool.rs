@@ -394,7 +394,7 @@ pub mod derived {
 ///  80  content bytes  88 content bytes of derived data
 /// ```
 /// A fork's place is its serial number. A database's place has the top bit set, its unit from bit 48 on, the upper
-/// 17 bits of its family from bit 21 on, and its number in the family below them.
+/// 18 bits of its family from bit 21 on, and its number in the family below them.
 pub mod table {
     #![allow(missing_docs)]
     pub const BLOCKS: usize = 2;
@@ -424,7 +424,8 @@ pub mod table {
 ///           168 limit bytes                           176 inherited bytes
 ///           184 content bytes of relatives u48, relatives u16
 ///           192 origin u24, next member u24, policy u8
-///           200 snapshots to keep u16, branches at most u16            208 name
+///           200 snapshots to keep u16, branches at most u16, scheduled snapshots to keep u10, their period in seconds u22
+///           208 name
 /// ```
 /// In the row of a family from 16 on, a trie stands in the place of the slots.
 pub mod state {

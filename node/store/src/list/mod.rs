@@ -137,7 +137,8 @@ pub(crate) fn element(mem: &Mem, root: Offset, index: u64) -> Result<Option<Valu
     value(mem, item).map(Some)
 }
 
-fn value<'a>(mem: &'a Mem, item: Item<'a>) -> Result<Value<'a>> {
+#[inline]
+pub(crate) fn value<'a>(mem: &'a Mem, item: Item<'a>) -> Result<Value<'a>> {
     match item {
         Item::Inline(bytes) => Ok(Value::Inline(bytes)),
         Item::Long(at) => Ok(Record::read(mem, at)?.value()),

@@ -58,6 +58,23 @@ impl Spot {
         }
         walk(mem, root, place, false, visit)
     }
+
+    /// The same for the elements before it, backwards.
+    pub fn walk_back<'a>(
+        &self,
+        mem: &'a Mem,
+        root: Offset,
+        visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
+    ) -> Result<()> {
+        let mut place = self.sought.place;
+        if let Some((chunk, end @ 1..)) = self.within {
+            if !visit(value(mem, chunk.before(chunk.bytes(mem)?, end)?.0)?)? {
+                return Ok(());
+            }
+            place = place.saturating_sub(1);
+        }
+        place.checked_sub(1).map_or(Ok(()), |before| walk(mem, root, before, true, visit))
+    }
 }
 
 /// An element's bytes, or those of its first chunk.

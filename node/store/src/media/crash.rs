@@ -293,7 +293,7 @@ impl CrashMedia {
         // Zeroed memory that is never touched costs nothing, so only other pages are copied.
         let mut bytes = vec![0; now.len()];
         for (page, durable) in bytes.chunks_mut(4096).zip(state.durable.chunks(4096)) {
-            if durable.iter().any(|&byte| byte != 0) {
+            if ![0; 4096].starts_with(durable) {
                 page[..durable.len()].copy_from_slice(durable);
             }
         }

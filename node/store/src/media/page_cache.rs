@@ -8,7 +8,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub(super) const MADV_POPULATE_READ: libc::c_int = 22;
 /// The kernel reads no more for one piece of advice than it would read ahead: 128 KiB on most disks.
@@ -16,7 +16,10 @@ const RUN_PAGES_MAX: usize = 32;
 
 /// A bit for each page that was lately found in memory: it spares a system call. The bits are made at their first use.
 #[derive(Default)]
-pub(super) struct Seen(OnceLock<Box<[AtomicU64]>>);
+pub(super) struct Seen {
+    words: OnceLock<Box<[AtomicU64]>>,
+    is_scarce: AtomicBool,
+}
 
 /// The kernel's cache of one shared mapping of a file. Pages are named by their numbers.
 #[derive(Clone, Copy)]
@@ -89,9 +92,18 @@ impl PageCache<'_> {
         };
     }
 
+    /// Says whether memory is too small for all pages. Only then does a reader look for missing ones by itself.
+    pub fn set_scarce(&self, is_scarce: bool) {
+        self.seen.is_scarce.store(is_scarce, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.seen.is_scarce.load(Ordering::Relaxed)
+    }
+
     /// Forgets which pages were found in memory: the kernel takes pages away and tells nobody.
     pub fn forget(&self) {
-        let Some(words) = self.seen.0.get() else { return };
+        let Some(words) = self.seen.words.get() else { return };
         let used = (self.len_bytes / PAGE).div_ceil(64) as usize;
         words.iter().take(used).for_each(|word| word.store(0, Ordering::Relaxed));
     }
@@ -103,7 +115,7 @@ impl PageCache<'_> {
 
     fn bit_of(&self, page: u64) -> (&AtomicU64, u64) {
         let count = (self.map.bytes() as u64 / PAGE).div_ceil(64);
-        let words = self.seen.0.get_or_init(|| (0..count).map(|_| AtomicU64::new(0)).collect());
+        let words = self.seen.words.get_or_init(|| (0..count).map(|_| AtomicU64::new(0)).collect());
         (&words[(page / 64) as usize], 1 << (page % 64))
     }
 }

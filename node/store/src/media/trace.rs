@@ -28,7 +28,7 @@ impl Pages {
     pub fn of(bytes: &[u8]) -> Pages {
         let mut pages = Pages { len: bytes.len() as u64, pages: BTreeMap::new() };
         for (number, page) in bytes.chunks(PAGE).enumerate() {
-            if page.iter().any(|&byte| byte != 0) {
+            if ![0; PAGE].starts_with(page) {
                 pages.write((number * PAGE) as u64, page);
             }
         }

@@ -97,9 +97,15 @@ fn every_crash(granularity: Granularity) {
         if listed && times() == 1 {
             continue;
         }
-        let caught = stories.iter().zip(&seen).find_map(|(story, good)| {
-            let judge = Judge::new(story, granularity, Some(lost), effort(story));
-            judge.run(&mut good.clone()).wrong.into_iter().next()
+        // Few images show most losses, so all stories get a glance before any gets the whole effort.
+        let glance = |story: &Story| Effort { few: 0, each: 1, random: 0, ..effort(story) };
+        let caught = [glance, effort].into_iter().find_map(|effort| {
+            let mut having =
+                stories.iter().zip(&seen).filter(|it| it.0.trace.sites().contains(&lost));
+            having.find_map(|(story, good)| {
+                let judge = Judge::new(story, granularity, Some(lost), effort(story));
+                judge.run(&mut good.clone()).wrong.into_iter().next()
+            })
         });
         println!("{granularity:?}, without {name}: {}", caught.as_deref().unwrap_or("not missed"));
         match (caught, listed) {

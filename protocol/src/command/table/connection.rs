@@ -220,6 +220,24 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("A client claims its capability.")
         .complexity("O(1)")
         .args(&[Arg::value("capability", ArgType::String).multiple()]),
+    Spec::server(
+        Id::ClientMaintNotifications,
+        "client|maint_notifications",
+        -3,
+        Timing::InTurn,
+        Shards::Node,
+    )
+    .within(Id::Client)
+    .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY))
+    .acl(Categories::CONNECTION)
+    .reply(Reply::Simple)
+    .about(Group::Connection, "8.0.0")
+    .summary("Asks to be told where to go when the node stops.")
+    .complexity("O(1)")
+    .args(&[
+        Arg::one_of("enabled", &[Arg::flag("on", "ON"), Arg::flag("off", "OFF")]),
+        Arg::value("type", ArgType::String).token("MOVING-ENDPOINT-TYPE").optional(),
+    ]),
     Spec::server(Id::ClientNoEvict, "client|no-evict", 3, Timing::InTurn, Shards::Node)
         .within(Id::Client)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))

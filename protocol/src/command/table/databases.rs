@@ -1,22 +1,25 @@
 //! Rows of the commands about one database as a whole.
 
-use crate::command::help;
 use crate::command::id::CommandId as Id;
 use crate::command::secrets::Secret;
 use crate::command::spec::{
-    Arg, ArgType, Categories, ChangedKeys, Effort, Flags, Group, Merge, Reply, Shards, Space, Spec,
-    Timing,
+    Arg, ArgType, Categories, ChangedKeys, Effort, Flags, Group, KeyFlags, KeySpec, Merge, Reply,
+    Shards, Space, Spec, Timing,
 };
-use crate::database::ENGINE_VERSION;
+use crate::command::{help, newer};
+use crate::database::{ENGINE_VERSION, NAMES_VERSION};
 
 /// The version of Cairn that brought them.
 const SINCE: &str = "0.1.0";
 
 const NAME: Arg = Arg::value("name", ArgType::String);
 const SNAPSHOT: Arg = NAME.token("SNAPSHOT");
-const DATABASE: Arg = Arg::value("db", ArgType::Integer);
+const DATABASE: Arg = Arg::value("db", ArgType::String);
+const OTHER: Arg =
+    Arg::one_of("other", &[SNAPSHOT, DATABASE.token("DB"), Arg::flag("base", "BASE")]);
+const NUMBER: Arg = Arg::value("count", ArgType::Integer);
 const CURSOR: Arg = Arg::value("cursor", ArgType::Integer);
-const COUNT: Arg = Arg::value("count", ArgType::Integer).token("COUNT").optional();
+const COUNT: Arg = NUMBER.token("COUNT").optional();
 const TTL: Arg = Arg::value("milliseconds", ArgType::Integer).token("TTL").optional();
 const OF_RELATIVES: &str =
     "O(N) where N is the number of snapshots and branches, whatever the data";
@@ -37,6 +40,23 @@ const fn write(id: Id, name: &'static str, arity: i16, changes: ChangedKeys) -> 
 }
 
 pub(super) const ROWS: &[Spec] = &[
+    Spec::server(Id::Once, "cairn.once", -1, Timing::InTurn, Shards::Node)
+        .flags(Flags::NOSCRIPT)
+        .acl(Categories::CONNECTION)
+        .reply(Reply::Integer)
+        .about(Group::Cairn, SINCE)
+        .summary("Executes a command once, however often it is sent; alone it returns the time.")
+        .complexity("That of the command")
+        .args(&[Arg::block(
+            "request",
+            &[
+                Arg::value("id", ArgType::String),
+                Arg::value("time", ArgType::String),
+                Arg::value("command", ArgType::String),
+                Arg::value("argument", ArgType::String).optional().multiple(),
+            ],
+        )
+        .optional()]),
     Spec::server(Id::In, "cairn.in", -3, Timing::InTurn, Shards::Node)
         .flags(Flags::NOSCRIPT)
         .acl(Categories::CONNECTION)
@@ -79,17 +99,64 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::DENYOOM)
         .reply(Reply::Integer)
         .summary("Makes a new database of this one, or of a snapshot; returns its number.")
-        .args(&[SNAPSHOT.optional(), TTL]),
-    write(Id::DbAdopt, "cairn.db|adopt", 3, ChangedKeys::Any)
+        .newer_form(NAMES_VERSION, |argv| {
+            argv.iter().step_by(2).any(|word| word.eq_ignore_ascii_case(b"name"))
+        })
+        .args(&[
+            Arg::value("branch", ArgType::String).token("NAME").optional(),
+            SNAPSHOT.optional(),
+            TTL,
+        ]),
+    write(Id::DbAdopt, "cairn.db|adopt", -3, ChangedKeys::Any)
+        .newer_form(4, |argv| argv.len() > 3)
         .acl(Categories::DANGEROUS)
         .summary("Gives the database the keys of a branch or of another relative.")
-        .args(&[DATABASE]),
-    read(Id::DbDiff, "cairn.db|diff", -5, Effort::Keys)
+        .args(&[DATABASE, Arg::flag("ifunchanged", "IFUNCHANGED").optional()]),
+    of_container(Spec::write(
+        Id::DbMerge,
+        "cairn.db|merge",
+        -3,
+        Space::Merged,
+        Effort::Changes,
+        Shards::One,
+    ))
+    .changes(ChangedKeys::Any)
+    .engine_version(4)
+    .flags(Flags::DENYOOM.or(Flags::NOSCRIPT))
+    .acl(Categories::DANGEROUS)
+    .reply(Reply::Map)
+    .summary("Brings the changes of a branch into its origin, or names the conflicts.")
+    .complexity("O(N) where N is the size of the branch's changes")
+    .args(&[
+        DATABASE,
+        Arg::one_of("winner", &[Arg::flag("ours", "OURS"), Arg::flag("theirs", "THEIRS")])
+            .optional(),
+        Arg::flag("allowequal", "ALLOWEQUAL").optional(),
+        Arg::flag("dryrun", "DRYRUN").optional(),
+        Arg::flag("forget", "FORGET").optional(),
+    ]),
+    read(Id::DbChanges, "cairn.db|changes", -4, Effort::Keys)
+        .engine_version(4)
+        .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
+        .reply(Reply::Map)
+        .summary("Returns the old and new values of a key, by field and member.")
+        .complexity("O(N) where N is the size of the two values")
+        .args(&[
+            Arg::key("key", 0),
+            OTHER,
+            Arg::block("limit", &[Arg::value("offset", ArgType::Integer), NUMBER])
+                .token("LIMIT")
+                .optional(),
+            Arg::value("bytes", ArgType::Integer).token("MAXLEN").optional(),
+        ]),
+    read(Id::DbDiff, "cairn.db|diff", -4, Effort::Keys)
+        .newer_form(4, newer::diff_from_base)
         .reply(Reply::Array)
         .summary("Iterates over the keys that were added, changed and removed since another state.")
         .complexity("O(N) for all pages, where N is the number of keys that the two do not share")
-        .args(&[CURSOR, Arg::one_of("other", &[SNAPSHOT, DATABASE.token("DB")]), COUNT]),
+        .args(&[CURSOR, OTHER, COUNT]),
     write(Id::DbSet, "cairn.db|set", -2, ChangedKeys::Nothing)
+        .newer_form(4, newer::schedule)
         .flags(Flags::ADMIN)
         .summary("Sets the database's deadline, its memory limit, and how much history it has.")
         .args(&[
@@ -99,6 +166,9 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("policy", ArgType::String).token("POLICY").optional(),
             Arg::value("snapshots", ArgType::Integer).token("KEEP").optional(),
             Arg::value("branches", ArgType::Integer).token("BRANCHES").optional(),
+            Arg::block("schedule", &[Arg::value("seconds", ArgType::Integer), NUMBER])
+                .token("SCHEDULE")
+                .optional(),
         ]),
     read(Id::DbInfo, "cairn.db|info", 2, Effort::Short)
         .reply(Reply::Map)
@@ -117,7 +187,7 @@ pub(super) const ROWS: &[Spec] = &[
     .reply(Reply::Array)
     .summary("Iterates over the databases from 16 on and all branches, with size and last use.")
     .complexity("O(1) for every call")
-    .args(&[CURSOR, COUNT]),
+    .args(&[CURSOR, Arg::value("prefix", ArgType::String).token("PREFIX").optional(), COUNT]),
     Spec::server(Id::DbHelp, "cairn.db|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Db)
         .flags(Flags::LOADING.or(Flags::STALE))

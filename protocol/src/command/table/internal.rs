@@ -87,4 +87,13 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::InternalVoid, "_void", 3, Space::Root, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing)
         .engine_version(4),
+    // A new shard takes these two before its own switch, as it answers `_slots`.
+    Spec::write(Id::InternalRecall, "_recall", 4, Space::Root, Effort::Short, Shards::One)
+        .changes(ChangedKeys::Nothing),
+    Spec::write(Id::InternalReceipts, "_receipts", -3, Space::Deleted, Effort::Short, Shards::One)
+        .changes(ChangedKeys::Nothing),
+    Spec::read(Id::InternalName, "_name", 2, Effort::Short, Shards::One).engine_version(4),
+    Spec::write(Id::InternalNames, "_names", 3, Space::Names, Effort::Short, Shards::One)
+        .changes(ChangedKeys::Nothing)
+        .engine_version(4),
 ];

@@ -5,6 +5,26 @@ use crate::command::spec::{
     Arg, ArgType, Categories, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards, Space, Spec,
 };
 
+const MOVE_KEYS: &[KeySpec] = &[
+    KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE)),
+    KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT)),
+];
+const ENDS: &[Arg] = &[Arg::flag("left", "LEFT"), Arg::flag("right", "RIGHT")];
+const HOW_MANY: Arg = Arg::block(
+    "how-many",
+    &[
+        Arg::one_of(
+            "selector",
+            &[
+                Arg::value("count", ArgType::Integer).token("COUNT"),
+                Arg::value("exactly", ArgType::Integer).token("EXACTLY"),
+            ],
+        ),
+        Arg::one_of("ordering", &[Arg::flag("obo", "OBO"), Arg::flag("bulk", "BULK")]),
+    ],
+)
+.optional();
+
 pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::LPush, "lpush", -3, Space::Elements, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
@@ -111,7 +131,7 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[
             Arg::value("numkeys", ArgType::Integer),
             Arg::key("key", 0).multiple(),
-            Arg::one_of("where", &[Arg::flag("left", "LEFT"), Arg::flag("right", "RIGHT")]),
+            Arg::one_of("where", ENDS),
             Arg::value("count", ArgType::Integer).token("COUNT").optional(),
         ]),
     Spec::read(Id::LLen, "llen", 2, Effort::Short, Shards::One)
@@ -240,10 +260,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::LMove, "lmove", 5, Space::Moved, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::LIST)
-        .keys(&[
-            KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE)),
-            KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT)),
-        ])
+        .keys(MOVE_KEYS)
         .reply(Reply::Bulk)
         .about(Group::List, "6.2.0")
         .summary(
@@ -254,16 +271,29 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[
             Arg::key("source", 0),
             Arg::key("destination", 1),
-            Arg::one_of("wherefrom", &[Arg::flag("left", "LEFT"), Arg::flag("right", "RIGHT")]),
-            Arg::one_of("whereto", &[Arg::flag("left", "LEFT"), Arg::flag("right", "RIGHT")]),
+            Arg::one_of("wherefrom", ENDS),
+            Arg::one_of("whereto", ENDS),
         ]),
+    Spec::write(Id::LMoveM, "lmovem", -5, Space::Moved, Effort::Moved, Shards::One)
+        .flags(Flags::DENYOOM)
+        .acl(Categories::LIST)
+        .keys(MOVE_KEYS)
+        .reply(Reply::Array)
+        .about(Group::List, "8.10.0")
+        .summary("Moves several elements from one list to another, and returns them.")
+        .complexity("O(N) where N is the number of elements moved.")
+        .args(&[
+            Arg::key("source", 0),
+            Arg::key("destination", 1),
+            Arg::one_of("wherefrom", ENDS),
+            Arg::one_of("whereto", ENDS),
+            HOW_MANY,
+        ])
+        .engine_version(4),
     Spec::write(Id::RPopLPush, "rpoplpush", 3, Space::Moved, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::LIST)
-        .keys(&[
-            KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE)),
-            KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT)),
-        ])
+        .keys(MOVE_KEYS)
         .reply(Reply::Bulk)
         .about(Group::List, "1.2.0")
         .summary(
@@ -300,10 +330,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::blocking(Id::BLMove, "blmove", 6, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::LIST)
-        .keys(&[
-            KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE)),
-            KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT)),
-        ])
+        .keys(MOVE_KEYS)
         .reply(Reply::Bulk)
         .about(Group::List, "6.2.0")
         .summary(
@@ -315,17 +342,31 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[
             Arg::key("source", 0),
             Arg::key("destination", 1),
-            Arg::one_of("wherefrom", &[Arg::flag("left", "LEFT"), Arg::flag("right", "RIGHT")]),
-            Arg::one_of("whereto", &[Arg::flag("left", "LEFT"), Arg::flag("right", "RIGHT")]),
+            Arg::one_of("wherefrom", ENDS),
+            Arg::one_of("whereto", ENDS),
             Arg::value("timeout", ArgType::Double),
         ]),
+    Spec::blocking(Id::BLMoveM, "blmovem", -6, Shards::One)
+        .flags(Flags::DENYOOM)
+        .acl(Categories::LIST)
+        .keys(MOVE_KEYS)
+        .reply(Reply::Array)
+        .about(Group::List, "8.10.0")
+        .summary("Moves several elements from one list to another. Blocks until they are there.")
+        .complexity("O(N) where N is the number of elements moved.")
+        .args(&[
+            Arg::key("source", 0),
+            Arg::key("destination", 1),
+            Arg::one_of("wherefrom", ENDS),
+            Arg::one_of("whereto", ENDS),
+            Arg::value("timeout", ArgType::Double),
+            HOW_MANY,
+        ])
+        .engine_version(4),
     Spec::blocking(Id::BRPopLPush, "brpoplpush", 4, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::LIST)
-        .keys(&[
-            KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE)),
-            KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT)),
-        ])
+        .keys(MOVE_KEYS)
         .reply(Reply::Bulk)
         .about(Group::List, "2.2.0")
         .summary(
@@ -360,7 +401,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("timeout", ArgType::Double),
             Arg::value("numkeys", ArgType::Integer),
             Arg::key("key", 0).multiple(),
-            Arg::one_of("where", &[Arg::flag("left", "LEFT"), Arg::flag("right", "RIGHT")]),
+            Arg::one_of("where", ENDS),
             Arg::value("count", ArgType::Integer).token("COUNT").optional(),
         ]),
 ];

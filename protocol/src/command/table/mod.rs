@@ -29,40 +29,47 @@ mod server;
 mod sets;
 mod streams;
 mod strings;
+mod suggestions;
 mod transactions;
+mod vector_sets;
 mod zsets;
 
 use super::id::CommandId;
-use super::spec::{ChangedKeys, Spec};
+use super::spec::{ChangedKeys, Spec, ValueType};
 
-const FAMILIES: &[&[Spec]] = &[
-    strings::ROWS,
-    bitmaps::ROWS,
-    hyperloglog::ROWS,
-    keys::ROWS,
-    hashes::ROWS,
-    fields::ROWS,
-    lists::ROWS,
-    sets::ROWS,
-    transactions::ROWS,
-    scripting::ROWS,
-    zsets::ROWS,
-    geo::ROWS,
-    streams::ROWS,
-    pubsub::ROWS,
-    connection::ROWS,
-    attention::ROWS,
-    server::ROWS,
-    diagnostics::ROWS,
-    persistence::ROWS,
-    cluster::ROWS,
-    acl::ROWS,
-    json::ROWS,
-    search::ROWS,
-    cairn::ROWS,
-    artifacts::ROWS,
-    databases::ROWS,
-    internal::ROWS,
+/// The number of the first operation that only a node proposes.
+pub(super) const FIRST_INTERNAL: usize = internal::FIRST;
+
+const FAMILIES: &[(&[Spec], ValueType)] = &[
+    (strings::ROWS, ValueType::String),
+    (bitmaps::ROWS, ValueType::String),
+    (hyperloglog::ROWS, ValueType::String),
+    (keys::ROWS, ValueType::Any),
+    (hashes::ROWS, ValueType::Hash),
+    (fields::ROWS, ValueType::Hash),
+    (lists::ROWS, ValueType::List),
+    (sets::ROWS, ValueType::Set),
+    (transactions::ROWS, ValueType::Any),
+    (scripting::ROWS, ValueType::Any),
+    (zsets::ROWS, ValueType::ZSet),
+    (geo::ROWS, ValueType::ZSet),
+    (streams::ROWS, ValueType::Stream),
+    (pubsub::ROWS, ValueType::Any),
+    (connection::ROWS, ValueType::Any),
+    (attention::ROWS, ValueType::Any),
+    (server::ROWS, ValueType::Any),
+    (diagnostics::ROWS, ValueType::Any),
+    (persistence::ROWS, ValueType::Any),
+    (cluster::ROWS, ValueType::Any),
+    (acl::ROWS, ValueType::Any),
+    (json::ROWS, ValueType::Json),
+    (search::ROWS, ValueType::Any),
+    (suggestions::ROWS, ValueType::Suggestions),
+    (vector_sets::ROWS, ValueType::VectorSet),
+    (cairn::ROWS, ValueType::Any),
+    (artifacts::ROWS, ValueType::Any),
+    (databases::ROWS, ValueType::Any),
+    (internal::ROWS, ValueType::Any),
 ];
 
 const COUNT: usize = CommandId::ALL.len();
@@ -73,12 +80,14 @@ pub static TABLE: &[Spec] = &ROWS;
 static ROWS: [Spec; COUNT] = flattened();
 
 const fn flattened() -> [Spec; COUNT] {
-    let mut rows = [FAMILIES[0][0]; COUNT];
+    let mut rows = [FAMILIES[0].0[0]; COUNT];
     let (mut family, mut at) = (0, 0);
     while family < FAMILIES.len() {
         let mut row = 0;
-        while row < FAMILIES[family].len() {
-            rows[at] = checked(FAMILIES[family][row]);
+        let (members, value_type) = FAMILIES[family];
+        while row < members.len() {
+            rows[at] = checked(members[row]);
+            rows[at].value_type = value_type;
             if at > 0 && is_parent(&rows[at - 1], &rows[at]) {
                 rows[at - 1].has_subcommands = true;
             }

@@ -1,6 +1,7 @@
 //! Rows of the commands about indexes. Source: the command reference of RediSearch 8.
 
 use crate::command::id::CommandId as Id;
+use crate::command::newer;
 use crate::command::spec::{
     Arg, ArgType, Categories, ChangedKeys, Effort, Flags, Group, Merge, Reply, Shards, Space, Spec,
     Timing,
@@ -57,6 +58,7 @@ const fn look_up(id: Id, name: &'static str, arity: i16) -> Spec {
 
 pub(super) const ROWS: &[Spec] = &[
     define(Id::FtCreate, "ft.create", -5, Space::Definition, Effort::Short)
+        .newer_form(4, newer::create)
         .flags(Flags::DENYOOM)
         .about(Group::Search, "1.0.0")
         .summary("Creates an index over hashes or documents.")
@@ -109,6 +111,32 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Takes another name from an index.")
         .complexity("O(1)")
         .args(&[ALIAS]),
+    look_up(Id::FtAliasList, "ft.aliaslist", 2)
+        .engine_version(4)
+        .about(Group::Search, "8.10.0")
+        .reply(Reply::Array)
+        .summary("Returns the other names of an index.")
+        .complexity("O(N) where N is the number of aliases.")
+        .args(&[INDEX]),
+    define(Id::FtSynUpdate, "ft.synupdate", -4, Space::Definition, Effort::Short)
+        .flags(Flags::DENYOOM)
+        .engine_version(4)
+        .about(Group::Search, "1.2.0")
+        .summary("Adds terms to a group of synonyms.")
+        .complexity("O(N) where N is the number of the index's synonyms.")
+        .args(&[
+            INDEX,
+            Arg::value("synonym_group_id", ArgType::String),
+            Arg::flag("skipinitialscan", "SKIPINITIALSCAN").optional(),
+            Arg::value("term", ArgType::String).multiple(),
+        ]),
+    look_up(Id::FtSynDump, "ft.syndump", 2)
+        .engine_version(4)
+        .about(Group::Search, "1.2.0")
+        .reply(Reply::Map)
+        .summary("Returns the synonyms of an index, each with its groups.")
+        .complexity("O(N) where N is the number of synonyms.")
+        .args(&[INDEX]),
     ask(Id::FtTagVals, "ft.tagvals", 3, Effort::Documents)
         .about(Group::Search, "1.0.0")
         .reply(Reply::Array)

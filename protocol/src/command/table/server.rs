@@ -16,6 +16,7 @@ const SECRET_PARAMETERS: &[Secret] = &[
     Secret::After("tls-key-file-pass", 1),
     Secret::After("tls-client-key-file-pass", 1),
     Secret::After("cluster-secret", 1),
+    Secret::After("sentinel-password", 1),
 ];
 
 /// Which of the logs of Valkey's.

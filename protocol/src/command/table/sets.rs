@@ -150,6 +150,35 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::key("key", 0).multiple(),
             Arg::value("limit", ArgType::Integer).token("LIMIT").optional(),
         ]),
+    Spec::read(Id::SUnionCard, "sunioncard", -3, Effort::Keys, Shards::One)
+        .flags(Flags::MOVABLEKEYS)
+        .acl(Categories::SET)
+        .keys(&[KeySpec::counted(1, KeyFlags::RO.or(KeyFlags::ACCESS))])
+        .reply(Reply::Integer)
+        .about(Group::Set, "8.10.0")
+        .summary("Returns the number of members of the union of multiple sets.")
+        .complexity("O(N) where N is the total number of elements in all given sets.")
+        .args(&[
+            Arg::value("numkeys", ArgType::Integer),
+            Arg::key("key", 0).multiple(),
+            Arg::flag("approx", "APPROX").optional(),
+            Arg::value("limit", ArgType::Integer).token("LIMIT").optional(),
+        ])
+        .engine_version(4),
+    Spec::read(Id::SDiffCard, "sdiffcard", -3, Effort::Keys, Shards::One)
+        .flags(Flags::MOVABLEKEYS)
+        .acl(Categories::SET)
+        .keys(&[KeySpec::counted(1, KeyFlags::RO.or(KeyFlags::ACCESS))])
+        .reply(Reply::Integer)
+        .about(Group::Set, "8.10.0")
+        .summary("Returns the number of members of the difference of multiple sets.")
+        .complexity("O(N) where N is the total number of elements in all given sets.")
+        .args(&[
+            Arg::value("numkeys", ArgType::Integer),
+            Arg::key("key", 0).multiple(),
+            Arg::value("limit", ArgType::Integer).token("LIMIT").optional(),
+        ])
+        .engine_version(4),
     Spec::write(Id::SInterStore, "sinterstore", -3, Space::Made, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::SET)

@@ -1,5 +1,6 @@
 //! Rows of the stream commands.
 
+use crate::command::blocking;
 use crate::command::help;
 use crate::command::id::CommandId as Id;
 use crate::command::newer;
@@ -11,17 +12,16 @@ use crate::command::spec::{
 /// Keys behind STREAMS, each with an id: the second half of those arguments.
 const fn behind_streams(from: i16) -> KeySpec {
     KeySpec {
-        begin: Begin::Keyword {
-            word: "STREAMS",
-            from,
-            first: 1,
-            others: &[("COUNT", 1), ("BLOCK", 1), ("GROUP", 2), ("NOACK", 0), ("CLAIM", 1)],
-        },
+        begin: Begin::Keyword { word: "STREAMS", from, first: 1, others: blocking::READ_OPTIONS },
         find: Find::Range { last: -1, step: 1, limit: 2 },
         ..KeySpec::unknown(KeyFlags::RO.or(KeyFlags::ACCESS))
     }
 }
 
+const MAXCOUNT: Arg =
+    Arg::value("maxcount", ArgType::Integer).token("MAXCOUNT").since("8.10.0").optional();
+const MAXSIZE: Arg =
+    Arg::value("maxsize", ArgType::Integer).token("MAXSIZE").since("8.10.0").optional();
 const STRATEGY: Arg = Arg::one_of(
     "strategy",
     &[Arg::flag("maxlen", "MAXLEN"), Arg::flag("minid", "MINID").since("6.2.0")],
@@ -182,9 +182,10 @@ pub(super) const ROWS: &[Spec] = &[
              that when the BLOCK option is used, XADD will pay O(M) time in order to \
              serve the M clients blocked on the stream getting new data.",
         )
-        .args(&[COUNT, BLOCK, STREAMS])
+        .args(&[COUNT, MAXCOUNT, MAXSIZE, BLOCK, STREAMS])
         .engine_version(2)
-        .newer_form(3, newer::newest_read),
+        .newer_form(3, newer::newest_read)
+        .newer_form(4, newer::capped_read),
     Spec::write(Id::XReadGroup, "xreadgroup", -7, Space::Groups, Effort::Deliveries, Shards::One)
         .better_with(3)
         .flags(Flags::BLOCKING.or(Flags::MOVABLEKEYS))
@@ -202,10 +203,10 @@ pub(super) const ROWS: &[Spec] = &[
              blocks, XADD will pay the O(N) time in order to serve the N clients \
              blocked on the stream getting new data.",
         )
-        .args(&[Arg::block("group_consumer", &[GROUP, CONSUMER]).token("GROUP"), COUNT, BLOCK, Arg::value("min-idle-time", ArgType::Integer).token("CLAIM").optional(), Arg::flag("noack", "NOACK").optional(), STREAMS])
+        .args(&[Arg::block("group_consumer", &[GROUP, CONSUMER]).token("GROUP"), COUNT, MAXCOUNT, MAXSIZE, BLOCK, Arg::value("min-idle-time", ArgType::Integer).token("CLAIM").optional(), Arg::flag("noack", "NOACK").optional(), STREAMS])
         .engine_version(2)
         .newer_form(3, newer::claiming_read)
-        .newer_form(4, newer::reads_for_long_name),
+        .newer_form(4, |argv| newer::reads_for_long_name(argv) || newer::capped_read(argv)),
     Spec::write(Id::XAck, "xack", -4, Space::Groups, Effort::Deliveries, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STREAM)

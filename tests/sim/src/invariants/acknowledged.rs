@@ -36,7 +36,10 @@ impl Acknowledged {
             let payload = entries.payload(id).unwrap_or_default();
             let ends = payload.len().saturating_sub(VALUE_BYTES - 1);
             let values = (0..ends).map(|at| &payload[at..at + VALUE_BYTES]);
-            places.extend(values.filter(|bytes| is_value(bytes)).map(|value| (value, id.index)));
+            for value in values.filter(|bytes| is_value(bytes)) {
+                // Later entries have it in a repetition, or in the reply of a script.
+                places.entry(value).or_insert(id.index);
+            }
         }
         let place = |value: &String| {
             places.get(value.as_bytes()).copied().ok_or_else(|| Violation {

@@ -29,7 +29,7 @@ def connection():
     same(r.client_setname("tester"), True)
     same(r.client_getname(), "tester")
     assert any(c["name"] == "tester" for c in r.client_list())
-    assert r.info("server")["redis_version"].startswith("7.")
+    assert r.info("server")["redis_version"].startswith(("7.", "8."))
     same(r.config_get("maxmemory-policy"), {"maxmemory-policy": "noeviction"})
     same(r.config_set("slowlog-max-len", 64), True)
     assert r.command_count() > 50

@@ -1,30 +1,18 @@
 //! Commands that describe databases. None of them counts as a use.
 
-use cairn_protocol::WireError;
-use cairn_protocol::command::Args;
-use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_protocol::slot_map::Unit;
-use cairn_store::databases::{cursor_of, unit_at};
-use cairn_store::{Db, Facts, Role, View, cursor_at};
+use cairn_store::{Db, Facts, Role, StoreError, View};
 
-use super::{count, snapshot_named, snapshots_of};
+use super::{field, snapshot_named, snapshots_of};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::keyspace::census::Census;
+use crate::keyspace::names::name_of;
 use crate::keyspace::policy::EvictionPolicy;
-use crate::keyspace::units::Holding;
-
-/// Snapshots that a page passes over for each database that it may list.
-const PASSED_OVER: u64 = 10;
-
-fn field(w: &mut Writer<'_>, name: &str, value: u64) {
-    w.bulk(name.as_bytes());
-    w.int(i64::try_from(value).unwrap_or(i64::MAX));
-}
+use crate::keyspace::rules::check_exists;
 
 /// Begins the map that describes a database; `more` fields follow.
-fn describe(view: &View<'_>, db: Db, now_ms: u64, more: usize, w: &mut Writer<'_>) {
+pub(super) fn describe(view: &View<'_>, db: Db, now_ms: u64, more: usize, w: &mut Writer<'_>) {
     w.map(3 + more);
     field(w, "db", db.0);
     field(w, "keys", Census::of(view, db, now_ms).keys);
@@ -32,15 +20,31 @@ fn describe(view: &View<'_>, db: Db, now_ms: u64, more: usize, w: &mut Writer<'_
 }
 
 /// The fields about its use, and what it is.
-fn describe_use(facts: &Facts, w: &mut Writer<'_>) {
+pub(super) fn describe_use(facts: &Facts, w: &mut Writer<'_>) {
     w.bulk(b"kind");
     w.bulk(match facts.role {
         Role::Plain => b"database",
         Role::Branch => b"branch",
-        Role::Snapshot => b"snapshot",
+        Role::Snapshot | Role::Base => b"snapshot",
     });
     field(w, "used-ms", facts.used_ms);
     field(w, "ttl-ms", facts.rules.ttl_ms);
+}
+
+/// The name by which any client can select a database or a branch.
+pub(super) fn whole_name(
+    view: &View<'_>,
+    db: Db,
+    facts: &Facts,
+) -> Result<Option<Vec<u8>>, StoreError> {
+    if db.member() == 0 {
+        return name_of(view, db);
+    }
+    if facts.role != Role::Branch || facts.name.is_empty() {
+        return Ok(None);
+    }
+    let family = name_of(view, db)?.unwrap_or_else(|| db.family().0.to_string().into_bytes());
+    Ok(Some([&family[..], b"/", &facts.name].concat()))
 }
 
 /// CAIRN.DB NUMBER name
@@ -67,7 +71,7 @@ pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>
     let (view, db) = (&cx.view, cx.db);
     let (facts, family) = (view.facts(db)?.unwrap_or_default(), view.family(db)?);
     let rules = view.facts(db.family())?.unwrap_or_default().rules;
-    describe(view, db, cx.now_ms, 11, w);
+    describe(view, db, cx.now_ms, 18, w);
     describe_use(&facts, w);
     field(w, "origin", if facts.role == Role::Plain { db } else { db.relative(facts.origin) }.0);
     field(w, "family-bytes", view.family_bytes(db)?);
@@ -83,36 +87,21 @@ pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>
     w.bulk(b"branches");
     w.array(of_role(Role::Branch).count());
     of_role(Role::Branch).for_each(|(branch, _)| w.int(branch.0 as i64));
-    Ok(())
-}
-
-/// CAIRN.DB LIST cursor [COUNT count]: a shard stops where its units do, and its cursor names the next one.
-pub(crate) fn list(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let cursor = parse_u64(&argv[2]).ok_or(WireError::InvalidCursor)?;
-    let unit = unit_at(cursor).ok_or(WireError::InvalidCursor)?;
-    let most = count(&mut Args::new(argv, 3))?;
-    cx.may_take(most)?;
-    let own = cx.units.runs().find(|(run, holding)| run.contains(unit) && *holding == Holding::Own);
-    let (run, _) = own.ok_or(WireError::Elsewhere)?;
-    let end = cursor_at(u64::from(run.last.get() + 1), 0);
-    let (mut found, mut seen) = (Vec::new(), 0);
-    let mut next = if run.last == Unit::LAST { 0 } else { end };
-    cx.view.databases(cursor, &mut |db, view| {
-        if cursor_of(db) >= end || found.len() as u64 >= most || seen >= most * PASSED_OVER {
-            next = cursor_of(db).min(end);
-            return Ok(false);
-        }
-        seen += 1;
-        let is_listed = |facts: &Facts| db.is_in_table() && facts.role != Role::Snapshot;
-        found.extend(view.facts(db)?.filter(is_listed).map(|facts| (db, facts, *view)));
-        Ok(true)
-    })?;
-    w.array(2);
-    w.bulk(IntText::unsigned(next).as_bytes());
-    w.array(found.len());
-    for (db, facts, view) in &found {
-        describe(view, *db, cx.now_ms, 3, w);
-        describe_use(facts, w);
-    }
+    w.bulk(b"name");
+    // Released clients take no null for a name.
+    w.bulk(&whole_name(view, db, &facts)?.unwrap_or_default());
+    w.bulk(b"branch-names");
+    w.array(of_role(Role::Branch).count());
+    of_role(Role::Branch).for_each(|(_, branch)| w.bulk(&branch.name));
+    field(w, "schedule-seconds", facts.rules.schedule.seconds.into());
+    field(w, "schedule-keep", facts.rules.schedule.keep.into());
+    field(w, "made-ms", facts.made_ms);
+    let base = view.base_of(db)?.map(|(_, base)| base);
+    w.bulk(b"merges-into");
+    w.int(match base.as_ref().map(|base| db.relative(base.origin)) {
+        Some(origin) if check_exists(view, origin)?.is_none() => origin.0 as i64,
+        _ => -1,
+    });
+    field(w, "base-ms", base.map_or(0, |base| base.made_ms));
     Ok(())
 }

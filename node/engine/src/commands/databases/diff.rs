@@ -1,34 +1,24 @@
-//! CAIRN.DB DIFF: the keys in which a database differs from a snapshot, or from another database.
+//! CAIRN.DB DIFF: the keys in which a database differs from a snapshot, its base or another database.
 
+use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_protocol::{WireError, database};
-use cairn_store::{Db, Record, View};
+use cairn_store::Record;
 
-use super::{count, snapshot_named};
+use super::count;
+use super::states::{alive, differ, other_state};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::keyspace::rules::check_exists;
-use crate::values::typed::same_value;
 
 /// Nodes and keys that a page looks at for each key that it may name.
 const STEPS_A_KEY: u64 = 40;
 
-/// CAIRN.DB DIFF cursor (SNAPSHOT name | DB db) [COUNT count]
+/// CAIRN.DB DIFF cursor (SNAPSHOT name | DB db | BASE) [COUNT count]
 pub(crate) fn diff(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let cursor = parse_u64(&argv[2]).filter(|cursor| cursor >> 63 == 0);
     let (cursor, mut args) = (cursor.ok_or(WireError::InvalidCursor)?, Args::new(argv, 3));
-    let other = match args.keyword_with_value("SNAPSHOT") {
-        Some(name) => snapshot_named(&cx.view, cx.db, name)?,
-        None => {
-            let number = args.keyword_with_value("DB").ok_or(WireError::Syntax)?;
-            Db(database::parse(number, Db::CLASSIC)?)
-        }
-    };
-    if let Some(refusal) = check_exists(&cx.view, other)? {
-        return Err(refusal.into());
-    }
+    let other = other_state(cx, &mut args)?;
     let most = count(&mut args)?;
     cx.may_take(most * 10)?;
     let (mut found, view) = (Vec::new(), cx.view);
@@ -41,12 +31,8 @@ pub(crate) fn diff(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     let bytes = |pair: &[Option<Record<'_>>; 2]| Some(pair[0]?.bytes().min(pair[1]?.bytes()));
     cx.may_read(found.iter().filter_map(bytes).sum())?;
     let mut names = [Vec::new(), Vec::new(), Vec::new()];
-    for pair in found {
-        let [new, old] = pair.map(|record| match record {
-            Some(record) => cx.exists(&record).map(|exists| exists.then_some(record)),
-            None => Ok(None),
-        });
-        match (new?, old?) {
+    for [new, old] in found {
+        match (alive(cx, new)?, alive(cx, old)?) {
             (Some(new), None) => names[0].push(new.key()?.into_owned()),
             (Some(new), Some(old)) if differ(&view, &new, &old)? => {
                 names[1].push(new.key()?.into_owned());
@@ -62,9 +48,4 @@ pub(crate) fn diff(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         names.iter().for_each(|name| w.bulk(name));
     }
     Ok(())
-}
-
-/// Whether two keys differ in type, value or deadline.
-fn differ<'a>(view: &View<'a>, new: &Record<'a>, old: &Record<'a>) -> Outcome<bool> {
-    Ok(new.deadline_ms() != old.deadline_ms() || !same_value(view, new, old)?)
 }

@@ -3,16 +3,18 @@
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::database::MEMBERS;
+use cairn_protocol::database_name::{NAME_BYTES_MAX, is_of_branch};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::layout::pool::state::NAME_MAX;
 use cairn_store::{Db, Facts, Role, Rules};
 
+use super::states::{base_between, existing, has_changed_since};
 use super::{refusal, snapshot_named, snapshots_of, unsigned};
 use crate::base::failure::{Failure, Outcome};
 use crate::base::version::FOURTH_ENGINE;
 use crate::keyspace::WriteContext;
 use crate::keyspace::member_numbers::MemberNumbers;
-use crate::keyspace::rules::check_exists;
+use crate::keyspace::names::branch_named;
 
 /// Snapshots and branches of a family: so many are gone through under the shard's lock.
 pub(super) const RELATIVES_MAX: u64 = 1024;
@@ -27,33 +29,46 @@ pub(crate) fn snapshot(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
     if name.is_empty() || name.len() > NAME_MAX {
         return Err(refusal(format!("ERR the name of a snapshot has 1 to {NAME_MAX} bytes")));
     }
-    let (same, mut others): (Vec<_>, Vec<_>) =
-        snapshots_of(&cx.store.view(), cx.db)?.into_iter().partition(|(_, it)| it.name == name);
+    let mut same = snapshots_of(&cx.store.view(), cx.db)?;
+    same.retain(|(_, it)| it.name == name);
     if !same.is_empty() && !replaces {
         return Err(refusal(format!(
             "SNAPSHOTEXISTS this database has a snapshot '{}' already: choose another name, or add REPLACE",
             name.escape_ascii()
         )));
     }
-    let oldest = match cx.facts(cx.db.family())?.rules.keep {
-        0 => Vec::new(),
-        keep => others.split_off(others.len().min(usize::from(keep) - 1)),
-    };
-    let going: Vec<Db> = same.into_iter().chain(oldest).map(|(db, _)| db).collect();
-    let facts = Facts { role: Role::Snapshot, name: name.to_vec(), ..Facts::default() };
-    let made = make(cx, cx.db, facts, going.len() as u64)?;
-    going.into_iter().try_for_each(|db| cx.forget_one(db))?;
-    w.int(made.0 as i64);
+    w.int(take_snapshot(cx, name, same.into_iter().map(|(db, _)| db).collect())?.0 as i64);
     Ok(())
 }
 
-/// CAIRN.DB BRANCH [SNAPSHOT name] [TTL milliseconds]
+/// Takes a snapshot in the place of those that are `going`, and of the oldest beyond the rule KEEP.
+pub(super) fn take_snapshot(
+    cx: &mut WriteContext<'_>,
+    name: &[u8],
+    mut going: Vec<Db>,
+) -> Outcome<Db> {
+    if let Some(kept) = cx.facts(cx.db.family())?.rules.keep.checked_sub(1) {
+        let mut others = snapshots_of(&cx.store.view(), cx.db)?;
+        others.retain(|(db, _)| !going.contains(db));
+        going.extend(others.into_iter().skip(kept.into()).map(|(db, _)| db));
+    }
+    let facts = Facts { role: Role::Snapshot, name: name.to_vec(), ..Facts::default() };
+    let made = make(cx, cx.db, facts, going.len() as u64)?;
+    going.into_iter().try_for_each(|db| cx.forget_one(db))?;
+    Ok(made)
+}
+
+/// CAIRN.DB BRANCH [NAME branch] [SNAPSHOT name] [TTL milliseconds]
 pub(crate) fn branch(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (mut from, mut ttl_ms, mut args) = (cx.db, 0, Args::new(argv, 2));
-    let view = cx.store.view();
+    let (view, mut name) = (cx.store.view(), Vec::new());
     while !args.is_empty() {
         if let Some(name) = args.keyword_with_value("SNAPSHOT") {
             from = snapshot_named(&view, cx.db, name)?;
+        } else if cx.version >= FOURTH_ENGINE
+            && let Some(wanted) = args.keyword_with_value("NAME")
+        {
+            name = free_name(cx, wanted)?;
         } else {
             ttl_ms = unsigned(args.keyword_with_value("TTL").ok_or(WireError::Syntax)?)?;
         }
@@ -68,12 +83,29 @@ pub(crate) fn branch(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     }
     let facts = Facts {
         role: Role::Branch,
+        name,
         inherited_bytes: view.whole_bytes(from),
         rules: Rules { ttl_ms, ..Rules::default() },
         ..Facts::default()
     };
     w.int(make(cx, from, facts, 0)?.0 as i64);
     Ok(())
+}
+
+/// The name for a new branch, unless it is no name or is taken.
+fn free_name(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<Vec<u8>> {
+    if !is_of_branch(name) {
+        return Err(refusal(format!(
+            "ERR the name of a branch has 1 to {NAME_BYTES_MAX} letters, digits and signs of _-.:@+="
+        )));
+    }
+    if branch_named(&cx.store.view(), cx.db, name)?.is_some() {
+        return Err(refusal(format!(
+            "BRANCHEXISTS this database has a branch '{}' already: choose another name, or forget that branch",
+            name.escape_ascii()
+        )));
+    }
+    Ok(name.to_vec())
 }
 
 /// Makes a relative that has all of `from`. `going` others are about to be deleted.
@@ -87,31 +119,40 @@ fn make(cx: &mut WriteContext<'_>, from: Db, facts: Facts, going: u64) -> Outcom
         )));
     }
     let mut first = cx.facts(from.family())?;
-    let member = free_member(cx, from, first.next_member)?;
-    first.next_member = (member + 1) % MEMBERS;
+    let has_base = facts.role == Role::Branch && cx.version >= FOURTH_ENGINE;
+    let member = free_member(cx, from, first.next_member, has_base.into())?;
+    first.next_member = (member + 1 + u64::from(has_base)) % MEMBERS;
     let (made, made_ms) = (from.relative(member), cx.now_ms);
     cx.note_numbers(from, first.next_member)?;
     cx.put_facts(from.family(), &first)?;
     cx.put_facts(made, &Facts { origin: from.member(), made_ms, used_ms: made_ms, ..facts })?;
-    cx.fork(from, made)?;
+    cx.fork_unseen(from, made)?;
+    if has_base {
+        let source = cx.facts(from)?;
+        let origin = if source.role == Role::Snapshot { source.origin } else { from.member() };
+        let base = from.relative(member + 1);
+        cx.put_facts(base, &Facts { role: Role::Base, origin, made_ms, ..Facts::default() })?;
+        cx.fork_unseen(made, base)?;
+    }
     Ok(made)
 }
 
-/// The number in its family for a new relative of `db`. `own` is the count in the family's root block.
-fn free_member(cx: &WriteContext<'_>, db: Db, own: u64) -> Outcome<u64> {
+/// The number in its family for a new relative of `db`, with `more` free ones behind it: 0 or 1. `own` is the count in
+/// the family's root block.
+fn free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outcome<u64> {
     let (view, is_final) = (cx.store.view(), cx.version >= FOURTH_ENGINE);
     let next = if is_final { MemberNumbers::of(&view, db)?.next(db, own) } else { own };
     let mut member = next.max(Db::CLASSIC);
     // The last number stays free, so that the count never comes round to 0.
-    while !is_final || member < MEMBERS - 1 {
-        if view.role(db.relative(member))?.is_none() {
+    while !is_final || member + more < MEMBERS - 1 {
+        if view.role(db.relative(member))?.or(view.role(db.relative(member + more))?).is_none() {
             return Ok(member);
         }
         member = ((member + 1) % MEMBERS).max(Db::CLASSIC);
     }
     Err(refusal(format!(
         "SNAPSHOTLIMIT database {} has used up its numbers for snapshots and branches, and none is given twice: go \
-         on in a database with another number",
+         on in a database with another number or name",
         db.family().0
     )))
 }
@@ -130,18 +171,28 @@ pub(crate) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
     Ok(())
 }
 
-/// CAIRN.DB ADOPT db
+/// CAIRN.DB ADOPT db [IFUNCHANGED]
 pub(crate) fn adopt(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let from = cx.database(&argv[2])?;
+    let (from, mut args) = (cx.database(&argv[2])?, Args::new(argv, 3));
+    let is_guarded = args.keyword("IFUNCHANGED");
+    args.expect_end()?;
     if from.family() != cx.db.family() {
         return Err(Failure::reply(
             "ERR only a branch, a snapshot or another relative of this database can be adopted",
         ));
     }
-    if let Some(refusal) = check_exists(&cx.store.view(), from)? {
-        return Err(refusal.into());
+    let reader = cx.as_reader();
+    existing(&reader.view, from)?;
+    if is_guarded && has_changed_since(&reader, base_between(&reader.view, cx.db, from)?)? {
+        return Err(Failure::reply(
+            "CONFLICT this database has changes that the branch lacks, so it was not adopted: CAIRN.DB MERGE keeps \
+             those of both",
+        ));
     }
     cx.fork(from, cx.db)?;
+    // Either of the two may be a branch of the other.
+    cx.renew_base(from, cx.db)?;
+    cx.renew_base(cx.db, from)?;
     w.ok();
     Ok(())
 }

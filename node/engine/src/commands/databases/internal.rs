@@ -5,7 +5,7 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::database::MEMBERS;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, Facts, Role, Rules};
+use cairn_store::{Db, Facts, Role, Rules, Schedule};
 
 use crate::base::failure::Outcome;
 use crate::base::version::FOURTH_ENGINE;
@@ -18,7 +18,7 @@ use crate::keyspace::rules::deadline_ms;
 pub enum DatabaseChange {
     /// It was read just now.
     Use,
-    /// It is due: it goes if its time has passed, and else learns when it is due next.
+    /// It is due: it goes if its time has passed. Else it follows its schedule, and learns when it is due next.
     Tend,
     /// Its root block says this.
     Put(Facts),
@@ -42,11 +42,14 @@ impl DatabaseChange {
             DatabaseChange::Put(facts) => {
                 let Facts { role, origin, made_ms, used_ms, inherited_bytes, next_member, .. } =
                     *facts;
-                let Rules { ttl_ms, limit_bytes, policy, keep, branches_below } = facts.rules;
+                let Rules { ttl_ms, limit_bytes, policy, keep, branches_below, schedule } =
+                    facts.rules;
                 let own = [5, role as u64, origin, made_ms, used_ms, inherited_bytes, next_member];
                 let rules =
                     [ttl_ms, limit_bytes, policy.into(), keep.into(), branches_below.into()];
-                ([&own[..], &rules].concat(), &facts.name)
+                // Builds before the fourth engine read no further number.
+                let schedule = Some(u64::from(schedule.to_bits())).filter(|bits| *bits != 0);
+                ([&own[..], &rules, schedule.as_slice()].concat(), &facts.name)
             }
         };
         let numbers: Vec<u8> = numbers.into_iter().flat_map(u64::to_le_bytes).collect();
@@ -63,12 +66,14 @@ impl DatabaseChange {
             [3, member @ ..MEMBERS] => DatabaseChange::Fork(member),
             [4] => DatabaseChange::Forget,
             [5, role, origin, made_ms, used_ms, inherited_bytes, next_member, ref rules @ ..] => {
-                let &[ttl_ms, limit_bytes, policy, keep, branches_below] = rules else {
+                let &[ttl_ms, limit_bytes, policy, keep, branches_below, ref more @ ..] = rules
+                else {
                     return None;
                 };
                 let (policy, keep) = (policy.try_into().ok()?, keep.try_into().ok()?);
                 let branches_below = branches_below.try_into().ok()?;
-                let roles = [Role::Plain, Role::Branch, Role::Snapshot];
+                let schedule = Schedule::from_bits(more.first().map_or(0, |bits| *bits as u32));
+                let roles = [Role::Plain, Role::Branch, Role::Snapshot, Role::Base];
                 DatabaseChange::Put(Facts {
                     role: roles.into_iter().find(|known| *known as u64 == role)?,
                     name: argv.get(2)?.to_vec(),
@@ -77,7 +82,7 @@ impl DatabaseChange {
                     used_ms,
                     inherited_bytes,
                     next_member: next_member % MEMBERS,
-                    rules: Rules { ttl_ms, limit_bytes, policy, keep, branches_below },
+                    rules: Rules { ttl_ms, limit_bytes, policy, keep, branches_below, schedule },
                 })
             }
             [6] => DatabaseChange::Numbers(argv.get(2)?.to_vec()),
@@ -112,7 +117,10 @@ fn take_over_numbers(cx: &mut WriteContext<'_>, rows: &MemberNumbers) -> Outcome
 fn tend(cx: &mut WriteContext<'_>) -> Outcome {
     let (db, mut facts) = (cx.db, cx.facts(cx.db)?);
     if deadline_ms(facts.used_ms, facts.rules.ttl_ms).is_none_or(|at_ms| at_ms > cx.now_ms) {
-        return cx.renew(db);
+        if cx.has_unit {
+            super::schedule::follow(cx)?;
+        }
+        return cx.renew_tended(db);
     }
     if !cx.has_unit {
         // The uses of a database that is on its way are noted at the other shard.

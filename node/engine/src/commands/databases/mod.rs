@@ -1,21 +1,32 @@
 //! CAIRN.DB: one database as a whole. Its snapshots and branches are databases of its family, with numbers of their own.
 
+mod changes;
+mod definitions;
 mod describe;
 mod diff;
 mod history;
 pub(crate) mod internal;
+mod list;
+mod merge;
+pub(crate) mod names;
 mod rules;
+mod schedule;
+mod states;
 #[cfg(test)]
 mod tests;
 
-pub(super) use describe::{info, list, number, snapshots};
+pub(super) use changes::changes;
+pub(super) use describe::{info, number, snapshots};
 pub(super) use diff::diff;
 pub(super) use history::{adopt, branch, drop_one, forget, roll_back, snapshot};
+pub(super) use list::list;
+pub(super) use merge::merge;
 pub(super) use rules::set;
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_u64;
+use cairn_protocol::resp::Writer;
 use cairn_store::{Db, Facts, Role, View};
 
 use crate::base::failure::{Failure, Outcome};
@@ -59,5 +70,18 @@ fn count(args: &mut Args<'_>) -> Outcome<u64> {
     match args.is_empty() && count > 0 {
         true => Ok(count.min(COUNT_MAX)),
         false => Err(WireError::Syntax.into()),
+    }
+}
+
+/// An entry of a map in a reply.
+fn field(w: &mut Writer<'_>, name: &str, value: u64) {
+    w.bulk(name.as_bytes());
+    w.int(i64::try_from(value).unwrap_or(i64::MAX));
+}
+
+fn bulk_or_null(w: &mut Writer<'_>, bytes: Option<&[u8]>) {
+    match bytes {
+        Some(bytes) => w.bulk(bytes),
+        None => w.null(),
     }
 }

@@ -4,15 +4,21 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::number::{parse_bytes, parse_i64};
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, Rules};
+use cairn_store::{Db, Rules, Schedule};
 
 use super::history::RELATIVES_MAX;
 use super::{refusal, unsigned};
 use crate::base::failure::{Failure, Outcome};
+use crate::base::version::FOURTH_ENGINE;
 use crate::keyspace::WriteContext;
 use crate::keyspace::policy::EvictionPolicy;
 
+/// The longest period of a schedule, and the most snapshots that it keeps.
+const SECONDS_MAX: u64 = 31 * 86_400;
+const SCHEDULED_MAX: u64 = 1000;
+
 /// CAIRN.DB SET [RESET] [TTL milliseconds] [MAXMEMORY bytes] [POLICY policy] [KEEP snapshots] [BRANCHES branches]
+/// [SCHEDULE seconds snapshots]
 pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let mut facts = cx.facts(cx.db)?;
     let (rules, mut args) = (&mut facts.rules, Args::new(argv, 2));
@@ -32,6 +38,8 @@ pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
             rules.keep = relatives("KEEP", count, 0)? as u16;
         } else if let Some(count) = args.keyword_with_value("BRANCHES") {
             rules.branches_below = (relatives("BRANCHES", count, -1)? + 1) as u16;
+        } else if cx.version >= FOURTH_ENGINE && args.keyword("SCHEDULE") {
+            rules.schedule = schedule(cx.db, unsigned(args.take()?)?, unsigned(args.take()?)?)?;
         } else {
             return Err(WireError::Syntax.into());
         }
@@ -52,6 +60,21 @@ pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     cx.tidy(cx.db)?;
     w.ok();
     Ok(())
+}
+
+fn schedule(db: Db, seconds: u64, keep: u64) -> Outcome<Schedule> {
+    match (seconds, keep) {
+        (0, 0) => Ok(Schedule::default()),
+        _ if db == Db(0) => Err(Failure::reply(
+            "ERR database 0 has no schedule, since it may lie on all shards: use another",
+        )),
+        (1..=SECONDS_MAX, 1..=SCHEDULED_MAX) => {
+            Ok(Schedule { seconds: seconds as u32, keep: keep as u16 })
+        }
+        _ => Err(refusal(format!(
+            "ERR SCHEDULE takes 1 to {SECONDS_MAX} seconds and 1 to {SCHEDULED_MAX} snapshots, or 0 0 for none"
+        ))),
+    }
 }
 
 fn policy(name: &[u8]) -> Outcome<EvictionPolicy> {

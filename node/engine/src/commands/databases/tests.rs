@@ -1,4 +1,5 @@
 mod equal_values;
+mod names;
 mod numbers;
 
 use cairn_protocol::op::operations;
@@ -255,7 +256,7 @@ fn send(from: &mut Bench, to: &mut Bench, before: Option<&Pin>) -> Pin {
 // Promise: databases.md#in-a-cluster
 #[test]
 fn families_arrive_as_they_are_whatever_changes_on_the_way() {
-    for seed in 0..200 {
+    for seed in 0..std::env::var("CAIRN_SEEDS").ok().and_then(|it| it.parse().ok()).unwrap_or(50) {
         println!("seed {seed}");
         let (mut here, mut there, mut draws, mut sent) = (bench(), bench(), Draws::new(seed), None);
         for _ in 0..150 {

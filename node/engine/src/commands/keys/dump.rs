@@ -9,6 +9,9 @@ use crate::values::dumped::Dumped;
 use crate::values::rdb::{Crc64, payload};
 use crate::values::typed::Piece;
 
+/// A larger vector set goes without its graph, for which a transaction would wait too long.
+const LINKED_MAX: u64 = 10_000;
+
 /// DUMP key
 pub(crate) fn dump(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let Some(record) = cx.find(&argv[1], Touch::Use)? else {
@@ -18,7 +21,15 @@ pub(crate) fn dump(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     let value = Dumped::of(&cx.view, &record)?;
     cx.may_take(value.len())?;
     cx.may_copy(record.bytes())?;
-    let value = value.ready()?;
+    let value = match value.vectors().filter(|set| set.len() <= LINKED_MAX) {
+        Some(set) => {
+            cx.may_take(
+                set.len().pow(2) + (set.format.dimensions * set.format.input_dimensions) as u64,
+            )?;
+            value.with_graph()?
+        }
+        None => value.ready()?,
+    };
     // The reply says first how long it is.
     let mut bytes = 1;
     value.each_piece(&mut |piece| {

@@ -70,7 +70,7 @@ fn count_existing(
 /// TYPE key
 pub(super) fn type_of(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let found = cx.find(&argv[1], Touch::Peek)?;
-    w.simple(found.map_or("none", |record| record.ty().name()));
+    w.simple(found.map_or("none", |record| record.ty().name(record.encoding())));
     Ok(())
 }
 

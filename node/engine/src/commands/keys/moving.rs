@@ -72,7 +72,7 @@ pub(crate) fn copy(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     let copies = match cost {
         Some(cost) if replace || !taken => {
             cx.reserve_in(target, cost)?;
-            cx.copy(&from, target, &to)?;
+            cx.copy((cx.db, &from), target, &to)?;
             true
         }
         _ => false,

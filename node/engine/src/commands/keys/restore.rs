@@ -7,7 +7,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::list::listpack_len;
 use cairn_store::{Edit, Encoding, Key, Meta, Store, Type};
 
-use crate::base::expiry::{Time, has_passed};
+use crate::base::expiry::Time;
 use crate::base::failure::{Failure, Outcome};
 use crate::base::version::FOURTH_ENGINE;
 use crate::commands::streams::cost_of_name;
@@ -18,7 +18,9 @@ use crate::values::limits::Limits;
 use crate::values::list::LISTPACK_EMPTY_BYTES;
 use crate::values::members::Stop;
 use crate::values::packed::{PACKED_BYTES_MAX, PackedBuf, entry_bytes};
-use crate::values::rdb::{self, Part, Refused, StreamPart, fields, modules, payload, read_value};
+use crate::values::rdb::{
+    self, Part, Refused, StreamPart, entries, fields, modules, payload, read_value,
+};
 use crate::values::stream::serial::Maker;
 use crate::values::stream::{self, StreamEdit, TOTALS_BYTES, entry};
 use crate::values::zset::{self, kept_score};
@@ -37,14 +39,19 @@ pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     }
     let deadline_ms = options.deadline_ms(&argv[2], cx.now_ms)?;
     let content = open(&argv[3], cx.store.fills_limit())?;
-    // Replicas of older builds refuse a module's value, or a document in CBOR.
+    // Replicas of older builds refuse a module's value, or its newer forms.
     if let [modules::KIND, value @ ..] = content
-        && cx.version < if modules::is_cbor(value) { FOURTH_ENGINE } else { WITH_JSON }
+        && cx.version
+            < if modules::is_cbor(value) || entries::are_entries(value) {
+                FOURTH_ENGINE
+            } else {
+                WITH_JSON
+            }
     {
         return Err(Refused::Unknown("a module's type").into());
     }
     let survey = Survey::of(content, cx.limits, &cx.store)?;
-    if has_passed(deadline_ms, cx.now_ms) {
+    if cx.is_too_late(deadline_ms) {
         cx.remove(&key)?;
     } else {
         let hash = crate::observe::recency::in_db(cx.db, key.hash);
@@ -180,6 +187,14 @@ impl Survey {
                 self.packed_bytes = self.bytes as usize;
                 return Ok(());
             }
+            Part::Entry(shape, name, body) => {
+                shape.check(name, body)?;
+                (self.ty, self.encoding, self.packed_bytes) =
+                    (Type::Module, shape.encoding(), usize::MAX);
+                self.bytes =
+                    self.bytes.max(shape.key_cost(0)).saturating_add(shape.cost(name, body));
+                return Ok(());
+            }
             Part::Element(element) => {
                 (Type::List, element, None, Store::element_cost(element.len() as u64))
             }
@@ -226,7 +241,11 @@ impl Survey {
                     self.encoding = Encoding::Skiplist;
                 }
             }
-            Part::String(_) | Part::Element(_) | Part::Stream(_) | Part::Json(_) => {}
+            Part::String(_)
+            | Part::Element(_)
+            | Part::Stream(_)
+            | Part::Json(_)
+            | Part::Entry(..) => {}
         }
         Ok(())
     }
@@ -350,6 +369,7 @@ fn add_to_tree(edit: &mut Edit<'_>, part: Part<'_>, encoding: Encoding) -> Outco
             edit.list_push_back(element)?;
             true
         }
+        Part::Entry(shape, name, body) => shape.put(edit, name, body)?,
         Part::Member(member) => edit.put(member, b"")?,
         Part::Field(field, value) => edit.put(field, value)?,
         Part::Expiring(field, value, deadline_ms) => {
@@ -366,7 +386,11 @@ fn pack(content: &[u8], ty: Type, encoding: Encoding) -> Outcome<PackedBuf> {
     let (mut packed, mut scored) = (PackedBuf::new(), Vec::new());
     read(content, &mut |part| {
         let fits = match part {
-            Part::String(_) | Part::Expiring(..) | Part::Stream(_) | Part::Json(_) => false,
+            Part::String(_)
+            | Part::Expiring(..)
+            | Part::Stream(_)
+            | Part::Json(_)
+            | Part::Entry(..) => false,
             Part::Element(name) | Part::Member(name) => packed.push(name),
             Part::Field(field, value) => packed.push(field) && packed.push(value),
             Part::Scored(member, score) => {

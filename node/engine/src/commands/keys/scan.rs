@@ -61,7 +61,7 @@ fn step(
     let (mut found, mut seen) = (Gathered::default(), 0);
     let next = cx.view.scan(cx.db, cursor, &mut |record| {
         seen += 1;
-        if cx.shows(record)? && of_type(record.ty().name()) {
+        if cx.shows(record)? && of_type(record.ty().name(record.encoding())) {
             let key = record.key()?;
             if only.is_some_and(|only| slot_of(&key) != only) {
                 return Ok(false);

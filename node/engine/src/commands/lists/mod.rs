@@ -8,7 +8,7 @@ mod push;
 
 pub(super) use edit::{linsert, lrem, lset, ltrim};
 pub(super) use get::{lindex, llen, lpos, lrange};
-pub(super) use moving::{lmove, rpoplpush};
+pub(super) use moving::{lmove, lmovem, rpoplpush};
 pub(super) use pop::{lmpop, lpop, rpop};
 pub(super) use push::{lpush, lpushx, rpush, rpushx};
 
@@ -19,7 +19,7 @@ use crate::base::failure::{Failure, Outcome};
 use crate::values::list::End;
 
 /// LEFT or RIGHT.
-fn end(word: &[u8]) -> Outcome<End> {
+pub(crate) fn end(word: &[u8]) -> Outcome<End> {
     match word {
         _ if word.eq_ignore_ascii_case(b"left") => Ok(End::Left),
         _ if word.eq_ignore_ascii_case(b"right") => Ok(End::Right),

@@ -1,13 +1,15 @@
 //! From one list to another, or around.
 
+use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
+use cairn_store::Key;
 
-use super::{end, pop};
+use super::{count, end, pop};
 use crate::base::failure::Outcome;
 use crate::keyspace::{WriteContext, cost_of};
 use crate::observe::events::Named;
-use crate::values::list::End;
+use crate::values::list::{End, ListEdit};
 
 /// LMOVE source destination LEFT|RIGHT LEFT|RIGHT
 pub(crate) fn lmove(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -39,26 +41,77 @@ fn move_element(
         w.null();
         return Ok(());
     };
-    // Redis does not count an integer that comes out of a list.
-    let bytes = if parse_i64(&element).is_some() { 0 } else { element.len() as u64 };
-    let (limit, cost) = (cx.limits.list(), cost_of([&element[..]].into_iter()));
-    cx.name_changes(if to_end == End::Left { Named::LPUSH } else { Named::RPUSH });
-    if from.bytes == to.bytes {
-        cx.change_list(&to, cost, |list| {
-            list.pop(from_end, 1)?;
-            list.will_grow(limit, 1, bytes)?;
-            list.push(to_end, &element)?;
-            list.has_shrunk(limit)
-        })?;
-        cx.note_event(&pop::popped_at(from_end), &to);
-    } else {
-        cx.change_list(&to, cost, |list| {
-            list.will_grow(limit, 1, bytes)?;
-            list.push(to_end, &element)
-        })?;
-        pop::remove(cx, &from, from_end, 1)?;
-    }
+    transfer(cx, (&from, from_end), (&to, to_end), std::slice::from_ref(&element))?;
     w.bulk(&element);
+    Ok(())
+}
+
+/// LMOVEM source destination LEFT|RIGHT LEFT|RIGHT [COUNT|EXACTLY count OBO|BULK]
+pub(crate) fn lmovem(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (from_end, to_end) = (end(&argv[3])?, end(&argv[4])?);
+    let is = |at: usize, option: &[u8]| {
+        argv.get(at).is_some_and(|word| word.eq_ignore_ascii_case(option))
+    };
+    let (is_exact, keeps_order) = (is(5, b"EXACTLY"), is(7, b"BULK"));
+    let wanted = match argv.len() {
+        5 => 1,
+        8 if (is_exact || is(5, b"COUNT")) && (keeps_order || is(7, b"OBO")) => {
+            count(&argv[6], 1, "ERR count should be greater than 0")?
+        }
+        _ => return Err(WireError::Syntax.into()),
+    };
+    let (from, to, mut elements) = (cx.key(&argv[1]), cx.key(&argv[2]), Vec::new());
+    cx.read_list(&from, |list| {
+        let taken = if is_exact && list.len() < wanted { 0 } else { wanted };
+        list.inwards(from_end, taken, &mut |_, element| {
+            elements.push(element.to_vec()?);
+            Ok(true)
+        })
+    })?;
+    if elements.is_empty() {
+        w.null_array();
+        return Ok(());
+    }
+    // Elements that are popped and pushed on the same side change their order.
+    if keeps_order && from_end == to_end {
+        elements.reverse();
+    }
+    transfer(cx, (&from, from_end), (&to, to_end), &elements)?;
+    // The reply has the order of the destination.
+    if to_end == End::Left {
+        elements.reverse();
+    }
+    w.array(elements.len());
+    elements.iter().for_each(|element| w.bulk(element));
+    Ok(())
+}
+
+/// Pushes `elements` one by one, and pops as many from the source.
+fn transfer(
+    cx: &mut WriteContext<'_>,
+    (from, from_end): (&Key<'_>, End),
+    (to, to_end): (&Key<'_>, End),
+    elements: &[Vec<u8>],
+) -> Outcome {
+    // Redis does not count an integer that comes out of a list.
+    let texts = elements.iter().filter(|element| parse_i64(element).is_none());
+    let (count, bytes) = (elements.len() as u64, texts.map(|text| text.len() as u64).sum());
+    let (limit, cost) = (cx.limits.list(), cost_of(elements.iter().map(Vec::as_slice)));
+    let push = |list: &mut ListEdit<'_, '_>| {
+        list.will_grow(limit, count, bytes)?;
+        elements.iter().try_for_each(|element| list.push(to_end, element))
+    };
+    cx.name_changes(if to_end == End::Left { Named::LPUSH } else { Named::RPUSH });
+    if from.bytes != to.bytes {
+        cx.change_list(to, cost, push)?;
+        return pop::remove(cx, from, from_end, count);
+    }
+    cx.change_list(to, cost, |list| {
+        list.pop(from_end, count)?;
+        push(list)?;
+        list.has_shrunk(limit)
+    })?;
+    cx.note_event(&pop::popped_at(from_end), to);
     Ok(())
 }
 

@@ -1,11 +1,27 @@
 //! FT.CONFIG: clients ask for some settings when they start. They are bounds of this build, which nobody changes.
 
 use cairn_protocol::command::Args;
+use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
 use crate::search::request::RESULTS_MAX;
+
+/// Numbers by which RediSearch cuts replies short, or tunes its own work. Answers are whole here with any of them.
+const HARMLESS: [&str; 11] = [
+    "TIMEOUT",
+    "MINPREFIX",
+    "MAXEXPANSIONS",
+    "MAXPREFIXEXPANSIONS",
+    "MAXSEARCHRESULTS",
+    "MAXAGGREGATERESULTS",
+    "WORKERS",
+    "UNION_ITERATOR_HEAP",
+    "FORK_GC_RUN_INTERVAL",
+    "FORK_GC_RETRY_INTERVAL",
+    "FORK_GC_CLEAN_THRESHOLD",
+];
 
 /// FT.CONFIG GET option | FT.CONFIG SET option value
 pub(crate) fn config(_: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -19,7 +35,17 @@ pub(crate) fn config(_: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     ];
     let mut args = Args::new(argv, 1);
     if args.keyword("SET") {
-        let name = args.take()?.escape_ascii();
+        let (name, value) = (args.take()?, args.take()?);
+        args.expect_end()?;
+        let is = |word: &[u8], other: &str| word.eq_ignore_ascii_case(other.as_bytes());
+        let mut taken = settings.iter().chain(&[("ON_TIMEOUT", "return")]);
+        if taken.any(|setting| is(name, setting.0) && is(value, setting.1))
+            || HARMLESS.iter().any(|other| is(name, other)) && parse_i64(value).is_some()
+        {
+            w.ok();
+            return Ok(());
+        }
+        let name = name.escape_ascii();
         return Err(Failure::text(format!(
             "ERR {name} cannot be changed: FT.CONFIG GET * says what holds"
         )));

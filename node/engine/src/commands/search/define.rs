@@ -2,6 +2,7 @@
 
 use cairn_protocol::Cause;
 use cairn_protocol::command::Args;
+use cairn_protocol::command::newer::CREATE_ASCII;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Store, Tree};
 
@@ -12,6 +13,7 @@ use crate::index::definition::{Definition, encode, push, push_apart};
 use crate::index::elements::State;
 use crate::index::postings::DOCUMENT;
 use crate::keyspace::WriteContext;
+use crate::query::text::words::TextVersion;
 
 /// Keys that DD deletes at once.
 pub(crate) const DELETED_MAX: usize = 10_000;
@@ -26,7 +28,7 @@ fn check_name(name: &[u8]) -> Outcome {
 }
 
 fn check_readable(cx: &WriteContext<'_>, definition: &Definition) -> Outcome {
-    match definition.has_seam && cx.version < FOURTH_ENGINE {
+    match definition.is_newer && cx.version < FOURTH_ENGINE {
         true => Err(Failure::reply(
             "ERR a member of an older build could not read this definition: finish the upgrade",
         )),
@@ -43,7 +45,11 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let (name, words) = (&argv[1], rest(argv, 2));
     check_name(name)?;
     let arguments = Argv::from(&words[..]);
-    let definition = Definition::parse(arguments)?;
+    let version = match cx.version < FOURTH_ENGINE || &argv[0] == CREATE_ASCII {
+        true => TextVersion::Ascii,
+        false => TextVersion::Unicode,
+    };
+    let definition = Definition::parse(arguments, version)?;
     check_readable(cx, &definition)?;
     let view = cx.store.view();
     if catalogue::has_index(&view, cx.db, name)?
@@ -51,7 +57,7 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     {
         return Err(Cause::NameTaken.error("Index").into());
     }
-    let kept = encode(arguments);
+    let kept = encode(arguments, version);
     let bytes = Store::cost(name.len() + 1, kept.len() as u64) + Store::cost(name.len() + 1, 0);
     cx.reserve(bytes + Store::list_cost())?;
     let has_keys = !definition.skips_existing && !cx.store.is_empty(cx.db);

@@ -61,3 +61,12 @@ pub(crate) fn list(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) ->
     names.iter().for_each(|name| w.bulk(name));
     Ok(())
 }
+
+/// FT.ALIASLIST index
+pub(crate) fn alias_list(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let index = catalogue::resolve(&cx.view, cx.db, &argv[1])?;
+    let aliases = catalogue::aliases(&cx.view, cx.db, &index)?;
+    w.set(aliases.len());
+    aliases.iter().for_each(|alias| w.bulk(alias));
+    Ok(())
+}

@@ -6,10 +6,13 @@ mod filling;
 mod follow;
 mod libraries;
 mod moves;
+mod options;
+mod packed;
 mod recorded;
 mod scores;
 mod shards;
 mod vectors;
+mod words;
 
 use cairn_protocol::resp::Proto;
 
@@ -38,6 +41,13 @@ pub(super) fn check(bench: &mut Bench, rows: &[(&str, &str)]) {
     for (command, wanted) in rows {
         assert_eq!(run(bench, command), format!("{wanted}|"), "{command}");
     }
+}
+
+/// The keys that a query finds in the index `i`, best first.
+fn found(bench: &mut Bench, query: &str) -> String {
+    let reply = run(bench, &format!("FT.SEARCH~i~{query}~NOCONTENT"));
+    assert!(reply.starts_with('*'), "{query}: {reply}");
+    reply.split('|').skip(3).step_by(2).collect::<Vec<_>>().join(" ")
 }
 
 fn with_people() -> Bench {
@@ -179,7 +189,11 @@ fn what_has_expired_is_not_found() {
 fn options_that_are_not_there_are_errors_that_say_so() {
     let mut bench = with_people();
     for (command, wanted) in [
-        ("FT.CREATE~i~FILTER~x~SCHEMA~a~TAG", "FILTER is not supported"),
+        ("FT.CREATE~i~TEMPORARY~5~SCHEMA~a~TAG", "TEMPORARY is not supported"),
+        ("FT.CREATE~i~FILTER~upper(@a)~SCHEMA~a~TAG", "use lower()"),
+        ("FT.CREATE~i~ON~JSON~FILTER~@b~SCHEMA~a~TAG", "no field of the SCHEMA"),
+        ("FT.CONFIG~SET~DEFAULT_DIALECT~2", "cannot be changed"),
+        ("FT.SYNUPDATE~people~g~a\tb", "control characters"),
         ("FT.CREATE~i~SCHEMA~a~VECTOR~FLAT~0", "TYPE is one of FLOAT32"),
         ("FT.CREATE~i~SCHEMA~a~TEXT~PHONETIC~dm:en", "PHONETIC is not supported"),
         ("FT.CREATE~i~SCHEMA~a~TAG~a~TAG", "Duplicate field"),

@@ -51,6 +51,25 @@ fn read(
 
 /// SINTERCARD numkeys key [key ...] [LIMIT limit]
 pub(crate) fn sintercard(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    count(cx, argv, Operation::Intersection, w)
+}
+
+/// SUNIONCARD numkeys key [key ...] [APPROX] [LIMIT limit]
+pub(crate) fn sunioncard(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    count(cx, argv, Operation::Union, w)
+}
+
+/// SDIFFCARD numkeys key [key ...] [LIMIT limit]
+pub(crate) fn sdiffcard(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    count(cx, argv, Operation::Difference, w)
+}
+
+fn count(
+    cx: &mut ReadContext<'_>,
+    argv: Argv<'_>,
+    operation: Operation,
+    w: &mut Writer<'_>,
+) -> Outcome {
     let keys = parse_i64(&argv[1]).and_then(|keys| usize::try_from(keys).ok()).unwrap_or(0);
     if keys == 0 {
         return Err(Failure::reply("ERR numkeys should be greater than 0"));
@@ -58,11 +77,13 @@ pub(crate) fn sintercard(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Write
     if keys > argv.len() - 2 {
         return Err(Failure::reply("ERR Number of keys can't be greater than number of args"));
     }
-    let limit = limit(Args::new(argv, 2 + keys))?;
+    let limit = limit(Args::new(argv, 2 + keys), operation)?;
     let sources = Sources::read(cx, argv.iter().skip(2).take(keys))?;
-    cx.may_take(sources.steps(Operation::Intersection).min(limit))?;
+    // A difference may pass over all members before it counts one.
+    let most_steps = if operation == Operation::Difference { u64::MAX } else { limit };
+    cx.may_take(sources.steps(operation).min(most_steps))?;
     let mut count = 0;
-    sources.intersection(&mut |_| {
+    sources.walk(operation, &mut |_| {
         count += 1;
         count < limit
     })?;
@@ -70,10 +91,14 @@ pub(crate) fn sintercard(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Write
     Ok(())
 }
 
-/// How far SINTERCARD counts.
-fn limit(mut args: Args<'_>) -> Outcome<u64> {
+/// How far members are counted.
+fn limit(mut args: Args<'_>, operation: Operation) -> Outcome<u64> {
     let mut limit = 0;
     while !args.is_empty() {
+        // The exact count takes no memory here, so it serves as the estimate.
+        if operation == Operation::Union && args.keyword("APPROX") {
+            continue;
+        }
         let value = args.keyword_with_value("LIMIT").ok_or(WireError::Syntax)?;
         limit = parse_i64(value)
             .and_then(|limit| u64::try_from(limit).ok())
@@ -165,19 +190,27 @@ impl<'a> Sources<'a> {
 
     fn result(&self, operation: Operation) -> Outcome<Gathered> {
         let mut result = Gathered::default();
+        self.walk(operation, &mut |member| {
+            result.push(member);
+            true
+        })?;
+        Ok(result)
+    }
+
+    /// Shows `visit` the members of the result, until it says `false`.
+    fn walk(&self, operation: Operation, visit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
         match operation {
-            Operation::Intersection => self.intersection(&mut |member| {
-                result.push(member);
-                true
-            })?,
+            Operation::Intersection => self.intersection(visit),
             Operation::Union => {
                 for (index, set) in self.0.iter().enumerate() {
-                    missing_from(&self.0[..index], set, &mut result)?;
+                    if !missing_from(&self.0[..index], set, visit)? {
+                        break;
+                    }
                 }
+                Ok(())
             }
-            Operation::Difference => missing_from(&self.0[1..], &self.0[0], &mut result)?,
+            Operation::Difference => missing_from(&self.0[1..], &self.0[0], visit).map(drop),
         }
-        Ok(result)
     }
 
     /// Shows `visit` what is in all sets, until it says `false`.
@@ -241,25 +274,22 @@ fn in_all(sets: &[&Members<'_>], member: &[u8]) -> Outcome<bool> {
     Ok(true)
 }
 
-/// Adds the members of `set` that none of `others` has.
+/// Shows `visit` the members of `set` that none of `others` has. Returns whether it wants more.
 fn missing_from(
     others: &[Option<Members<'_>>],
     set: &Option<Members<'_>>,
-    result: &mut Gathered,
-) -> Outcome {
-    let Some(set) = set else { return Ok(()) };
-    let mut failure = Ok(());
+    visit: &mut dyn FnMut(&[u8]) -> bool,
+) -> Outcome<bool> {
+    let Some(set) = set else { return Ok(true) };
+    let mut goes_on: Outcome<bool> = Ok(true);
     set.for_each(&mut |member, _| {
         let mut others = others.iter().flatten();
-        let found = others.try_fold(false, |found, set| Ok(found || set.contains(member)?));
-        match found {
-            Ok(true) => {}
-            Ok(false) => result.push(member),
-            Err(error) => failure = Err(error),
-        }
-        Ok(failure.is_ok())
+        let found: Outcome<bool> =
+            others.try_fold(false, |found, set| Ok(found || set.contains(member)?));
+        goes_on = found.map(|found| found || visit(member));
+        Ok(matches!(goes_on, Ok(true)))
     })?;
-    failure
+    goes_on
 }
 
 #[cfg(test)]

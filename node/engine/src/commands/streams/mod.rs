@@ -1,6 +1,7 @@
 //! Commands on streams.
 
 mod add;
+mod caps;
 mod claim;
 mod groups;
 mod info;

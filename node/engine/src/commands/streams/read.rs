@@ -6,8 +6,10 @@ use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
+use super::caps::Caps;
 use super::{Replies, check_name, has_group, int, refusal, shown, text};
 use crate::base::failure::{Failure, Outcome};
+use crate::base::version::FOURTH_ENGINE;
 use crate::keyspace::{Growth, ReadContext, WriteContext};
 use crate::observe::events::Named;
 use crate::values::members::Stop;
@@ -38,6 +40,7 @@ pub(crate) struct Request<'a> {
     pub(crate) count: u64,
     /// What is pending for so long is taken over, if anything is.
     pub(crate) claim_ms: Option<u64>,
+    caps: Caps,
     no_ack: bool,
     /// Where the keys begin, and how many there are; as many ids follow.
     keys: (usize, usize),
@@ -48,7 +51,7 @@ impl<'a> Request<'a> {
     /// Reads all but the ids.
     pub(crate) fn parse(argv: Argv<'a>, is_grouped: bool) -> Outcome<Request<'a>> {
         let (mut group, mut count, mut no_ack, mut keys) = (None, u64::MAX, false, None);
-        let (mut claim_ms, mut at) = (None, 1);
+        let (mut claim_ms, mut caps, mut at) = (None, Caps::default(), 1);
         while let Some(word) = argv.get(at) {
             let is = |option: &[u8]| word.eq_ignore_ascii_case(option);
             let more = argv.len() - 1 - at;
@@ -59,6 +62,12 @@ impl<'a> Request<'a> {
                 at += 1;
                 let given = u64::try_from(int(&argv[at])?).unwrap_or(0);
                 count = if given == 0 { u64::MAX } else { given };
+            } else if is(b"MAXCOUNT") && more > 0 {
+                at += 1;
+                caps.entries = Some(cap(&argv[at], "ERR MAXCOUNT must be a positive integer")?);
+            } else if is(b"MAXSIZE") && more > 0 {
+                at += 1;
+                caps.bytes = Some(cap(&argv[at], "ERR MAXSIZE must be a positive integer")?);
             } else if is(b"STREAMS") && more > 0 {
                 if more % 2 == 1 {
                     return Err(Failure::reply(match is_grouped {
@@ -109,7 +118,11 @@ impl<'a> Request<'a> {
         if is_grouped && group.is_none() {
             return Err(Failure::reply("ERR Missing GROUP option for XREADGROUP"));
         }
-        Ok(Request { group, count, claim_ms, no_ack, keys, argv })
+        if count != u64::MAX && caps.entries.is_some_and(|entries| entries < count) {
+            return Err(Failure::reply("ERR MAXCOUNT must be greater than or equal to COUNT"));
+        }
+        let count = count.min(caps.most_entries());
+        Ok(Request { group, count, claim_ms, caps, no_ack, keys, argv })
     }
 
     /// From where on a stream is read, by the argument that names its key.
@@ -127,6 +140,10 @@ impl<'a> Request<'a> {
         let word = move |at: usize| argv.get(at).unwrap_or_default();
         (first..first + count).map(move |at| (word(at), word(at + count)))
     }
+}
+
+fn cap(text: &[u8], refusal: &'static str) -> Outcome<u64> {
+    u64::try_from(int(text)?).ok().filter(|cap| *cap > 0).ok_or(Failure::reply(refusal))
 }
 
 /// What Redis says of a time to wait in milliseconds.
@@ -195,7 +212,7 @@ fn begin(key: &[u8], streams: &mut Replies, count: usize) {
     w.array(count);
 }
 
-/// XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]
+/// XREAD [COUNT count] [MAXCOUNT count] [MAXSIZE bytes] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]
 pub(crate) fn xread(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let request = Request::parse(argv, false)?;
     let mut found: Vec<(&[u8], Stream<'_>, u64, u64)> = Vec::new();
@@ -217,7 +234,17 @@ pub(crate) fn xread(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     }
     cx.may_take(found.iter().map(|(.., count)| count).sum())?;
     let mut streams = Replies::new(w);
-    for (key, stream, from, count) in found {
+    let mut caps = request.caps;
+    for (key, stream, from, mut count) in found {
+        if !caps.has_room() {
+            break;
+        }
+        if caps != Caps::default() {
+            stream.walk(from, std::mem::take(&mut count), false, &mut |value| {
+                count += 1;
+                caps.take(value)
+            })?;
+        }
         begin(key, &mut streams, count as usize);
         let mut w = streams.more();
         stream.walk(from, count, false, &mut |value| entry::reply(value, &mut w).map(|()| true))?;
@@ -227,10 +254,15 @@ pub(crate) fn xread(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 }
 
 /// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
-/// STREAMS key [key ...] id [id ...]
+/// [MAXCOUNT count] [MAXSIZE bytes] STREAMS key [key ...] id [id ...]
 pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let request = Request::parse(argv, true)?;
     let Some((group, consumer)) = request.group else { return Err(WireError::Syntax.into()) };
+    let mut caps = request.caps;
+    if caps != Caps::default() && cx.version < FOURTH_ENGINE {
+        // An older leader logs the options that it does not know, and delivers nothing.
+        return Err(WireError::Syntax.into());
+    }
     check_name(group)?;
     check_name(consumer)?;
     let mut starts = Vec::with_capacity(request.keys.1);
@@ -244,16 +276,20 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
     }
     let mut streams = Replies::new(w);
     for (name, start) in starts {
+        if !caps.has_room() {
+            break;
+        }
         let (key, now_ms, engine_version) = (cx.key(name), cx.now_ms, cx.version);
         let mut entries = Replies::new(w);
-        let is_new = cx.change_stream(&key, Growth::Unasked, |edit| {
+        let (is_new, left) = cx.change_stream(&key, Growth::Unasked, |edit| {
             let Some(mut ledger) = Ledger::open(edit, group)? else {
                 return Err(no_group(name, group).into());
             };
             let is_new = ledger.serve(consumer, now_ms)?;
             entries.clear();
             let Request { count, claim_ms, no_ack, .. } = request;
-            let mut delivery = Delivery { now_ms, engine_version, count, no_ack, beside: &[] };
+            let mut delivery =
+                Delivery { now_ms, engine_version, count, caps, no_ack, beside: &[] };
             match start {
                 Start::Behind(id) => delivery.again(&mut ledger, id, &mut entries)?,
                 _ => {
@@ -267,8 +303,9 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
                 }
             }
             ledger.close()?;
-            Ok((is_new, is_new || entries.count > 0))
+            Ok(((is_new, delivery.caps), is_new || entries.count > 0))
         })?;
+        caps = left;
         if is_new {
             cx.note_event(&Named::XGROUP_CREATECONSUMER, &key);
         }
@@ -294,6 +331,7 @@ struct Delivery {
     now_ms: u64,
     engine_version: u16,
     count: u64,
+    caps: Caps,
     no_ack: bool,
     /// Numbers that stand behind each entry that is new.
     beside: &'static [i64],
@@ -302,7 +340,7 @@ struct Delivery {
 impl Delivery {
     /// Those that have been pending for so long, whoever has them: the longest first.
     fn claimed(
-        &self,
+        &mut self,
         ledger: &mut Ledger<'_, '_, '_>,
         idle_ms: u64,
         out: &mut Replies,
@@ -317,7 +355,7 @@ impl Delivery {
         })?;
         idle.sort_unstable_by_key(|(delivered_ms, id, _)| (*delivered_ms, *id));
         for (delivered_ms, id, before) in idle {
-            if out.count as u64 == self.count {
+            if out.count as u64 == self.count || !self.caps.has_room() {
                 break;
             }
             let stream = ledger.edit.stream()?;
@@ -329,7 +367,8 @@ impl Delivery {
             let idle_ms = self.now_ms.saturating_sub(delivered_ms);
             let (beside, mut w) = ([idle_ms as i64, shown(before.deliveries)], out.next());
             stream.walk(found.place, 1, false, &mut |value| {
-                entry::reply_with(value, &beside, &mut w).map(|()| false)
+                entry::reply_with(value, &beside, &mut w)?;
+                self.caps.take(value)
             })?;
             let deliveries = before.deliveries.saturating_add(1);
             let pending = Pending { consumer, delivered_ms: self.now_ms, deliveries };
@@ -340,8 +379,14 @@ impl Delivery {
     }
 
     /// Those that nobody of the group was given.
-    fn first_time(&self, ledger: &mut Ledger<'_, '_, '_>, out: &mut Replies) -> Result<(), Stop> {
-        let Some(first) = ledger.group.last.next() else { return Ok(()) };
+    fn first_time(
+        &mut self,
+        ledger: &mut Ledger<'_, '_, '_>,
+        out: &mut Replies,
+    ) -> Result<(), Stop> {
+        let Some(first) = ledger.group.last.next().filter(|_| self.caps.has_room()) else {
+            return Ok(());
+        };
         let stream = ledger.edit.stream()?;
         let progress = Progress::of(&stream)?;
         let from = match progress.likely_place(&ledger.group) {
@@ -351,7 +396,8 @@ impl Delivery {
         let mut ids = Vec::new();
         stream.walk(from, self.count, false, &mut |value| {
             ids.push(entry::id_of(value.head()?)?);
-            entry::reply_with(value, self.beside, &mut out.next()).map(|()| true)
+            entry::reply_with(value, self.beside, &mut out.next())?;
+            self.caps.take(value)
         })?;
         for id in &ids {
             let read = progress.after_reading(&ledger.group, *id, self.engine_version);
@@ -371,7 +417,7 @@ impl Delivery {
 
     /// Those that the consumer was given and has not acknowledged, behind an id.
     fn again(
-        &self,
+        &mut self,
         ledger: &mut Ledger<'_, '_, '_>,
         behind: StreamId,
         out: &mut Replies,
@@ -385,6 +431,9 @@ impl Delivery {
             Ok(left > 0)
         })?;
         for id in ids {
+            if !self.caps.has_room() {
+                break;
+            }
             let stream = ledger.edit.stream()?;
             let found = stream.seek(id)?;
             let mut w = out.next();
@@ -392,10 +441,12 @@ impl Delivery {
                 w.array(2);
                 id.reply(&mut w);
                 w.null_array();
+                self.caps.take_deleted();
                 continue;
             }
             stream.walk(found.place, 1, false, &mut |value| {
-                entry::reply(value, &mut w).map(|()| false)
+                entry::reply(value, &mut w)?;
+                self.caps.take(value)
             })?;
             if let Some(before) = ledger.pending(id)? {
                 let deliveries = before.deliveries.saturating_add(1);

@@ -4,7 +4,10 @@
 //! one place, and options of later versions need no other form.
 
 mod options;
+mod rules;
 mod vector;
+
+pub use vector::with_approximation;
 
 use cairn_protocol::resp::Argv;
 
@@ -12,15 +15,18 @@ use super::document::Locator;
 use super::vector::Space;
 use crate::base::failure::{Failure, Outcome};
 use crate::query::syntax::schema::{self, FieldKind, Schema};
+use crate::query::text::synonyms::Synonyms;
 use crate::query::text::tags::TagRules;
 use crate::query::text::terms::Analysis;
+use crate::query::text::words::TextVersion;
 
 /// Fields that an index may have: a posting names its field in one byte.
 pub(crate) const FIELDS_MAX: usize = 255;
-/// The tables by which text becomes terms: letter case, separators, stems. Replicas must have the same ones.
-const TEXT_VERSION: u8 = 1;
 /// Stands between two fields where the name of the second would be read as an option of the first.
 pub(crate) const SEAM: [&[u8]; 2] = [b"SCHEMA", b"ADD"];
+
+/// The first word of a definition with synonyms. Their lines are the second.
+const SYNONYMS: &[u8] = b"SYNONYMS";
 
 /// An index as FT.CREATE and FT.ALTER have defined it.
 #[derive(Clone, Debug)]
@@ -29,12 +35,18 @@ pub(crate) struct Definition {
     /// The prefixes of its keys' names. An empty prefix covers all keys.
     pub(crate) prefixes: Vec<Vec<u8>>,
     pub(crate) analysis: Analysis,
+    /// The score of documents that have none of their own.
     pub(crate) score: f64,
+    pub(crate) score_field: Option<rules::Property>,
+    pub(crate) language_field: Option<rules::Property>,
+    filter: Option<rules::Filter>,
+    /// The lines of its [`Synonyms`].
+    synonyms: Vec<u8>,
     /// Keys that are there already are left out.
     pub(crate) skips_existing: bool,
     pub(crate) fields: Vec<Field>,
-    /// Its words have a [`SEAM`], which builds before the fourth engine cannot read.
-    pub(crate) has_seam: bool,
+    /// Builds before the fourth engine cannot read its words, for example for a [`SEAM`].
+    pub(crate) is_newer: bool,
 }
 
 /// Which type its keys have.
@@ -102,8 +114,8 @@ impl Definition {
     ///
     /// # Errors
     /// A message that tells the command's author what is wrong.
-    pub(crate) fn parse(arguments: Argv<'_>) -> Outcome<Definition> {
-        options::definition(arguments)
+    pub(crate) fn parse(arguments: Argv<'_>, version: TextVersion) -> Outcome<Definition> {
+        options::definition(arguments, version)
     }
 
     /// Adds the fields that follow `SCHEMA ADD` in FT.ALTER.
@@ -130,21 +142,28 @@ impl Definition {
     /// # Errors
     /// The definition comes from a newer build, or is damaged.
     pub(crate) fn decode(bytes: &[u8]) -> Outcome<Definition> {
-        if bytes.first() != Some(&TEXT_VERSION) {
+        let Some(version) = text_version(bytes) else {
             return Err(Failure::reply(
                 "ERR the definition of this index comes from a newer build: start that one",
             ));
-        }
+        };
         let damaged =
             || Failure::reply("ERR the definition of this index is damaged: drop the index");
         let words = words(bytes).ok_or_else(damaged)?;
-        Definition::parse(Argv::from(&words[..]))
+        Definition::parse(Argv::from(&words[..]), version)
     }
 }
 
+/// The version of a definition that was kept.
+pub(crate) fn text_version(bytes: &[u8]) -> Option<TextVersion> {
+    [TextVersion::Ascii, TextVersion::Unicode]
+        .into_iter()
+        .find(|it| bytes.first() == Some(&(*it as u8)))
+}
+
 /// A definition as it is kept.
-pub(crate) fn encode(arguments: Argv<'_>) -> Vec<u8> {
-    let mut bytes = vec![TEXT_VERSION];
+pub(crate) fn encode(arguments: Argv<'_>, version: TextVersion) -> Vec<u8> {
+    let mut bytes = vec![version as u8];
     push(&mut bytes, arguments);
     bytes
 }
@@ -181,7 +200,33 @@ pub(crate) fn words(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     Some(words)
 }
 
+/// The synonyms of a definition that was kept, and its other words.
+pub(crate) fn split(bytes: &[u8]) -> (Synonyms<'_>, Vec<&[u8]>) {
+    match &words(bytes).unwrap_or_default()[..] {
+        [SYNONYMS, lines, others @ ..] => (Synonyms(lines), others.to_vec()),
+        others => (Synonyms::default(), others.to_vec()),
+    }
+}
+
+/// A definition that was kept, with other synonyms.
+pub(crate) fn with_synonyms(bytes: &[u8], synonyms: Synonyms<'_>) -> Vec<u8> {
+    let mut changed = Vec::from_iter(bytes.first().copied());
+    push(&mut changed, Argv::from(&[SYNONYMS, synonyms.0]));
+    push(&mut changed, Argv::from(&split(bytes).1[..]));
+    changed
+}
+
+/// The words that one kept definition has behind all those of another, whatever their synonyms are.
+pub(crate) fn further_words<'a>(shorter: &'a [u8], longer: &'a [u8]) -> Option<Vec<&'a [u8]>> {
+    let further = split(longer).1.strip_prefix(&split(shorter).1[..])?.to_vec();
+    (shorter.first() == longer.first()).then_some(further)
+}
+
 impl Schema for Definition {
+    fn synonyms(&self) -> Synonyms<'_> {
+        Synonyms(&self.synonyms)
+    }
+
     fn field(&self, name: &[u8]) -> Option<schema::Field> {
         let (_, field) = self.field(name)?;
         let kind = match field.kind {

@@ -3,8 +3,9 @@
 use cairn_protocol::command::args::Args;
 use cairn_protocol::resp::Argv;
 
+use super::rules::{Filter, Property};
 use super::vector::vector;
-use super::{Definition, FIELDS_MAX, Field, Kind, SEAM, Source};
+use super::{Definition, FIELDS_MAX, Field, Kind, SEAM, SYNONYMS, Source};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::document::Locator;
 use crate::query::arguments::{counted, unknown};
@@ -12,15 +13,13 @@ use crate::query::text::language::Language;
 use crate::query::text::stop_words::StopWords;
 use crate::query::text::tags::TagRules;
 use crate::query::text::terms::Analysis;
+use crate::query::text::words::TextVersion;
 
 /// The byte that separates the tags of a hash's field unless SEPARATOR says otherwise.
 const SEPARATOR: u8 = b',';
 
 /// An option that is not there, with the reason.
-const REFUSED: [(&str, &str); 6] = [
-    ("FILTER", "an index takes all keys of its prefixes; choose them by PREFIX"),
-    ("LANGUAGE_FIELD", "all documents of an index have the language that LANGUAGE names"),
-    ("SCORE_FIELD", "all documents of an index have the score that SCORE names"),
+const REFUSED: [(&str, &str); 3] = [
     ("PAYLOAD_FIELD", "payloads are not kept; use RETURN to get fields of a document"),
     ("TEMPORARY", "an index stays until FT.DROPINDEX"),
     ("INDEXALL", "all documents are known anyway: leave it out"),
@@ -29,17 +28,22 @@ const REFUSED: [(&str, &str); 6] = [
 /// Options that save memory in other servers by leaving something out, which nobody misses here.
 const WITHOUT_EFFECT: [&str; 5] = ["MAXTEXTFIELDS", "NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS"];
 
-pub(super) fn definition(arguments: Argv<'_>) -> Outcome<Definition> {
+pub(super) fn definition(arguments: Argv<'_>, version: TextVersion) -> Outcome<Definition> {
     let mut args = Args::new(arguments, 0);
     let mut definition = Definition {
         source: Source::Hash,
         prefixes: vec![Vec::new()],
-        analysis: Analysis::default(),
+        analysis: Analysis { version, ..Analysis::default() },
         score: 1.0,
+        score_field: None,
+        language_field: None,
+        filter: None,
+        synonyms: Vec::new(),
         skips_existing: false,
         fields: Vec::new(),
-        has_seam: false,
+        is_newer: false,
     };
+    let (mut filter, mut language, mut score) = (None, None, None);
     while !args.keyword("SCHEMA") {
         let Some(word) = args.peek() else {
             return Err(Failure::reply("ERR FT.CREATE needs SCHEMA and fields behind it"));
@@ -63,11 +67,21 @@ pub(super) fn definition(arguments: Argv<'_>) -> Outcome<Definition> {
             definition.analysis.language = Language::named(name).ok_or_else(|| {
                 Failure::text(format!("ERR no stems for language '{}'", name.escape_ascii()))
             })?;
+            definition.is_newer |= definition.analysis.language == Language::Chinese;
         } else if args.keyword("SCORE") {
             definition.score = args.float()?;
             if !(0.0..=1.0).contains(&definition.score) {
                 return Err(Failure::reply("ERR SCORE is a number from 0 to 1"));
             }
+        } else if args.keyword("FILTER") {
+            filter = Some(args.take()?);
+        } else if args.keyword("LANGUAGE_FIELD") {
+            language = Some(args.take()?);
+        } else if args.keyword("SCORE_FIELD") {
+            score = Some(args.take()?);
+        } else if args.position() == 0 && word == SYNONYMS {
+            args.take()?;
+            (definition.synonyms, definition.is_newer) = (args.take()?.to_vec(), true);
         } else if args.keyword("STOPWORDS") {
             let words = counted(&mut args, "STOPWORDS")?;
             definition.analysis.stop_words = StopWords::only(words);
@@ -82,6 +96,10 @@ pub(super) fn definition(arguments: Argv<'_>) -> Outcome<Definition> {
         return Err(Failure::reply("ERR SCHEMA needs at least one field"));
     }
     fields_from(&mut definition, arguments, from)?;
+    definition.is_newer |= filter.or(language).or(score).is_some();
+    definition.filter = filter.map(|text| Filter::parse(&definition, text)).transpose()?;
+    definition.language_field = language.map(|it| Property::parse(&definition, it)).transpose()?;
+    definition.score_field = score.map(|it| Property::parse(&definition, it)).transpose()?;
     Ok(definition)
 }
 
@@ -94,14 +112,20 @@ fn fields_from(definition: &mut Definition, arguments: Argv<'_>, from: usize) ->
     while !args.is_empty() {
         let at = args.position();
         if at > from && [arguments.get(at), arguments.get(at + 1)] == SEAM.map(Some) {
-            definition.has_seam = true;
+            definition.is_newer = true;
             args = Args::new(arguments, at + SEAM.len());
         }
-        let field = field(&mut args, definition.source)?;
+        let field = field(&mut args, definition)?;
         if definition.field(&field.name).is_some() {
             let name = field.name.escape_ascii();
             return Err(Failure::text(format!("ERR Duplicate field in schema - {name}")));
         }
+        if definition.filter.as_ref().is_some_and(|filter| filter.names(&field.name)) {
+            return Err(Failure::reply(
+                "ERR the FILTER of the index uses this name, and would change its meaning: choose another with AS",
+            ));
+        }
+        definition.is_newer |= field.described.is_approximate.is_some();
         definition.fields.push(field);
     }
     match definition.fields.len() {
@@ -110,11 +134,11 @@ fn fields_from(definition: &mut Definition, arguments: Argv<'_>, from: usize) ->
     }
 }
 
-fn field(args: &mut Args<'_>, source: Source) -> Outcome<Field> {
+fn field(args: &mut Args<'_>, definition: &Definition) -> Outcome<Field> {
     let path = args.take()?.to_vec();
     let name = args.keyword_with_value("AS").map_or_else(|| path.clone(), <[u8]>::to_vec);
-    let separator = (source == Source::Hash).then_some(SEPARATOR);
-    let mut described = Vec::new();
+    let separator = (definition.source == Source::Hash).then_some(SEPARATOR);
+    let mut described = Default::default();
     let kind = if args.keyword("TEXT") {
         Kind::Text { weight: 1.0, stemmed: true }
     } else if args.keyword("TAG") {
@@ -138,7 +162,7 @@ fn field(args: &mut Args<'_>, source: Source) -> Outcome<Field> {
         }));
     };
     let mut field = Field {
-        place: Locator::parse(source, &path)?,
+        place: Locator::parse(definition, &path)?,
         path,
         name,
         kind,

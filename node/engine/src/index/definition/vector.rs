@@ -2,13 +2,15 @@
 
 use cairn_protocol::command::args::Args;
 use cairn_protocol::number::{parse_f64, parse_u64};
+use cairn_protocol::resp::Argv;
 
+use super::FIELDS_MAX;
 use crate::base::failure::{Failure, Outcome};
 use crate::index::vector::{DIMENSIONS_MAX, Element, Metric, Space};
 use crate::query::arguments::counted;
 
 /// An attribute that tunes an approximate index: its name, its name in FT.INFO, and its default if FT.INFO has one.
-/// Searches are exact here, so these are only kept for clients that read a schema back.
+/// Most describe a graph, and are only kept for clients that read a schema back.
 type Tuning = (&'static str, &'static str, Option<&'static str>);
 
 const ALGORITHMS: [(&str, &[Tuning]); 3] = [
@@ -38,8 +40,37 @@ const ALGORITHMS: [(&str, &[Tuning]); 3] = [
     ),
 ];
 
-/// The attributes of a field as FT.INFO lists them.
-pub(crate) type Described = Vec<(&'static str, Vec<u8>)>;
+const APPROXIMATE: &str = "APPROXIMATE";
+
+/// The attributes of a field beside its space.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Described {
+    /// All of them, as FT.INFO lists them.
+    pub(crate) listed: Vec<(&'static str, Vec<u8>)>,
+    /// The value of APPROXIMATE, if it is given. Builds before the fourth engine do not know that attribute.
+    pub(crate) is_approximate: Option<bool>,
+    /// EF_RUNTIME or SEARCH_WINDOW_SIZE, for queries that name neither.
+    pub(crate) ef_runtime: Option<u64>,
+}
+
+/// The words of an FT.CREATE or FT.ALTER, with `APPROXIMATE YES` in each HNSW or SVS-VAMANA field that has no such attribute.
+/// The choice thus becomes part of the definition, which all replicas and shards share.
+pub fn with_approximation(argv: Argv<'_>) -> Vec<Vec<u8>> {
+    let mut words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
+    let is_open = |&at: &usize| {
+        let mut args = Args::new(argv, at);
+        args.keyword("VECTOR")
+            && !args.keyword("FLAT")
+            && vector(&mut args, b"").is_ok_and(|(_, described)| described.is_approximate.is_none())
+    };
+    // Only so many places are tried, since each try may read all the words behind it.
+    let places = (0..argv.len()).rev().filter(|&at| argv[at].eq_ignore_ascii_case(b"VECTOR"));
+    for at in places.take(3 * FIELDS_MAX).filter(is_open) {
+        let count = parse_u64(&argv[at + 2]).unwrap_or(0) + 2;
+        words.splice(at + 2..at + 3, [count.to_string().into(), APPROXIMATE.into(), "YES".into()]);
+    }
+    words
+}
 
 /// `algorithm count attribute value ...`
 pub(super) fn vector(args: &mut Args<'_>, field: &[u8]) -> Outcome<(Space, Described)> {
@@ -58,6 +89,7 @@ pub(super) fn vector(args: &mut Args<'_>, field: &[u8]) -> Outcome<(Space, Descr
         |name: &str| pairs.iter().rfind(|[word, _]| is(word, name)).map(|[_, value]| *value);
     let mut known = vec!["TYPE", "DIM", "DISTANCE_METRIC"];
     known.extend(tunings.iter().map(|(name, ..)| name));
+    known.extend((algorithm != "FLAT").then_some(APPROXIMATE));
     if let Some([word, _]) = pairs.iter().find(|[word, _]| !known.iter().any(|name| is(word, name)))
     {
         let (word, known) = (word.escape_ascii(), known.join(", "));
@@ -74,7 +106,7 @@ pub(super) fn vector(args: &mut Args<'_>, field: &[u8]) -> Outcome<(Space, Descr
     let dimensions = dimensions
         .filter(|dimensions| (1..=DIMENSIONS_MAX).contains(dimensions))
         .ok_or_else(|| wrong(format!("DIM is a number from 1 to {DIMENSIONS_MAX}")))?;
-    let mut described: Described = vec![
+    let mut listed: Vec<(_, Vec<u8>)> = vec![
         ("algorithm", algorithm.into()),
         ("data_type", element.name().into()),
         ("dim", dimensions.to_string().into()),
@@ -85,7 +117,16 @@ pub(super) fn vector(args: &mut Args<'_>, field: &[u8]) -> Outcome<(Space, Descr
         if name != "COMPRESSION" && !parse_f64(value).is_some_and(|number| number >= 0.0) {
             return Err(wrong(format!("{name} is a number from 0 on")));
         }
-        described.push((shown, value.to_vec()));
+        listed.push((shown, value.to_vec()));
     }
-    Ok((Space { dimensions, element, metric }, described))
+    let is_approximate = given(APPROXIMATE).map(|value| is(value, "YES"));
+    if is_approximate == Some(false) && !names(APPROXIMATE, "NO") {
+        return Err(wrong("APPROXIMATE is YES or NO".to_owned()));
+    }
+    listed.extend(given(APPROXIMATE).map(|value| ("approximate", value.to_ascii_uppercase())));
+    let ef_runtime = given("EF_RUNTIME")
+        .or(given("SEARCH_WINDOW_SIZE"))
+        .and_then(parse_u64)
+        .filter(|ef| *ef > 0);
+    Ok((Space { dimensions, element, metric }, Described { listed, is_approximate, ef_runtime }))
 }

@@ -8,6 +8,8 @@
 //! A vector is `step` times its bytes, plus a rest that is at most `error` long. For cosines it is brought to length 1
 //! before. Only the four basic operations and square roots go into a code, so all replicas make the same one.
 
+use std::ops::Range;
+
 use cairn_store::vectors::dot;
 use cairn_store::{Edit, Sought, Tree, Value};
 
@@ -101,6 +103,55 @@ pub(crate) fn put(
     }
 }
 
+/// The bytes of one vector's code.
+pub(crate) fn code_bytes(dimensions: usize) -> usize {
+    MEASURES_BYTES + dimensions
+}
+
+/// The element of a document's field, if it has vectors.
+fn find<'a>(
+    tree: &Tree<'a>,
+    field: usize,
+    number: Number,
+) -> cairn_store::Result<Option<Value<'a>>> {
+    let sought = seek(tree, &head(field, number))?;
+    if sought.is_there { tree.element(sought.place) } else { Ok(None) }
+}
+
+/// A range of the codes of a document's field, as far as it has any.
+pub(crate) fn read(
+    tree: &Tree<'_>,
+    field: usize,
+    number: Number,
+    range: Range<u64>,
+) -> cairn_store::Result<Vec<u8>> {
+    let [start, end] = [range.start, range.end].map(|at| at.saturating_add(HEAD_BYTES as u64));
+    let mut codes = Vec::new();
+    if let Some(element) = find(tree, field, number)? {
+        element.read(start..end, |piece| codes.extend_from_slice(piece))?;
+    }
+    Ok(codes)
+}
+
+/// Appends the vector that a code stands for.
+pub(crate) fn decode(code: &[u8], out: &mut Vec<f32>) {
+    if let Some((measures, steps)) = code.split_first_chunk::<MEASURES_BYTES>() {
+        let step = f32::from_le_bytes(measures.as_chunks().0[0]);
+        out.extend(steps.iter().map(|&steps| step * f32::from(steps as i8)));
+    }
+}
+
+/// The vectors of all documents in a field.
+pub(crate) fn count(tree: &Tree<'_>, field: usize, dimensions: usize) -> cairn_store::Result<u64> {
+    let mut bytes = 0;
+    tree.many_elements(seek(tree, &head(field, 0))?.place, &mut |element| {
+        let is_of_field = split(element.head()?).is_some_and(|(own, ..)| own == field);
+        bytes += if is_of_field { element.len() - HEAD_BYTES as u64 } else { 0 };
+        Ok(is_of_field)
+    })?;
+    Ok(bytes / code_bytes(dimensions) as u64)
+}
+
 /// A vector as whole numbers, and how far they are from it.
 struct Rounded {
     step: f32,
@@ -153,6 +204,13 @@ pub(crate) struct Probe {
 impl Probe {
     pub(crate) fn new(space: Space, numbers: Vec<f64>) -> Probe {
         Probe { space, rounded: Rounded::of(space, numbers.clone(), i16::MAX.into()), numbers }
+    }
+
+    /// About how far a vector like this one lies from its code. `None` if it has no code that says anything.
+    pub(crate) fn blur(&self) -> Option<f32> {
+        let step = self.rounded.step * f32::from(i16::MAX) / f32::from(i8::MAX);
+        // An error that is spread evenly over one step has a variance of a twelfth.
+        (step > 0.0).then(|| step * (self.space.dimensions as f32 / 12.0).sqrt())
     }
 
     /// No vector of an element is nearer than this.

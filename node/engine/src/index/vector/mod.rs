@@ -2,11 +2,14 @@
 //!
 //! A vector stays in its key. The index has a [code](codes) of it, one byte a dimension, from which a distance can be
 //! bounded from below. A search goes through the codes and reads only the vectors that may be near enough. So its
-//! answer is exact, whichever algorithm the field names.
+//! answer is exact. An [approximate] field has partitions beside the codes, and a search reads only the nearest of those.
 
+pub(crate) mod approximate;
 pub(crate) mod codes;
 
 use half::{bf16, f16};
+
+pub(crate) use crate::values::vectors::Metric;
 
 /// The most dimensions.
 pub(crate) const DIMENSIONS_MAX: usize = 32_768;
@@ -28,17 +31,6 @@ pub(crate) enum Element {
     BFloat16,
     Int8,
     UInt8,
-}
-
-/// How distances are measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Metric {
-    /// The square of the Euclidean distance.
-    L2,
-    /// One minus the dot product.
-    InnerProduct,
-    /// One minus the cosine of the angle.
-    Cosine,
 }
 
 impl Element {

@@ -135,6 +135,8 @@ impl Adds {
             Space::Copy => Adds::under(target()),
             // A fork shares all that it has. Redis gives fields deadlines when it is full, too.
             Space::Family | Space::FieldDeadlines => Adds::default(),
+            // A merge asks once it knows whether it adds anything.
+            Space::Merged => Adds::default(),
             // Users and scripts lie in the hidden database, and a full node takes them.
             _ if spec.flags.contains(Flags::DENYOOM) && db != Db::STAGE => Adds::under(db),
             _ => Adds::default(),

@@ -84,6 +84,17 @@ impl WriteContext<'_> {
         }
     }
 
+    /// Makes sure that a merge is admitted which adds `bytes`. If its branch goes with `going_bytes`, the content only
+    /// changes its place, and a full limit takes that too.
+    pub(crate) fn admit_merge(&self, bytes: u64, going_bytes: Option<u64>) -> Outcome {
+        let bytes = bytes.saturating_sub(going_bytes.unwrap_or(0));
+        let refuses = |it: &Gauge| {
+            bytes > 0 && (!it.takes(bytes, 0) || it.is_full() && going_bytes.is_none())
+        };
+        let gauges = [Gauge::of_family(&self.store, self.db)?, self.room.gauge(&self.store)];
+        gauges.into_iter().flatten().find(refuses).map_or(Ok(()), |it| Err(it.refusal().into()))
+    }
+
     fn admit_to_shard(&self, db: Db, bytes: u64) -> Outcome {
         if self.room.evicts_behind && bytes <= MARGIN_BYTES_MIN || self.runs_to_its_end() {
             return Ok(());

@@ -84,6 +84,7 @@ impl Named {
             Id::PfAdd | Id::PfMerge | Id::PfDebug => Named::change(Class::STRING, "pfadd"),
             Id::Restore | Id::RestoreAsking => Named::change(Class::GENERIC, "restore"),
             Id::InternalArtifact => Named::change(Class::GENERIC, "seal"),
+            Id::DbMerge => Named::change(Class::GENERIC, "merge"),
             Id::Copy => Named::change(Class::GENERIC, "copy_to"),
             Id::Sort => Named::change(Class::LIST, "sortstore"),
             Id::LPush | Id::LPushX => Named::LPUSH,
@@ -144,6 +145,11 @@ impl Named {
             Id::JsonArrPop => Named::change(Class::MODULE, "json.arrpop"),
             Id::JsonArrTrim => Named::change(Class::MODULE, "json.arrtrim"),
             Id::JsonDel | Id::JsonForget => Named::change(Class::MODULE, "json.del"),
+            Id::VAdd => Named::change(Class::MODULE, "vadd"),
+            Id::VRem => Named::change(Class::MODULE, "vrem"),
+            Id::VSetAttr => Named::change(Class::MODULE, "vsetattr"),
+            Id::FtSugAdd => Named::change(Class::MODULE, "ft.sugadd"),
+            Id::FtSugDel => Named::change(Class::MODULE, "ft.sugdel"),
             // Of those that delete, the handlers tell.
             Id::XReadGroup
             | Id::XAck

@@ -22,7 +22,7 @@ const DAY: i64 = 86_400;
 
 /// A second of the calendar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Moment {
+pub(crate) struct Moment {
     /// Seconds since 1970.
     pub(super) seconds: i64,
     pub(super) year: i64,
@@ -34,7 +34,7 @@ pub(super) struct Moment {
 
 impl Moment {
     /// The second in which this time lies. `None` if it lies some 30,000 years away, or nowhere.
-    pub(super) fn at(seconds: f64) -> Option<Self> {
+    pub(crate) fn at(seconds: f64) -> Option<Self> {
         if seconds.is_nan() || seconds.abs() > 1e12 {
             return None;
         }
@@ -102,7 +102,7 @@ fn date(day: i64) -> (i64, i64, i64) {
 }
 
 /// The moment as `strftime` prints it; `None` for a sign that there is not.
-pub(super) fn format(moment: Moment, pattern: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn format(moment: Moment, pattern: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     let mut bytes = pattern.iter();
     while let Some(&byte) = bytes.next() {

@@ -122,8 +122,9 @@ fn arithmetic(operator: Operator, left: f64, right: f64) -> f64 {
         Operator::Add => left + right,
         Operator::Subtract => left - right,
         Operator::Multiply => left * right,
-        // Nothing can be divided by 0 here, not even into infinity.
-        Operator::Divide | Operator::Modulo if right == 0.0 => f64::NAN,
+        // The sign of a computed NaN differs between processors, and would decide an order.
+        Operator::Divide if left == 0.0 && right == 0.0 => f64::NAN,
+        Operator::Modulo if right == 0.0 => f64::NAN,
         Operator::Divide => left / right,
         Operator::Modulo => left % right,
         Operator::Power => libm::pow(left, right),

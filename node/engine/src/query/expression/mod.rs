@@ -6,7 +6,7 @@
 //! Evaluation fails only where the budget of the query ends. A value that cannot be computed is [`Value::Null`], as the
 //! documentation of RediSearch has it. (Its releases refuse the whole command if one document lacks a property.)
 
-mod calendar;
+pub(crate) mod calendar;
 mod evaluate;
 mod functions;
 mod parser;

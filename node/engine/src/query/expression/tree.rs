@@ -45,18 +45,31 @@ impl Expression {
     /// Calls `visit` with each property that the expression may need, as often as it names it. They
     /// must be loaded first.
     pub(crate) fn properties<'a>(&'a self, visit: &mut impl FnMut(&'a [u8])) {
+        self.walk(&mut |part| {
+            if let Self::Property(name) = part {
+                visit(name);
+            }
+        });
+    }
+
+    /// Whether the expression calls the function of this name.
+    pub(crate) fn calls(&self, name: &str) -> bool {
+        let mut is_called = false;
+        self.walk(&mut |part| is_called |= matches!(part, Self::Call(it, _) if it.name == name));
+        is_called
+    }
+
+    fn walk<'a>(&'a self, visit: &mut impl FnMut(&'a Expression)) {
+        visit(self);
         match self {
-            Self::Literal(_) => {}
-            Self::Property(name) => visit(name),
-            Self::Not(operand) | Self::Minus(operand) => operand.properties(visit),
+            Self::Literal(_) | Self::Property(_) => {}
+            Self::Not(operand) | Self::Minus(operand) => operand.walk(visit),
             Self::Chain(first, rest) => {
-                first.properties(visit);
-                rest.iter().for_each(|(_, operand)| operand.properties(visit));
+                first.walk(visit);
+                rest.iter().for_each(|(_, operand)| operand.walk(visit));
             }
-            Self::Case(parts) => parts.iter().for_each(|part| part.properties(visit)),
-            Self::Call(_, arguments) => {
-                arguments.iter().for_each(|argument| argument.properties(visit));
-            }
+            Self::Case(parts) => parts.iter().for_each(|part| part.walk(visit)),
+            Self::Call(_, arguments) => arguments.iter().for_each(|argument| argument.walk(visit)),
         }
     }
 }

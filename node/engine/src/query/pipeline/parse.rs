@@ -35,6 +35,12 @@ pub(crate) fn take_step(args: &mut Args<'_>, steps: &mut Vec<Step>) -> Outcome<b
         if count == 0 && offset > 0 {
             return Err(Failure::reply("ERR the offset of LIMIT must be 0 when its count is 0"));
         }
+        // MAX only says how many rows there are without a LIMIT.
+        let arranged =
+            steps.iter_mut().rfind(|it| !matches!(it, Step::Apply(..) | Step::Filter(_)));
+        if let Some(Step::Sort(_, most)) = arranged {
+            *most = None;
+        }
         Step::Limit(offset, count)
     } else {
         return Ok(false);

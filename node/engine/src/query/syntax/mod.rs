@@ -28,5 +28,6 @@ mod tags;
 #[cfg(test)]
 mod tests;
 mod values;
+mod words;
 
 pub(crate) use parser::{Dialect, Request, parse};

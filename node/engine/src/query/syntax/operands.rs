@@ -5,7 +5,8 @@ use super::error::{QueryError, quote};
 use super::parser::{Dialect, Group, Parser};
 use super::reader::is_blank;
 use super::schema::FieldKind;
-use crate::query::text::words::{Words, is_separator, normal_form, take_word};
+use super::words::Sought;
+use crate::query::text::words::{is_separator, normal_form, take_word};
 
 impl Parser<'_> {
     /// Leaves out what separates words and means nothing else.
@@ -76,7 +77,7 @@ impl Parser<'_> {
                 Some(Node::new(Kind::All))
             }
             Some(b'*' | b'$') => self.affixed()?,
-            Some(b'%') => Some(self.fuzzy()?),
+            Some(b'%') => self.fuzzy()?,
             Some(b'w') if self.begins_wildcard() => Some(self.wildcard()?),
             Some(byte) if !is_separator(byte) || self.begins_number() => match self.missing()? {
                 Some(missing) => Some(missing),
@@ -154,31 +155,7 @@ impl Parser<'_> {
                 )
             });
         }
-        Ok(self.word_node(&word))
-    }
-
-    /// The part that looks for this word. `None` if it is a stop word.
-    fn word_node(&self, word: &[u8]) -> Option<Node> {
-        let word = normal_form(word);
-        if self.request.analysis.stop_words.contains(&word) {
-            return None;
-        }
-        let stem = self.stems(&word).then(|| self.request.analysis.language.stem(&word));
-        Some(self.node(Kind::Word { word, stem }))
-    }
-
-    /// Whether this word is looked for by its stem, too.
-    fn stems(&self, word: &[u8]) -> bool {
-        let stemmed = |name: &Vec<u8>| {
-            let field = self.request.schema.field(name);
-            field.is_some_and(|field| field.kind == FieldKind::Text { stemmed: true })
-        };
-        !self.request.verbatim
-            && !word.iter().all(|byte| byte.is_ascii_digit() || *byte == b'-')
-            && match &self.fields {
-                Some(fields) => fields.iter().any(stemmed),
-                None => self.request.schema.stems(),
-            }
+        self.written_word(&word, Sought::Whole)
     }
 
     /// `"..."` or `'...'`: these words in a row. `None` if all are stop words.
@@ -193,11 +170,10 @@ impl Parser<'_> {
         }
         self.reader.at = end + 1;
         let mut words = Vec::new();
-        for word in Words::of(text) {
+        for word in self.request.analysis.words(text) {
             self.count_part()?;
-            words.push(normal_form(&word));
+            words.push(word);
         }
-        words.retain(|word| !self.request.analysis.stop_words.contains(word));
         if words.len() == 1 && self.request.dialect == Dialect::One {
             return Ok(words.pop().map(|word| self.node(Kind::Word { word, stem: None })));
         }
@@ -228,15 +204,7 @@ impl Parser<'_> {
         let before = self.reader.eat("*");
         let word = self.word_or_param()?;
         let behind = self.reader.eat("*");
-        if !before && !behind {
-            return Ok(self.word_node(&word));
-        }
-        let word = normal_form(&word);
-        Ok(Some(self.node(match (before, behind) {
-            (true, true) => Kind::Infix(word),
-            (true, false) => Kind::Suffix(word),
-            _ => Kind::Prefix(word),
-        })))
+        self.written_word(&word, Sought::Starred { before, behind })
     }
 
     /// A word as it stands, or the value of a parameter as one word.
@@ -265,17 +233,17 @@ impl Parser<'_> {
     }
 
     /// `%word%` to `%%%word%%%`.
-    fn fuzzy(&mut self) -> Result<Node, QueryError> {
+    fn fuzzy(&mut self) -> Result<Option<Node>, QueryError> {
         let signs = self.reader.rest().iter().take_while(|&&byte| byte == b'%').count();
         if signs > 3 {
             return Err(self.reader.error("at most three changes are allowed: %%%word%%%"));
         }
         self.reader.at += signs;
-        let word = normal_form(&self.word_or_param()?);
+        let word = self.word_or_param()?;
         let signs_behind = &"%%%"[..signs];
         let why = format!("expected `{signs_behind}` behind the word; write \\% for the character");
         self.reader.expect(signs_behind, &why)?;
-        Ok(self.node(Kind::Fuzzy { word, distance: signs as u8 }))
+        self.written_word(&word, Sought::Fuzzy(signs as u8))
     }
 
     /// Whether `w'...'` stands here.

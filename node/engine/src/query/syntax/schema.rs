@@ -1,5 +1,6 @@
 //! The parser's knowledge of an index: its fields, as far as they decide the meaning of a query.
 
+use crate::query::text::synonyms::Synonyms;
 use crate::query::text::tags::TagRules;
 
 /// The fields of an index, as queries name them.
@@ -10,6 +11,11 @@ pub(crate) trait Schema {
     /// Whether words without a field are looked for by their stem, too: whether any text field is
     /// without NOSTEM.
     fn stems(&self) -> bool;
+
+    /// Its synonyms.
+    fn synonyms(&self) -> Synonyms<'_> {
+        Synonyms::default()
+    }
 }
 
 /// A field of an index.

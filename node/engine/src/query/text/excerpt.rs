@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::language::Language;
 use super::terms::stem_term;
-use super::words::{is_separator, normal_form, take_word};
+use super::words::{TextVersion, spans, word_at};
 
 /// The marks before and behind a word that was looked for.
 #[derive(Clone, Copy, Debug)]
@@ -33,19 +33,18 @@ pub(crate) struct Marked<'a> {
 
 impl<'a> Marked<'a> {
     /// Finds the words that stand for one of `terms`; by their stems too, if a language is given.
-    pub(crate) fn new(text: &'a [u8], terms: &BTreeSet<Vec<u8>>, stems: Option<Language>) -> Self {
-        let (mut words, mut at) = (Vec::new(), 0);
-        while let Some(gap) = text[at..].iter().position(|&byte| !is_separator(byte)) {
-            let (word, len) = take_word(&text[at + gap..]);
-            let word = normal_form(&word);
-            let has_stem = |language: Language| terms.contains(&stem_term(&language.stem(&word)));
-            words.push((
-                at + gap..at + gap + len,
-                terms.contains(&word) || stems.is_some_and(has_stem),
-            ));
-            at += gap + len;
-        }
-        Marked { text, words }
+    pub(crate) fn new(
+        text: &'a [u8],
+        terms: &BTreeSet<Vec<u8>>,
+        stems: Option<Language>,
+        version: TextVersion,
+    ) -> Self {
+        let words = spans(text, version).map(|span| {
+            let word = word_at(text, span.clone());
+            let has_stem = |it: Language| terms.contains(&stem_term(&it.stem(&word, version)));
+            (span, terms.contains(&word) || stems.is_some_and(has_stem))
+        });
+        Marked { text, words: words.collect() }
     }
 
     /// The most memory that the places of a text's words take. Each word has a byte, and one that separates it.
@@ -85,8 +84,10 @@ impl<'a> Marked<'a> {
         out: &mut Vec<u8>,
     ) {
         let mut from = part.start;
-        for (word, is_match) in words {
-            if let Some(Tags { open, close }) = tags.filter(|_| *is_match) {
+        // Syllables that stand side by side share their tags.
+        for run in words.chunk_by(|one, next| one.1 == next.1 && one.0.end == next.0.start) {
+            if let Some(Tags { open, close }) = tags.filter(|_| run[0].1) {
+                let word = run[0].0.start..run[run.len() - 1].0.end;
                 out.extend(
                     [&self.text[from..word.start], open, &self.text[word.clone()], close].concat(),
                 );
@@ -146,7 +147,12 @@ mod tests {
             (long, None, summary(0, 0), "Fox|"),
             ("a fox", None, summary(9, usize::MAX), "a fox|"),
         ] {
-            let marked = Marked::new(text.as_bytes(), &terms, Some(Language::default()));
+            let marked = Marked::new(
+                text.as_bytes(),
+                &terms,
+                Some(Language::default()),
+                TextVersion::Unicode,
+            );
             let shown = marked.show(tags, summary);
             assert_eq!(String::from_utf8_lossy(&shown), wanted);
             assert!(shown.len() as u64 <= marked.most_bytes(tags, summary));

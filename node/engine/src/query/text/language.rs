@@ -2,7 +2,9 @@
 
 use snowball_stemmers_rs::{Algorithm, Stemmer};
 
-/// The shortest word in characters that has a stem of its own.
+use super::words::TextVersion;
+
+/// The length of the shortest word that has a stem of its own.
 const MIN_STEMMED: usize = 4;
 
 /// A language whose words have stems.
@@ -12,6 +14,7 @@ pub(crate) enum Language {
     Armenian,
     Basque,
     Catalan,
+    Chinese,
     Danish,
     Dutch,
     #[default]
@@ -41,11 +44,13 @@ pub(crate) enum Language {
 }
 
 /// All languages with their names and rules.
-const LANGUAGES: [(Language, &str, Algorithm); 29] = [
+const LANGUAGES: [(Language, &str, Algorithm); 30] = [
     (Language::Arabic, "arabic", Algorithm::Arabic),
     (Language::Armenian, "armenian", Algorithm::Armenian),
     (Language::Basque, "basque", Algorithm::Basque),
     (Language::Catalan, "catalan", Algorithm::Catalan),
+    // Only the foreign words of a Chinese text have endings.
+    (Language::Chinese, "chinese", Algorithm::English),
     (Language::Danish, "danish", Algorithm::Danish),
     (Language::Dutch, "dutch", Algorithm::Dutch),
     (Language::English, "english", Algorithm::English),
@@ -87,9 +92,10 @@ impl Language {
     }
 
     /// The stem of a word that is in lower case; the word itself if it is short or has no other.
-    pub(crate) fn stem(self, word: &[u8]) -> Vec<u8> {
+    pub(crate) fn stem(self, word: &[u8], version: TextVersion) -> Vec<u8> {
         let Ok(text) = std::str::from_utf8(word) else { return word.to_vec() };
-        if text.chars().nth(MIN_STEMMED - 1).is_none() {
+        let len = if version == TextVersion::Ascii { text.chars().count() } else { text.len() };
+        if len < MIN_STEMMED {
             return word.to_vec();
         }
         let stem = Stemmer::create(LANGUAGES[self as usize].2).stem(text);
@@ -133,10 +139,11 @@ mod tests {
             (Language::Turkish, "kitaplar", "kitap"),
         ];
         for (language, word, stem) in rows {
-            let found = String::from_utf8(language.stem(word.as_bytes())).unwrap();
+            let found =
+                String::from_utf8(language.stem(word.as_bytes(), TextVersion::Unicode)).unwrap();
             assert_eq!(found, stem, "{word} in {}", language.name());
         }
-        assert_eq!(Language::English.stem(b"runn\xffing"), b"runn\xffing");
+        assert_eq!(Language::English.stem(b"runn\xffing", TextVersion::Unicode), b"runn\xffing");
     }
 
     /// Stemmers are written for words; documents hold anything.
@@ -156,7 +163,7 @@ mod tests {
         for _ in 0..3000 {
             let word: String = (0..1 + draw(9)).map(|_| parts[draw(parts.len())]).collect();
             for (language, ..) in LANGUAGES {
-                assert!(!language.stem(word.as_bytes()).is_empty(), "{word}");
+                assert!(!language.stem(word.as_bytes(), TextVersion::Unicode).is_empty(), "{word}");
             }
         }
     }

@@ -1,8 +1,9 @@
 //! Words too common to look for.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
-use super::words::normal_form;
+use super::words::{head_of, normal_form};
 
 /// The stop words of an index that names none.
 pub(crate) const DEFAULT: [&str; 33] = [
@@ -10,6 +11,10 @@ pub(crate) const DEFAULT: [&str; 33] = [
     "no", "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these",
     "they", "this", "to", "was", "will", "with",
 ];
+
+/// The same as numbers, which are compared sooner.
+static HEADS: LazyLock<[u64; DEFAULT.len()]> =
+    LazyLock::new(|| DEFAULT.map(|it| head_of(it.as_bytes())));
 
 /// The stop words of an index: the default ones, or those that FT.CREATE named.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +30,11 @@ impl StopWords {
     pub(crate) fn contains(&self, word: &[u8]) -> bool {
         match &self.0 {
             Some(words) => words.contains(word),
-            None => DEFAULT.binary_search_by(|stop| stop.as_bytes().cmp(word)).is_ok(),
+            None => {
+                word.last() != Some(&0)
+                    && word.len() < 8
+                    && HEADS.binary_search(&head_of(word)).is_ok()
+            }
         }
     }
 

@@ -1,10 +1,9 @@
 //! The words of a document, as an index keeps them.
 
-use std::collections::BTreeMap;
-
 use super::language::Language;
+use super::stems::Stems;
 use super::stop_words::StopWords;
-use super::words::{Words, normal_form};
+use super::words::{TextVersion, head_of, spans, word_at};
 
 /// The first byte of a stem among the terms of an index. No word begins with it, since control
 /// characters separate words.
@@ -21,16 +20,37 @@ pub(crate) struct Analysis {
     pub(crate) language: Language,
     /// The words that are not kept.
     pub(crate) stop_words: StopWords,
+    pub(crate) version: TextVersion,
 }
 
-/// The terms of one field of a document.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+impl Analysis {
+    /// The words of a text as an index has them. Stop words take no position: a phrase is found with and without them.
+    pub(crate) fn words(&self, text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+        let words = spans(text, self.version).map(|span| word_at(text, span));
+        words.filter(|word| !self.stop_words.contains(word))
+    }
+}
+
+/// A term at a position.
+#[derive(Clone, Copy)]
+struct Occurrence {
+    /// The term's first bytes. No term has a zero, so the zeros behind a short one tell its length.
+    head: u64,
+    /// One more than the place of the rest of a long term.
+    rest: u32,
+    position: u32,
+}
+
+/// The terms of one field of a document: each word, and each stem (behind [`STEM_MARK`]) that differs from its word.
+#[derive(Clone, Default)]
 pub(crate) struct Terms {
-    /// Where each word stands, and each stem (behind [`STEM_MARK`]) that differs from its word. The
-    /// positions ascend, and there are as many as the term is frequent.
-    pub(crate) positions: BTreeMap<Vec<u8>, Vec<u32>>,
+    occurrences: Vec<Occurrence>,
+    /// The rests of long terms, each with a zero behind it.
+    rests: Vec<u8>,
     /// How many words there are, without stop words.
     pub(crate) len: u32,
+    /// The language of the document, where that names its own.
+    pub(crate) language: Option<Language>,
     next: u32,
 }
 
@@ -40,26 +60,65 @@ impl Terms {
         if self.next > 0 {
             self.next = self.next.saturating_add(GAP);
         }
-        for word in Words::of(text) {
-            let word = normal_form(&word);
-            // Stop words take no position: a phrase is found with and without them.
-            if analysis.stop_words.contains(&word) {
-                continue;
-            }
-            if stemmed {
-                let stem = analysis.language.stem(&word);
-                if stem != word {
-                    self.note(stem_term(&stem));
+        let (language, mut stem) = (self.language.unwrap_or(analysis.language), vec![STEM_MARK]);
+        Stems::with(|stems| {
+            for word in analysis.words(text) {
+                if stemmed {
+                    stem.truncate(1);
+                    stems.push(&word, (language, analysis.version), &mut stem);
+                    if stem[1..] != *word {
+                        self.note(&stem);
+                    }
                 }
+                self.note(&word);
+                self.len = self.len.saturating_add(1);
+                self.next = self.next.saturating_add(1);
             }
-            self.note(word);
-            self.len = self.len.saturating_add(1);
-            self.next = self.next.saturating_add(1);
+        });
+    }
+
+    /// Adds the term that stands for an empty text.
+    pub(crate) fn add_empty(&mut self) {
+        self.occurrences.push(Occurrence { head: 0, rest: 0, position: 0 });
+    }
+
+    fn note(&mut self, term: &[u8]) {
+        let mut rest = 0;
+        if let Some(bytes @ [_, ..]) = term.get(size_of::<u64>()..) {
+            rest = (self.rests.len() + 1) as u32;
+            self.rests.extend_from_slice(bytes);
+            self.rests.push(0);
+        }
+        self.occurrences.push(Occurrence { head: head_of(term), rest, position: self.next });
+    }
+
+    /// Shows `visit` the terms in order, each with its ascending positions.
+    pub(crate) fn each(mut self, mut visit: impl FnMut(&[u8], &[u32])) {
+        let rest = |it: &Occurrence| {
+            let all = self.rests.get((it.rest as usize).wrapping_sub(1)..).unwrap_or_default();
+            all.iter().take_while(|byte| **byte != 0)
+        };
+        let (mut term, mut positions) = (Vec::new(), Vec::new());
+        self.occurrences.sort_by_key(|it| it.head);
+        for alike in self.occurrences.chunk_by_mut(|one, other| one.head == other.head) {
+            alike.sort_by(|one, other| rest(one).cmp(rest(other)));
+            for same in alike.chunk_by(|one, other| rest(one).eq(rest(other))) {
+                term.clear();
+                term.extend(same[0].head.to_be_bytes());
+                term.truncate(term.len() - same[0].head.trailing_zeros() as usize / 8);
+                term.extend(rest(&same[0]));
+                positions.clear();
+                positions.extend(same.iter().map(|it| it.position));
+                visit(&term, &positions);
+            }
         }
     }
 
-    fn note(&mut self, term: Vec<u8>) {
-        self.positions.entry(term).or_default().push(self.next);
+    #[cfg(test)]
+    pub(crate) fn positions(&self) -> std::collections::BTreeMap<Vec<u8>, Vec<u32>> {
+        let mut all = std::collections::BTreeMap::new();
+        self.clone().each(|term, positions| drop(all.insert(term.to_vec(), positions.to_vec())));
+        all
     }
 }
 
@@ -74,7 +133,7 @@ mod tests {
 
     fn found(terms: &Terms) -> Vec<(String, Vec<u32>)> {
         let text = |term: &[u8]| String::from_utf8(term.to_vec()).unwrap().replace('\u{1}', "+");
-        terms.positions.iter().map(|(term, at)| (text(term), at.clone())).collect()
+        terms.positions().iter().map(|(term, at)| (text(term), at.clone())).collect()
     }
 
     fn row(term: &str, positions: &[u32]) -> (String, Vec<u32>) {

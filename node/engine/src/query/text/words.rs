@@ -4,7 +4,20 @@
 //! takes punctuation or a blank into the word: `hello\-world` is one word. Before anything else a
 //! backslash is an ordinary character. Documents and queries follow the same rules.
 
+use std::ops::Range;
+
 use super::case::lower_case;
+use super::scripts::{Role, first_role};
+
+/// The rules by which an index reads text. It keeps them for life, and their number is stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum TextVersion {
+    /// Only ASCII separates words, and a word needs four characters for a stem.
+    Ascii = 1,
+    /// The table of [`scripts`](super::scripts) counts, too, and four bytes are enough for a stem.
+    #[default]
+    Unicode = 2,
+}
 
 /// The longest word in bytes. Of a longer one only the beginning counts, here and in queries.
 pub(crate) const MAX_WORD: usize = 255;
@@ -23,28 +36,52 @@ fn is_punctuation(byte: u8) -> bool {
     byte.is_ascii_punctuation() && byte != b'_' && byte != b'\\'
 }
 
-/// The words of a text as they stand there: without backslashes that take something into a word,
-/// and not yet in lower case.
-pub(crate) struct Words<'a> {
-    rest: &'a [u8],
+/// The places of a text's words.
+pub(crate) fn spans(text: &[u8], version: TextVersion) -> impl Iterator<Item = Range<usize>> {
+    split(text, move |rest| match *rest {
+        [b'\\', next, ..] if is_escapable(next) => (Role::Letter, 2),
+        [0x80..=0xff, ..] if version == TextVersion::Unicode => first_role(rest),
+        [byte, ..] if is_separator(byte) => (Role::Separator, 1),
+        _ => (Role::Letter, 1),
+    })
 }
 
-impl<'a> Words<'a> {
-    /// The words of `text`.
-    pub(crate) fn of(text: &'a [u8]) -> Self {
-        Self { rest: text }
-    }
+/// The same inside a word that [`take_word`] has read, where no ASCII separates any more.
+pub(crate) fn inner_spans(word: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    split(word, first_role)
 }
 
-impl Iterator for Words<'_> {
-    type Item = Vec<u8>;
+fn split(
+    text: &[u8],
+    first_role: impl Fn(&[u8]) -> (Role, usize),
+) -> impl Iterator<Item = Range<usize>> {
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        let mut start = at;
+        while at < text.len() {
+            match first_role(&text[at..]) {
+                (Role::Letter, len) => at += len,
+                _ if at > start => break,
+                (Role::Separator, len) => (start, at) = (at + len, at + len),
+                (Role::Syllable, len) => {
+                    at += len;
+                    break;
+                }
+            }
+        }
+        (at > start).then_some(start..at)
+    })
+}
 
-    fn next(&mut self) -> Option<Vec<u8>> {
-        let begin = self.rest.iter().position(|&byte| !is_separator(byte))?;
-        let (word, len) = take_word(&self.rest[begin..]);
-        self.rest = &self.rest[begin + len..];
-        Some(word)
-    }
+/// Whether a word is a character of Chinese, Japanese or Korean.
+pub(crate) fn is_syllable(word: &[u8]) -> bool {
+    first_role(word).0 == Role::Syllable
+}
+
+/// The word at one of the [`spans`] of a text, as indexes have it.
+pub(crate) fn word_at(text: &[u8], span: Range<usize>) -> Vec<u8> {
+    let written = &text[span];
+    if written.contains(&b'\\') { normal_form(&take_word(written).0) } else { normal_form(written) }
 }
 
 /// The word at the beginning of `text`, and how many bytes it takes there. None if the text begins
@@ -68,6 +105,15 @@ pub(crate) fn take_word(text: &[u8]) -> (Vec<u8>, usize) {
     (word, at)
 }
 
+/// The first bytes of a word as a number. Two that differ stand in the order of their words.
+#[inline]
+pub(crate) fn head_of(word: &[u8]) -> u64 {
+    match word.first_chunk() {
+        Some(head) => u64::from_be_bytes(*head),
+        None => word.iter().rev().fold(0, |head, &byte| head >> 8 | u64::from(byte) << 56),
+    }
+}
+
 /// A word as indexes have it: in lower case, and no longer than [`MAX_WORD`].
 pub(crate) fn normal_form(word: &[u8]) -> Vec<u8> {
     let mut word = lower_case(word);
@@ -85,12 +131,16 @@ mod tests {
     use super::*;
 
     fn words(text: &str) -> Vec<String> {
-        Words::of(text.as_bytes()).map(|word| String::from_utf8(word).unwrap()).collect()
+        let word = |span| String::from_utf8(take_word(&text.as_bytes()[span]).0).unwrap();
+        spans(text.as_bytes(), TextVersion::Unicode).map(word).collect()
     }
 
     #[test]
     fn punctuation_separates_unless_a_backslash_stands_before_it() {
-        let rows: [(&str, &[&str]); 12] = [
+        let rows: [(&str, &[&str]); 15] = [
+            ("“tea’s”—hot…\u{a0}☕\u{fe0f}now👩\u{200d}💻", &["tea", "s", "hot", "now"]),
+            ("iPhone手机。お茶", &["iPhone", "手", "机", "お", "茶"]),
+            ("Straße m² 5µs", &["Straße", "m²", "5µs"]),
             ("", &[]),
             (" .,- ", &[]),
             ("hello world", &["hello", "world"]),

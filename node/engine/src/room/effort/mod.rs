@@ -7,9 +7,10 @@ mod streams;
 use std::borrow::Cow;
 
 use cairn_protocol::WireError;
+use cairn_protocol::command::blocking::moved_count;
 use cairn_protocol::command::keys::keys_of;
-use cairn_protocol::command::spec::{Effort, Space};
-use cairn_protocol::command::{Categories, CommandId, Spec};
+use cairn_protocol::command::spec::{Effort, Space, ValueType};
+use cairn_protocol::command::{Categories, CommandId, Spec, databases};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::Argv;
@@ -18,14 +19,15 @@ use cairn_store::{Db, Record, Store, Type};
 use self::streams::is_newer_trim;
 use crate::base::failure::{Failure, foresee};
 use crate::base::seed::At;
-use crate::commands::geo;
 use crate::commands::keys::Survey;
 use crate::commands::zsets::RankRange;
+use crate::commands::{geo, lists};
 use crate::entry::engine::Engine;
 use crate::index::catalogue;
 use crate::index::elements::State;
 use crate::keyspace::admission::Gauge;
 use crate::keyspace::{Hold, ReadContext, Touch};
+use crate::values::list::List;
 use crate::values::rdb::payload;
 use crate::values::string;
 use crate::values::zset::{LexRange, ScoreRange, ZSet};
@@ -36,10 +38,14 @@ const UNPACKED_TIMES: u64 = 88;
 const INDEXED_TIMES: u64 = 16;
 /// Bytes of a collection that an element, or a short operation, counts as.
 const EACH_BYTES: u64 = 100;
+/// A move of more elements counts as its whole list: measuring them would take long itself.
+const MEASURED_ELEMENTS: u64 = 4096;
 /// The pieces of a long string that a bit field may lie in. Four arguments name one.
 const FIELD_BYTES: u64 = 36 << 10;
 /// A bit below this one lies in its key's blob.
 const NEAR_BITS: u64 = 8 * (15 << 10);
+/// Nodes and keys that a look at the changes of a branch goes through: a few milliseconds.
+const CHANGES_STEPS: u64 = 20_000;
 
 /// Whether an operation may take more than its encoded bytes tell.
 pub fn is_wide(op: &OpRef<'_>) -> bool {
@@ -61,11 +67,12 @@ pub fn is_wide_with(spec: &Spec, argv: Argv<'_>) -> bool {
         Short | Lent | Long | Operations => false,
         Count => argv.len() > 2,
         LastCount => argv.get(argv.len() - 1).and_then(parse_u64).is_some_and(|count| count > 1),
+        Moved => moved_count(argv) > 1,
         // More arguments name several fields.
         Bits => argv.len() != 4 || parse_u64(&argv[2]).is_none_or(|bit| bit >= NEAR_BITS),
         Paths => !paths::name_whole_documents(spec.id, argv),
         Keys | Ranks | Scores | Names | Area | Deliveries | Payload | Offset | Expired
-        | Documents => true,
+        | Documents | Changes => true,
     };
     // One that rolls back writes all that it keeps.
     is_wide && spec.is_write() || spec.id == CommandId::SnapshotRollback
@@ -88,6 +95,7 @@ impl Engine {
         let own = EACH_BYTES + op.argv().total_bytes() as u64 + self.staged_bytes(op);
         let is_indexed = !spec.keys.is_empty() && spec.is_write() && self.has_derived();
         let indexed = match is_indexed {
+            _ if spec.value_type == ValueType::VectorSet => own,
             true if renames(op) => self.bytes_of_keys(op),
             true if spec.categories.contains(Categories::HASH) || spec.space == Space::Document => {
                 own
@@ -113,6 +121,11 @@ impl Engine {
                 elements(self.entries_met(op, 1).unwrap_or(0))
             }
             Effort::Short | Effort::Lent | Effort::Long => 0,
+            Effort::Changes => {
+                let (keys, bytes) = self.changes_of_branch(op).unwrap_or_default();
+                let times = if self.has_derived() { INDEXED_TIMES } else { 1 };
+                elements(10 * keys).saturating_add(bytes.saturating_mul(times))
+            }
             Effort::Keys => self.bytes_of_keys(op),
             Effort::Paths if paths::are_single(op) => self.bytes_of_keys(op),
             // Each match may get all values.
@@ -121,6 +134,7 @@ impl Engine {
             Effort::LastCount => {
                 self.bytes_of_keys(op).min(elements(number(argv.len() - 1).unwrap_or(1)))
             }
+            Effort::Moved => self.moved_bytes(op).unwrap_or(0),
             Effort::Ranks | Effort::Scores | Effort::Names => {
                 self.bytes_of_keys(op).min(elements(self.span(op).unwrap_or(0)))
             }
@@ -183,6 +197,25 @@ impl Engine {
         self.store.may_have_derived() && follows()
     }
 
+    /// The keys that the branch of a merge has changed, and their bytes. Where they are many, all its keys count.
+    pub(crate) fn changes_of_branch(&self, op: &OpRef<'_>) -> Option<(u64, u64)> {
+        let (view, branch) =
+            (self.store.view(), Db(databases::named(op.command, op.argv()).next()?.1));
+        let (base, mut keys, mut bytes) = (view.base_of(branch).ok()??.0, 0, 0);
+        let next = view.differences(branch, (view, base), 0, CHANGES_STEPS, &mut |new, old| {
+            keys += 1;
+            bytes += new.into_iter().chain(old).map(Store::counted_bytes).max().unwrap_or(0);
+            Ok(true)
+        });
+        Some(match next.ok()? {
+            0 => (keys, bytes),
+            _ => (
+                view.len(branch).max(view.len(base)),
+                view.content_bytes(branch).max(view.content_bytes(base)),
+            ),
+        })
+    }
+
     /// Documents that an operation on indexes takes in or deletes.
     fn documents_met(&self, op: &OpRef<'_>) -> Option<u64> {
         let (view, db, argv) = (self.store.view(), Db(op.db), op.argv());
@@ -211,6 +244,22 @@ impl Engine {
             }
             _ => 0,
         }
+    }
+
+    /// The bytes of the elements that a move takes from its list.
+    fn moved_bytes(&self, op: &OpRef<'_>) -> Option<u64> {
+        let (argv, count) = (op.argv(), moved_count(op.argv()));
+        let record = self.record(Db(op.db), argv.get(1)?)?;
+        let list = List::of(&self.store.view(), &record).ok()?;
+        if count.min(list.len()) > MEASURED_ELEMENTS {
+            return Some(Store::counted_bytes(&record));
+        }
+        let mut bytes = 0;
+        let walked = list.inwards(lists::end(argv.get(3)?).ok()?, count, &mut |_, element| {
+            bytes += EACH_BYTES + element.len();
+            Ok(true)
+        });
+        walked.ok().map(|()| bytes)
     }
 
     /// How many members a removal of a range finds; what it cannot do it answers itself.

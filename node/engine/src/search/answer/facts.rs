@@ -33,13 +33,14 @@ pub(super) fn write(definition: &Definition, facts: &Facts, w: &mut Writer<'_>) 
     let Facts { state, aliases, .. } = facts;
     let stop_words = definition.analysis.stop_words.named();
     let is_indexing = state.looked_at > 0;
-    w.map(14 + usize::from(stop_words.is_some()));
+    let advice = advice(definition, facts.vectors);
+    w.map(14 + usize::from(stop_words.is_some()) + usize::from(advice.is_some()));
     w.simple("index_name");
     w.bulk(&facts.name);
     w.simple("index_options");
     w.array(0);
     w.simple("index_definition");
-    w.map(4);
+    w.map(4 + definition.rules().count());
     w.simple("key_type");
     w.bulk(definition.source.name().as_bytes());
     w.simple("prefixes");
@@ -49,6 +50,10 @@ pub(super) fn write(definition: &Definition, facts: &Facts, w: &mut Writer<'_>) 
     w.bulk(definition.analysis.language.name().as_bytes());
     w.simple("default_score");
     w.double(definition.score);
+    for (name, text) in definition.rules() {
+        w.simple(name);
+        w.bulk(text);
+    }
     w.simple("attributes");
     w.array(definition.fields.len());
     definition.fields.iter().for_each(|field| attribute(field, w));
@@ -80,6 +85,10 @@ pub(super) fn write(definition: &Definition, facts: &Facts, w: &mut Writer<'_>) 
         w.array(words.len());
         words.iter().for_each(|word| w.bulk(word));
     }
+    if let Some(advice) = advice {
+        w.simple("advice");
+        w.bulk(advice.as_bytes());
+    }
     w.simple("Index Errors");
     w.map(3);
     w.simple("indexing failures");
@@ -89,6 +98,21 @@ pub(super) fn write(definition: &Definition, facts: &Facts, w: &mut Writer<'_>) 
     w.bulk(left_out.map_or(b"N/A", |(reason, _)| reason));
     w.simple("last indexing error key");
     w.bulk(left_out.map_or(b"N/A", |(_, key)| key));
+}
+
+/// Names a field whose searches would be several times as fast if they were approximate, unless its author has chosen.
+fn advice(definition: &Definition, vectors: u64) -> Option<String> {
+    const VECTORS_MIN: u64 = 20_000;
+    let fields = || {
+        definition.fields.iter().filter(|it| matches!(it.kind, Kind::Vector(_)) && !it.unindexed)
+    };
+    let name = fields().find(|field| field.described.is_approximate.is_none())?.name.escape_ascii();
+    (vectors / fields().count() as u64 >= VECTORS_MIN).then(|| {
+        format!(
+            "A search in '{name}' goes through all vectors that its filter leaves. If these are many, make the index \
+             anew with HNSW and the attribute APPROXIMATE YES: searches are then much faster, and may miss a few neighbours."
+        )
+    })
 }
 
 /// A field as clients read it back into a schema: pairs, then words alone. RESP3 keeps the words apart.
@@ -110,7 +134,7 @@ fn attribute(field: &Field, w: &mut Writer<'_>) {
             pairs.push(("SEPARATOR", rules.separator.map_or(Vec::new(), |byte| vec![byte])));
             flags.extend(rules.case_sensitive.then_some("CASESENSITIVE"));
         }
-        Kind::Vector(_) => pairs.extend(field.described.iter().cloned()),
+        Kind::Vector(_) => pairs.extend(field.described.listed.iter().cloned()),
         Kind::Numeric | Kind::Geo => {}
     }
     let others = [

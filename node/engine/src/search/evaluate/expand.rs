@@ -1,10 +1,14 @@
-//! Words and tags that fit a pattern: the different ones of an index are gone through, and each is looked at once.
+//! Words and tags that fit a pattern: the different ones of an index are gone through, once in each run.
+
+use std::collections::BTreeMap;
 
 use memchr::memmem::Finder;
 
+use super::postings::BLOCK_BYTES;
 use super::{Evaluation, LOOK_UP, terms_of};
 use crate::base::failure::Outcome;
-use crate::index::postings::{TAG, TERM, push_word, read_word, tag_of, term_posting};
+use crate::index::postings::{TAG, TERM, behind, push_word, read_word, word_of};
+use crate::index::runs::Block;
 use crate::query::budget::Budget;
 use crate::query::syntax::ast::{Kind, Node, TagValue};
 use crate::query::text::fuzzy::Fuzzy;
@@ -45,7 +49,10 @@ impl Meant<'_> {
     }
 }
 
-impl Evaluation<'_> {
+/// Words, each with its blocks if they were asked for.
+type Fitting<'a> = BTreeMap<Vec<u8>, Vec<(u8, Block<'a>)>>;
+
+impl<'a> Evaluation<'a> {
     /// The terms that a part of a query looks for; not those that it rules out.
     pub(crate) fn terms_in(&mut self, node: &Node) -> Outcome<Vec<Vec<u8>>> {
         self.charge(1)?;
@@ -80,19 +87,17 @@ impl Evaluation<'_> {
             _ => return Ok(Vec::new()),
         };
         beginning.insert(0, TERM);
-        let mut found = Vec::new();
-        self.each_word(
-            &beginning,
-            |name| term_posting(name).map(|posting| posting.term.to_vec()),
-            &mut |word, budget| {
-                let is_word = word.first().is_some_and(|&first| first >= FIRST_OF_WORDS);
-                if is_word && meant.takes(word, budget)? {
-                    found.push(word.to_vec());
-                }
-                Ok(())
-            },
-        )?;
-        Ok(found)
+        // A search for each term in each segment would cost many times this walk.
+        let keeps_blocks = self.lists.are_packed();
+        let found = self.fitting(&beginning, keeps_blocks, &mut |word, budget| {
+            let is_word = word.first().is_some_and(|&first| first >= FIRST_OF_WORDS);
+            Ok(is_word && meant.takes(word, budget)?)
+        })?;
+        let keep = |(term, blocks): (Vec<u8>, _)| {
+            self.keep_blocks(&term, blocks);
+            term
+        };
+        Ok(found.into_iter().map(keep).collect())
     }
 
     /// The tags of a field that a pattern of a query means.
@@ -106,44 +111,52 @@ impl Evaluation<'_> {
             }
             TagValue::Exact(tag) | TagValue::Prefix(tag) => return Ok(vec![tag.clone()]),
         };
-        let (mut from, mut found) = (vec![TAG, field as u8], Vec::new());
+        let mut from = vec![TAG, field as u8];
         push_word(&mut from, &beginning);
-        self.each_word(&from, |name| tag_of(name).map(<[u8]>::to_vec), &mut |tag, budget| {
-            let tag = read_word(tag);
-            if meant.takes(&tag, budget)? {
-                found.push(tag);
-            }
-            Ok(())
-        })?;
-        Ok(found)
+        let found =
+            self.fitting(&from, false, &mut |tag, budget| meant.takes(&read_word(tag), budget))?;
+        Ok(found.into_keys().map(|tag| read_word(&tag)).collect())
     }
 
-    /// Shows `visit` each different word, as names have it, among those that begin so.
-    fn each_word(
+    /// The words that `takes`, as names have them, among those of the lists that begin so.
+    fn fitting(
         &mut self,
         beginning: &[u8],
-        word_of: impl Fn(&[u8]) -> Option<Vec<u8>>,
-        visit: &mut dyn FnMut(&[u8], &mut Budget) -> Outcome,
-    ) -> Outcome {
-        // In a name, a head of one or two bytes stands before the word.
-        let (mut from, tree) = (beginning.to_vec(), self.tree);
-        loop {
-            let mut found = None;
-            tree.named_from(&from, false, &mut |name, _| {
-                if name.starts_with(beginning) {
-                    found = word_of(name).map(|word| {
-                        let head = if name[0] == TAG { 2 } else { 1 };
-                        (name[..head + word.len()].to_vec(), word)
-                    });
-                }
-                Ok(false)
-            })?;
-            self.charge(2 * LOOK_UP)?;
-            let Some((name, word)) = found else { return Ok(()) };
-            visit(&word, &mut self.budget)?;
-            // A word ends with 0. So what begins with it and goes on stands behind this.
-            from = name;
-            from.push(1);
+        keeps_blocks: bool,
+        takes: &mut dyn FnMut(&[u8], &mut Budget) -> Outcome<bool>,
+    ) -> Outcome<Fitting<'a>> {
+        let mut found = Fitting::new();
+        for source in self.lists.sources(beginning) {
+            let (mut next, mut last, mut is_taken) = (Some(beginning.to_vec()), Vec::new(), None);
+            while let Some(from) = next.take() {
+                let mut passed = 0;
+                self.walk_in(source, &from, |list, block, budget| {
+                    let Some((word, field)) = word_of(list).filter(|_| list.starts_with(beginning))
+                    else {
+                        return Ok(false);
+                    };
+                    budget.charge(1)?;
+                    if is_taken.is_none() || word != last {
+                        word.clone_into(&mut last);
+                        (is_taken, passed) = (Some(takes(word, budget)?), 0);
+                        if is_taken == Some(true) {
+                            found.entry(word.to_vec()).or_default();
+                        }
+                    }
+                    if keeps_blocks
+                        && is_taken == Some(true)
+                        && let Some(blocks) = found.get_mut(word)
+                    {
+                        budget.hold(BLOCK_BYTES)?;
+                        blocks.push((field, block));
+                    } else {
+                        passed += 1;
+                        next = (passed > LOOK_UP).then(|| behind(list));
+                    }
+                    Ok(next.is_none())
+                })?;
+            }
         }
+        Ok(found)
     }
 }

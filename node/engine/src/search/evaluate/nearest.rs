@@ -1,20 +1,29 @@
 //! The documents whose vectors are nearest to that of a query.
 
+mod approximate;
+
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-use cairn_store::Value as Element;
+use cairn_store::{Lookup, Value as Element};
 use roaring::RoaringBitmap;
 
 use super::{Evaluation, FIELD_WORK, LOOK_UP};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::definition::{Field, Kind};
 use crate::index::document::{Value, each, values_of};
+use crate::index::elements::document;
 use crate::index::postings::Number;
 use crate::index::vector::codes::{self, Probe};
+use crate::query::syntax::ast::{Effort, HybridPolicy};
 
 /// Candidates that are gathered before their vectors are read, the most promising first.
 const BATCH: usize = 4096;
+/// Keys that are fetched together from memory, and from a disk.
+const FETCHED: usize = 8;
+const FETCHED_FROM_DISK: usize = 64;
+/// Waiting for a disk costs as much as so many elements. It is more than a query may do under the shard's lock.
+const DISK_WORK: u64 = 1024;
 /// Seeking one code costs as much as passing over so many.
 const SEEK: u64 = 64;
 /// Dimensions that count as one element of an index.
@@ -40,8 +49,18 @@ impl Among<'_> {
 /// How many documents are wanted, and how far away they may be.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reach {
-    pub(crate) count: u64,
-    pub(crate) radius: Option<f64>,
+    count: u64,
+    radius: Option<f64>,
+    ef_runtime: Option<u64>,
+    /// The query asks for a look at all vectors, also in an approximate field.
+    is_exact: bool,
+}
+
+impl Reach {
+    pub(crate) fn new(count: u64, radius: Option<f64>, effort: &Effort) -> Reach {
+        let ef_runtime = effort.ef_runtime.or(effort.search_window_size);
+        Reach { count, radius, ef_runtime, is_exact: effort.policy == Some(HybridPolicy::AdHoc) }
+    }
 }
 
 /// A document and its distance. The older of two equally near ones comes first.
@@ -74,7 +93,7 @@ impl Eq for Near {}
 /// A search that is under way.
 struct Neighbours<'a> {
     field: &'a Field,
-    probe: Probe,
+    probe: &'a Probe,
     reach: Reach,
     /// The nearest so far, the farthest of them on top.
     best: BinaryHeap<Near>,
@@ -86,7 +105,12 @@ struct Neighbours<'a> {
     work: u64,
 }
 
-impl Neighbours<'_> {
+impl<'a> Neighbours<'a> {
+    fn new(field: &'a Field, probe: &'a Probe, reach: Reach) -> Neighbours<'a> {
+        let (best, limit) = (BinaryHeap::new(), reach.radius.unwrap_or(f64::INFINITY));
+        Neighbours { field, probe, reach, best, candidates: Vec::new(), limit, work: 0 }
+    }
+
     #[inline]
     fn consider(&mut self, number: Number, codes: &[u8]) {
         self.work += (codes.len() / DIMENSIONS_AN_ELEMENT) as u64;
@@ -134,9 +158,10 @@ impl<'a> Evaluation<'a> {
         if reach.count == 0 {
             return Ok(Vec::new());
         }
-        let limit = reach.radius.unwrap_or(f64::INFINITY);
-        let (best, candidates) = (BinaryHeap::new(), Vec::new());
-        let mut search = Neighbours { field, probe, reach, best, candidates, limit, work: 0 };
+        if let Some(found) = self.approximately(at, &probe, among, reach)? {
+            return Ok(found);
+        }
+        let mut search = Neighbours::new(field, &probe, reach);
         match among {
             Among::These(found) if found.len() * SEEK < self.tree.len() => {
                 self.seek_codes(at, found, &mut search)?;
@@ -222,25 +247,55 @@ impl<'a> Evaluation<'a> {
     fn read_candidates(&mut self, search: &mut Neighbours<'_>) -> Outcome {
         let mut candidates = std::mem::take(&mut search.candidates);
         candidates.sort_unstable();
-        let space = search.probe.space;
-        for Near { distance: least, number } in candidates.drain(..) {
-            if least > search.limit {
-                break;
+        let mut rest = &candidates[..];
+        while let Some(some) = self.next_candidates(&mut rest, search.limit) {
+            let mut keys = Vec::with_capacity(some.len());
+            for near in some {
+                self.charge(LOOK_UP)?;
+                keys.extend(document(&self.tree, near.number)?.map(|(key, _)| (near, key)));
             }
-            let Some((_, record)) = self.key_of(number)? else { continue };
-            let values = values_of(&self.view, &record, search.field)?;
-            self.charge(FIELD_WORK + (values.len() / DIMENSIONS_AN_ELEMENT) as u64)?;
-            let distances = each(&values).filter_map(|value| match value {
-                Value::Text(blob) => {
-                    Some(space.distance(&search.probe.numbers, &space.numbers(blob)?))
+            self.fetch(keys.iter().map(|(_, key)| *key), search.field)?;
+            for (near, key) in keys {
+                if near.distance <= search.limit
+                    && let Some(distance) = self.distance(key, search)?
+                {
+                    search.take(Near { distance, ..*near });
                 }
-                _ => None,
-            });
-            if let Some(distance) = distances.min_by(f64::total_cmp) {
-                search.take(Near { distance, number });
             }
         }
+        candidates.clear();
         search.candidates = candidates;
         Ok(())
+    }
+
+    /// Takes off the candidates whose keys are fetched together.
+    fn next_candidates<'c>(&self, rest: &mut &'c [Near], limit: f64) -> Option<&'c [Near]> {
+        let most = if self.view.is_paged() { FETCHED_FROM_DISK } else { FETCHED };
+        let count = rest.iter().take(most).take_while(|near| near.distance <= limit).count();
+        rest.split_off(..count).filter(|some| !some.is_empty())
+    }
+
+    /// Lets the waits for the vectors of these keys overlap.
+    fn fetch(&mut self, keys: impl Iterator<Item = &'a [u8]>, field: &Field) -> Outcome {
+        let (view, db) = (self.view, self.db);
+        if !view.is_paged() {
+            view.prefetch(&keys.map(|key| (db, view.key(key))).collect::<Vec<_>>());
+            return Ok(());
+        }
+        self.charge(DISK_WORK)?;
+        view.fetch(keys.map(|key| Lookup { db, key, members: vec![&field.path] }).collect());
+        Ok(())
+    }
+
+    /// The distance of a key's nearest vector.
+    fn distance(&mut self, key: &[u8], search: &Neighbours<'_>) -> Outcome<Option<f64>> {
+        let Some(record) = self.view.get(self.db, &self.view.key(key))? else { return Ok(None) };
+        let (values, space) = (values_of(&self.view, &record, search.field)?, search.probe.space);
+        self.charge(FIELD_WORK + (values.len() / DIMENSIONS_AN_ELEMENT) as u64)?;
+        let distances = each(&values).filter_map(|value| match value {
+            Value::Text(blob) => Some(space.distance(&search.probe.numbers, &space.numbers(blob)?)),
+            _ => None,
+        });
+        Ok(distances.min_by(f64::total_cmp))
     }
 }

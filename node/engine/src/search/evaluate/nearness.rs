@@ -10,7 +10,7 @@ use crate::query::budget::Budget;
 
 /// Whether the words stand in this order, with at most `slop` others between the first and the last.
 pub(super) fn stand_in_order(
-    places: &[&[u32]],
+    places: &[impl AsRef<[u32]>],
     order: &[usize],
     slop: Option<u32>,
     budget: &mut Budget,
@@ -18,8 +18,9 @@ pub(super) fn stand_in_order(
     let Some((&first, rest)) = order.split_first() else { return Ok(true) };
     let slop = u64::from(slop.unwrap_or(u32::MAX));
     let place_from = |word: usize, least: u64| {
-        let at = places[word].partition_point(|&place| u64::from(place) < least);
-        places[word].get(at).map(|&place| u64::from(place))
+        let own = places[word].as_ref();
+        own.get(own.partition_point(|&place| u64::from(place) < least))
+            .map(|&place| u64::from(place))
     };
     let mut least = 0;
     'starts: while let Some(start) = place_from(first, least) {
@@ -42,18 +43,21 @@ pub(super) fn stand_in_order(
 /// Whether the words stand in any order within a window that has room for `slop` others. The window must have each word
 /// as often as the query has, and as many different places as the query has words.
 pub(super) fn stand_together(
-    places: &[&[u32]],
+    places: &[impl AsRef<[u32]>],
     order: &[usize],
     slop: u32,
     budget: &mut Budget,
 ) -> Outcome<bool> {
-    let count: usize = places.iter().map(|word| word.len()).sum();
+    let count: usize = places.iter().map(|word| word.as_ref().len()).sum();
     budget.charge((order.len() + count) as u64)?;
     budget.may_hold((count * size_of::<(u32, u32)>()) as u64)?;
     // Words with the same places, such as two forms of one stem, are one word.
     let mut firsts = BTreeMap::new();
-    let same: Vec<usize> =
-        places.iter().enumerate().map(|(word, own)| *firsts.entry(*own).or_insert(word)).collect();
+    let same: Vec<usize> = places
+        .iter()
+        .enumerate()
+        .map(|(word, own)| *firsts.entry(own.as_ref()).or_insert(word))
+        .collect();
     let mut missing = vec![0i64; places.len()];
     order.iter().for_each(|&word| missing[same[word]] += 1);
     let mut all: Vec<(u32, u32)> = Vec::with_capacity(count);
@@ -136,7 +140,7 @@ mod tests {
     fn two_words_do_not_share_one_place() {
         let budget = &mut Budget::new(false);
         assert!(!stand_together(&[&[5], &[5]], &[0, 1], 0, budget).unwrap());
-        assert!(!stand_together(&[&[5], &[5, 9]], &[0, 1], 0, budget).unwrap());
+        assert!(!stand_together(&[&[5][..], &[5, 9]], &[0, 1], 0, budget).unwrap());
         assert!(stand_together(&[&[0, 1], &[0, 1]], &[0, 1], 0, budget).unwrap());
     }
 }

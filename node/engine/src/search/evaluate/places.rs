@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roaring::RoaringBitmap;
 
+use super::Evaluation;
 use super::nearness::{stand_in_order, stand_together};
-use super::{Evaluation, LOOK_UP};
+use super::numbers::Union;
+use super::postings::{BLOCK_BYTES, Positions, work_of};
 use crate::base::failure::Outcome;
-use crate::index::postings::{Number, read_positions, term_name, term_posting, with_number};
-use crate::query::budget::Budget;
+use crate::index::postings::Number;
+use crate::index::runs::POSTINGS_MAX;
 use crate::query::syntax::ast::{Kind, Node};
 use crate::search::score::has_words;
 
@@ -23,11 +25,11 @@ type Word = (Vec<Vec<u8>>, Option<Vec<u8>>);
 impl Evaluation<'_> {
     /// The documents that have these words one behind the other.
     pub(super) fn phrase(&mut self, node: &Node, words: &[Vec<u8>]) -> Outcome<RoaringBitmap> {
-        let mut found: Option<RoaringBitmap> = None;
+        let (mut found, fields) = (None, self.fields_of(node));
         for word in words.iter().collect::<BTreeSet<_>>() {
-            let mut with_word = RoaringBitmap::new();
-            self.add_term(node, word, &mut with_word)?;
-            found = Some(found.map_or(with_word.clone(), |found| found & with_word));
+            let with_word = self.with_terms(&[word], fields.as_deref())?;
+            found =
+                Some(found.into_iter().fold(with_word, |one, other: RoaringBitmap| one & other));
         }
         let words = self.words_of(node, [node].into_iter())?;
         self.with_words_near(found.unwrap_or_default(), &words, Some(0), true)
@@ -55,24 +57,76 @@ impl Evaluation<'_> {
         slop: Option<u32>,
         in_order: bool,
     ) -> Outcome<RoaringBitmap> {
-        if words.len() < 2 {
+        if words.len() < 2 || found.is_empty() {
             return Ok(found);
         }
         let different = Vec::from_iter(words.iter().collect::<BTreeSet<&Word>>());
         let order: Vec<usize> =
             words.iter().map(|word| different.partition_point(|other| *other < word)).collect();
-        let (before, mut kept) = (self.budget.held_bytes(), RoaringBitmap::new());
-        for number in found {
-            let mut places = Vec::new();
-            for (terms, fields) in &different {
-                places.push(self.places_of(terms, fields.as_deref(), number)?);
-            }
-            if stand_near(&places, &order, (slop, in_order), &mut self.budget)? {
-                kept.insert(number);
-            }
-            self.budget.release_to(before);
+        let (mut blocks, mut held_bytes) = (BTreeMap::new(), 0);
+        for term in different.iter().flat_map(|(terms, _)| terms) {
+            let own = self.blocks(term)?;
+            let bytes = size_of::<Positions<'_>>() as u64 + own.len() as u64 * BLOCK_BYTES;
+            self.budget.hold(bytes)?;
+            held_bytes += bytes;
+            blocks.insert(term, own);
         }
+        let mut kept = RoaringBitmap::new();
+        for field in 0..self.definition.fields.len() as u8 {
+            self.budget.step(blocks.len() as u64)?;
+            let readers = different.iter().map(|(terms, fields)| {
+                let is_meant = fields.as_ref().is_none_or(|fields| fields.contains(&field));
+                let terms = terms.iter().filter(|_| is_meant);
+                let all: Vec<_> =
+                    terms.filter_map(|term| Positions::new(term, &blocks[term], field)).collect();
+                (!all.is_empty()).then_some(all)
+            });
+            if let Some(mut readers) = readers.collect::<Option<Vec<_>>>() {
+                kept |=
+                    self.near_in_field(&(&found - &kept), &mut readers, &order, (slop, in_order))?;
+            }
+        }
+        self.budget.release(held_bytes);
         Ok(kept)
+    }
+
+    /// Those of the documents in which one place of each word can be chosen, with at most `slop` other words between
+    /// them. `order` has the words of the query, as places in `readers`.
+    fn near_in_field(
+        &mut self,
+        found: &RoaringBitmap,
+        readers: &mut [Vec<Positions<'_>>],
+        order: &[usize],
+        (slop, in_order): (Option<u32>, bool),
+    ) -> Outcome<RoaringBitmap> {
+        let (mut places, mut kept) = (vec![Vec::new(); readers.len()], Union::new());
+        let before = self.budget.held_bytes();
+        'documents: for number in found {
+            for (own, readers) in places.iter_mut().zip(&mut *readers) {
+                let room = own.capacity();
+                own.clear();
+                readers.iter_mut().try_for_each(|reader| reader.read(self, number, own))?;
+                self.charge(readers.len().max(own.len()) as u64)?;
+                if own.capacity() > room {
+                    self.budget.hold(((own.capacity() - room) * size_of::<u32>()) as u64)?;
+                }
+                if own.is_empty() {
+                    continue 'documents;
+                }
+                if readers.len() > 1 {
+                    own.sort_unstable();
+                }
+                own.dedup();
+            }
+            let are_near = match (in_order, slop) {
+                (true, _) => stand_in_order(&places, order, slop, &mut self.budget)?,
+                (false, Some(slop)) => stand_together(&places, order, slop, &mut self.budget)?,
+                (false, None) => true,
+            };
+            kept.extend(are_near.then_some(number));
+        }
+        self.budget.release_to(before);
+        Ok(kept.finish())
     }
 
     /// How far apart the words of a query stand in each document. TFIDF and BM25 divide their scores by that.
@@ -108,21 +162,26 @@ impl Evaluation<'_> {
         found: &RoaringBitmap,
     ) -> Outcome<BTreeMap<Number, Places>> {
         let mut all: BTreeMap<Number, Places> = BTreeMap::new();
+        let mut column = [0; POSTINGS_MAX];
         for term in terms {
-            let (mut bytes, room_bytes) = (0, self.budget.room_bytes());
-            self.walk(&term_name(term), &mut |name, value| {
-                let is_meant = |field| fields.as_ref().is_none_or(|fields| fields.contains(field));
-                if let Some(at) = term_posting(name)
-                    && found.contains(at.number)
-                    && is_meant(&at.field)
+            for one @ (field, block) in self.blocks(term)?.iter() {
+                self.charge(work_of(block))?;
+                let mut numbers =
+                    block.numbers(&mut column).iter().filter(|it| found.contains(**it)).peekable();
+                if fields.as_ref().is_none_or(|fields| fields.contains(field))
+                    && numbers.peek().is_some()
+                    && let Some(mut reader) =
+                        Positions::new(term, std::slice::from_ref(one), *field)
                 {
-                    let positions = all.entry(at.number).or_default().entry(at.field).or_default();
-                    read_positions(value, positions);
-                    bytes += PLACES_BYTES + 4 * value.len() as u64;
+                    for &number in numbers {
+                        let positions = all.entry(number).or_default().entry(*field).or_default();
+                        let before = positions.len();
+                        reader.read(self, number, positions)?;
+                        self.budget
+                            .hold(PLACES_BYTES + size_of_val(&positions[before..]) as u64)?;
+                    }
                 }
-                bytes <= room_bytes
-            })?;
-            self.budget.hold(bytes)?;
+            }
         }
         all.values_mut()
             .flat_map(Places::values_mut)
@@ -152,39 +211,6 @@ impl Evaluation<'_> {
         }
         Ok(words)
     }
-
-    fn places_of(
-        &mut self,
-        terms: &[Vec<u8>],
-        fields: Option<&[u8]>,
-        number: Number,
-    ) -> Outcome<Places> {
-        let (mut places, text_fields) = (Places::new(), self.definition.fields.len() as u8);
-        let all: Vec<u8> = fields.map_or_else(|| (0..text_fields).collect(), <[u8]>::to_vec);
-        for term in terms {
-            for &field in &all {
-                let name = with_number([&term_name(term)[..], &[field]].concat(), number);
-                let mut positions = Vec::new();
-                self.tree.named_from(&name, false, &mut |there, value| {
-                    let is_same = there.starts_with(&name) && term_posting(there).is_some();
-                    if is_same {
-                        read_positions(value, &mut positions);
-                    }
-                    Ok(is_same)
-                })?;
-                self.charge(LOOK_UP + positions.len() as u64)?;
-                self.budget.hold(size_of_val(&positions[..]) as u64)?;
-                if !positions.is_empty() {
-                    places.entry(field).or_default().extend(positions);
-                }
-            }
-        }
-        for positions in places.values_mut() {
-            positions.sort_unstable();
-            positions.dedup();
-        }
-        Ok(places)
-    }
 }
 
 /// The root of the summed squares of the least distances between neighbouring words, rounded down as in RediSearch.
@@ -205,28 +231,4 @@ fn span(words: &[Places]) -> u32 {
         u64::from(distances.min().unwrap_or(1)).pow(2)
     };
     words.windows(2).map(square).fold(0, u64::saturating_add).isqrt().max(1) as u32
-}
-
-/// Whether one place of each word can be chosen, all in one field, with at most `slop` other words between them.
-/// `order` has the words of the query, as places in `words`.
-fn stand_near(
-    words: &[Places],
-    order: &[usize],
-    (slop, in_order): (Option<u32>, bool),
-    budget: &mut Budget,
-) -> Outcome<bool> {
-    for field in words.first().into_iter().flat_map(Places::keys) {
-        let places: Option<Vec<&[u32]>> =
-            words.iter().map(|word| word.get(field).map(Vec::as_slice)).collect();
-        let Some(places) = places else { continue };
-        let are_near = match (in_order, slop) {
-            (true, _) => stand_in_order(&places, order, slop, budget)?,
-            (false, Some(slop)) => stand_together(&places, order, slop, budget)?,
-            (false, None) => true,
-        };
-        if are_near {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }

@@ -58,7 +58,7 @@ impl Evaluation<'_> {
                 for term in terms_of(word, stem.as_deref()) {
                     for field in &fields {
                         let name = [&term_name(&term)[..], &[*field]].concat();
-                        if self.tree.named(&with_number(name, number))?.is_some() {
+                        if self.lists.get(&self.tree, &with_number(name, number))?.is_some() {
                             return Ok(true);
                         }
                     }
@@ -70,7 +70,10 @@ impl Evaluation<'_> {
                 self.charge(LOOK_UP * values.len().saturating_sub(1) as u64)?;
                 for value in values {
                     if let TagValue::Exact(tag) = value
-                        && self.tree.named(&with_number(tag_name(at, tag), number))?.is_some()
+                        && self
+                            .lists
+                            .get(&self.tree, &with_number(tag_name(at, tag), number))?
+                            .is_some()
                     {
                         return Ok(true);
                     }

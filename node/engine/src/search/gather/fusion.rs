@@ -19,7 +19,7 @@ impl Gathering<'_> {
         }
         let filter = filter.map_or(Node::new(Kind::All), |filter| filter.root);
         let reach =
-            Reach { count: fusion.neighbours.min(fusion.window as u64), radius: fusion.radius };
+            Reach::new(fusion.neighbours.min(fusion.window as u64), fusion.radius, &fusion.effort);
         let nearest = self.nearest(&filter, (&fusion.field, fusion.blob(self.matching)?), reach)?;
         let matches = self.matches()?;
         let scores = self.scores(&matches.all)?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::order::SortedBy;
 use super::{Gathering, has_words};
 use crate::base::failure::Outcome;
-use crate::index::definition::{Field, Kind, Source};
+use crate::index::definition::{Definition, Field, Kind, Source};
 use crate::index::postings::Number;
 use crate::query::arguments::Load;
 use crate::query::expression::Value;
@@ -16,8 +16,9 @@ use crate::search::request::{ForFields, Listing};
 use crate::search::score::Scores;
 
 /// Whether scores are shown, or decide the order.
-pub(super) fn is_scored(listing: &Listing<'_>, query: &Query) -> bool {
-    let decide = listing.sort_by.is_none() && query.knn.is_none() && has_words(&query.root);
+pub(super) fn is_scored(listing: &Listing<'_>, query: &Query, definition: &Definition) -> bool {
+    let differ = has_words(&query.root) || definition.score_field.is_some();
+    let decide = listing.sort_by.is_none() && query.knn.is_none() && differ;
     listing.count > 0 && (listing.with_scores || decide)
 }
 
@@ -26,7 +27,7 @@ impl Gathering<'_> {
         let matches = self.matches()?;
         let sorted_by =
             listing.sort_by.map(|(name, _)| self.sorted_by(name, listing)).transpose()?;
-        let is_scored = is_scored(listing, self.query);
+        let is_scored = is_scored(listing, self.query, self.evaluation.definition);
         let scores = if is_scored { self.scores(&matches.all)? } else { Scores::default() };
         let (mut found, end) = (self.found(&matches, &scores), listing.end());
         let is_descending = listing.sort_by.is_some_and(|(_, is_descending)| is_descending);
@@ -120,8 +121,12 @@ impl Gathering<'_> {
             if tags.is_some() || summary.is_some() {
                 self.evaluation.charge(text.len() as u64)?;
                 self.evaluation.budget.may_hold(Marked::most_memory_bytes(text))?;
-                let marked =
-                    Marked::new(text, terms, stemmed.then_some(definition.analysis.language));
+                let marked = Marked::new(
+                    text,
+                    terms,
+                    stemmed.then_some(self.evaluation.own_language(hit.number)?),
+                    definition.analysis.version,
+                );
                 self.evaluation.budget.hold(marked.most_bytes(tags, summary))?;
                 *text = marked.show(tags, summary);
             }

@@ -18,6 +18,7 @@ use crate::index::catalogue;
 use crate::index::definition::{Field, Kind};
 use crate::index::elements::{Index, State, number_of};
 use crate::index::postings::ERROR;
+use crate::index::runs::Lists;
 use crate::keyspace::ReadContext;
 use crate::query::syntax::ast::{Kind as Asked, Node, Query, TagValue};
 use crate::query::syntax::explain::explain;
@@ -36,7 +37,7 @@ pub(crate) fn gather(
     if !question.readable.as_ref().is_none_or(may_read) {
         return Ok((Vec::new(), Body::Denied));
     }
-    let mut evaluation = Evaluation::new(cx, &index.definition, tree);
+    let mut evaluation = Evaluation::new(cx, &index.definition, tree)?;
     let body = match &request.asks {
         Asks::Facts => Body::Facts(facts(cx, &index, &tree)?),
         Asks::Tags(field) => Body::Tags(tags(&mut evaluation, field)?),
@@ -56,12 +57,13 @@ fn covers(pattern: &[u8], prefix: &[u8]) -> bool {
 fn facts(cx: &ReadContext<'_>, index: &Index, tree: &Tree<'_>) -> Outcome<Facts> {
     let record = catalogue::elements(&cx.view, cx.db, &index.name)?;
     let left_out = tree.named(&[ERROR, 0])?.zip(tree.named(&[ERROR, 1])?);
+    let state = State::of(tree)?;
     Ok(Facts {
         name: index.name.clone(),
         aliases: catalogue::aliases(&cx.view, cx.db, &index.name)?,
-        state: State::of(tree)?,
+        state,
         keys: cx.view.len(cx.db),
-        elements: tree.names_before(&[0xff])?,
+        elements: Lists::of(tree)?.elements(tree, state.documents)?,
         vectors: tree.len(),
         bytes: record.map_or(0, |record| Store::counted_bytes(&record)),
         left_out: left_out.map(|(reason, key)| (reason.to_vec(), key.to_vec())),
@@ -106,7 +108,7 @@ fn documents<'a>(
     (evaluation.slop, evaluation.in_order) = (matching.slop, matching.in_order);
     evaluation.name_distances(&query.root)?;
     let is_scored = match form {
-        Form::Listing(listing) => listing::is_scored(listing, &query),
+        Form::Listing(listing) => listing::is_scored(listing, &query, evaluation.definition),
         Form::Aggregation(aggregation) => aggregation.adds_scores,
         Form::Fusion(..) => true,
     };
@@ -133,7 +135,7 @@ impl Gathering<'_> {
         let Some(knn) = knn else {
             return Ok(Matches { all: self.filtered(root)?, nearest: None });
         };
-        let reach = Reach { count: knn.k, radius: None };
+        let reach = Reach::new(knn.k, None, &knn.effort);
         let nearest = self.nearest(root, (&knn.field, &knn.blob), reach)?;
         self.evaluation.yield_distances(&knn.distance_as, &nearest);
         Ok(Matches {

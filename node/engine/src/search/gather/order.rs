@@ -8,7 +8,8 @@ use crate::base::failure::Outcome;
 use crate::index::definition::{Field, Kind};
 use crate::index::document::{Value as Stored, each, values_of};
 use crate::index::elements::State;
-use crate::index::postings::{NUMERIC, Number, behind, last_number, ordered_bits};
+use crate::index::postings::{NUMERIC, Number, behind, ordered_bits};
+use crate::index::runs::POSTINGS_MAX;
 use crate::query::arguments::property_name;
 use crate::query::expression::Value;
 use crate::query::pipeline::{compare, unknown_property};
@@ -129,7 +130,7 @@ impl<'a> Gathering<'a> {
         }
         // The matches may all lie at the far end, so the whole walk has to be cheaper.
         let prefix = [NUMERIC, at as u8];
-        let numbers = tree.names_before(&behind(&prefix))? - tree.names_before(&prefix)?;
+        let numbers = self.evaluation.lists.count(&tree, &prefix, &behind(&prefix))?;
         Ok((numbers < found.len() * NUMBERS_A_FIELD).then_some(at as u8))
     }
 
@@ -143,11 +144,12 @@ impl<'a> Gathering<'a> {
     ) -> Outcome<Vec<Number>> {
         let (prefix, tree) = ([NUMERIC, at], self.evaluation.tree);
         let (mut first, mut left, mut outcome) = (Vec::new(), found.clone(), Ok(()));
-        let mut take = |name: &[u8], first: &mut Vec<Number>| -> Outcome {
+        let sources = self.evaluation.lists.sources(&prefix);
+        let mut take = |name: &[u8], number, first: &mut Vec<Number>| -> Outcome {
             self.evaluation.charge(1)?;
-            let Some(number) = last_number(name).filter(|number| left.contains(*number)) else {
+            if first.len() == most || !left.contains(number) {
                 return Ok(());
-            };
+            }
             // A document with several numbers is sorted by its first.
             if let Value::Number(key) = self.sort_key(number, by)?
                 && name[prefix.len()..].starts_with(&ordered_bits(key).to_be_bytes())
@@ -158,12 +160,19 @@ impl<'a> Gathering<'a> {
             Ok(())
         };
         let from = if is_descending { behind(&prefix) } else { prefix.to_vec() };
-        tree.named_from(&from, is_descending, &mut |name, _| {
+        let mut column = [0; POSTINGS_MAX];
+        sources[0].walk(&tree, (&from, is_descending), &mut |name, block| {
             let goes_on = name.starts_with(&prefix) && first.len() < most;
             if goes_on {
-                outcome = take(name, &mut first);
+                let mut numbers = block.numbers(&mut column).iter();
+                let take = |number: &Number| take(name, *number, &mut first);
+                outcome = if is_descending {
+                    numbers.rev().try_for_each(take)
+                } else {
+                    numbers.try_for_each(take)
+                };
             }
-            Ok(goes_on && outcome.is_ok())
+            goes_on && outcome.is_ok()
         })?;
         outcome?;
         let missing = most - first.len();

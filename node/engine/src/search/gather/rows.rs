@@ -6,12 +6,14 @@ use cairn_store::Record;
 
 use super::{Gathering, Matches};
 use crate::base::failure::{Failure, Outcome};
-use crate::index::definition::{Definition, Kind};
+use crate::index::definition::{Definition, Kind, Source};
 use crate::index::document::{Locator, Style, show_all, shown};
 use crate::index::postings::Number;
 use crate::query::arguments::Load;
 use crate::query::expression::Value;
-use crate::query::pipeline::{KEY, Row, SCORE, needed, property_bytes, unknown_property};
+use crate::query::pipeline::{KEY, Row, SCORE, Step, needed, property_bytes, unknown_property};
+use crate::query::text::case::lower_case;
+use crate::query::text::words::TextVersion;
 use crate::search::evaluate::FIELD_WORK;
 use crate::search::part::{Found, Hit};
 use crate::search::request::Aggregation;
@@ -30,6 +32,18 @@ fn check_count(loads: &[Load]) -> Outcome {
     }
 }
 
+/// Whether rows are grouped by a tag that RediSearch takes from its sort keys, which are in lower case.
+fn is_folded(definition: &Definition, asked: &Aggregation, name: &Vec<u8>) -> bool {
+    let has_sort_key = definition.field(name).is_some_and(|(_, field)| {
+        field.sortable
+            && !field.unnormalised
+            && matches!(field.kind, Kind::Tag(rules) if !rules.case_sensitive)
+    });
+    has_sort_key
+        && definition.source == Source::Hash
+        && asked.steps.iter().any(|step| matches!(step, Step::Group(by, _) if by.contains(name)))
+}
+
 /// The origin of a property.
 enum Origin {
     Key,
@@ -46,6 +60,8 @@ pub(super) struct Columns {
     /// All that the key holds comes behind those.
     has_all: bool,
     style: Style,
+    /// The properties that are put in lower case.
+    folded: Vec<Vec<u8>>,
 }
 
 impl Gathering<'_> {
@@ -71,7 +87,7 @@ impl Gathering<'_> {
             named.extend(origin.map(|origin| (name.clone(), origin)));
         }
         let style = Style { lists_matches: self.matching.lists_matches(), keeps_numbers };
-        Ok(Columns { named, has_all, style })
+        Ok(Columns { named, has_all, style, folded: Vec::new() })
     }
 
     /// The distances that the query yields, each as if it had been asked for.
@@ -111,7 +127,12 @@ impl Gathering<'_> {
                     shown(&view, record, place, columns.style, &mut self.evaluation.budget)?
                 }
             };
-            if let Some(value) = value {
+            if let Some(mut value) = value {
+                if let Value::Text(text) = &mut value
+                    && columns.folded.contains(name)
+                {
+                    *text = lower_case(text);
+                }
                 self.evaluation.budget.hold(property_bytes(name, &value))?;
                 row.push((name.clone(), value));
             }
@@ -136,13 +157,18 @@ impl Gathering<'_> {
         loads.extend(asked.loads.iter().cloned());
         check_count(&loads)?;
         let mut known: BTreeSet<Vec<u8>> = loads.iter().map(|load| load.name.clone()).collect();
+        // Programs that were written for an older index keep the replies that it gave.
+        let is_older = definition.analysis.version == TextVersion::Ascii;
+        let (loads_all, mut folded) = (asked.loads_all || asked.names_star && is_older, Vec::new());
         for name in needed(&asked.steps)? {
             if !known.insert(name.clone()) {
                 continue;
             }
             if definition.field(&name).is_some() || name == KEY {
                 loads.push(Load::of(&name));
-            } else if !(asked.loads_all || later.contains(&&name[..])) {
+                let is_folded = !is_older && !loads_all && is_folded(definition, asked, &name);
+                folded.extend(is_folded.then_some(name));
+            } else if !(loads_all || later.contains(&&name[..])) {
                 return Err(unknown_property(&name, "LOAD it, or name a field of the index"));
             }
         }
@@ -150,7 +176,7 @@ impl Gathering<'_> {
             definition.field(&load.path).is_some_and(|(_, field)| field.kind == Kind::Numeric)
         };
         found.numeric = loads.iter().filter(is_numeric).map(|load| load.name.clone()).collect();
-        self.columns(&loads, asked.loads_all, true)
+        Ok(Columns { folded, ..self.columns(&loads, loads_all, true)? })
     }
 
     /// FT.AGGREGATE: all documents that match.

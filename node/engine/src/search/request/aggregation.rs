@@ -24,6 +24,8 @@ pub(crate) struct Aggregation {
     pub(crate) loads: Vec<Load>,
     /// `LOAD *`: all that a document has.
     pub(crate) loads_all: bool,
+    /// `LOAD 1 *`, which loads nothing in FT.AGGREGATE of RediSearch.
+    pub(crate) names_star: bool,
     pub(crate) steps: Vec<Step>,
     pub(crate) adds_scores: bool,
     pub(crate) paging: Option<Paging>,
@@ -68,6 +70,7 @@ impl Aggregation {
                 return Err(unknown("FT.HYBRID", word, &REFUSED_IN_FUSION));
             }
         }
+        read.loads_all |= read.names_star;
         if read.loads.is_empty() && !read.loads_all {
             read.loads.push(Load::of(KEY));
             read.adds_scores = fusion.score_as.is_none();
@@ -96,7 +99,7 @@ impl Aggregation {
         }
         for Load { path, name } in loads(args, "LOAD")? {
             match &path[..] {
-                b"*" => self.loads_all = true,
+                b"*" => self.names_star = true,
                 _ => {
                     self.loads.push(Load { path: property_name(&path), name: property_name(&name) })
                 }

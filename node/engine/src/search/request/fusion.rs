@@ -7,6 +7,7 @@ use super::Matching;
 use crate::base::failure::{Failure, Outcome};
 use crate::query::arguments::{counted, property_name, size, unknown};
 use crate::query::syntax::Dialect;
+use crate::query::syntax::ast::Effort;
 use crate::search::score::Scorer;
 
 /// Neighbours that are looked for unless K says otherwise.
@@ -25,6 +26,7 @@ pub(crate) struct Fusion<'a> {
     pub(crate) filter: Option<&'a [u8]>,
     pub(crate) neighbours: u64,
     pub(crate) radius: Option<f64>,
+    pub(crate) effort: Effort,
     pub(crate) method: Method,
     /// The first so many documents of each search are fused.
     pub(crate) window: usize,
@@ -64,6 +66,7 @@ impl<'a> Fusion<'a> {
             filter: None,
             neighbours: NEIGHBOURS,
             radius: None,
+            effort: Effort::default(),
             method: Method::Ranks { constant: 60.0 },
             window: 20,
             text_score_as,
@@ -99,23 +102,29 @@ impl<'a> Fusion<'a> {
                         (self.neighbours, self.radius) = (u64::MAX, Some(number(name, value)?));
                     }
                     (_, b"YIELD_SCORE_AS") => self.vector_score_as = Some(value),
-                    _ if is_effort(name) => {}
+                    _ if is_effort(name) => self.take_effort(name, value),
                     _ => return Err(unknown(clause, name, &[])),
                 }
             }
-        } else if args.keyword("FILTER") {
-            // Newer clients count the arguments of the clause.
+        } else if self.filter.is_none() && args.keyword("FILTER") {
+            // A second FILTER is a step for the fused rows. Newer clients count the arguments of the clause.
             let is_counted = args.peek().and_then(parse_u64).is_some();
             let words = if is_counted { counted(args, "FILTER")? } else { vec![args.take()?] };
             self.filter = words.first().copied();
         } else if args.keyword("YIELD_SCORE_AS") {
             self.vector_score_as = Some(args.take()?);
         } else if args.peek().is_some_and(is_effort) {
-            let _ = (args.take()?, args.take()?);
+            self.take_effort(args.take()?, args.take()?);
         } else {
             return Ok(false);
         }
         Ok(true)
+    }
+
+    fn take_effort(&mut self, name: &[u8], value: &[u8]) {
+        if let b"EF_RUNTIME" | b"SEARCH_WINDOW_SIZE" = &name.to_ascii_uppercase()[..] {
+            self.effort.ef_runtime = parse_u64(value).filter(|ef| *ef > 0);
+        }
     }
 
     fn take_method(&mut self, args: &mut Args<'a>) -> Outcome {

@@ -15,7 +15,7 @@ pub(crate) const RESULTS_MAX: u64 = 1_000_000;
 /// Options that are not there, each with the reason.
 const REFUSED: [(&str, &str); 3] = [
     ("PAYLOAD", "documents have no payloads"),
-    ("EXPANDER", "words are found by their stems; VERBATIM switches that off"),
+    ("EXPANDER", "words are found by their stems and synonyms; VERBATIM switches that off"),
     ("EXPLAINSCORE", "the manual has the formula of each scorer"),
 ];
 
@@ -71,6 +71,11 @@ impl<'a> Listing<'a> {
             self.with_scores = true;
         } else if args.keyword("WITHPAYLOADS") {
             self.with_payloads = true;
+        } else if args.keyword("EXPANDER") {
+            // Synonyms are looked for anyway.
+            args.keyword("SYNONYM")
+                .then_some(())
+                .ok_or_else(|| unknown("FT.SEARCH", b"EXPANDER", &REFUSED))?;
         } else if args.keyword("WITHSORTKEYS") {
             self.with_sort_keys = true;
         } else if args.keyword("RETURN") {

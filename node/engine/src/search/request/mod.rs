@@ -92,6 +92,10 @@ fn profiled(args: &mut Args<'_>) -> Outcome<CommandId> {
 impl<'a> Search<'a> {
     /// Reads a query and the options behind it.
     pub(crate) fn parse(command: CommandId, mut args: Args<'a>) -> Outcome<Search<'a>> {
+        if command == CommandId::FtHybrid {
+            // Some clients count the two searches.
+            args.keyword("2");
+        }
         if command == CommandId::FtHybrid && !args.keyword("SEARCH") {
             return Err(Failure::reply("ERR FT.HYBRID index SEARCH query VSIM @field $vector ..."));
         }

@@ -54,7 +54,7 @@ impl Definitions {
             push(CommandId::FtDropIndex, &[b"FT.DROPINDEX", name])?;
         }
         for (name, kept, _) in &self.indexes {
-            push(CommandId::FtCreate, &catalogue::creation(name, kept))?;
+            push(CommandId::FtCreate, &catalogue::recreation(name, kept))?;
         }
         for (alias, name) in &self.aliases {
             push(CommandId::FtAliasAdd, &[b"FT.ALIASADD", alias, name])?;

@@ -7,14 +7,18 @@
 use std::collections::BTreeSet;
 
 use cairn_protocol::command::CommandId;
+use cairn_protocol::database;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
+use cairn_protocol::slot::SlotId;
 use cairn_protocol::slot_map::Run;
 use cairn_store::{Db, Role, StoreError, View};
 
 use super::{Definitions, encode_key};
 use crate::commands::databases::internal::DatabaseChange;
+use crate::commands::databases::names::NamesChange;
 use crate::keyspace::member_numbers::MemberNumbers;
+use crate::keyspace::names::Directory;
 use crate::keyspace::units::databases_in;
 
 /// Takes operations, and sends them on in order.
@@ -59,6 +63,7 @@ struct Sender<'a, 'b> {
 impl<'a> Sender<'a, '_> {
     fn all(&mut self, run: Run) -> Result<(), StoreError> {
         self.numbers(run)?;
+        self.names(run)?;
         let now = databases_in(&self.view, run)?;
         let known = self.before.map_or(Ok(Vec::new()), |before| databases_in(&before, run))?;
         let mut arrived = BTreeSet::new();
@@ -87,6 +92,21 @@ impl<'a> Sender<'a, '_> {
         Ok(())
     }
 
+    /// Sends the directories of names that have changed.
+    fn names(&mut self, run: Run) -> Result<(), StoreError> {
+        for slot in run.units().filter_map(|unit| SlotId::new(unit.get())) {
+            let now = Directory::of(&self.view, slot)?;
+            let known = self.before.map(|before| Directory::of(&before, slot)).transpose()?;
+            if !now.bytes.is_empty() && known.as_ref() != Some(&now) {
+                self.push(&mut |out| {
+                    NamesChange::Put(&now.bytes).encode(out, database::placeholder(slot));
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(())
+    }
+
     /// Whether a database that was sent before is still that one.
     fn is_the_same(&self, db: Db) -> Result<bool, StoreError> {
         let identity = |view: &View<'_>| {
@@ -102,9 +122,10 @@ impl<'a> Sender<'a, '_> {
         let (mut sent, pushed_before) = (Vec::<Db>::new(), self.pushed);
         for &db in first.iter().chain(relatives.iter().rev()) {
             let facts = self.view.facts(db)?.unwrap_or_default();
-            // The nearest is its origin's last snapshot that was sent, or else the origin itself.
+            // The nearest is its base, its origin's last snapshot that was sent, or else the origin itself.
             let is_near = |other: &&Db| match self.view.facts(**other) {
                 Ok(Some(it)) if it.role == Role::Snapshot => it.origin == facts.origin,
+                Ok(Some(it)) if it.role == Role::Base => other.member() == db.member() + 1,
                 _ => other.member() == facts.origin,
             };
             let near = sent.iter().rev().find(is_near).or(sent.last()).copied();

@@ -8,6 +8,7 @@ pub use families::{Bodies, encode_families};
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::IntText;
+use cairn_protocol::once::SenderKind;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::{Run, Unit};
@@ -42,6 +43,33 @@ pub fn encode_changes(
         encode_unit(view, before, unit, bodies)?;
     }
     encode_families(view, before, run, bodies)
+}
+
+/// Sends the clients' receipts that have changed since `before`. All of them go with any keys: a receipt also bars its
+/// sender's earlier requests, whose keys nobody knows any more.
+///
+/// # Errors
+/// As [`encode_changes`].
+pub fn encode_receipts(
+    view: &View<'_>,
+    before: Option<&View<'_>>,
+    bodies: &mut dyn Bodies,
+) -> Result<(), String> {
+    let kind = SenderKind::Client;
+    let read = view.changes_in_slot(before, Db::STAGE, kind.slot(), &mut |change| {
+        let Change::Put(record) = change else { return Ok(()) };
+        let name = record.key()?;
+        if !name.starts_with(kind.tag()) {
+            return Ok(());
+        }
+        let words = [&b"_receipts"[..], b"merge", &name, &record.value().to_vec()?];
+        let pushed = bodies.push(&mut |out| {
+            encode_op(out, CommandId::InternalReceipts, Db::STAGE.0, Argv::from(&words));
+            Ok(())
+        });
+        pushed.map_err(StoreError::Stopped)
+    });
+    read.map_err(|error| error.to_string())
 }
 
 /// Sends the changed keys that a unit has of one of the databases 0 to 15.

@@ -92,6 +92,25 @@ impl<'v> Edits<'v> {
         self.push_member(object, member)
     }
 
+    /// Gives an object a member of another document, in the place of its `own` of that name. Both lie equally deep.
+    pub(crate) fn copy(
+        &mut self,
+        object: &Node<'_>,
+        name: &[u8],
+        own: Option<Node<'_>>,
+        value: &Node<'_>,
+    ) -> Outcome {
+        let mut bytes = Vec::new();
+        if own.is_none() {
+            form::write_string(name, &mut bytes);
+        }
+        value.write(&mut bytes)?;
+        match own {
+            Some(own) => self.replace(&own, bytes.into()),
+            None => self.push_member(object, bytes),
+        }
+    }
+
     /// Appends the text of the string `more` to a string.
     pub(crate) fn append(&mut self, string: &Node<'_>, more: &'v Parsed) -> Outcome {
         let (end, text) = (string.range().end, Head::split(&mut &more.bytes[..])?.1);

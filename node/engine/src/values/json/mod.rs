@@ -63,7 +63,7 @@ pub(crate) use parse::{Parsed, parse, parse_restored};
 pub(crate) use path::{Path, Turn, Work};
 pub(crate) use print::{Layout, print_number};
 pub(crate) use sets::set_all;
-pub(crate) use text::escape;
+pub(crate) use text::{escape, push_step};
 
 use crate::base::failure::Failure;
 

@@ -29,6 +29,9 @@ pub(crate) struct Node<'d> {
 /// The name of a member as it is printed, and its value.
 pub(crate) type Member<'d> = (Cow<'d, [u8]>, Node<'d>);
 
+/// Such a name, and the values that several objects have under it.
+type Matched<'d, const N: usize> = (Cow<'d, [u8]>, [Option<Node<'d>>; N]);
+
 impl<'d> Node<'d> {
     #[inline]
     pub(super) fn root(mut body: Cursor<'d>) -> Result<Node<'d>> {
@@ -90,6 +93,23 @@ impl<'d> Node<'d> {
     /// The members of an object, their names without escapes.
     pub(crate) fn entries(&self) -> impl Iterator<Item = Result<Member<'d>>> + use<'d> {
         self.members().map(|member| member.map(|(name, value)| (text::unescape(name), value)))
+    }
+
+    /// The members of several objects, matched by name, in the order in which they first appear.
+    pub(crate) fn side_by_side<const N: usize>(
+        objects: [Option<Node<'d>>; N],
+    ) -> Result<Vec<Matched<'d, N>>> {
+        let (mut all, mut places) = (Vec::new(), BTreeMap::new());
+        for (side, object) in objects.iter().enumerate() {
+            for member in object.iter().flat_map(Node::members) {
+                let (name, value) = member?;
+                let place = *places.entry(name.clone()).or_insert(all.len());
+                all.extend((place == all.len()).then_some((name, [None; N])));
+                let (_, values): &mut Matched<'d, N> = &mut all[place];
+                values[side] = Some(value);
+            }
+        }
+        Ok(all)
     }
 
     /// Appends the elements of an array of numbers. For any other value it says false, and appends nothing.

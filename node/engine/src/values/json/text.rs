@@ -60,6 +60,13 @@ pub(crate) fn escape(mut text: &[u8], out: &mut Vec<u8>) {
     }
 }
 
+/// Appends to a path the step to a member, whose name is as it is printed. Returns the path's length before.
+pub(crate) fn push_step(path: &mut Vec<u8>, name: &[u8]) -> usize {
+    let len = path.len();
+    path.extend([&b"[\""[..], name, b"\"]"].into_iter().flatten());
+    len
+}
+
 /// The character of the escape whose backslash stood before `text`, and the bytes of it in `text`.
 pub(super) fn read_escape(text: &[u8]) -> Option<(char, usize)> {
     let unit = |at: usize| {

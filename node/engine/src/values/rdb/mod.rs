@@ -17,8 +17,10 @@
 
 mod cbor;
 mod crc64;
+pub(crate) mod entries;
 pub mod fields;
 mod file;
+pub(crate) mod graph;
 mod intset;
 mod listpack;
 mod lzf;

@@ -13,7 +13,7 @@ use std::fmt;
 
 use super::skip::{each, skip, skip_module};
 use super::strings::bytes;
-use super::{Each, Part, Refused, Source, array, cbor, read_length, read_string, write};
+use super::{Each, Part, Refused, Source, array, cbor, entries, read_length, read_string, write};
 use crate::values::json::{DEPTH_MAX, Number, escape, print_number};
 
 /// The kind of a module's value.
@@ -31,13 +31,13 @@ const DICTIONARIES: &str = "scdtype00";
 /// The version of documents that RedisJSON writes since 8.8.
 const CBOR: u64 = 4;
 
-const END: u64 = 0;
-const STRING: u64 = 5;
+pub(super) const END: u64 = 0;
+pub(super) const STRING: u64 = 5;
 
 /// A type that a module has.
 pub(super) struct Module {
     pub(super) name: String,
-    version: u64,
+    pub(super) version: u64,
 }
 
 /// The data that a module keeps outside all keys.
@@ -48,7 +48,7 @@ pub(super) enum Data {
     Other,
 }
 
-enum Piece {
+pub(super) enum Piece {
     End,
     Integer(u64),
     Float(f64),
@@ -129,23 +129,24 @@ pub(super) fn skip_key_data(source: &mut impl Source) -> Result<(), Refused> {
     })
 }
 
-fn id(name: &str, version: u64) -> u64 {
+pub(super) fn id(name: &str, version: u64) -> u64 {
     let digits = name.bytes().filter_map(|byte| LETTERS.iter().position(|letter| *letter == byte));
     digits.fold(0, |id, digit| id << 6 | digit as u64) << 10 | version
 }
 
-/// Reads a module's value, which must be a document.
+/// Reads a module's value, if its type is known.
 pub(super) fn read<E: From<Refused>>(
     source: &mut impl Source,
     each: &mut Each<'_, E>,
 ) -> Result<(), E> {
     match Module::read(source) {
         Ok(module) if module.is_json() => each(Part::Json(&module.read_json(source)?)),
+        Ok(module) if module.has_entries() => entries::read(&module, source, each),
         _ => Err(Refused::Unknown("a module's type").into()),
     }
 }
 
-fn piece(source: &mut impl Source) -> Result<Piece, Refused> {
+pub(super) fn piece(source: &mut impl Source) -> Result<Piece, Refused> {
     Ok(match read_length(source)? {
         END => Piece::End,
         1 | 2 => Piece::Integer(read_length(source)?),
@@ -156,11 +157,11 @@ fn piece(source: &mut impl Source) -> Result<Piece, Refused> {
     })
 }
 
-fn string(source: &mut impl Source) -> Result<Vec<u8>, Refused> {
+pub(super) fn string(source: &mut impl Source) -> Result<Vec<u8>, Refused> {
     if let Piece::String(text) = piece(source)? { Ok(text) } else { Err(Refused::Malformed) }
 }
 
-fn integer(source: &mut impl Source) -> Result<u64, Refused> {
+pub(super) fn integer(source: &mut impl Source) -> Result<u64, Refused> {
     if let Piece::Integer(value) = piece(source)? { Ok(value) } else { Err(Refused::Malformed) }
 }
 

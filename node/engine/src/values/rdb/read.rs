@@ -7,6 +7,7 @@ use super::{
     Entry, Refused, Source, StreamPart, array, fields, intset, listpack, modules, newer,
     read_length, read_string, stream, ziplist, zipmap,
 };
+use crate::values::module::Shape;
 
 /// A part of a value. All parts of one are of one sort, which tells its type.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -28,6 +29,8 @@ pub enum Part<'p> {
     Stream(StreamPart<'p>),
     /// A whole JSON document, as a text that nobody has checked.
     Json(&'p [u8]),
+    /// The name and the body of an entry in a vector set or a dictionary of suggestions, which nobody has checked.
+    Entry(Shape, &'p [u8], &'p [u8]),
 }
 
 /// What is done with the parts; an error ends the reading.

@@ -216,7 +216,9 @@ fn shown(content: &[u8]) -> Result<String, Refused> {
             Part::String(value) | Part::Json(value) => text(value),
             Part::Element(element) => format!("[{}]", text(element)),
             Part::Member(member) => format!("{{{}}}", text(member)),
-            Part::Field(field, value) => format!("{}={}", text(field), text(value)),
+            Part::Field(field, value) | Part::Entry(_, field, value) => {
+                format!("{}={}", text(field), text(value))
+            }
             Part::Expiring(field, value, at_ms) => {
                 format!("{}={}@{at_ms}", text(field), text(value))
             }
@@ -332,9 +334,9 @@ fn damage_is_refused_or_read_and_never_grows_without_end() {
                 | Part::Element(text)
                 | Part::Member(text)
                 | Part::Json(text) => text.len(),
-                Part::Field(field, value) | Part::Expiring(field, value, _) => {
-                    field.len() + value.len()
-                }
+                Part::Field(field, value)
+                | Part::Expiring(field, value, _)
+                | Part::Entry(_, field, value) => field.len() + value.len(),
                 Part::Scored(member, _) => member.len(),
                 Part::Stream(StreamPart::Entry(_, strings)) => {
                     strings.iter().map(|string| string.len()).sum()

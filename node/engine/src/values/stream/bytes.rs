@@ -18,7 +18,8 @@ pub(super) fn take_ordered(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 /// Writes a number in as few bytes as it needs, seven bits in each, the lowest first.
-pub(super) fn push_number(out: &mut Vec<u8>, mut number: u64) {
+#[inline]
+pub(crate) fn push_number(out: &mut Vec<u8>, mut number: u64) {
     while number > 0x7f {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -26,7 +27,8 @@ pub(super) fn push_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-pub(super) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+#[inline]
+pub(crate) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let (&byte, rest) = bytes.split_first()?;

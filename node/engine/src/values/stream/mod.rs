@@ -3,7 +3,7 @@
 //! [`Stream`] reads, [`StreamEdit`] changes. What is packed has no groups: its first entry is what is
 //! known of the stream as a whole, where that does not follow from the others.
 
-mod bytes;
+pub(crate) mod bytes;
 pub(crate) mod entry;
 pub(crate) mod group;
 pub(crate) mod id;

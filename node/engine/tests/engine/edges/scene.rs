@@ -244,6 +244,15 @@ fn filling(ty: &[u8], form: Form) -> Vec<String> {
             let value = "v".repeat(if is_large { 900 } else { 1 });
             (0..5).map(|n| format!("XADD KEY {NOW_MS}-{n} field {value}")).collect()
         }
+        (b"vectors" | b"suggestions", _) => {
+            let json =
+                format!(r#"{{"n":1,"text":"{}"}}"#, "v".repeat(if is_large { 17_000 } else { 1 }));
+            let add = |n| match ty {
+                b"vectors" => format!("VADD KEY VALUES 2 1 {n} member:{n} SETATTR {json}"),
+                _ => format!("FT.SUGADD KEY member:{n} 1 PAYLOAD {json}"),
+            };
+            (0..3).map(add).collect()
+        }
         (b"json", _) => {
             let text = "v".repeat(if is_large { 17_000 } else { 1 });
             let list = r#"[2,{"flag":true,"n":1}]"#;

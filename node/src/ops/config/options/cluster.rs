@@ -82,7 +82,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "NAME",
         default: "",
         help: "What fails together with this node, a rack or a data centre: replicas of a shard are in \
-               different zones where they can be",
+               different zones where they can be. Clients see it as Valkey's availability zone",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -174,6 +174,23 @@ pub(super) const ROWS: &[OptionRow] = &[
             let named = AnnounceRole::NAMES.iter().find(|(_, role)| *role == s.announce_role);
             named.map_or("auto", |(name, _)| name).into()
         },
+    },
+    OptionRow {
+        name: "moving-endpoint",
+        config_name: "moving-endpoint",
+        group: Group::Cluster,
+        value_name: "auto|none",
+        default: "auto",
+        help: "Where a node that stops sends clients that asked for CLIENT MAINT_NOTIFICATIONS. auto: to the \
+               leader. none: to the address that they were given, for clients that reach the nodes only \
+               through a load balancer",
+        change: Change::Live,
+        several: false,
+        set: |s, text| {
+            s.names_moving_endpoint = one_of(text, &[("auto", true), ("none", false)])?;
+            Ok(())
+        },
+        get: |s| if s.names_moving_endpoint { "auto" } else { "none" }.into(),
     },
     OptionRow {
         name: "reads",

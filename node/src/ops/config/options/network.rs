@@ -2,7 +2,7 @@
 
 use super::{Change, Group, OptionRow};
 use crate::ops::config::settings::{DEFAULT_BIND, DerivedPort};
-use crate::ops::config::values::{addresses, bind_text, integer, or_auto};
+use crate::ops::config::values::{addresses, bind_text, integer, or_auto, yes_no};
 
 pub(super) const ROWS: &[OptionRow] = &[
     OptionRow {
@@ -120,6 +120,22 @@ pub(super) const ROWS: &[OptionRow] = &[
             Ok(())
         },
         get: |s| bind_text(&s.http_bind, &s.http_bind_if_there),
+    },
+    OptionRow {
+        name: "http-data",
+        config_name: "http-data",
+        group: Group::Network,
+        value_name: "auto|yes|no",
+        default: "auto",
+        help: "Whether the console shows and changes databases, within each user's permissions. `auto` \
+               does so where the client port is open to the caller too, and asks other machines for a password",
+        change: Change::Live,
+        several: false,
+        set: |s, text| {
+            s.http_data = or_auto(text, yes_no)?;
+            Ok(())
+        },
+        get: |s| s.http_data.map_or("auto", |is_on| if is_on { "yes" } else { "no" }).into(),
     },
     OptionRow {
         name: "maxclients",

@@ -5,7 +5,7 @@ use cairn_engine::EvictionPolicy;
 use super::{Change, Group, OptionRow};
 use crate::ops::config::settings::Durability;
 use crate::ops::config::values::{
-    integer, memory_value, one_of, or_auto, path, path_or_none, path_text,
+    integer, memory_value, one_of, or_auto, path, path_or_none, path_text, yes_no,
 };
 
 pub(super) const ROWS: &[OptionRow] = &[
@@ -227,13 +227,29 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "N",
         default: "16",
-        help: "Number of databases that SELECT reaches, 1 to 15; or 16, for any number below 2^31",
+        help: "Number of databases that SELECT reaches, 1 to 15; or 16 and more, for any number below 2^31",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
-            s.databases = integer(text, 1, 16)?;
+            s.databases = integer::<u64>(text, 1, i32::MAX as u64)?.min(16);
             Ok(())
         },
         get: |s| s.databases.to_string(),
+    },
+    OptionRow {
+        name: "approximate-vectors",
+        config_name: "approximate-vectors",
+        group: Group::Storage,
+        value_name: "yes|no",
+        default: "no",
+        help: "Give APPROXIMATE YES to the HNSW and SVS-VAMANA fields that are defined through this node: searches \
+               are much faster, and may miss a few neighbours",
+        change: Change::Live,
+        several: false,
+        set: |s, text| {
+            s.approximate_vectors = yes_no(text)?;
+            Ok(())
+        },
+        get: |s| if s.approximate_vectors { "yes" } else { "no" }.into(),
     },
 ];

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use cairn_protocol::cluster::pubsub::Subject;
 
-use super::{Class, Client};
+use super::{Class, Client, EndpointType};
 use crate::ops::config::{OutputLimit, OutputLimits};
 use crate::server::clients::outbox::{Message, Put};
 use crate::server::clients::wake_list::WakeList;
@@ -43,6 +43,16 @@ impl Client {
     /// Whether it is shown what all clients have executed.
     pub fn monitors(&self) -> bool {
         self.monitors.load(Ordering::Relaxed)
+    }
+
+    /// Sets CLIENT MAINT_NOTIFICATIONS.
+    pub fn set_moving_endpoint(&self, wanted: Option<EndpointType>) {
+        *self.moving_endpoint.lock() = wanted;
+    }
+
+    /// The kind of address that it wants when this node stops; None if it wants no notice.
+    pub fn moving_endpoint(&self) -> Option<EndpointType> {
+        *self.moving_endpoint.lock()
     }
 
     /// Its class.

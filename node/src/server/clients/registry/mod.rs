@@ -5,7 +5,7 @@
 
 mod messages;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{
@@ -15,6 +15,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use cairn_protocol::command::CommandId;
+use cairn_protocol::database;
 use cairn_protocol::resp::Proto;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
@@ -69,12 +70,18 @@ pub struct Client {
     /// It is told of keys by how they begin.
     is_broadcast_to: AtomicBool,
     monitors: AtomicBool,
+    /// None unless it has asked for notices of maintenance.
+    moving_endpoint: Mutex<Option<EndpointType>>,
     names: Mutex<Names>,
     /// Its user, with the rules by which it was last judged.
     user: Mutex<Option<Arc<User>>>,
+    /// The databases in which it has waited or watched last by CAIRN.IN with a name.
+    awaited: Mutex<BTreeSet<u64>>,
     waker: Mutex<Option<Waker>>,
     task: Mutex<Option<AbortHandle>>,
     killed: AtomicBool,
+    /// It is killed, and gets no more replies.
+    is_hung_up: AtomicBool,
     /// Whether it waits for a key, and how that is to end: see [`Client::block`].
     blocked: AtomicU8,
     /// What its user may do has changed, and with that perhaps what it may wait for.
@@ -104,6 +111,17 @@ pub struct Client {
     /// Bytes of replies that wait to be taken, and since when in milliseconds after `since`.
     output_bytes: AtomicU64,
     output_since_ms: AtomicU64,
+}
+
+/// The kind of address that a client wants to be sent to when its node stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EndpointType {
+    /// One in the nodes' network.
+    Internal,
+    /// A public one.
+    External,
+    /// None: it uses its own again.
+    None,
 }
 
 /// How CLIENT UNBLOCK ends a wait.
@@ -156,11 +174,14 @@ impl Client {
             is_redirect_broken: AtomicBool::new(false),
             is_broadcast_to: AtomicBool::new(false),
             monitors: AtomicBool::new(false),
+            moving_endpoint: Mutex::default(),
             names: Mutex::new(Names { user: DEFAULT.to_vec(), ..Names::default() }),
             user: Mutex::default(),
+            awaited: Mutex::default(),
             waker: Mutex::default(),
             task: Mutex::default(),
             killed: AtomicBool::new(false),
+            is_hung_up: AtomicBool::new(false),
             blocked: AtomicU8::new(FREE),
             is_to_judge: AtomicBool::new(false),
             paused: AtomicBool::new(false),
@@ -190,6 +211,31 @@ impl Client {
     /// Takes note of who it is, or of what has become of that user.
     pub fn set_user(&self, user: &Arc<User>) {
         *self.user.lock() = Some(Arc::clone(user));
+    }
+
+    /// Takes note of the number of a name in that user's rules.
+    pub fn learn_number(&self, name: &[u8], db: u64) {
+        if let Some(user) = &mut *self.user.lock() {
+            *user = user.with_numbers(|known| (known == name).then_some(db));
+        }
+    }
+
+    /// Takes note that it waits or watches in a named database, `beside` those that it did so in before or not.
+    pub fn note_awaited(&self, db: u64, beside: bool) {
+        let mut awaited = self.awaited.lock();
+        if !beside {
+            awaited.clear();
+        }
+        awaited.insert(db);
+    }
+
+    /// The families of named databases whose numbers its connection holds.
+    pub fn named_families(&self) -> BTreeSet<u64> {
+        let mut held = vec![self.db.load(Ordering::Relaxed)];
+        held.extend(self.awaited.lock().iter());
+        held.extend(self.user().iter().flat_map(|user| user.named_databases()).map(|(_, db)| db));
+        held.retain(|db| database::is_allocated(*db) && !database::is_placeholder(*db));
+        held.into_iter().map(database::family).collect()
     }
 
     /// What it calls itself.
@@ -309,6 +355,17 @@ impl Client {
     pub fn kill(&self) {
         self.killed.store(true, Ordering::Release);
         self.wake();
+    }
+
+    /// The same, without the replies to commands that are under way.
+    pub fn hang_up(&self) {
+        self.is_hung_up.store(true, Ordering::Relaxed);
+        self.kill();
+    }
+
+    /// Whether it is to get no more replies.
+    pub fn is_hung_up(&self) -> bool {
+        self.is_hung_up.load(Ordering::Relaxed)
     }
 
     /// Lets others end the connection's task.

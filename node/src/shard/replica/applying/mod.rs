@@ -296,10 +296,10 @@ impl Run<'_> {
         let executed = unless_panic(|| self.execute(replica, &mut turn));
         let (at, term) = (self.applying.position(), self.applying.term());
         let halted = match executed {
-            Ok(Ok(())) => {
-                self.finish(replica, turn, dead_before);
-                return Ok(None);
-            }
+            Ok(Ok(())) => match self.finish(replica, turn, dead_before) {
+                Ok(()) => return Ok(None),
+                Err(fatal) => failed_at(replica, at.entry.0, &fatal),
+            },
             Ok(Err(why)) => {
                 let failure = replica.failures.begin(
                     replica,
@@ -332,11 +332,16 @@ impl Run<'_> {
     }
 
     /// Ends an entry whose operations were all executed. `dead_before` had died in the epoch when it began.
-    fn finish(&self, replica: &Replica, mut turn: WriteGuard<'_>, dead_before: u64) {
+    fn finish(
+        &self,
+        replica: &Replica,
+        mut turn: WriteGuard<'_>,
+        dead_before: u64,
+    ) -> Result<(), Fatal> {
         let ((ops, bytes), now_ms) = (self.size, self.applying.at().now_ms);
         // Reading generations begin anew meanwhile, and evacuation leaves dead blocks too: neither counts.
         let dead_bytes = turn.engine().store().epoch_dead_bytes().saturating_sub(dead_before);
-        self.applying.finish(turn.engine());
+        self.applying.finish(turn.engine())?;
         Replica::follow_limit(turn.engine());
         let tight = turn.engine().store().is_tight();
         replica.pool_room.note(turn.engine());
@@ -356,6 +361,7 @@ impl Run<'_> {
         if replica.failures.is_held() {
             replica.failures.end_hold(replica, index);
         }
+        Ok(())
     }
 }
 
@@ -396,14 +402,19 @@ impl Applier for Replica {
     }
 
     fn give_up(&self, proposal: u64, end: End) {
-        let Some(entry) = self.take_in_flight(proposal) else { return };
         let outcome = match end {
-            _ if self.is_alone() => {
-                return entry.submissions.iter().for_each(|submission| self.refuse(submission));
-            }
             End::NotExecuted => Outcome::NotLeader,
+            End::Discarded => return,
             End::Unknown => Outcome::Unknown,
         };
-        entry.submissions.iter().for_each(|submission| submission.end(outcome));
+        for submission in self.take_in_flight(proposal).iter().flat_map(|entry| &entry.submissions)
+        {
+            if self.is_alone() { self.refuse(submission) } else { submission.end(outcome) }
+        }
+        // Batches may wait behind an entry of the leader's own, such as an eviction. A leader that hands over would
+        // propose that again and again, without a pause.
+        if outcome == Outcome::NotLeader && !self.is_alone() {
+            self.give_back_queued();
+        }
     }
 }

@@ -62,9 +62,7 @@ pub(super) async fn take_pool_of(replica: &Arc<Replica>, from: NodeId, upto: Log
     if replica.leads() {
         replica.hand_to(from);
     }
-    let in_flight = std::mem::take(&mut *replica.in_flight.lock());
-    replica.pool_room.set_promised(false);
-    in_flight.iter().flat_map(|entry| &entry.submissions).for_each(|left| replica.leave(left));
+    replica.leave_in_flight();
     let what = replica.among_shards();
     tracing::warn!("node {from} has applied log entry {upto}{what}: its pool is taken");
     let (executor, replica) = (&replica.executor, Arc::clone(replica));

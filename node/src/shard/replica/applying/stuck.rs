@@ -31,7 +31,6 @@ use crate::raft::alone::Alone;
 use crate::raft::consensus::Consensus;
 use crate::raft::runtime::{self, Instant};
 use crate::raft::state_machine::GroupError;
-use crate::shard::batch::Outcome;
 use crate::shard::replay::{Ahead, Entries, Replayed, cause_of, widen};
 use crate::shard::replica::GroupMember;
 use crate::shard::replica::Replica;
@@ -220,8 +219,7 @@ impl Failures {
                 return Ok(way);
             }
             if !replica.leads() {
-                let queued = std::mem::take(&mut *replica.queue.lock());
-                queued.iter().for_each(|submission| submission.end(Outcome::NotLeader));
+                replica.give_back_queued();
             }
             let stood = replica.executor.now() - stand.since;
             if stood >= LONG && failure.executed.is_none() {

@@ -76,7 +76,7 @@ impl Proposer {
     /// may free one; else another member takes it, or nobody.
     pub(super) fn await_segment(&mut self, replica: &Replica, refusal: &LogError) {
         let usage = replica.read().store().usage();
-        if replica.pace.has_begun() && self.patience.waits(&usage) {
+        if replica.pace.has_begun() && self.room_wait.waits(&usage) {
             // One commit lets go of the entries that the one before it has.
             replica.pool_room.want(Demand::default());
             return self.wait_for_room(replica);
@@ -106,7 +106,7 @@ impl Proposer {
             let sum = in_flight.and(store.demand_of_snapshots()).and(demand);
             store.has_plenty(&sum, Spare::Deletes).then_some(demand)
         })?;
-        self.patience.renew();
+        self.room_wait.renew();
         Some(Admission::Fits(demand))
     }
 
@@ -122,7 +122,7 @@ impl Proposer {
         if !replica.in_flight.lock().is_empty() {
             return true;
         }
-        let waits = replica.pace.has_begun() && self.patience.waits(&engine.store().usage());
+        let waits = replica.pace.has_begun() && self.room_wait.waits(&engine.store().usage());
         if waits {
             replica.pool_room.want(wanted);
         }
@@ -152,7 +152,7 @@ impl Proposer {
             (batch.logged(), store.room_left(), room::estimate(engine, batch));
         let demand = estimate.demand(store);
         if !is_full && room.takes(&before.and(demand), Spare::Deletes) {
-            self.patience.renew();
+            self.room_wait.renew();
             return Admission::Fits(demand.and(stage));
         }
         let is_loose = demand != room::required(&estimate, store) && !is_full;
@@ -162,7 +162,7 @@ impl Proposer {
         }
         let mut weighed = room::weigh(engine, &writes, &room, before, is_full);
         if weighed.denied.is_empty() {
-            self.patience.renew();
+            self.room_wait.renew();
             return Admission::Fits(weighed.demand.and(stage));
         }
         if is_tried {
@@ -196,7 +196,7 @@ impl Proposer {
         }
         let evicted =
             eviction::evict(engine, victims, replica.in_flight_demand(), Spare::Snapshots);
-        evicted.inspect(|_| self.patience.renew()).ok()
+        evicted.inspect(|_| self.room_wait.renew()).ok()
     }
 }
 

@@ -47,6 +47,11 @@ impl Proposer {
             && let Some(submission) = self.taken.pop_front()
         {
             let mut batch = submission.batch();
+            if !replica.may_log(batch.engine_version()) {
+                drop((batch, held.take()));
+                refuse(&submission, "ERR another node has yet to be upgraded");
+                continue;
+            }
             if batch.needs_trial() {
                 drop(batch);
                 drop(held.take());
@@ -155,16 +160,14 @@ impl Proposer {
             // Under an evicting policy it is known better, unless none of the writes came along.
             foreseen.need = content_bytes(bytes, work);
         }
-        let (staged, evicts_behind) = (None, self.evicts_behind);
+        let (evicts_behind, empty) = (self.evicts_behind, InFlight::new(now_ms, seed, Vec::new()));
         let entry = InFlight {
-            now_ms,
             engine_version,
-            seed,
             submissions,
             foreseen,
             may_take_long,
-            staged,
             evicts_behind,
+            ..empty
         };
         Some((entry, count))
     }
@@ -203,7 +206,7 @@ impl Proposer {
         };
         // The writes are weighed like all others where none can go.
         let Ok((evicting, mut foreseen)) = evicted else { return Some(nothing) };
-        self.patience.renew();
+        self.room_wait.renew();
         self.reserve.note_evicted(for_reserve_bytes.min(foreseen.freed));
         // The writes come when the rest is gone too.
         let goes_alone = foreseen.freed < short;

@@ -26,7 +26,7 @@ use crate::shard::eviction::Reserve;
 use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::InFlight;
 use crate::shard::room;
-use crate::shard::room::Patience;
+use crate::shard::room::RoomWait;
 
 /// Bytes of operations after which an entry takes no further submission.
 const ENTRY_BYTES: usize = 1 << 20;
@@ -51,7 +51,7 @@ pub(super) struct Proposer {
     /// Batches that were taken from the queue and have no entry yet.
     taken: VecDeque<Arc<Submission>>,
     /// With what finds no room in the pool.
-    patience: Patience,
+    room_wait: RoomWait,
     /// The room that is left free for the next snapshot under an evicting policy.
     reserve: Reserve,
     /// Keys are evicted behind the entry that is made. Its trial goes by the same rule.
@@ -70,7 +70,7 @@ impl Proposer {
             upgrade_due: Some(executor.now()),
             seeds: executor.seeds(),
             taken: VecDeque::new(),
-            patience: Patience::default(),
+            room_wait: RoomWait::default(),
             reserve: Reserve::default(),
             evicts_behind: false,
             script_evictions: 0,
@@ -150,13 +150,14 @@ fn propose(replica: &Arc<Replica>, mut entry: InFlight, mut count: u32) {
         entry.engine_version = entry.engine_version.max(LONG_OPERATIONS);
     }
     let (payload, seed) = (payload_of(replica, &mut entry, count), entry.seed);
-    replica.in_flight.lock().push_back(entry);
+    let term = replica.view.term();
+    replica.in_flight.lock().push_back(InFlight { term, ..entry });
     if let Some(alone) = replica.alone.get() {
         alone.propose(Bytes::from(payload));
     } else if let Some(consensus) = replica.consensus.get() {
         // The checks that the entry has passed hold only in this term.
         let answers: Weak<Replica> = Arc::downgrade(replica);
-        consensus.propose(Bytes::from(payload), replica.view.term(), answers, seed);
+        consensus.propose(Bytes::from(payload), term, answers, seed);
     }
 }
 

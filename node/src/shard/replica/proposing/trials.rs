@@ -66,7 +66,7 @@ impl Proposer {
         let is_whole = stopped.is_none() && fatal.is_none();
         if is_whole && let Some(applying) = log_to_keep(replica, &engine, &mut tried) {
             self.script_evictions = 0;
-            self.patience.renew();
+            self.room_wait.renew();
             keep(replica, engine, applying, tried, dead_bytes);
             return Some((entry(Vec::new()), 0));
         }
@@ -118,7 +118,7 @@ impl Proposer {
         let entry = |submissions| InFlight::new(at.now_ms, at.seed, submissions);
         let count = submissions.iter().map(|submission| submission.batch().write_count()).sum();
         if count > 0 {
-            self.patience.renew();
+            self.room_wait.renew();
             let stages = submissions.iter().map(|submission| submission.batch().demand_of_stage());
             let demand = stages.fold(Demand::of_nodes(taken.pool_bytes), Demand::and);
             let foreseen = Foreseen { need: taken.content_bytes, demand, ..Foreseen::default() };
@@ -143,7 +143,8 @@ impl Proposer {
         let (mut bytes, mut work, mut written, mut fatal) = (0, 0, 0u64, None);
         let evicts = self.may_evict_for_script(replica);
         let until = replica.executor.now() + HOLD;
-        let mut held = Held { replica, engine: &mut *engine, until, evicts, stopped: None };
+        let trace = replica.scripting.begin_trace();
+        let mut held = Held { replica, engine: &mut *engine, until, evicts, stopped: None, trace };
         while bytes < ENTRY_BYTES
             && work < ENTRY_OPS
             && held.until < until + HOLD
@@ -186,6 +187,7 @@ impl Proposer {
                 break;
             }
             scripts.settle();
+            held.trace.show();
             bytes += batch.write_bytes();
             work += batch.work();
             written += u64::from(batch.write_count());

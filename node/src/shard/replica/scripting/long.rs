@@ -19,7 +19,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, StoreError, View};
 use parking_lot::{Mutex, RwLockWriteGuard};
 
-use super::{HOLD, Scripting, Taken, lacks_room, log, why_not};
+use super::{HOLD, Scripting, Taken, Trace, lacks_room, log, why_not};
 use crate::ops::clock;
 use crate::shard::batch::Submission;
 use crate::shard::batch::rehearsed::{Ending, Rehearsing};
@@ -93,6 +93,7 @@ struct InSlices<'r> {
     evicts: bool,
     /// ... and have to be.
     is_full: bool,
+    trace: Trace,
 }
 
 impl<'r> InSlices<'r> {
@@ -217,6 +218,14 @@ impl Stage for InSlices<'_> {
         }
     }
 
+    fn trace(&mut self, command: (&'static Spec, Db, Argv<'_>)) {
+        self.trace.add(command);
+        if self.trace.is_full() {
+            self.let_go();
+            self.trace.show();
+        }
+    }
+
     fn log(&mut self, level: i64, text: &[u8]) {
         log(level, text);
     }
@@ -312,6 +321,7 @@ impl Scripting {
             is_overtaken: false,
             evicts,
             is_full: false,
+            trace: self.begin_trace(),
         };
         let (databases, engine_version) = (Db::CLASSIC, replica.engine_version());
         let mut with =
@@ -340,6 +350,9 @@ impl Scripting {
             Err(fatal) if lacks_room(&fatal) => How::NoRoom(taken),
             Err(fatal) => How::Refused(why_not(&fatal)),
         };
+        if matches!(how, How::Rehearsed(_) | How::Refused(_)) {
+            stage.trace.show();
+        }
         match how {
             How::Rehearsed(_) => scripts.settle(),
             How::Overtaken => scripts.forget(),

@@ -2,6 +2,7 @@
 
 pub(super) mod long;
 pub(super) mod short;
+mod trace;
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use cairn_store::{Db, StoreError, View};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use self::long::LongScript;
+use self::trace::{Monitor, Trace};
 use crate::shard::replica::Replica;
 
 /// How long scripts may hold up everybody else.
@@ -88,6 +90,7 @@ pub struct Scripting {
     permit: OnceLock<Permit>,
     /// The server's replies to scripts.
     ask_server: OnceLock<AskServer>,
+    monitor: OnceLock<Monitor>,
 }
 
 impl Scripting {
@@ -105,6 +108,15 @@ impl Scripting {
     /// Has `ask` answer scripts what is the server's to answer; the first one does.
     pub fn ask_server_by(&self, ask: AskServer) {
         let _ = self.ask_server.set(ask);
+    }
+
+    /// Has `monitor` show the commands of scripts; the first one does.
+    pub fn monitor_by(&self, monitor: Monitor) {
+        let _ = self.monitor.set(monitor);
+    }
+
+    pub(super) fn begin_trace(&self) -> Trace {
+        Trace::new(self.monitor.get())
     }
 
     /// Has the server answer; false when it is nothing that it answers scripts.

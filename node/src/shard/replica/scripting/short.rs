@@ -9,7 +9,7 @@ use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, StoreError, View};
 
-use super::log;
+use super::{Trace, log};
 use crate::raft::runtime::Instant;
 use crate::shard::replica::Replica;
 use crate::shard::room::SLOW_BYTES;
@@ -32,6 +32,7 @@ pub(crate) struct Held<'e> {
     pub(crate) until: Instant,
     pub(crate) evicts: bool,
     pub(crate) stopped: Option<Stopped>,
+    pub(crate) trace: Trace,
 }
 
 const STOPPED: &str = "ERR the script is executed again";
@@ -123,6 +124,10 @@ impl Stage for Held<'_> {
         is_tried: bool,
     ) -> Result<Option<u64>, WireError> {
         self.replica.scripting.permit(self.engine.store().view(), user, command, is_tried)
+    }
+
+    fn trace(&mut self, command: (&'static Spec, Db, Argv<'_>)) {
+        self.trace.add(command);
     }
 
     fn log(&mut self, level: i64, text: &[u8]) {

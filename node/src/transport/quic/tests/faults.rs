@@ -288,7 +288,10 @@ fn what_was_asked_while_there_was_no_way_is_answered_soon_after() {
         std::thread::sleep(Duration::from_millis(2600));
         way.is_closed.store(false, Ordering::Relaxed);
         let since = Instant::now();
-        assert_eq!(call.join().expect("a thread"), answer_of_3());
+        let outcome = call.join().expect("a thread");
+        // A little more silence, and the connection is given up.
+        assert!(outcome.is_ok(), "late: {outcome:?}");
+        assert_eq!(outcome, answer_of_3());
         assert_in_time(since, Duration::from_millis(400));
     }
 }

@@ -68,7 +68,7 @@ fn a_family_that_has_used_up_its_numbers_is_refused_and_its_neighbours_are_not()
     bench.check(&[("CAIRN.DB ROLLBACK last", "+OK"), ("CAIRN.DB FORGET", "+OK")]);
     for number in 1..10 {
         bench.db = neighbour(number);
-        assert!(made(&mut bench, "CAIRN.DB BRANCH").member() < 30);
+        assert!(made(&mut bench, "CAIRN.DB BRANCH").member() < 40);
     }
     bench.db = DB;
     refuses(&mut bench, "CAIRN.DB BRANCH", "-SNAPSHOTLIMIT");

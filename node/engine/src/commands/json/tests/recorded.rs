@@ -13,35 +13,8 @@ use cairn_store::Db;
 use serde_json::{Value, json};
 
 use crate::commands::test::Bench;
-use crate::recordings::{bytes, recorded};
+use crate::recordings::{bytes, read, recorded};
 use crate::{Asks, At, ENGINE_VERSION, Rehearsal, Scripts, Watch, encode_exec};
-
-/// A reply as the recording has it.
-fn read(rest: &mut &[u8]) -> Value {
-    let end = rest.windows(2).position(|pair| pair == b"\r\n").expect("a line");
-    let (kind, line) = (rest[0], String::from_utf8_lossy(&rest[1..end]).into_owned());
-    *rest = &rest[end + 2..];
-    let number = || line.parse::<i64>().expect("a number");
-    match kind {
-        b'_' => Value::Null,
-        b'$' if line == "-1" => Value::Null,
-        b'$' => {
-            let (text, behind) = rest.split_at(number() as usize);
-            *rest = &behind[2..];
-            String::from_utf8_lossy(text).into()
-        }
-        b'*' => (0..number()).map(|_| read(rest)).collect(),
-        b'%' => {
-            let mut pairs: Vec<Value> =
-                (0..number()).map(|_| json!([read(rest), read(rest)])).collect();
-            pairs.sort_by_key(|pair| pair[0].as_str().map(str::to_owned));
-            json!({"%": pairs})
-        }
-        b':' => number().into(),
-        b'#' => (line == "t").into(),
-        _ => json!({char::from(kind).to_string(): line}),
-    }
-}
 
 /// An engine, and what a connection adds to it: transactions and scripts.
 struct Session<'s> {

@@ -8,7 +8,7 @@ use cairn_store::Db;
 use crate::base::seed::{At, Draws};
 use crate::commands::databases::internal::DatabaseChange;
 use crate::commands::test::{Bench, encode};
-use crate::index::postings::tag_name;
+use crate::index::postings::RUN;
 use crate::index::{catalogue, elements};
 use crate::{Eviction, EvictionPolicy, Going, Slice, check_indexes, encode_exec, state_hash};
 
@@ -130,7 +130,7 @@ fn the_check_finds_each_way_in_which_an_index_differs_from_its_keys() {
     let faults: [(Fault, &str); 5] = [
         (|edit| edit.remove_named(b"kk1").map(drop), "lacks 1 of its keys, such as 'k1'"),
         (
-            |edit| edit.remove_named_between(&tag_name(0, b"red"), &tag_name(0, b"ree")),
+            |edit| edit.remove_named_between(&[RUN], &[RUN + 1]),
             "has other values than 2 of its keys",
         ),
         (|edit| edit.list_remove(0, 1), "has other values than 1 of its keys, such as 'k1'"),
@@ -309,7 +309,8 @@ fn with_wide_index(db: Db, limit_bytes: u64, tags: &[u32]) -> Bench {
     let mut bench = with_keys(true, db, 0);
     set_limit(&mut bench, limit_bytes);
     for (n, tags) in tags.iter().enumerate() {
-        let tags: String = (0..*tags).map(|tag| format!(",{tag:040}")).collect();
+        // Tags that share little keep their length when they are packed.
+        let tags: String = (0..*tags).map(|tag| format!(",{n:02}{tag:x<38}")).collect();
         assert_eq!(say(&mut bench, &format!("HSET k{n} t red{tags} n 1")), ":2");
     }
     let fields: String = (0..50).map(|n| format!(" t AS t{n} TAG")).collect();

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use cairn_protocol::command::resolve;
 use cairn_protocol::ids::ShardId;
+use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::slot_map::{Run, Unit};
 use cairn_store::{Db, Pin};
@@ -55,6 +56,18 @@ fn without_keys(is_switched: bool, db: Db) -> Bench {
 
 fn run_of(db: Db) -> Run {
     Run { first: Unit::of_family(db.0), last: Unit::of_family(db.0) }
+}
+
+#[test]
+fn synonyms_reach_all_shards_and_no_index_is_made_anew() {
+    let mut cluster = Cluster::new();
+    (0..14).for_each(|_| cluster.move_on(false));
+    Client::new(Db(0), "FT.CREATE i SCHEMA t TEXT".into()).finish(&mut cluster);
+    let state = |it: &Bench| catalogue::state(&it.engine.store().view(), Db(0), b"i").unwrap();
+    let before = cluster.shards.each_ref().map(state);
+    Client::new(Db(0), "FT.SYNUPDATE i g tea chai".into()).finish(&mut cluster);
+    assert_eq!(cluster.shards.each_ref().map(state), before);
+    assert!(cluster.shards.iter_mut().all(|shard| say(shard, "FT.SYNDUMP i").contains("chai")));
 }
 
 // Promise: databases.md#in-a-cluster
@@ -198,7 +211,9 @@ impl Client {
         if let Some(order) = self.orders.pop() {
             let shard = &mut cluster.shards[order.shard.0 as usize];
             shard.db = self.db;
-            let reply = shard.run(&order.words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+            let words: Vec<_> = order.words.iter().map(Vec::as_slice).collect();
+            let reply = shard
+                .internal(|out| encode_op(out, order.command, self.db.0, Argv::from(&words[..])));
             if !reply.starts_with(b"-ELSEWHERE") {
                 self.change.note(order, reply);
             }
@@ -232,13 +247,14 @@ const NAMES: [&str; 3] = ["i", "j", "a"];
 
 fn any_definition(draws: &mut Draws) -> String {
     let (name, n) = (NAMES[draws.below(3) as usize], draws.below(4));
-    match draws.below(10) {
+    match draws.below(12) {
         0..=2 => format!("FT.CREATE {} SCHEMA t TEXT f{n} TAG", NAMES[n as usize % 2]),
         3..=5 => {
             format!("FT.ALTER {name} SCHEMA ADD {} TAG", ["f0", "f1", "f2", "weight"][n as usize])
         }
         6 | 7 => format!("FT.DROPINDEX {name}{}", if n == 0 { " DD" } else { "" }),
         8 => format!("FT.ALIASUPDATE a {name}"),
+        9 | 10 => format!("FT.SYNUPDATE {name} g{} s{n} other", n % 2),
         _ => "FT.ALIASDEL a".to_owned(),
     }
 }
@@ -254,7 +270,7 @@ fn any_write(draws: &mut Draws, db: Db) -> String {
     }
 }
 
-fn seeds() -> std::ops::Range<u64> {
+pub(super) fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("CAIRN_SEEDS").ok().and_then(|it| it.parse().ok()).unwrap_or(6)
 }
 

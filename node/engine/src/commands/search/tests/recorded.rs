@@ -177,7 +177,15 @@ fn searches_answer_what_redisearch_has_answered() {
 fn aggregations_compute_what_redisearch_has_computed() {
     let (_, other) = replay("ft.aggregate", |words, ours, theirs| {
         let is_sorted = words.iter().any(|word| word.eq_ignore_ascii_case(b"sortby"));
-        computed(ours, is_sorted) == computed(theirs, is_sorted)
+        // The recorded release makes NaN of any division by 0. RediSearch 8 does not.
+        let divides = words.iter().any(|word| word.contains(&b'/'));
+        let [ours, theirs] = [ours, theirs].map(|reply| {
+            let mut rows = computed(reply, is_sorted);
+            let values = rows.iter_mut().flat_map(BTreeMap::values_mut);
+            values.filter(|it| divides && it.ends_with("inf")).for_each(|it| *it = "nan".into());
+            rows
+        });
+        ours == theirs
     });
     assert!(other.is_empty(), "{} replies differ", other.len());
 }

@@ -1,5 +1,7 @@
 //! A search by vector finds what a comparison with every vector finds.
 
+mod approximate;
+
 use std::collections::BTreeMap;
 
 use super::{check, index_all, run};

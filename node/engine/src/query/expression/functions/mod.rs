@@ -13,7 +13,7 @@ use super::value::Value;
 /// A function of its arguments alone.
 #[derive(Debug)]
 pub(crate) struct Function {
-    name: &'static str,
+    pub(super) name: &'static str,
     /// How many arguments it takes.
     arguments: RangeInclusive<usize>,
     /// Computes its value. The number of the arguments was checked.

@@ -108,14 +108,14 @@ fn matches(node: &Node, document: &Document, fields: &Fields) -> bool {
         document.texts.iter().filter(move |(name, _)| here(name)).map(|(_, terms)| terms)
     };
     let any_word = |fits: &mut dyn FnMut(&[u8]) -> bool| {
-        let mut words = texts().flat_map(|terms| terms.positions.keys());
-        words.any(|word| word[0] != STEM_MARK && fits(word))
+        let mut words = texts().flat_map(|terms| terms.positions().into_keys());
+        words.any(|word| word[0] != STEM_MARK && fits(&word))
     };
     match &node.kind {
         Kind::All => true,
         Kind::Nothing => false,
         Kind::Word { word, stem } => texts().any(|terms| {
-            let has = |term: &[u8]| terms.positions.contains_key(term);
+            let has = |term: &[u8]| terms.positions().contains_key(term);
             has(word) || stem.as_ref().is_some_and(|stem| has(&stem_term(stem)) || has(stem))
         }),
         Kind::Prefix(text) => any_word(&mut |word| word.starts_with(text)),

@@ -27,6 +27,8 @@ mod tests;
 const MAGIC: &[u8; 5] = b"REDIS";
 /// The front of files of Valkey since 9.0, in the place of "REDIS" and a version.
 const VALKEY: &[u8; 9] = b"VALKEY080";
+/// The field that has the name of the next database. Redis passes over fields that it does not know.
+const DATABASE_NAME: &[u8] = b"cairn-db-name";
 /// From this version on there is a checksum.
 const SUMMED_SINCE: u32 = 5;
 
@@ -59,6 +61,8 @@ const SCRATCH_BYTES_MAX: usize = 1 << 20;
 /// What stands in a file for somebody to keep.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Item {
+    /// The name of the next database's family. Its number holds only where the file was written.
+    DatabaseName(Vec<u8>),
     /// A key and its value.
     Key(FileKey),
     /// The code of a library of functions.
@@ -273,8 +277,12 @@ impl<S: Source> FileReader<S> {
                     return Ok(Some(Item::Sizes { keys }));
                 }
                 ABOUT => {
-                    let is_script = *read_string(source, scratch)? == *SCRIPT;
+                    let field = read_string(source, scratch)?;
+                    let (is_script, is_name) = (*field == *SCRIPT, *field == *DATABASE_NAME);
                     let value = read_string(source, scratch)?;
+                    if is_name {
+                        return Ok(Some(Item::DatabaseName(value.to_vec())));
+                    }
                     if is_script {
                         return Ok(Some(Item::Script(value.to_vec())));
                     }
@@ -379,6 +387,20 @@ fn read_file_value<S: Source>(
         ))),
         modules::KIND => {
             let module = Module::read(source)?;
+            if module.has_entries() {
+                let id = write::length(modules::id(&module.name, module.version));
+                let head = [&[kind], id.as_bytes()].concat();
+                let len = (head.len() + payload::FOOTER_BYTES) as u64;
+                source.kept = Some((head, len));
+                let skipped = skip_module(source);
+                let (kept, len) = source.kept.take().unwrap_or_default();
+                skipped?;
+                return Ok(if len > VALUE_BYTES_MAX as u64 {
+                    FileValue::TooLong(len)
+                } else {
+                    sealed(kept)
+                });
+            }
             if !module.is_json() {
                 skip_module(source)?;
                 return Ok(FileValue::Module(module.to_string()));
@@ -434,6 +456,15 @@ impl FileWriter {
         self.put(out, |out| {
             out.push(LIBRARY);
             write::push_string(out, code);
+        });
+    }
+
+    /// Says which name the next database's family has.
+    pub fn database_name(&mut self, name: &[u8], out: &mut Vec<u8>) {
+        self.put(out, |out| {
+            out.push(ABOUT);
+            write::push_string(out, DATABASE_NAME);
+            write::push_string(out, name);
         });
     }
 

@@ -69,7 +69,7 @@ fn files_of_todays_servers_are_read() {
     let (items, ended) = read(REDIS_8);
     let mut wanted = common.map(str::to_owned).to_vec();
     wanted[0] = "0 fields: kind 25".to_owned();
-    wanted.extend(["0 array: array", "0 vectors: module vectorset"].map(str::to_owned));
+    wanted.extend(["0 array: array", "0 vectors: kind 7"].map(str::to_owned));
     wanted.sort();
     assert_eq!((ended, keys(&items)), (Ok(()), wanted));
     let newer = [b"REDIS0016", &REDIS_8[9..]].concat();

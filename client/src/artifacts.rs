@@ -1,0 +1,142 @@
+//! Files under keys. Their bytes travel on dedicated connections, so that they hold up nobody.
+
+use std::io;
+use std::path::{self, Path};
+use std::sync::Arc;
+
+use cairn_protocol::resp::Value;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use crate::client::Client;
+use crate::cmd::Cmd;
+use crate::error::Error;
+use crate::reply::{FromValue, Pairs, read, unexpected};
+
+const PIECE_BYTES: u64 = 4 << 20;
+
+/// One version of an [artifact](crate#artifacts), from [`Client::artifact`].
+#[derive(Clone, Debug)]
+pub struct Artifact {
+    client: Client,
+    key: Vec<u8>,
+    /// Differs for each artifact that is put.
+    pub id: String,
+    /// Its length.
+    pub len_bytes: u64,
+    /// zlib's checksum of its bytes.
+    pub crc32: u32,
+}
+
+/// # Errors
+/// All methods: see [`Error`].
+impl Client {
+    /// Stores all of `source`, which must have `len_bytes`, as the key's artifact. Nobody sees a part
+    /// of it. Since `source` is read once, a lost node is an error once the first bytes are sent.
+    pub async fn put_artifact(
+        &self,
+        key: impl AsRef<[u8]>,
+        len_bytes: u64,
+        source: impl AsyncRead + Unpin,
+    ) -> Result<(), Error> {
+        self.upload(key.as_ref(), len_bytes, source, false).await.map(drop)
+    }
+
+    /// As [`Client::put_artifact`], unless the key exists. Returns whether it was stored.
+    pub async fn put_artifact_if_absent(
+        &self,
+        key: impl AsRef<[u8]>,
+        len_bytes: u64,
+        source: impl AsyncRead + Unpin,
+    ) -> Result<bool, Error> {
+        self.upload(key.as_ref(), len_bytes, source, true).await
+    }
+
+    /// CAIRN.ADOPT: moves a file into the node without a copy. The client must be on the Unix socket.
+    pub async fn adopt_artifact(
+        &self,
+        key: impl AsRef<[u8]>,
+        file: impl AsRef<Path>,
+    ) -> Result<(), Error> {
+        let file = path::absolute(file).map_err(io_error)?.into_os_string();
+        self.call_slow(Cmd::new("CAIRN.ADOPT").arg(key).arg(file.as_encoded_bytes())).await
+    }
+
+    /// CAIRN.STAT: the artifact that the key holds now.
+    pub async fn artifact(&self, key: impl AsRef<[u8]>) -> Result<Option<Artifact>, Error> {
+        let stat: Option<Pairs<String, Value>> =
+            self.call(Cmd::new("CAIRN.STAT").arg(&key)).await?;
+        let Some(Pairs(fields)) = stat else { return Ok(None) };
+        let field =
+            |name| fields.iter().find(|it| it.0 == name).map_or(Value::Null, |it| it.1.clone());
+        Ok(Some(Artifact {
+            client: self.clone(),
+            key: key.as_ref().to_vec(),
+            id: read(field("id"))?,
+            len_bytes: read(field("bytes"))?,
+            crc32: read::<u64>(field("crc32"))? as u32,
+        }))
+    }
+
+    /// An early return closes the connection, and the node then drops the draft.
+    async fn upload(
+        &self,
+        key: &[u8],
+        len_bytes: u64,
+        mut source: impl AsyncRead + Unpin,
+        if_absent: bool,
+    ) -> Result<bool, Error> {
+        let draft = self.begin_dedicated(Cmd::new("CAIRN.CREATE").arg(key).uint(len_bytes)).await?;
+        let mut offset = 0;
+        loop {
+            let mut piece = Vec::with_capacity(PIECE_BYTES.min(len_bytes - offset) as usize);
+            (&mut source).take(PIECE_BYTES).read_to_end(&mut piece).await.map_err(io_error)?;
+            let end = offset + piece.len() as u64;
+            if end > len_bytes || piece.is_empty() && end < len_bytes {
+                return Err(Error::Usage(format!("the source does not have {len_bytes} bytes")));
+            }
+            if piece.is_empty() {
+                break;
+            }
+            let write = Cmd::new("CAIRN.WRITE").arg(key).uint(offset).arg_owned(piece);
+            self.call_on::<()>(&draft.connection, write).await?;
+            offset = end;
+        }
+        let seal = Cmd::new("CAIRN.SEAL").arg(key).flag("NX", if_absent);
+        let sealed: Option<()> = self.call_on(&draft.connection, seal).await?;
+        self.idle().put(draft);
+        Ok(sealed.is_some())
+    }
+
+    async fn call_slow<T: FromValue>(&self, cmd: Cmd) -> Result<T, Error> {
+        self.call_dedicated(cmd, self.options().reply_timeout, |_| None).await
+    }
+}
+
+/// # Errors
+/// All methods: see [`Error`]. The code is `CHANGED` if the key no longer holds this artifact.
+impl Artifact {
+    /// CAIRN.READ: `count` bytes, 64 MiB at most, or fewer at the artifact's end.
+    pub async fn read_at(&self, offset: u64, count: u64) -> Result<Vec<u8>, Error> {
+        let cmd = Cmd::new("CAIRN.READ").arg(&self.key).uint(offset).uint(count);
+        let bytes: Option<_> = self.client.call_slow(cmd.arg("ID").arg(&self.id)).await?;
+        bytes.ok_or_else(|| Error::Server("CHANGED the artifact was deleted".into()))
+    }
+
+    /// Writes all bytes to `sink`, and flushes it. With failover this goes on at the next node.
+    pub async fn copy_to(&self, mut sink: impl AsyncWrite + Unpin) -> Result<(), Error> {
+        let mut offset = 0;
+        while offset < self.len_bytes {
+            let piece = self.read_at(offset, PIECE_BYTES).await?;
+            if piece.is_empty() {
+                return unexpected("the rest of an artifact", &Value::Bulk(piece));
+            }
+            sink.write_all(&piece).await.map_err(io_error)?;
+            offset += piece.len() as u64;
+        }
+        sink.flush().await.map_err(io_error)
+    }
+}
+
+fn io_error(error: io::Error) -> Error {
+    Error::Io(Arc::new(error))
+}

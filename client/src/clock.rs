@@ -1,0 +1,83 @@
+//! The cluster's time, as one connection has learnt it from `CAIRN.ONCE`.
+
+use std::mem;
+use std::time::{Duration, Instant};
+
+use cairn_protocol::error::code_of;
+use cairn_protocol::resp::Value;
+
+/// Clocks drift and are set.
+const REFRESH: Duration = Duration::from_secs(10);
+/// A node that is starting, or a cluster that is being upgraded, soon offers the prefix.
+const REFRESH_UNKNOWN: Duration = Duration::from_secs(1);
+/// A slower reply may have waited behind others, and then tells an old time.
+const DELAY_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct Clock {
+    /// The cluster's time in µs, and ours then. `None` while the node does not offer the prefix.
+    reading: Option<(u64, Instant)>,
+    asked: Instant,
+    is_asking: bool,
+}
+
+impl Clock {
+    /// `None` if the reply says that this connection will never have the prefix.
+    pub(crate) fn new(reply: &Value, now: Instant) -> Option<Self> {
+        if let Value::Error(text) = reply
+            && (text.starts_with("ERR unknown command") || code_of(text) == "NOPERM")
+        {
+            return None;
+        }
+        let mut clock = Self { reading: None, asked: now, is_asking: false };
+        clock.set(reply, now);
+        Some(clock)
+    }
+
+    pub(crate) fn time_us(&self, now: Instant) -> Option<u64> {
+        self.reading.map(|(time_us, then)| time_us + (now - then).as_micros() as u64)
+    }
+
+    /// Whether the caller is to ask the node, and to [`Clock::set`] its reply.
+    pub(crate) fn begin_refresh(&mut self, now: Instant) -> bool {
+        let period = if self.reading.is_some() { REFRESH } else { REFRESH_UNKNOWN };
+        if now - self.asked < period || mem::replace(&mut self.is_asking, true) {
+            return false;
+        }
+        self.asked = now;
+        true
+    }
+
+    pub(crate) fn set(&mut self, reply: &Value, now: Instant) {
+        self.is_asking = false;
+        if let Value::Int(time_us @ 0..) = *reply
+            && (self.reading.is_none() || now - self.asked < DELAY_MAX)
+        {
+            self.reading = Some((time_us as u64, now));
+        }
+    }
+
+    /// Has writes go without the prefix until the next refresh.
+    pub(crate) fn forget(&mut self) {
+        self.reading = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_is_learnt_again_but_not_from_a_slow_reply() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        assert!(Clock::new(&Value::Error("ERR unknown command 'x'".into()), start).is_none());
+        let mut clock = Clock::new(&Value::Error("NOONCE".into()), start).unwrap();
+        assert_eq!(clock.time_us(start), None);
+        assert_eq!([0, 1, 2].map(|now| clock.begin_refresh(at(now))), [false, true, false]);
+        clock.set(&Value::Int(7), at(2));
+        assert_eq!([10, 11].map(|now| clock.begin_refresh(at(now))), [false, true]);
+        clock.set(&Value::Int(0), at(22));
+        assert_eq!(clock.time_us(at(22)), Some(20_000_007));
+    }
+}

@@ -1,0 +1,68 @@
+//! A database by its number or by its name.
+
+use std::sync::Arc;
+
+use cairn_protocol::database_name::{DatabaseName, placeholder};
+use cairn_protocol::number::{IntText, parse_u64};
+use cairn_protocol::slot_map::Unit;
+
+/// A database, a branch or a snapshot. Numbers and texts convert into it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum DatabaseId {
+    /// Its number.
+    Number(u64),
+    /// A name such as `ada`, or `ada/run1` for a branch. Only Cairn has names.
+    Name(Arc<str>),
+}
+
+impl DatabaseId {
+    /// Shows `take` the argument that stands for it in a command.
+    pub(crate) fn with_text<T>(&self, take: impl FnOnce(&[u8]) -> T) -> T {
+        match self {
+            Self::Number(number) => take(IntText::unsigned(*number).as_bytes()),
+            Self::Name(name) => take(name.as_bytes()),
+        }
+    }
+
+    /// The unit that has one of its keys.
+    pub(crate) fn unit(&self, key: &[u8]) -> Option<Unit> {
+        match self {
+            Self::Number(number) => Some(Unit::of(*number, key)),
+            Self::Name(name) => {
+                let family = DatabaseName::parse(name.as_bytes())?.family_number(None, 0);
+                Some(Unit::of_family(family.unwrap_or_else(placeholder)))
+            }
+        }
+    }
+
+    /// The same with the family of `current` before a name such as `/run1`.
+    pub(crate) fn seen_from(self, current: impl FnOnce() -> Self) -> Self {
+        match &self {
+            Self::Name(branch) if branch.starts_with('/') => match current() {
+                Self::Number(number) => format!("{number}{branch}").into(),
+                Self::Name(name) => {
+                    format!("{}{branch}", name.split('/').next().unwrap_or_default()).into()
+                }
+            },
+            _ => self,
+        }
+    }
+}
+
+impl From<u64> for DatabaseId {
+    fn from(number: u64) -> Self {
+        Self::Number(number)
+    }
+}
+
+impl From<&str> for DatabaseId {
+    fn from(text: &str) -> Self {
+        parse_u64(text.as_bytes()).map_or_else(|| Self::Name(text.into()), Self::Number)
+    }
+}
+
+impl From<String> for DatabaseId {
+    fn from(text: String) -> Self {
+        text.as_str().into()
+    }
+}

@@ -1,0 +1,92 @@
+//! Takes the file descriptors that a node passes over its Unix socket.
+
+use std::fs::File;
+use std::io::{self, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Poll, ready};
+
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use tokio::io::{AsyncRead, Interest, ReadBuf};
+use tokio::net::UnixStream;
+use tokio::net::unix::OwnedReadHalf;
+
+use crate::client::Client;
+use crate::cmd::Cmd;
+use crate::connect::establish_by;
+use crate::connection::Connection;
+use crate::error::Error;
+use crate::retry::{Attempts, Effect};
+use crate::socket::Socket;
+
+impl Client {
+    /// CAIRN.MAP: a read-only file with the key's artifact or string, to read or to map. Its bytes
+    /// never change, and it outlives the key and the node.
+    ///
+    /// # Errors
+    /// See [`Error`]. [`Error::Usage`] unless the client's address is a Unix socket.
+    pub async fn open_file(&self, key: impl AsRef<[u8]>) -> Result<Option<File>, Error> {
+        if !self.options().address.starts_with('/') {
+            return Err(Error::Usage("Client::open_file needs a unix:// URL".into()));
+        }
+        let mut attempts = Attempts::new(self.options(), Effect::Read);
+        loop {
+            match self.ask_for_file(key.as_ref()).await {
+                Err(error) if attempts.again(Err(&error)).await => {}
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn ask_for_file(&self, key: &[u8]) -> Result<Option<File>, Error> {
+        let (options, (files, received)) = (self.options(), mpsc::channel());
+        let opening = async {
+            let (half, writer) = UnixStream::connect(&options.address).await?.into_split();
+            Ok(Socket::new((FileReader { half, files }, writer), options.limits))
+        };
+        let connection =
+            Connection::start(establish_by(opening, &options.address, options).await?, 1);
+        let len: Option<u64> = self.call_on(&connection, Cmd::new("CAIRN.MAP").arg(key)).await?;
+        let why = "no descriptor came with the reply: check the limit on open files";
+        let file = len.map(|_| received.try_recv()).transpose();
+        file.map_err(|_| Error::Io(Arc::new(io::Error::other(why))))
+    }
+}
+
+/// An ordinary read would close the descriptors.
+struct FileReader {
+    half: OwnedReadHalf,
+    files: mpsc::Sender<File>,
+}
+
+impl FileReader {
+    fn receive(&self, buf: &mut ReadBuf<'_>) -> io::Result<()> {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        let into = &mut [IoSliceMut::new(buf.initialize_unfilled())];
+        let len = recvmsg(self.half.as_ref(), into, &mut control, RecvFlags::CMSG_CLOEXEC)?.bytes;
+        buf.advance(len);
+        if let Some(RecvAncillaryMessage::ScmRights(files)) = control.drain().next() {
+            files.for_each(|file| drop(self.files.send(file.into())));
+        }
+        Ok(())
+    }
+}
+
+impl AsyncRead for FileReader {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let stream = self.half.as_ref();
+        loop {
+            ready!(stream.poll_read_ready(cx))?;
+            match stream.try_io(Interest::READABLE, || self.receive(buf)) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                outcome => return Poll::Ready(outcome),
+            }
+        }
+    }
+}

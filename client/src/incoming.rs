@@ -1,0 +1,134 @@
+//! The receiving half of a socket: from bytes to replies.
+
+use std::io;
+
+use bytes::BufMut;
+use cairn_protocol::number::parse_u64;
+use cairn_protocol::resp::{Limits, Value, ValueDecoder, ValueError};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use crate::error::{Error, lost};
+
+/// The buffer has at least this much room for a read.
+const READ_BYTES: usize = 16 << 10;
+/// A reply that is a string of this length is read straight into the vector that its caller gets.
+const LONG_BYTES: usize = 32 << 10;
+
+pub(crate) struct Incoming {
+    reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
+    limits: Limits,
+    decoder: ValueDecoder,
+    /// Whether the decoder holds a part of a reply.
+    is_within_reply: bool,
+    buf: Vec<u8>,
+    /// How much of `buf` was decoded.
+    taken: usize,
+    /// A long string so far, and its full length with CR and LF.
+    long: Option<(Vec<u8>, usize)>,
+}
+
+impl Incoming {
+    pub(crate) fn new(
+        reader: impl AsyncRead + Send + Sync + Unpin + 'static,
+        limits: Limits,
+    ) -> Self {
+        let (reader, decoder) = (Box::new(reader), ValueDecoder::new(limits));
+        Self {
+            reader,
+            limits,
+            decoder,
+            is_within_reply: false,
+            buf: Vec::new(),
+            taken: 0,
+            long: None,
+        }
+    }
+
+    /// The next reply or push, if all its bytes have come.
+    pub(crate) fn decode(&mut self) -> Result<Option<Value>, ValueError> {
+        if let Some((mut bytes, len)) = self.long.take_if(|(bytes, len)| bytes.len() == *len) {
+            if !bytes.ends_with(b"\r\n") {
+                return Err(ValueError::Malformed("string's end"));
+            }
+            bytes.truncate(len - 2);
+            return Ok(Some(Value::Bulk(bytes)));
+        }
+        if self.taken == self.buf.len() {
+            return Ok(None);
+        }
+        let (taken, value) = self.decoder.decode(&self.buf[self.taken..])?;
+        self.taken += taken;
+        self.is_within_reply = value.is_none() && (self.is_within_reply || taken > 0);
+        if value.is_none() && !self.is_within_reply {
+            self.begin_long();
+        }
+        Ok(value)
+    }
+
+    /// Takes an incomplete long string from the decoder, which has checked its length.
+    fn begin_long(&mut self) -> Option<()> {
+        let rest = self.buf[self.taken..].strip_prefix(b"$")?;
+        let (digits, rest) = rest.split_at(rest.iter().position(|byte| *byte == b'\r')?);
+        let begun = rest.strip_prefix(b"\r\n")?;
+        let len = Some(parse_u64(digits)? as usize + 2).filter(|len| *len >= LONG_BYTES)?;
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(len).ok()?;
+        bytes.extend_from_slice(begun);
+        (self.long, self.taken) = (Some((bytes, len)), self.buf.len());
+        self.decoder = ValueDecoder::new(self.limits);
+        Some(())
+    }
+
+    /// Waits for more bytes, after [`Incoming::decode`] found too few. Dropping the future loses nothing.
+    pub(crate) async fn fill(&mut self) -> Result<(), Error> {
+        self.buf.drain(..self.taken);
+        self.taken = 0;
+        if self.buf.is_empty() {
+            self.buf.shrink_to(READ_BYTES * 4);
+        }
+        self.buf.reserve(READ_BYTES);
+        let (room, into) = match &mut self.long {
+            Some((bytes, len)) => (*len - bytes.len(), bytes),
+            None => (usize::MAX, &mut self.buf),
+        };
+        match self.reader.read_buf(&mut into.limit(room)).await.map_err(lost)? {
+            0 => Err(lost(io::ErrorKind::UnexpectedEof.into())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits for the next reply or push. Dropping the future loses nothing.
+    pub(crate) async fn receive(&mut self) -> Result<Value, Error> {
+        loop {
+            match self.decode().map_err(Error::Protocol)? {
+                Some(value) => return Ok(value),
+                None => self.fill().await?,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::resp::{Proto, Writer};
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn long_strings_arrive_in_pieces_of_any_size() {
+        let long = Value::Bulk(b"$9\r\n".repeat(LONG_BYTES / 4));
+        let values = [long.clone(), Value::Int(1), Value::Array(vec![long.clone(); 2]), long];
+        for piece_bytes in [1, 7, 5000, 1 << 20] {
+            let (mut bytes, (mut server, client)) = (Vec::new(), tokio::io::duplex(piece_bytes));
+            values.iter().for_each(|it| it.encode(&mut Writer::new(&mut bytes, Proto::Resp3)));
+            bytes.extend(format!("${LONG_BYTES}\r\n{}", "x".repeat(LONG_BYTES + 2)).bytes());
+            tokio::spawn(async move { server.write_all(&bytes).await });
+            let mut incoming = Incoming::new(client, Limits::AUTHENTICATED);
+            for value in &values {
+                assert!(incoming.receive().await.unwrap() == *value);
+            }
+            assert!(matches!(incoming.receive().await, Err(Error::Protocol(_))));
+        }
+    }
+}

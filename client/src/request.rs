@@ -1,0 +1,150 @@
+//! Commands that are sent together, and the prefixes that they get on the wire. Pure.
+
+use std::sync::Arc;
+
+use cairn_protocol::command::AnsweredBy;
+use cairn_protocol::command::blocking::reads_streams;
+use cairn_protocol::resp::{Proto, Writer};
+
+use crate::cmd::Cmd;
+use crate::database_id::DatabaseId;
+use crate::retry::Effect;
+use crate::stamps::Stamp;
+
+/// The replies to a longer pipeline might use up the room that a shard has for all clients.
+const STAMPED_MAX: usize = 4096;
+
+/// The caller and the connection share a request, so a retry needs no copy of it.
+#[derive(Debug)]
+pub(crate) struct Request {
+    cmds: Cmds,
+    /// `None` is the database that the connection has selected.
+    pub(crate) database: Option<DatabaseId>,
+    pub(crate) effect: Effect,
+    /// If so, the first command is MULTI and the last one ends the transaction.
+    pub(crate) is_transaction: bool,
+    /// The position after the last command that writes.
+    writes_end: usize,
+}
+
+#[derive(Debug)]
+enum Cmds {
+    /// Saves an allocation.
+    One([Cmd; 1]),
+    Many(Vec<Cmd>),
+}
+
+impl Request {
+    pub(crate) fn one(database: Option<DatabaseId>, cmd: Cmd) -> Arc<Self> {
+        Self::new(database, Cmds::One([cmd]), false)
+    }
+
+    pub(crate) fn pipeline(database: Option<DatabaseId>, cmds: Vec<Cmd>) -> Arc<Self> {
+        Self::new(database, Cmds::Many(cmds), false)
+    }
+
+    pub(crate) fn transaction(database: Option<DatabaseId>, mut cmds: Vec<Cmd>) -> Arc<Self> {
+        cmds.insert(0, Cmd::new("MULTI"));
+        cmds.push(Cmd::new("EXEC"));
+        Self::new(database, Cmds::Many(cmds), true)
+    }
+
+    /// This transaction with DISCARD for EXEC. Under the same stamp it asks for EXEC's reply.
+    pub(crate) fn discarded(&self) -> Arc<Self> {
+        let mut cmds = self.cmds().to_vec();
+        cmds.pop();
+        cmds.push(Cmd::new("DISCARD"));
+        Self::new(self.database.clone(), Cmds::Many(cmds), true)
+    }
+
+    fn new(database: Option<DatabaseId>, cmds: Cmds, is_transaction: bool) -> Arc<Self> {
+        let (mut effect, mut writes_end) = (Effect::Read, 0);
+        let request = Self { cmds, database, effect, is_transaction, writes_end };
+        for (at, own) in request.callers_cmds().iter().map(Effect::of).enumerate() {
+            if own != Effect::Read {
+                (effect, writes_end) = (effect.max(own), at + 1);
+            }
+        }
+        Arc::new(Self { effect, writes_end, ..request })
+    }
+
+    pub(crate) fn cmds(&self) -> &[Cmd] {
+        match &self.cmds {
+            Cmds::One(one) => one,
+            Cmds::Many(many) => many,
+        }
+    }
+
+    /// The commands without the two that frame a transaction.
+    pub(crate) fn callers_cmds(&self) -> &[Cmd] {
+        match self.cmds() {
+            [_, queued @ .., _] if self.is_transaction => queued,
+            all => all,
+        }
+    }
+
+    /// Whether it writes, and a stamp makes all of its writes safe to repeat.
+    pub(crate) fn wants_stamp(&self) -> bool {
+        let is_covered = |cmd| can_keep_reply(cmd) || Effect::of(cmd) == Effect::Read;
+        let fits = self.is_transaction || self.writes_end <= STAMPED_MAX;
+        self.effect != Effect::Read && fits && self.callers_cmds().iter().all(is_covered)
+    }
+
+    /// Whether the stamp stands before this command. A read before a write has it too, since its
+    /// repetition would see that write.
+    pub(crate) fn carries_stamp(&self, at: usize) -> bool {
+        if self.is_transaction {
+            return at + 1 == self.cmds().len();
+        }
+        at < self.writes_end && can_keep_reply(&self.cmds()[at])
+    }
+
+    /// Appends the bytes that go before a command's [`Cmd::body`].
+    pub(crate) fn encode_head(&self, at: usize, stamp: Option<&Stamp>, out: &mut Vec<u8>) {
+        let is_frame = self.is_transaction && (at == 0 || at + 1 == self.cmds().len());
+        let database = self.database.as_ref().filter(|_| !is_frame);
+        let stamp = stamp.filter(|_| self.carries_stamp(at));
+        let mut out = Writer::new(out, Proto::Resp2);
+        out.array(self.cmds()[at].count() + stamp.map_or(0, |_| 3) + database.map_or(0, |_| 2));
+        if let Some(stamp) = stamp {
+            stamp.encode(if is_frame { 0 } else { at }, &mut out);
+        }
+        if let Some(database) = database {
+            out.bulk(b"CAIRN.IN");
+            database.with_text(|text| out.bulk(text));
+        }
+    }
+}
+
+/// Only a shard keeps replies, and not those of commands that wait.
+fn can_keep_reply(cmd: &Cmd) -> bool {
+    let Some(spec) = cmd.spec() else { return false };
+    let waits = reads_streams(spec.id) && cmd.words().any(|it| it.eq_ignore_ascii_case(b"BLOCK"));
+    !waits && !matches!(spec.answered_by, AnsweredBy::Server | AnsweredBy::Attempt)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stamp_stands_before_writes_and_the_reads_ahead_of_them() {
+        let rows: [(_, _, &[usize]); 8] = [
+            (false, "GET k", &[]),
+            (false, "GET k,PING,EVAL s 0,GET k", &[0, 2]),
+            (false, "INCR k,PUBLISH c m", &[]),
+            (false, "BLPOP k 0", &[]),
+            (false, "XREADGROUP GROUP g c BLOCK 0 STREAMS k >", &[]),
+            (false, "XREADGROUP GROUP g c STREAMS k >", &[0]),
+            (true, "INCR k,GET k", &[3]),
+            (true, "GET k", &[]),
+        ];
+        for (is_transaction, text, wanted) in rows {
+            let make = if is_transaction { Request::transaction } else { Request::pipeline };
+            let request = make(None, text.split(',').map(Cmd::new).collect());
+            let stamped = (0..request.cmds().len())
+                .filter(|at| request.wants_stamp() && request.carries_stamp(*at));
+            assert_eq!(stamped.collect::<Vec<_>>(), wanted, "{text}");
+        }
+    }
+}

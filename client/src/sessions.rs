@@ -1,0 +1,70 @@
+//! A store for tower-sessions.
+
+use async_trait::async_trait;
+use tower_sessions_core::SessionStore;
+use tower_sessions_core::session::{Id, Record};
+use tower_sessions_core::session_store::{Error as StoreError, Result};
+
+use crate::client::Client;
+use crate::cmd::Cmd;
+use crate::error::Error;
+use crate::json::Json;
+
+/// Keeps each [web session](crate#web-sessions) as a string of JSON that expires with it.
+#[derive(Clone, Debug)]
+pub struct Sessions {
+    client: Client,
+    prefix: String,
+}
+
+impl Sessions {
+    /// A store in the client's database. A key is `prefix` followed by the session's id.
+    #[must_use]
+    pub fn new(client: Client, prefix: impl Into<String>) -> Self {
+        Self { client, prefix: prefix.into() }
+    }
+
+    fn key(&self, id: &Id) -> String {
+        format!("{}{id}", self.prefix)
+    }
+
+    /// Returns whether the condition held.
+    async fn set_if(&self, condition: &str, record: &Record) -> Result<bool> {
+        let text = Json(record).encode().map_err(|why| StoreError::Encode(why.to_string()))?;
+        // SET takes a deadline in the past, but only a positive one.
+        let deadline_ms = (record.expiry_date.unix_timestamp_nanos() / 1_000_000).max(1) as i64;
+        let set = Cmd::new("SET").arg(self.key(&record.id)).arg(text).arg(condition);
+        let reply = self.client.call::<Option<()>>(set.arg("PXAT").int(deadline_ms)).await;
+        Ok(reply.map_err(store_error)?.is_some())
+    }
+}
+
+#[async_trait]
+impl SessionStore for Sessions {
+    async fn create(&self, record: &mut Record) -> Result<()> {
+        while !self.set_if("NX", record).await? {
+            record.id = Id::default();
+        }
+        Ok(())
+    }
+
+    async fn save(&self, record: &Record) -> Result<()> {
+        // A slow request must not bring back a session whose user has logged out meanwhile.
+        self.set_if("XX", record).await.map(drop)
+    }
+
+    async fn load(&self, id: &Id) -> Result<Option<Record>> {
+        self.client.get_value(self.key(id)).await.map_err(store_error)
+    }
+
+    async fn delete(&self, id: &Id) -> Result<()> {
+        self.client.del([self.key(id)]).await.map(drop).map_err(store_error)
+    }
+}
+
+fn store_error(error: Error) -> StoreError {
+    match error {
+        Error::UnexpectedReply { .. } => StoreError::Decode(error.to_string()),
+        _ => StoreError::Backend(error.to_string()),
+    }
+}

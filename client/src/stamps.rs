@@ -1,0 +1,67 @@
+//! The ids and times by which `CAIRN.ONCE` recognises a repetition.
+
+use std::sync::{Mutex, PoisonError};
+
+use cairn_protocol::number::IntText;
+use cairn_protocol::resp::Writer;
+use ring::rand::{SecureRandom, SystemRandom};
+
+/// An id that is further ahead of the clock is dropped: the clock was set back.
+const AHEAD_US_MAX: u64 = 1_000_000;
+
+/// Names one request. An id has one request at a time, and its times rise.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stamp {
+    id: [u8; 12],
+    time_us: u64,
+}
+
+impl Stamp {
+    /// Writes the three words of the prefix for the command at `step` of a pipeline.
+    pub(crate) fn encode(&self, step: usize, out: &mut Writer<'_>) {
+        out.bulk(b"CAIRN.ONCE");
+        out.bulk(&self.id);
+        match step {
+            0 => out.bulk(IntText::unsigned(self.time_us).as_bytes()),
+            _ => out.bulk(format!("{}-{step}", self.time_us).as_bytes()),
+        }
+    }
+}
+
+/// The stamps of answered requests. The newest id is used first, so the server keeps few receipts.
+#[derive(Debug, Default)]
+pub(crate) struct Stamps(Mutex<Vec<Stamp>>);
+
+impl Stamps {
+    /// `None` if the system gives no random bytes.
+    pub(crate) fn take(&self, now_us: u64) -> Option<Stamp> {
+        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        if let Some(last) = last.filter(|last| last.time_us < now_us + AHEAD_US_MAX) {
+            return Some(Stamp { time_us: now_us.max(last.time_us + 1), ..last });
+        }
+        let mut id = [0; _];
+        SystemRandom::new().fill(&mut id).ok()?;
+        Some(Stamp { id, time_us: now_us })
+    }
+
+    pub(crate) fn put(&self, stamp: Stamp) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(stamp);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_has_one_request_at_a_time_and_rising_times() {
+        let stamps = Stamps::default();
+        let first = stamps.take(9_000_000).unwrap();
+        assert_ne!(stamps.take(9_000_000).unwrap().id, first.id);
+        stamps.put(first);
+        let second = stamps.take(8_999_000).unwrap();
+        assert_eq!((second.id, second.time_us), (first.id, 9_000_001));
+        stamps.put(second);
+        assert_ne!(stamps.take(5).unwrap().id, first.id);
+    }
+}

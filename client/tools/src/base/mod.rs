@@ -1,0 +1,62 @@
+//! The parts that all three commands use.
+
+pub mod json;
+pub mod terminal;
+
+use cairn_client::{Client, Cmd, Error, List};
+use cairn_protocol::database_name::{DatabaseName, NAME_BYTES_MAX};
+use ring::rand::{SystemRandom, generate};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// A failure is only ever shown, to a person or to an agent.
+pub type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Checks an argument that names a database. The node would only answer that it is no integer.
+pub fn database(text: &str) -> Result<String, String> {
+    if text.parse::<u64>().is_ok() || DatabaseName::parse(text.as_bytes()).is_some() {
+        return Ok(text.to_owned());
+    }
+    Err(format!(
+        "give a number, a name or DATABASE/BRANCH. A name has up to {NAME_BYTES_MAX} letters of ASCII, digits \
+         and signs of _-.:@+=, and a database's needs a letter"
+    ))
+}
+
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Sixteen hexadecimal digits. A counter would give the same id in two branches.
+pub fn random_id() -> Outcome<String> {
+    let bytes = generate::<[u8; 8]>(&SystemRandom::new());
+    Ok(hex(&bytes.map_err(|_| "the system gives no random numbers")?.expose()))
+}
+
+/// Waits for SIGINT or SIGTERM.
+pub async fn interrupted() -> Outcome {
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        outcome = tokio::signal::ctrl_c() => Ok(outcome?),
+        _ = terminate.recv() => Ok(()),
+    }
+}
+
+/// Shows `take` the keys of strings that begin with `prefix`. A key may come twice.
+pub async fn scan_strings(
+    client: &Client,
+    prefix: &str,
+    mut take: impl FnMut(&str),
+) -> Result<(), Error> {
+    let pattern: String = prefix.chars().flat_map(|it| ['\\', it]).chain(['*']).collect();
+    let mut cursor = "0".to_owned();
+    loop {
+        let scan =
+            Cmd::new("SCAN").args([&cursor, "MATCH", &pattern, "COUNT", "1000", "TYPE", "string"]);
+        let (next, List(keys)): (String, List<Vec<u8>>) = client.call(scan).await?;
+        keys.iter().filter_map(|key| str::from_utf8(key).ok()).for_each(&mut take);
+        if next == "0" {
+            return Ok(());
+        }
+        cursor = next;
+    }
+}

@@ -1,0 +1,124 @@
+//! The keys and values in which two states differ.
+
+use cairn_client::commands::databases::Other;
+use cairn_client::commands::merges::{Change, KeyChanges};
+use cairn_client::{Client, Cmd, Error};
+
+use super::lines::{self, TEXT_BYTES_MAX};
+use crate::base::Outcome;
+use crate::base::json::{Json, json, of_bytes};
+
+/// The fields, members or elements that are shown of one key.
+const PARTS_MAX: u64 = 100;
+/// Two long values are shown from so far before their first difference.
+const CONTEXT_BYTES: usize = 20;
+
+/// A key, and whether it was `added`, `changed` or `removed`.
+pub type ChangedKey = (Vec<u8>, &'static str);
+
+/// Two states.
+pub struct Diff {
+    pub new: Client,
+    /// The number of the old state; None for the base of a branch.
+    pub old: Option<u64>,
+}
+
+impl Diff {
+    /// From a snapshot to the database. Without a name: from a branch's base, or else from the newest snapshot.
+    pub async fn since(client: &Client, snapshot: Option<&str>) -> Outcome<Diff> {
+        let old = match snapshot {
+            Some(name) => Some(client.call(Cmd::new("CAIRN.DB NUMBER").arg(name)).await?),
+            None if super::info(client).await?["kind"] == "branch" => None,
+            None => {
+                let why =
+                    "there is nothing to compare with: take a snapshot first, or name a branch";
+                Some(client.db_snapshots().await?.first().ok_or(why)?.db)
+            }
+        };
+        Ok(Diff { new: client.clone(), old })
+    }
+
+    /// Up to `limit` keys behind the first `offset`, in the server's order, and whether more follow.
+    pub async fn keys(
+        &self,
+        mut offset: usize,
+        limit: usize,
+    ) -> Result<(Vec<ChangedKey>, bool), Error> {
+        let (mut keys, mut cursor) = (Vec::new(), 0);
+        loop {
+            let page = match self.old {
+                Some(old) => self.new.db_diff(cursor, Other::Database(old)).await?,
+                None => self.new.db_diff_from_base(cursor).await?,
+            };
+            for (found, change) in
+                [(page.added, "added"), (page.changed, "changed"), (page.removed, "removed")]
+            {
+                let skipped = offset.min(found.len());
+                offset -= skipped;
+                keys.extend(found.into_iter().skip(skipped).map(|key| (key, change)));
+            }
+            cursor = page.cursor;
+            let has_more = keys.len() > limit;
+            if has_more || cursor == 0 {
+                keys.truncate(limit);
+                return Ok((keys, has_more));
+            }
+        }
+    }
+
+    /// The values of one key, each cut to `bytes_max`. A user who may not read it gets `denied`.
+    pub async fn values(&self, key: &[u8], bytes_max: usize) -> Result<Json, Error> {
+        let cmd = Cmd::new("CAIRN.DB CHANGES").arg(key);
+        let cmd = match self.old {
+            Some(old) => cmd.arg("DB").uint(old),
+            None => cmd.arg("BASE"),
+        };
+        // One more character tells that a value was cut.
+        let fetched_bytes = bytes_max.max(TEXT_BYTES_MAX) + 4;
+        let cmd = cmd.args(["LIMIT", "0"]).uint(PARTS_MAX).arg("MAXLEN").uint(fetched_bytes as u64);
+        let found: KeyChanges = match self.new.call(cmd).await {
+            Err(error) if error.code() == Some("NOPERM") => return Ok(json!({"denied": true})),
+            found => found?,
+        };
+        Ok(json!({
+            "old_type": found.old_type, "new_type": found.new_type,
+            "old_deadline_ms": found.old_deadline_ms, "new_deadline_ms": found.new_deadline_ms,
+            "part_count": found.count,
+            "parts": found.changes.iter().map(|it| part_json(it, bytes_max)).collect::<Json>(),
+        }))
+    }
+}
+
+fn part_json(change: &Change, bytes_max: usize) -> Json {
+    let (old, new) = (change.old.as_deref(), change.new.as_deref());
+    let mut part = json!({});
+    let mut put = |name: &str, bytes: Option<&[u8]>, from: usize| {
+        let Some(bytes) = bytes else { return };
+        let shown = excerpt(bytes, from, bytes_max);
+        part[name] = of_bytes(shown);
+        if shown.len() < bytes.len() {
+            part["is_cut"] = json!(true);
+        }
+    };
+    put("part", change.part.as_deref(), 0);
+    if let Some(patch) = old.zip(new).and_then(|(old, new)| lines::patch(old, new)) {
+        put("patch", Some(patch.as_bytes()), 0);
+    } else {
+        let pairs = old.unwrap_or_default().iter().zip(new.unwrap_or_default());
+        let same = pairs.take_while(|(old, new)| old == new).count();
+        let from = if same < bytes_max { 0 } else { same - CONTEXT_BYTES.min(bytes_max / 2) };
+        put("old", old, from);
+        put("new", new, from);
+    }
+    part
+}
+
+/// About `len` bytes that begin at `from`. No character of UTF-8 is divided.
+pub fn excerpt(bytes: &[u8], from: usize, len: usize) -> &[u8] {
+    let boundary = |at: usize| {
+        let at = at.min(bytes.len());
+        let is_first = |at: &usize| bytes.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80);
+        (at.saturating_sub(3)..=at).rfind(is_first).unwrap_or(at)
+    };
+    &bytes[boundary(from)..boundary(from + len)]
+}

@@ -1,0 +1,42 @@
+//! Texts that are compared and merged line by line.
+
+/// The longest text that is compared so.
+pub const TEXT_BYTES_MAX: usize = 256 << 10;
+/// The time of a comparison may grow with the square of the lines.
+const LINES_MAX: usize = 5000;
+
+fn is_short(text: &str) -> bool {
+    text.len() <= TEXT_BYTES_MAX && text.lines().count() <= LINES_MAX
+}
+
+/// The hunks of a unified diff, for texts of several lines.
+pub fn patch(old: &[u8], new: &[u8]) -> Option<String> {
+    let (old, new) = (str::from_utf8(old).ok()?, str::from_utf8(new).ok()?);
+    (old.contains('\n') && is_short(old) && is_short(new)).then(|| {
+        let patch = diffy::DiffOptions::new().set_context_len(1).create_patch(old, new).to_string();
+        patch.split_inclusive('\n').skip_while(|line| !line.starts_with("@@")).collect()
+    })
+}
+
+/// A text with the changes of both sides, unless they touch each other.
+pub fn merge(base: Option<&str>, ours: &str, theirs: &str) -> Option<String> {
+    if ours == theirs {
+        return Some(ours.to_owned());
+    }
+    // A last line must not count as changed because another one follows it now.
+    let lacks_end = |text: &str| !text.is_empty() && !text.ends_with('\n');
+    let ended = |text: &str| format!("{text}{}", if lacks_end(text) { "\n" } else { "" });
+    let [old, own, new] = [base?, ours, theirs].map(ended);
+    let mut merged = match new.strip_prefix(&old) {
+        // Agents append to their notes. Such lines follow the other side's, as in a list.
+        Some(added) if own.starts_with(&old) && own != new => own + added,
+        _ if [&old, &own, &new].iter().all(|it| is_short(it)) => {
+            diffy::merge(&old, &own, &new).ok()?
+        }
+        _ => return None,
+    };
+    if lacks_end(if lacks_end(ours) == lacks_end(base?) { theirs } else { ours }) {
+        merged.pop();
+    }
+    (merged.len() <= TEXT_BYTES_MAX).then_some(merged)
+}

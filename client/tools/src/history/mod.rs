@@ -1,0 +1,78 @@
+//! A database's snapshots and branches, and the differences between them.
+
+pub mod diff;
+pub mod lines;
+
+use std::cmp::Reverse;
+
+use cairn_client::{Client, Cmd, Error};
+
+use crate::base::Outcome;
+use crate::base::json::{Json, items, json, of_reply};
+
+/// The snapshots by which rollbacks can be undone. A single one would be lost to a second try.
+const UNDOS: [&str; 3] = ["before-rollback", "before-rollback-2", "before-rollback-3"];
+
+pub async fn info(client: &Client) -> Result<Json, Error> {
+    Ok(of_reply(&client.call(Cmd::new("CAIRN.DB INFO")).await?))
+}
+
+/// The database's snapshots and its family's branches, the newest first.
+pub async fn log(client: &Client) -> Outcome<Vec<Json>> {
+    let entry = |kind: &str, it: &Json| {
+        json!({
+            "kind": kind, "name": it["name"], "db": it["db"], "made_ms": it["made_ms"],
+            "keys": it["keys"], "bytes": it["bytes"],
+        })
+    };
+    let snapshots = of_reply(&client.call(Cmd::new("CAIRN.DB SNAPSHOTS")).await?);
+    let mut log: Vec<_> = items(&snapshots).iter().map(|it| entry("snapshot", it)).collect();
+    for branch in client.db_info().await?.branches {
+        match info(&client.database(branch)).await {
+            Err(error) if error.code() == Some("NOSUCHDB") => {}
+            about => log.push(entry("branch", &about?)),
+        }
+    }
+    log.sort_by_key(|it| Reverse((it["made_ms"].as_u64(), it["db"].as_u64())));
+    Ok(log)
+}
+
+pub fn snapshot(name: &str, replace: bool) -> Cmd {
+    Cmd::new("CAIRN.DB SNAPSHOT").arg(name).flag("REPLACE", replace)
+}
+
+/// Goes back to a snapshot. Returns the snapshot that has the state before, if there was room for one.
+pub async fn rollback(client: &Client, name: &str) -> Outcome<Option<&'static str>> {
+    // A wrong name must not cost the last undo.
+    client.open_snapshot(name).await?;
+    if let Some((undo, replace)) = next_undo(client, name).await? {
+        let both = client.pipeline().cmd(snapshot(undo, replace));
+        match both.cmd(Cmd::new("CAIRN.DB ROLLBACK").arg(name)).execute_atomically().await {
+            Ok(replies) => {
+                let mut replies = replies.ok_or("the node did not roll back: try again")?;
+                replies.pop().transpose()?;
+                return Ok(replies.iter().all(Result::is_ok).then_some(undo));
+            }
+            // A rollback may be the way out of a full database.
+            Err(Error::Server(why)) if why.contains("OOM") => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    client.db_rollback(name).await?;
+    Ok(None)
+}
+
+/// The name for the state before a rollback to `target`, and whether it replaces the oldest such snapshot.
+async fn next_undo(client: &Client, target: &str) -> Outcome<Option<(&'static str, bool)>> {
+    // Under the rule KEEP a further snapshot would drop one of the user's.
+    let keep = info(client).await?["keep"].as_u64().filter(|keep| *keep > 0).unwrap_or(u64::MAX);
+    let snapshots = client.db_snapshots().await?;
+    let count = snapshots.len() as u64;
+    let taken: Vec<_> = snapshots
+        .iter()
+        .filter_map(|it| UNDOS.into_iter().find(|undo| it.name == undo.as_bytes()))
+        .collect();
+    let free = UNDOS.into_iter().find(|undo| count < keep && !taken.contains(undo));
+    let oldest = taken.into_iter().rfind(|undo| count <= keep && *undo != target);
+    Ok(free.or(oldest).map(|undo| (undo, free.is_none())))
+}

@@ -1,0 +1,171 @@
+//! Files: a string for each, with only its text. A time or a list of paths would conflict in merges.
+
+use std::collections::BTreeSet;
+
+use cairn_client::{Client, Cmd, Error, FromValue};
+use ring::digest::{SHA256, digest};
+
+use super::page::{Page, RESULT_BYTES_MAX};
+use crate::base::json::{Json, json};
+use crate::base::{Outcome, hex, scan_strings};
+use crate::history::lines::TEXT_BYTES_MAX;
+
+pub const KEY_PREFIX: &str = "mcp:file:";
+/// A write in a branch sets and deletes this key. A merge watches it, and so learns of writes to any path.
+pub const WRITTEN_KEY: &str = "mcp:written";
+/// Each lost attempt is another writer's success.
+pub const ATTEMPTS_MAX: usize = 1000;
+const PATH_BYTES_MAX: usize = 512;
+const PATHS_A_PAGE: usize = 200;
+const MISSING: &str = "there is no such file: list_files names them, and write_file makes one";
+
+pub struct Files<'a> {
+    pub db: &'a Client,
+    pub is_branch: bool,
+}
+
+impl Files<'_> {
+    pub async fn list(&self, prefix: &str, after: &str) -> Outcome<Json> {
+        let prefix = if prefix == "." { "" } else { relative(prefix) };
+        let mut paths = BTreeSet::new();
+        let keep_first = |key: &str| {
+            paths.extend(
+                key.strip_prefix(KEY_PREFIX)
+                    .filter(|it| *it > after && is_path(it))
+                    .map(str::to_owned),
+            );
+            if paths.len() > PATHS_A_PAGE + 1 {
+                paths.pop_last();
+            }
+        };
+        if prefix.len() <= PATH_BYTES_MAX {
+            scan_strings(self.db, &format!("{KEY_PREFIX}{prefix}"), keep_first).await?;
+        }
+        let mut sizes = self.db.pipeline();
+        for path in paths.iter().take(PATHS_A_PAGE) {
+            sizes = sizes.cmd(Cmd::new("STRLEN").arg(key_of(path)?));
+        }
+        let sizes: Vec<u64> = sizes.query().await?;
+        let page = Page::of(
+            paths.iter().zip(sizes).map(|(path, bytes)| json!({"path": path, "bytes": bytes})),
+        );
+        let mut result = json!({"files": page.items});
+        if let Some(last) = page.items.last().filter(|_| page.items.len() < paths.len()) {
+            result["next_after"] = last["path"].clone();
+        }
+        Ok(result)
+    }
+
+    pub async fn read(&self, path: &str, offset: usize) -> Outcome<Json> {
+        let text = self.text(&key_of(path)?).await?.ok_or(MISSING)?;
+        let [start, end] =
+            [offset, offset + RESULT_BYTES_MAX].map(|at| text.floor_char_boundary(at));
+        let mut result = about(&text);
+        result["text"] = json!(text[start..end]);
+        if end < text.len() {
+            result["next_offset"] = json!(end);
+        }
+        Ok(result)
+    }
+
+    pub async fn write(&self, path: &str, text: &str, version: Option<String>) -> Outcome<Json> {
+        let edit = |old: Option<&str>| match (old, &version) {
+            _ if old == Some(text) || old.map(version_of) == version => Ok(text.to_owned()),
+            (None, _) => Err("the file does not exist: leave `version` out to make it"),
+            (_, None) => Err("the file exists: read it and pass its `version`, or use edit_file"),
+            _ => Err("the file has changed since that version: read it again"),
+        };
+        self.change(path, edit).await
+    }
+
+    pub async fn edit(&self, path: &str, old_text: &str, new_text: &str) -> Outcome<Json> {
+        let edit = |old: Option<&str>| {
+            if old_text.is_empty() {
+                return Ok([old.unwrap_or_default(), new_text].concat());
+            }
+            let old = old.ok_or(MISSING)?;
+            match old.find(old_text) {
+                None => Err(
+                    "`old_text` is not in the file: read it again, and copy the passage exactly",
+                ),
+                first if first == old.rfind(old_text) => Ok(old.replacen(old_text, new_text, 1)),
+                _ => Err("`old_text` occurs more than once: give more of the text around it"),
+            }
+        };
+        self.change(path, edit).await
+    }
+
+    pub async fn delete(&self, path: &str) -> Outcome<u64> {
+        let key = key_of(path)?;
+        match self.store(Cmd::new("DEL").arg(&key)).await {
+            // A full database refuses the mark, and must still get rid of files.
+            Err(error) if error.code() == Some("OOM") => Ok(self.db.del([key]).await?),
+            deleted => Ok(deleted?),
+        }
+    }
+
+    async fn text(&self, key: &str) -> Outcome<Option<String>> {
+        let text = self.db.get(key).await?.map(String::from_utf8).transpose();
+        Ok(text.map_err(|_| "the file is no text in UTF-8: it can only be deleted")?)
+    }
+
+    /// `edit` runs again if another write came first.
+    async fn change(
+        &self,
+        path: &str,
+        edit: impl Fn(Option<&str>) -> Result<String, &'static str>,
+    ) -> Outcome<Json> {
+        let key = key_of(path)?;
+        for _ in 0..ATTEMPTS_MAX {
+            let old = self.text(&key).await?;
+            let new = edit(old.as_deref())?;
+            if new.len() > TEXT_BYTES_MAX {
+                return Err(format!("a file has up to {TEXT_BYTES_MAX} bytes: divide it").into());
+            }
+            let set =
+                Cmd::new("SET").args([&key, &new]).arg(if old.is_some() { "IFEQ" } else { "NX" });
+            if self.store::<Option<()>>(set.args(old)).await?.is_some() {
+                return Ok(about(&new));
+            }
+        }
+        Err("others keep changing this file, so nothing was written: try again".into())
+    }
+
+    async fn store<T: FromValue>(&self, write: Cmd) -> Result<T, Error> {
+        if !self.is_branch {
+            return self.db.call(write).await;
+        }
+        let all = self.db.pipeline().cmd(write).cmd(Cmd::new("SET").args([WRITTEN_KEY, ""]));
+        let (stored, (), _): (_, _, u64) =
+            all.cmd(Cmd::new("DEL").arg(WRITTEN_KEY)).query_atomically().await?;
+        Ok(stored)
+    }
+}
+
+fn about(text: &str) -> Json {
+    json!({"bytes": text.len(), "version": version_of(text)})
+}
+
+fn version_of(text: &str) -> String {
+    hex(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
+}
+
+fn relative(path: &str) -> &str {
+    path.trim_start_matches("./").trim_start_matches('/')
+}
+
+fn is_path(path: &str) -> bool {
+    path.len() <= PATH_BYTES_MAX
+        && !path.contains(char::is_control)
+        && !path.split('/').any(|part| ["", ".", ".."].contains(&part))
+}
+
+fn key_of(path: &str) -> Outcome<String> {
+    match relative(path) {
+        path if is_path(path) => Ok(format!("{KEY_PREFIX}{path}")),
+        _ => Err(format!(
+            "a path is like notes/plan.md, without `..`, and has up to {PATH_BYTES_MAX} bytes"
+        )
+        .into()),
+    }
+}

@@ -1,0 +1,139 @@
+//! Streamable HTTP, without sessions: any process can answer any request.
+
+use std::convert::Infallible;
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Full};
+use hyper::body::{Bytes, Incoming};
+use hyper::header::{AUTHORIZATION, CONNECTION, WWW_AUTHENTICATE};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use ring::digest::{Digest, SHA256, digest};
+use rmcp::transport::streamable_http_server::session::never::NeverSessionManager;
+use rmcp::transport::{StreamableHttpServerConfig, StreamableHttpService};
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use super::server::Server;
+use crate::base::Outcome;
+
+/// The variable with the bearer token of `cairn mcp --http`.
+pub const TOKEN_VARIABLE: &str = "CAIRN_MCP_TOKEN";
+const TOKEN_BYTES_MIN: usize = 16;
+const CONNECTIONS_MAX: usize = 512;
+/// The longest file fits, even if JSON escapes each of its bytes.
+const BODY_BYTES_MAX: usize = 2 << 20;
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(120);
+
+type Answer = Response<BoxBody<Bytes, Infallible>>;
+
+struct Endpoint {
+    service: StreamableHttpService<Server, NeverSessionManager>,
+    /// Digests are compared, so that the time tells nothing of the token.
+    token: Option<Digest>,
+}
+
+pub async fn serve(server: Server, address: SocketAddr, token_file: Option<&Path>) -> Outcome {
+    let endpoint = Arc::new(Endpoint::new(server, address, token(token_file)?)?);
+    let listener = TcpListener::bind(address).await;
+    let listener = listener
+        .map_err(|why| format!("cannot listen on {address}: {why}; give --http another address"))?;
+    let _ = writeln!(io::stderr(), "serving http://{}/mcp", listener.local_addr()?);
+    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let (place, endpoint) = (places.clone().acquire_owned().await?, endpoint.clone());
+        let Ok((stream, _)) = listener.accept().await else {
+            // The process may be out of descriptors.
+            sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        tokio::spawn(async move {
+            let service = service_fn(|request| timeout(REQUEST_TIME_MAX, endpoint.answer(request)));
+            // With a timer, hyper closes a connection that sends no request for 30 s.
+            let mut http = http1::Builder::new();
+            let _ =
+                http.timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service).await;
+            drop(place);
+        });
+    }
+}
+
+impl Endpoint {
+    fn new(server: Server, address: SocketAddr, token: Option<Digest>) -> Outcome<Endpoint> {
+        let mut config = StreamableHttpServerConfig::default()
+            .with_legacy_session_mode(false)
+            .with_json_response(true)
+            .with_max_request_body_bytes(BODY_BYTES_MAX)
+            .enforce_origin_validation();
+        if token.is_some() {
+            // A page that rebinds its name has no token, and a proxy may pass on any name.
+            config = config.disable_allowed_hosts();
+        } else if address.ip().is_loopback() {
+            config.allowed_hosts.push(address.ip().to_string());
+        } else {
+            return Err(format!(
+                "other machines can reach {address}: give --token-file, or set {TOKEN_VARIABLE}"
+            )
+            .into());
+        }
+        let service =
+            StreamableHttpService::new(move || Ok(server.clone()), Arc::default(), config);
+        Ok(Endpoint { service, token })
+    }
+
+    async fn answer(&self, request: Request<Incoming>) -> Answer {
+        if request.uri().path().trim_end_matches('/') != "/mcp" {
+            return refusal(StatusCode::NOT_FOUND, "the server is at /mcp\n");
+        }
+        if self
+            .token
+            .is_some_and(|own| bearer(&request).is_none_or(|it| it.as_ref() != own.as_ref()))
+        {
+            return refusal(
+                StatusCode::UNAUTHORIZED,
+                "send the header Authorization: Bearer TOKEN\n",
+            );
+        }
+        self.service.handle(request).await
+    }
+}
+
+fn bearer(request: &Request<Incoming>) -> Option<Digest> {
+    let (scheme, token) = request.headers().get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| digest(&SHA256, token.trim().as_bytes()))
+}
+
+fn refusal(status: StatusCode, why: &'static str) -> Answer {
+    let mut answer = Response::builder().status(status).header(CONNECTION, "close");
+    if status == StatusCode::UNAUTHORIZED {
+        answer = answer.header(WWW_AUTHENTICATE, "Bearer");
+    }
+    answer.body(Full::from(why).boxed()).expect("constant headers")
+}
+
+fn token(file: Option<&Path>) -> Outcome<Option<Digest>> {
+    let bytes = match (file, std::env::var_os(TOKEN_VARIABLE).filter(|it| !it.is_empty())) {
+        (Some(file), _) => {
+            std::fs::read(file).map_err(|why| format!("cannot read {}: {why}", file.display()))?
+        }
+        (None, Some(text)) => text.into_encoded_bytes(),
+        (None, None) => return Ok(None),
+    };
+    let token = bytes.trim_ascii();
+    if token.len() < TOKEN_BYTES_MIN || !token.iter().all(u8::is_ascii_graphic) {
+        let advice = "`openssl rand -hex 32` makes one";
+        return Err(format!(
+            "a token has at least {TOKEN_BYTES_MIN} visible characters of ASCII: {advice}"
+        )
+        .into());
+    }
+    Ok(Some(digest(&SHA256, token)))
+}

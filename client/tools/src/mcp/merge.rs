@@ -1,0 +1,113 @@
+//! Merges a branch. The node takes a string as one value, so files that both sides have changed are merged here.
+
+use cairn_client::commands::merges::{Conflict, MergeOptions, Merged};
+use cairn_client::{Client, Cmd, Error, FromValue, Value, Watch};
+
+use super::compare::kind_and_name;
+use super::files::{ATTEMPTS_MAX, KEY_PREFIX, WRITTEN_KEY};
+use super::tools::Side;
+use crate::base::Outcome;
+use crate::base::json::{Json, json};
+use crate::history::diff::Diff;
+use crate::history::lines;
+
+/// The most changes of a branch that are watched.
+const KEYS_MAX: usize = 100_000;
+const CONFLICTS_NAMED_MAX: usize = 10;
+const TOO_LARGE: &str = "the branch has too many changes or conflicts, so nothing was merged: \
+                         a person can merge it with `cairn db merge`";
+
+pub async fn merge(main: &Client, branch: &Client, prefer: Option<Side>) -> Outcome<Json> {
+    // The name may pass to another branch meanwhile.
+    let branch = branch.db_info().await?.db;
+    match main.db_merge(branch, MergeOptions { forget: true, ..MergeOptions::default() }).await {
+        Err(error) if error.code() == Some("CONFLICT") => {}
+        merged => return Ok(summary(&merged?, 0, 0)),
+    }
+    for _ in 0..ATTEMPTS_MAX {
+        if let Some(result) = merge_by_lines(main, branch, prefer).await? {
+            return Ok(result);
+        }
+    }
+    Err("others keep changing these files, so nothing was merged: try again".into())
+}
+
+/// None if another write came first.
+async fn merge_by_lines(main: &Client, branch: u64, prefer: Option<Side>) -> Outcome<Option<Json>> {
+    let watch = match watch_changes(main, branch).await {
+        Err(Error::ConnectionLost(_) | Error::NotSent) => return Ok(None),
+        watch => watch?.ok_or(TOO_LARGE)?,
+    };
+    let trial =
+        main.db_merge(branch, MergeOptions { dry_run: true, ..MergeOptions::default() }).await?;
+    if trial.conflict_count > trial.conflicts.len() as u64 {
+        return Err(TOO_LARGE.into());
+    }
+    let takes_theirs = prefer == Some(Side::Branch);
+    let winner = if takes_theirs { "THEIRS" } else { "OURS" };
+    let mut writes =
+        main.pipeline().cmd(Cmd::new("CAIRN.DB MERGE").uint(branch).args([winner, "FORGET"]));
+    let (mut conflicts, mut uncounted) = (Vec::new(), 0);
+    for conflict in &trial.conflicts {
+        match merged_text(main, branch, &conflict.key).await? {
+            Some((text, is_new)) => {
+                uncounted += u64::from(is_new && !takes_theirs);
+                writes = writes.cmd(Cmd::new("SET").arg(&conflict.key).arg(text));
+            }
+            None => conflicts.push(conflict),
+        }
+    }
+    if prefer.is_none() && !conflicts.is_empty() {
+        return Err(refusal(&conflicts).into());
+    }
+    let replies: Option<Vec<Value>> = watch.commit(writes).await?;
+    let merged = replies.into_iter().flatten().next().map(Merged::from_value).transpose()?;
+    Ok(merged.map(|merged| summary(&merged, uncounted, conflicts.len())))
+}
+
+/// Watches every key that could come into conflict, since the merge will name a winner. None if they are too many.
+async fn watch_changes(main: &Client, branch: u64) -> Result<Option<Watch>, Error> {
+    let diff = Diff { new: main.database(branch), old: None };
+    let watch = diff.new.watching([WRITTEN_KEY]).await?;
+    let (changed, false) = diff.keys(0, KEYS_MAX).await? else { return Ok(None) };
+    let keys: Vec<_> = changed.into_iter().map(|(key, _)| key).collect();
+    for some in keys.chunks(1000) {
+        watch.add(branch, some).await?;
+        watch.add(main.database_id(), some).await?;
+    }
+    Ok(Some(watch))
+}
+
+/// A file with the changes of both sides, and whether it differs from the main state's.
+async fn merged_text(main: &Client, branch: u64, key: &[u8]) -> Outcome<Option<(String, bool)>> {
+    if !key.starts_with(KEY_PREFIX.as_bytes()) {
+        return Ok(None);
+    }
+    let text = |bytes: Option<Vec<u8>>| String::from_utf8(bytes?).ok();
+    let change = main.database(branch).db_changes(key, None, 0).await?.changes.pop();
+    let Some((change, ours)) = change.zip(text(main.get(key).await?)) else { return Ok(None) };
+    let merge = move || {
+        let merged = lines::merge(text(change.old).as_deref(), &ours, &text(change.new)?)?;
+        let is_new = merged != ours;
+        Some((merged, is_new))
+    };
+    Ok(tokio::task::spawn_blocking(merge).await?)
+}
+
+fn refusal(conflicts: &[&Conflict]) -> String {
+    let named = conflicts.iter().take(CONFLICTS_NAMED_MAX).map(|it| kind_and_name(&it.key));
+    format!(
+        "nothing was merged. Write the text that you want in the branch, and merge with `prefer` set to `branch`; \
+         or set it to `main`. Conflicts ({}): {}",
+        conflicts.len(),
+        named.map(|(kind, name)| json!({kind: name})).collect::<Json>(),
+    )
+}
+
+/// `uncounted` files were changed behind the node's merge.
+fn summary(merged: &Merged, uncounted: u64, conflicts: usize) -> Json {
+    json!({
+        "added": merged.added, "changed": merged.changed + uncounted, "removed": merged.removed,
+        "conflicts": conflicts,
+    })
+}

@@ -1,0 +1,71 @@
+//! `cairn mcp`: one database as an agent's memories and files. The process keeps no state, so any number may share it.
+
+mod compare;
+mod files;
+mod http;
+mod memories;
+mod merge;
+mod page;
+mod server;
+mod tools;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use cairn_client::{Client, Options};
+use rmcp::ServiceExt;
+
+use crate::base::{Outcome, database, interrupted};
+pub use http::TOKEN_VARIABLE;
+use server::Server;
+
+const EXAMPLES: &str = "\
+Examples:
+  cairn mcp --db ada                           for a host that starts it, over stdio
+  cairn mcp --url redis://one,two,three/ada    the same, going on at the next node if one fails
+  cairn mcp --db ada --http                    at http://127.0.0.1:9379/mcp";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// The agent's database, unless --url names it. The agent can roll all of it back
+    #[arg(long, value_name = "DATABASE", value_parser = database)]
+    db: Option<String>,
+    /// Serve streamable HTTP instead of stdio, at 127.0.0.1:9379 or at this address
+    #[arg(long, value_name = "IP:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:9379")]
+    http: Option<SocketAddr>,
+    /// File with the bearer token that HTTP clients must show; needed beyond loopback. Or set CAIRN_MCP_TOKEN
+    #[arg(long, value_name = "FILE", requires = "http")]
+    token_file: Option<PathBuf>,
+}
+
+pub async fn run(args: Args, options: Options) -> Outcome {
+    let is_in_url = options.database != 0
+        || options.database_number.is_some()
+        || options.database_name.is_some();
+    let options = match &args.db {
+        Some(name) => options.database_name(name),
+        None if is_in_url => options,
+        // Database 0 usually has the keys of other programs.
+        None => {
+            return Err(
+                "give the agent a database of its own: --db NAME, or --db 0 for a user's home"
+                    .into(),
+            );
+        }
+    };
+    let server = Server::new(Client::open(options).await?);
+    let serving = async {
+        match args.http {
+            Some(address) => http::serve(server, address, args.token_file.as_deref()).await,
+            None => {
+                server.serve((tokio::io::stdin(), tokio::io::stdout())).await?.waiting().await?;
+                Ok(())
+            }
+        }
+    };
+    tokio::select! {
+        outcome = serving => outcome,
+        outcome = interrupted() => outcome,
+    }
+}

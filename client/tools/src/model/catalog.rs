@@ -1,0 +1,151 @@
+//! A model's keys and its catalog. The Python package's `_models.py` reads and writes the same.
+
+use cairn_client::Client;
+use indexmap::IndexMap;
+use serde::{Deserialize, Serialize};
+
+use crate::base::Outcome;
+use crate::base::terminal::is_printable;
+
+pub const KEY_PREFIX: &str = "model:{";
+
+/// Replaces the catalog if it is still ARGV\[1\], and deletes the other keys with it. They go first, because a full
+/// server refuses a script that begins with SET.
+const REPLACE: &str = "\
+if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
+for i = 2, #KEYS do redis.call('DEL', KEYS[i]) end
+if ARGV[2] == '' then redis.call('DEL', KEYS[1]) else redis.call('SET', KEYS[1], ARGV[2]) end
+return 1";
+
+#[derive(Clone, Deserialize, Serialize)]
+pub struct Entry {
+    /// Each push has a new one, so a file's key never holds other bytes.
+    pub id: String,
+    pub files: Vec<String>,
+    pub is_whole: bool,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+pub struct Catalog {
+    /// The oldest first.
+    pub versions: IndexMap<String, Entry>,
+    /// The last one is current.
+    pub history: Vec<String>,
+}
+
+impl Catalog {
+    pub fn current(&self) -> Option<&str> {
+        self.history.last().map(String::as_str)
+    }
+
+    pub fn entry(&self, version: &str) -> Outcome<&Entry> {
+        let why =
+            || format!("the model has no version '{version}': `cairn model log` lists them").into();
+        self.versions.get(version).ok_or_else(why)
+    }
+
+    pub fn whole(&self, version: &str) -> Outcome<&Entry> {
+        let why = || {
+            format!("'{version}' is not whole: wait for its push, or drop it if that died").into()
+        };
+        Some(self.entry(version)?).filter(|entry| entry.is_whole).ok_or_else(why)
+    }
+
+    pub fn switch(&mut self, version: &str) -> Outcome {
+        self.whole(version)?;
+        self.history.retain(|name| name != version);
+        self.history.push(version.to_owned());
+        Ok(())
+    }
+
+    pub fn rollback(&mut self) -> Outcome<String> {
+        self.history.pop();
+        let why = "no version was current before: choose one with `cairn model switch`";
+        Ok(self.current().ok_or(why)?.to_owned())
+    }
+}
+
+pub struct Model<'a> {
+    pub client: &'a Client,
+    key: String,
+}
+
+impl<'a> Model<'a> {
+    pub fn new(client: &'a Client, name: &str) -> Self {
+        Model { client, key: key_of(name) }
+    }
+
+    pub fn file_key(&self, entry: &Entry, file: &str) -> String {
+        format!("{}:{}:{file}", self.key, entry.id)
+    }
+
+    /// The catalog; None if the key holds another text.
+    pub async fn catalog_if_any(&self) -> Outcome<Option<Catalog>> {
+        Ok(self.client.get(&self.key).await?.and_then(|text| serde_json::from_slice(&text).ok()))
+    }
+
+    pub async fn catalog(&self) -> Outcome<Catalog> {
+        let why = "this database has no such model: `cairn model list` names those that it has";
+        Ok(self.catalog_if_any().await?.ok_or(why)?)
+    }
+
+    /// Edits the catalog, and deletes keys with it. `edit` runs again if another write came first.
+    pub async fn change<T>(
+        &self,
+        deleted: &[String],
+        edit: impl Fn(&mut Catalog) -> Outcome<T>,
+    ) -> Outcome<T> {
+        loop {
+            let before = self.client.get(&self.key).await?.unwrap_or_default();
+            let mut catalog = match before.is_empty() {
+                true => Catalog::default(),
+                false => serde_json::from_slice(&before).map_err(|error| {
+                    format!("the key {} holds no model ({error}): choose another name", self.key)
+                })?,
+            };
+            let result = edit(&mut catalog)?;
+            let after = if catalog.versions.is_empty() {
+                Vec::new()
+            } else {
+                serde_json::to_vec(&catalog)?
+            };
+            let keys = [&self.key].into_iter().chain(deleted);
+            if self.client.eval(REPLACE, keys, [before, after]).await? {
+                return Ok(result);
+            }
+        }
+    }
+
+    /// Deletes an entry's files, and the version unless a later push has its name.
+    pub async fn remove(&self, version: &str, entry: &Entry) -> Outcome {
+        let files: Vec<_> = entry.files.iter().map(|file| self.file_key(entry, file)).collect();
+        let edit = |catalog: &mut Catalog| {
+            if catalog.versions.get(version).is_some_and(|it| it.id == entry.id) {
+                if catalog.current() == Some(version) {
+                    return Err(format!("'{version}' is current: switch to another first").into());
+                }
+                catalog.versions.shift_remove(version);
+                catalog.history.retain(|name| name != version);
+            }
+            Ok(())
+        };
+        self.change(&files, edit).await
+    }
+}
+
+/// The name is quoted as in the Python package's `_names.py`.
+fn key_of(name: &str) -> String {
+    let quote = |letter: char| match is_printable(letter) && !"%{}".contains(letter) {
+        true => letter.to_string(),
+        false => letter.to_string().bytes().map(|byte| format!("%{byte:02X}")).collect(),
+    };
+    let tag = if name.is_empty() { "%".to_owned() } else { name.chars().map(quote).collect() };
+    format!("{KEY_PREFIX}{tag}}}")
+}
+
+/// The model whose catalog would have this key.
+pub fn name_of(key: &str) -> Option<String> {
+    let tag = key.strip_prefix(KEY_PREFIX)?.strip_suffix('}')?;
+    let name = percent_encoding::percent_decode_str(if tag == "%" { "" } else { tag });
+    Some(name.decode_utf8().ok()?.into_owned()).filter(|name| key_of(name) == key)
+}

@@ -1,0 +1,39 @@
+//! Finds a checkpoint whose download is not complete, though each of its files is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::Path;
+
+use serde::Deserialize;
+
+use crate::base::Outcome;
+
+const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/v1\n";
+
+/// Hugging Face's list of the file that has each array.
+#[derive(Deserialize)]
+struct Index {
+    weight_map: BTreeMap<String, String>,
+}
+
+/// Checks one of a checkpoint's files.
+pub fn check(path: &Path) -> Outcome {
+    let mut first = [0; LFS_POINTER.len()];
+    if File::open(path)?.read_exact(&mut first).is_ok() && first == LFS_POINTER {
+        return Err("it is only a pointer of Git LFS: run `git lfs pull`, or remove it".into());
+    }
+    if path.to_string_lossy().ends_with(".index.json")
+        && let Ok(index) = serde_json::from_slice::<Index>(&fs::read(path)?)
+    {
+        let shards: BTreeSet<_> = index.weight_map.into_values().collect();
+        let is_there = |shard: &String| path.with_file_name(shard).exists();
+        // A download of one format often has the index of another, with none of its shards.
+        if shards.iter().any(is_there)
+            && let Some(shard) = shards.iter().find(|it| !is_there(it))
+        {
+            return Err(format!("its shard {shard} is missing: complete the download").into());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! `cairn model`: named sets of artifacts in versions, as the Python package keeps them.
+
+mod args;
+mod catalog;
+mod checkpoint;
+mod safetensors;
+mod transfer;
+
+use std::collections::BTreeSet;
+
+use cairn_client::{Client, Options};
+
+pub use args::Args;
+use args::Order;
+use catalog::{Catalog, Model};
+
+use crate::base::json::{items, json};
+use crate::base::terminal::{Report, plain, table};
+use crate::base::{Outcome, scan_strings};
+
+pub async fn run(args: Args, options: Options) -> Outcome {
+    let client =
+        Client::open(args.db.as_deref().into_iter().fold(options, Options::database_name)).await?;
+    let open = |name: &str| Model::new(&client, name);
+    let current =
+        |name: String| Report::line(format!("{name} is current"), json!({"current": name}));
+    let report = match args.order {
+        Order::List => list(&client).await?,
+        Order::Log { model } => log(&open(&model)).await?,
+        Order::Push { model, version, path, switch } => {
+            let (files, bytes) = transfer::push(&open(&model), &version, &path).await?;
+            if switch {
+                open(&model).change(&[], |it| it.switch(&version)).await?;
+            }
+            let state = if switch { "it is current" } else { "readers get it after a switch" };
+            let json =
+                json!({"version": version, "files": files, "bytes": bytes, "is_current": switch});
+            Report::line(format!("pushed {version}, {bytes} bytes; {state}"), json)
+        }
+        Order::Pull { model, version, directory } => {
+            let catalog = open(&model).catalog().await?;
+            let entry = catalog.whole(&version)?;
+            let bytes = transfer::pull(&open(&model), entry, &directory).await?;
+            let json = json!({"version": version, "files": entry.files, "bytes": bytes});
+            Report::line(format!("pulled {version}, {bytes} bytes"), json)
+        }
+        Order::Switch { model, version } => {
+            open(&model).change(&[], |it| it.switch(&version)).await?;
+            current(version)
+        }
+        Order::Rollback { model } => current(open(&model).change(&[], Catalog::rollback).await?),
+        Order::Drop { model, version } => {
+            let model = open(&model);
+            model.remove(&version, model.catalog().await?.entry(&version)?).await?;
+            Report::line(format!("dropped {version}"), json!({"dropped": version}))
+        }
+    };
+    report.print(args.json)
+}
+
+async fn list(client: &Client) -> Outcome<Report> {
+    let (mut names, mut models) = (BTreeSet::new(), Vec::new());
+    scan_strings(client, catalog::KEY_PREFIX, |key| names.extend(catalog::name_of(key))).await?;
+    for name in names {
+        if let Some(it) = Model::new(client, &name).catalog_if_any().await? {
+            models.push(
+                json!({"name": name, "current": it.current(), "versions": it.versions.len()}),
+            );
+        }
+    }
+    let rows = models.iter().map(|it| [&it["name"], &it["current"], &it["versions"]].map(plain));
+    Ok(Report {
+        lines: table(["MODEL", "CURRENT", "VERSIONS"], rows),
+        json: json!({"models": models}),
+    })
+}
+
+async fn log(model: &Model<'_>) -> Outcome<Report> {
+    let (catalog, mut versions) = (model.catalog().await?, Vec::new());
+    for (name, entry) in catalog.versions.iter().rev() {
+        let (mut bytes, mut missing) = (0, Vec::new());
+        for file in &entry.files {
+            match model.client.artifact(model.file_key(entry, file)).await? {
+                Some(artifact) => bytes += artifact.len_bytes,
+                None => missing.push(file),
+            }
+        }
+        versions.push(json!({
+            "name": name, "files": entry.files, "missing": missing, "bytes": bytes,
+            "is_whole": entry.is_whole, "is_current": catalog.current() == Some(name),
+        }));
+    }
+    let rows = versions.iter().map(|it| {
+        let states = [
+            (it["is_current"] == true).then_some("current"),
+            (it["is_whole"] == false).then_some("not whole"),
+            items(&it["missing"]).first().map(|_| "lacks files"),
+        ];
+        let state = states.into_iter().flatten().collect::<Vec<_>>().join(", ");
+        [plain(&it["name"]), items(&it["files"]).len().to_string(), plain(&it["bytes"]), state]
+    });
+    let lines = table(["VERSION", "FILES", "BYTES", "STATE"], rows);
+    Ok(Report { lines, json: json!({"versions": versions}) })
+}

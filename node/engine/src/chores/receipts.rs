@@ -1,0 +1,64 @@
+//! Finds the receipts that nobody may ask for any more.
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::once::{SenderKind, WINDOW_US};
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::Argv;
+use cairn_store::{Db, StoreError, cursor_at};
+
+use crate::entry::engine::Engine;
+use crate::keyspace::receipts::{Closed, Horizon, budget_bytes, sender_in, time_of};
+
+/// A request may come at the end of its window, and its node may go on repeating it after that.
+const KEPT_US: u64 = 2 * WINDOW_US;
+/// Receipts that are looked at under one hold of the lock.
+const AT_ONCE: usize = 1024;
+
+impl Engine {
+    /// The operation that forgets some old receipts, or that closes or opens the shard to clients' new ones. The sweep
+    /// goes on at `cursor`, which is None when it is through.
+    ///
+    /// # Errors
+    /// The store is damaged.
+    pub fn sweep_receipts(
+        &self,
+        kind: SenderKind,
+        cursor: &mut Option<u64>,
+        now_ms: u64,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let (view, slot) = (self.store.view(), u64::from(kind.slot().get()));
+        let before_us = now_ms.saturating_mul(1000).saturating_sub(KEPT_US);
+        let (mut old, mut seen, bytes) = (Vec::new(), 0, view.receipt_bytes(kind));
+        if let Some(from) = cursor.take().filter(|_| bytes > 0) {
+            let next = view.scan(Db::STAGE, from.max(cursor_at(slot, 0)), &mut |record| {
+                if let Some(sender) = sender_in(kind, &record.key()?) {
+                    let mut time = Vec::new();
+                    record.value().read(0..8, |part| time.extend_from_slice(part))?;
+                    old.extend((time_of(&time) < before_us).then_some(sender.to_le_bytes()));
+                }
+                seen += 1;
+                Ok(seen < AT_ONCE)
+            })?;
+            *cursor = (1..cursor_at(slot + 1, 0)).contains(&next).then_some(next);
+        }
+        let budget_bytes = budget_bytes(&self.store);
+        let closed = match kind {
+            // Nodes have no more senders than batches under way.
+            SenderKind::Node => Closed::Not,
+            _ if bytes > 2 * budget_bytes || bytes > 0 && self.store.refuses_to_grow() => {
+                Closed::ToAll
+            }
+            _ if bytes > budget_bytes => Closed::ToNew,
+            _ => Closed::Not,
+        };
+        if old.is_empty() && closed == Horizon::of(&self.store, kind)?.closed {
+            return Ok(None);
+        }
+        let head = [&[kind as u8, closed as u8][..], &before_us.to_le_bytes()].concat();
+        let mut words = vec![&b"_receipts"[..], b"forget", &head];
+        words.extend(old.iter().map(|sender| &sender[..]));
+        let mut op = Vec::new();
+        encode_op(&mut op, CommandId::InternalReceipts, Db::STAGE.0, Argv::from(&words[..]));
+        Ok(Some(op))
+    }
+}

@@ -1,0 +1,131 @@
+//! CAIRN.DB LIST: all databases from 16 on, or those whose names begin alike.
+
+use std::ops::Range;
+
+use cairn_protocol::command::Args;
+use cairn_protocol::number::{IntText, parse_u64};
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::slot::SlotId;
+use cairn_protocol::slot_map::Unit;
+use cairn_protocol::{WireError, database, database_name};
+use cairn_store::databases::{cursor_of, unit_at};
+use cairn_store::{Db, Facts, Role, View, cursor_at};
+
+use super::count;
+use super::describe::{describe, describe_use, whole_name};
+use crate::base::failure::Outcome;
+use crate::keyspace::ReadContext;
+use crate::keyspace::names::{Directory, number_of};
+use crate::keyspace::units::Holding;
+
+/// Snapshots and directories that a page passes over for each database that it may list.
+const PASSED_OVER: u64 = 10;
+/// So many bytes of names are searched in the time that one of these takes.
+const NAME_BYTES_A_STEP: usize = 256;
+
+/// A page that is being filled. Its methods return the cursor of the next page, if they know it.
+struct Page<'a> {
+    view: View<'a>,
+    prefix: Option<&'a [u8]>,
+    /// The cursors that are this shard's, from the client's on.
+    own: Range<u64>,
+    most: u64,
+    steps: u64,
+    found: Vec<(Db, Facts, Option<Vec<u8>>)>,
+}
+
+impl Page<'_> {
+    fn is_full(&self) -> bool {
+        self.found.len() as u64 >= self.most || self.steps >= self.most * PASSED_OVER
+    }
+
+    fn add_range(&mut self, cursors: Range<u64>) -> Outcome<Option<u64>> {
+        let (view, mut next) = (self.view, None);
+        view.databases(cursors.start.max(self.own.start), &mut |db, view| {
+            if cursor_of(db) >= cursors.end || self.is_full() {
+                next = Some(cursor_of(db)).filter(|next| *next < cursors.end);
+                return Ok(false);
+            }
+            self.steps += 1;
+            let is_listed =
+                |it: &Facts| db.is_in_table() && matches!(it.role, Role::Plain | Role::Branch);
+            let Some(facts) = view.facts(db)?.filter(is_listed) else { return Ok(true) };
+            let name = whole_name(view, db, &facts)?;
+            if self
+                .prefix
+                .is_none_or(|prefix| name.as_ref().is_some_and(|it| it.starts_with(prefix)))
+            {
+                self.found.push((db, facts, name));
+            }
+            Ok(true)
+        })?;
+        Ok(next)
+    }
+
+    fn add_family(&mut self, db: Db) -> Outcome<Option<u64>> {
+        let first = cursor_of(db.family());
+        self.add_range(first..first + database::MEMBERS)
+    }
+
+    /// Adds the families whose names have the prefix, slot by slot.
+    fn add_named(&mut self, prefix: &[u8], from: Unit) -> Outcome<Option<u64>> {
+        for slot in (from.get()..=Unit::LAST.get()).map_while(SlotId::new) {
+            let cursor = cursor_at(slot.get().into(), 0);
+            if cursor >= self.own.end || self.is_full() {
+                return Ok(Some(cursor));
+            }
+            let directory = Directory::of(&self.view, slot)?;
+            for entry in directory.entries().filter(|entry| entry.name.starts_with(prefix)) {
+                if let Some(next) = self.add_family(entry.db)? {
+                    return Ok(Some(next));
+                }
+                // Vacant names cost a step too, but a page must get beyond its cursor.
+                self.steps += u64::from(cursor_of(entry.db) > self.own.start);
+            }
+            self.steps += 1 + (directory.bytes.len() / NAME_BYTES_A_STEP) as u64;
+        }
+        Ok(Some(0))
+    }
+
+    /// Adds the branches of one family, or sends the client on to the shard that has it.
+    fn add_branches(&mut self, family: &[u8]) -> Outcome<Option<u64>> {
+        let number = database::parse(family, Db::CLASSIC).ok();
+        let unit = Unit::of_family(number.unwrap_or(database_name::placeholder(family)));
+        let cursor = cursor_at(unit.get().into(), 0);
+        if cursor >= self.own.end {
+            return Ok(Some(cursor));
+        }
+        let db = number.map(Db).or_else(|| number_of(&self.view, family));
+        Ok(db.map_or(Ok(None), |db| self.add_family(db))?.or(Some(0)))
+    }
+}
+
+/// CAIRN.DB LIST cursor [PREFIX prefix] [COUNT count]: a shard stops where its units do, and its cursor names the next.
+pub(crate) fn list(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let cursor = parse_u64(&argv[2]).ok_or(WireError::InvalidCursor)?;
+    let (unit, mut args) = (unit_at(cursor).ok_or(WireError::InvalidCursor)?, Args::new(argv, 3));
+    let (prefix, most) = (args.keyword_with_value("PREFIX"), count(&mut args)?);
+    cx.may_take(if prefix.is_some() { most * PASSED_OVER } else { most })?;
+    let own = cx.units.runs().find(|(run, holding)| run.contains(unit) && *holding == Holding::Own);
+    let (run, _) = own.ok_or(WireError::Elsewhere)?;
+    let end = cursor_at(u64::from(run.last.get() + 1), 0);
+    let mut page =
+        Page { view: cx.view, prefix, own: cursor..end, most, steps: 0, found: Vec::new() };
+    let next = match prefix.map(|prefix| (prefix, prefix.iter().position(|byte| *byte == b'/'))) {
+        None => page.add_range(cursor..end)?,
+        Some((prefix, None)) => page.add_named(prefix, unit)?,
+        Some((prefix, Some(slash))) => page.add_branches(&prefix[..slash])?,
+    };
+    w.array(2);
+    w.bulk(
+        IntText::unsigned(next.unwrap_or(if run.last == Unit::LAST { 0 } else { end })).as_bytes(),
+    );
+    w.array(page.found.len());
+    for (db, facts, name) in &page.found {
+        describe(&cx.view.knowing(*db), *db, cx.now_ms, 4, w);
+        describe_use(facts, w);
+        w.bulk(b"name");
+        w.bulk(name.as_deref().unwrap_or_default());
+    }
+    Ok(())
+}

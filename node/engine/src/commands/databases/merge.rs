@@ -1,0 +1,161 @@
+//! CAIRN.DB MERGE. The whole merge is planned before anything changes, so a refusal leaves no trace.
+
+use std::collections::BTreeSet;
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::Args;
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_store::{Db, Facts, Record, Role};
+
+use super::definitions::{self, Redefined};
+use super::states::{base_between, key_in};
+use super::{bulk_or_null, field, refusal};
+use crate::base::expiry::has_passed;
+use crate::base::failure::{Failure, Outcome};
+use crate::keyspace::{ReadContext, WriteContext};
+use crate::values::merging::{self, Conflict, Conflicts, Edit, Merged, Side};
+
+/// Conflicts that an error names, and the bytes that it shows of a name.
+const NAMED_MAX: usize = 5;
+const SHOWN_BYTES: usize = 100;
+
+/// CAIRN.DB MERGE branch [OURS | THEIRS] [ALLOWEQUAL] [DRYRUN] [FORGET]
+pub(crate) fn merge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (branch, mut args) = (cx.database(&argv[2])?, Args::new(argv, 3));
+    let (mut conflicts, mut is_dry, mut forgets) = (Conflicts::default(), false, false);
+    while !args.is_empty() {
+        match (&args.take()?.to_ascii_uppercase()[..], conflicts.preferred) {
+            (b"OURS", None) => conflicts.preferred = Some(Side::Ours),
+            (b"THEIRS", None) => conflicts.preferred = Some(Side::Theirs),
+            (b"ALLOWEQUAL", _) => conflicts.allows_equal = true,
+            (b"DRYRUN", _) => is_dry = true,
+            (b"FORGET", _) => forgets = true,
+            _ => return Err(WireError::Syntax.into()),
+        }
+    }
+    let base = base_between(&cx.store.view(), cx.db, branch)?;
+    let plan = Plan::of(&cx.as_reader(), base, branch, &mut conflicts)?;
+    plan.reply(&conflicts, w);
+    if is_dry {
+        return Ok(());
+    }
+    if conflicts.count > 0 && conflicts.preferred.is_none() {
+        return Err(refusal_for(&conflicts));
+    }
+    let going_bytes =
+        forgets.then(|| cx.store.view().tally(branch)).transpose()?.map(|it| it.bytes);
+    cx.admit_merge(plan.growth_bytes(), going_bytes)?;
+    plan.apply(cx, branch)?;
+    match forgets {
+        true => forget(cx, branch),
+        false if cx.store.is_on_trial() => renew_base_on_trial(cx, base, branch),
+        false => cx.renew_base(branch, cx.db),
+    }
+}
+
+/// Deletes a merged branch. The origin has all its changes now, and so takes its place for its branches.
+fn forget(cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
+    for (db, facts) in cx.store.view().family(branch)? {
+        if facts.role == Role::Base && facts.origin == branch.member() {
+            cx.put_facts(db, &Facts { origin: cx.db.member(), ..facts })?;
+        }
+    }
+    cx.forget(branch)
+}
+
+/// A trial cannot fork. The base gets the same values by a merge, for the commands that follow in the trial.
+fn renew_base_on_trial(cx: &mut WriteContext<'_>, base: Db, branch: Db) -> Outcome {
+    let origin = std::mem::replace(&mut cx.db, base);
+    let plan = Plan::of(&cx.as_reader(), base, branch, &mut Conflicts::default());
+    let applied = plan.and_then(|plan| plan.apply(cx, branch));
+    cx.db = origin;
+    applied
+}
+
+/// The changes of the selected database.
+struct Plan {
+    /// By name.
+    keys: Vec<(Vec<u8>, Merged)>,
+    /// How many of those are new.
+    added: usize,
+    definitions: Vec<(Vec<u8>, Redefined)>,
+}
+
+impl Plan {
+    fn of(cx: &ReadContext<'_>, base: Db, branch: Db, conflicts: &mut Conflicts) -> Outcome<Plan> {
+        let (view, sides, mut names) = (cx.view, [base, cx.db, branch], BTreeSet::new());
+        view.differences(branch, (view, base), 0, u64::MAX, &mut |new, old| {
+            names.extend(new.or(old).map(|record| record.key()).transpose()?);
+            Ok(true)
+        })?;
+        let (mut keys, mut added) = (Vec::new(), 0);
+        for name in names {
+            let [old, own, new] = sides.map(|db| key_in(cx, db, &name));
+            let mut records = [old?, own?, new?];
+            // Both sides have outlived the base's deadline. Each may have pushed it on, or made the key anew.
+            let mut has_lapsed = false;
+            if let [old @ None, Some(_), Some(_)] = &mut records {
+                *old = lapsed(cx, base, &name)?;
+                has_lapsed = old.is_some();
+            }
+            let records = records.each_ref().map(Option::as_ref);
+            if let Some(merged) = merging::merge(&view, &name, records, has_lapsed, conflicts)? {
+                added += usize::from(records[1].is_none());
+                keys.push((name.into_owned(), merged));
+            }
+        }
+        Ok(Plan { keys, added, definitions: definitions::merge(&view, sides, conflicts)? })
+    }
+
+    fn growth_bytes(&self) -> u64 {
+        let sum: i64 = self.keys.iter().map(|(_, merged)| merged.growth_bytes).sum();
+        sum.try_into().unwrap_or(0)
+    }
+
+    /// Definitions come first, so that a new index has the merged keys at once.
+    fn apply(&self, cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
+        definitions::apply(cx, &self.definitions)?;
+        self.keys.iter().try_for_each(|(name, merged)| cx.put_merged(name, merged, branch))?;
+        Ok(cx.settle()?)
+    }
+
+    fn reply(&self, conflicts: &Conflicts, w: &mut Writer<'_>) {
+        let removed = self.keys.iter().filter(|(_, it)| matches!(it.edit, Edit::Remove)).count();
+        w.map(5);
+        field(w, "added", self.added as u64);
+        field(w, "changed", (self.keys.len() - self.added - removed) as u64);
+        field(w, "removed", removed as u64);
+        field(w, "conflict-count", conflicts.count);
+        w.bulk(b"conflicts");
+        w.array(conflicts.listed.len());
+        for Conflict { name, kind, part } in &conflicts.listed {
+            w.array(3);
+            w.bulk(name);
+            w.bulk(kind.as_bytes());
+            bulk_or_null(w, part.as_deref());
+        }
+    }
+}
+
+/// A key of the base whose own deadline has passed since the fork. A hash must have a field left.
+fn lapsed<'a>(cx: &ReadContext<'a>, base: Db, name: &[u8]) -> Outcome<Option<Record<'a>>> {
+    let Some(record) = cx.view.get(base, &cx.view.key(name))? else { return Ok(None) };
+    let made_ms = cx.view.facts(base)?.map_or(0, |facts| facts.made_ms);
+    let is_lapsed = !has_passed(record.deadline_ms(), made_ms) && !cx.view.is_spent(&record)?;
+    Ok(is_lapsed.then_some(record))
+}
+
+fn refusal_for(conflicts: &Conflicts) -> Failure {
+    let quoted = |name: &[u8]| format!("'{}'", name[..name.len().min(SHOWN_BYTES)].escape_ascii());
+    let text = |Conflict { name, kind, part }: &Conflict| match part {
+        Some(part) => format!("{} {kind} {}", quoted(name), quoted(part).replace("\\\"", "\"")),
+        None => format!("{kind} {}", quoted(name)),
+    };
+    let named: Vec<String> = conflicts.listed.iter().take(NAMED_MAX).map(text).collect();
+    refusal(format!(
+        "CONFLICT {} conflict{}, so nothing was merged: {}. DRYRUN lists them; OURS or THEIRS lets one side win",
+        conflicts.count,
+        if conflicts.count == 1 { "" } else { "s" },
+        named.join(", ")
+    ))
+}

@@ -1,0 +1,94 @@
+//! `_name` and `_names`: how nodes learn the numbers of names, and change the directories of names.
+//!
+//! The operation's database says which slot is meant. An empty name stands for that of this database's family.
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::slot_map::Unit;
+use cairn_protocol::{WireError, database, database_name};
+use cairn_store::Db;
+
+use crate::base::failure::Outcome;
+use crate::keyspace::names::{Directory, Entry, branch_or_none, swept};
+use crate::keyspace::units::Holding;
+use crate::keyspace::{ReadContext, WriteContext};
+
+/// The reply for a name without a number.
+pub const UNKNOWN_NAME: i64 = 0;
+/// The reply for one that needs [`NamesChange::Give`] before its number is used.
+pub const VACANT_NAME: i64 = -1;
+
+/// A change of one slot's names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NamesChange<'a> {
+    /// This name gets a number, or keeps the one that it has. The reply is that number.
+    Give(&'a [u8]),
+    /// Names without a database are marked, and those that were marked go.
+    Sweep,
+    /// This directory comes from another shard.
+    Put(&'a [u8]),
+}
+
+impl NamesChange<'_> {
+    /// Appends the operation for the slot of `db`.
+    pub fn encode(self, out: &mut Vec<u8>, db: u64) {
+        let argv: [&[u8]; 3] = match self {
+            NamesChange::Give(name) => [b"_names", b"give", name],
+            NamesChange::Sweep => [b"_names", b"sweep", b""],
+            NamesChange::Put(directory) => [b"_names", b"put", directory],
+        };
+        encode_op(out, CommandId::InternalNames, db, Argv::from(&argv));
+    }
+}
+
+fn entry_of<'a>(directory: &'a Directory<'_>, db: Db, name: &[u8]) -> Option<Entry<'a>> {
+    if name.is_empty() { directory.numbered(db) } else { directory.named(name) }
+}
+
+/// _NAME (name | /branch)
+pub(crate) fn find(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    if cx.units.of(Unit::of_family(cx.db.0)) != Holding::Own {
+        return Err(WireError::Elsewhere.into());
+    }
+    if let Some(branch) = argv[1].strip_prefix(b"/") {
+        w.int(branch_or_none(&cx.view, cx.db, branch)?.0 as i64);
+        return Ok(());
+    }
+    w.int(match entry_of(&Directory::of(&cx.view, database::slot(cx.db.0))?, cx.db, &argv[1]) {
+        None => UNKNOWN_NAME,
+        Some(entry) if entry.is_vacant => VACANT_NAME,
+        Some(entry) => entry.db.0 as i64,
+    });
+    Ok(())
+}
+
+/// _NAMES change argument
+pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    if !cx.has_unit && !cx.is_arriving {
+        return Err(WireError::Elsewhere.into());
+    }
+    let slot = database::slot(cx.db.0);
+    let (changed, db) = match &argv[1] {
+        b"give" => give(cx, &argv[2])?,
+        b"sweep" => (swept(&cx.store, slot, cx.now_ms)?, None),
+        b"put" => (Some(Directory { slot, bytes: argv[2].into() }), None),
+        _ => return Err(WireError::Syntax.into()),
+    };
+    changed.iter().try_for_each(|directory| cx.put_directory(directory))?;
+    w.int(db.map_or(UNKNOWN_NAME, |db| db.0 as i64));
+    Ok(())
+}
+
+/// The directory if it has to change, and the name's database.
+fn give(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<(Option<Directory<'static>>, Option<Db>)> {
+    let directory = Directory::of(&cx.store.view(), database::slot(cx.db.0))?;
+    if let Some(Entry { db, is_vacant, .. }) = entry_of(&directory, cx.db, name) {
+        return Ok((is_vacant.then(|| directory.unmarked(db)), Some(db)));
+    }
+    if !database_name::is_of_database(name) {
+        return Ok((None, None));
+    }
+    cx.admit_name()?;
+    directory.allocate(name).map(|(longer, db)| (Some(longer), Some(db)))
+}

@@ -1,0 +1,35 @@
+//! Snapshots that a database takes by itself. Time is divided into periods from 1970 on, and each gets one at most.
+
+use super::history::take_snapshot;
+use super::snapshots_of;
+use super::states::has_changed_since;
+use crate::base::failure::{Failure, Outcome};
+use crate::keyspace::WriteContext;
+use crate::query::expression::calendar::{self, Moment};
+
+/// The beginning of their names. The time follows.
+const PREFIX: &[u8] = b"auto-";
+
+/// Takes the snapshot of this period, unless the last one has the same keys.
+pub(super) fn follow(cx: &mut WriteContext<'_>) -> Outcome {
+    let schedule = cx.facts(cx.db)?.rules.schedule;
+    let Some(next_ms) = schedule.next_after(cx.now_ms) else { return Ok(()) };
+    let mut own = snapshots_of(&cx.store.view(), cx.db)?;
+    own.retain(|(_, facts)| facts.name.starts_with(PREFIX));
+    let is_due = match own.first() {
+        Some((_, last)) if schedule.next_after(last.made_ms) >= Some(next_ms) => false,
+        Some((last, _)) => has_changed_since(&cx.as_reader(), *last)?,
+        None => !cx.store.is_empty(cx.db),
+    };
+    let moment = Moment::at((cx.now_ms / 1000) as f64).filter(|_| is_due);
+    let Some(time) = moment.and_then(|it| calendar::format(it, b"%Y%m%dT%H%M%SZ")) else {
+        return Ok(());
+    };
+    let (name, kept) = ([PREFIX, &time].concat(), usize::from(schedule.keep).saturating_sub(1));
+    let going = own.iter().enumerate().filter(|(at, (_, it))| *at >= kept || it.name == name);
+    match take_snapshot(cx, &name, going.map(|(_, (db, _))| *db).collect()) {
+        // A family that has all the snapshots it may have tries again in the next period.
+        Ok(_) | Err(Failure::Reply(_)) => Ok(()),
+        Err(failure) => Err(failure),
+    }
+}

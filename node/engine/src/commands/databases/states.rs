@@ -1,0 +1,98 @@
+//! The other state that a command compares its database with, and whether two states differ.
+
+use cairn_protocol::command::Args;
+use cairn_protocol::{WireError, database};
+use cairn_store::{Db, Facts, Record, View};
+
+use super::definitions::definitions_of;
+use super::{refusal, snapshot_named};
+use crate::base::failure::Outcome;
+use crate::keyspace::ReadContext;
+use crate::keyspace::rules::check_exists;
+use crate::values::typed::same_value;
+
+/// Nodes and keys that a walk looks at before it hands over the keys that it has found.
+const STEPS_AT_ONCE: u64 = 1000;
+
+/// Reads SNAPSHOT name, DB db or BASE.
+pub(super) fn other_state(cx: &ReadContext<'_>, args: &mut Args<'_>) -> Outcome<Db> {
+    if let Some(name) = args.keyword_with_value("SNAPSHOT") {
+        return snapshot_named(&cx.view, cx.db, name);
+    }
+    if args.keyword("BASE") {
+        return Ok(base_of(&cx.view, cx.db)?.0);
+    }
+    let number = args.keyword_with_value("DB").ok_or(WireError::Syntax)?;
+    existing(&cx.view, Db(database::parse(number, Db::CLASSIC)?))
+}
+
+/// Refuses a snapshot or a branch that is gone.
+pub(super) fn existing(view: &View<'_>, db: Db) -> Outcome<Db> {
+    check_exists(view, db)?.map_or(Ok(db), |refusal| Err(refusal.into()))
+}
+
+fn base_of(view: &View<'_>, branch: Db) -> Outcome<(Db, Facts)> {
+    view.base_of(existing(view, branch)?)?.ok_or_else(|| {
+        refusal(format!(
+            "NOBASE database {} is no branch, or was made before branches kept the state at their fork: compare it \
+             by CAIRN.DB DIFF with DB, or take it whole by a plain CAIRN.DB ADOPT",
+            branch.0
+        ))
+    })
+}
+
+/// The base of a branch, which must be one of `origin`.
+pub(super) fn base_between(view: &View<'_>, origin: Db, branch: Db) -> Outcome<Db> {
+    let (base, facts) = base_of(view, branch)?;
+    match branch.relative(facts.origin) {
+        own if own == origin => Ok(base),
+        Db(own) => Err(refusal(format!(
+            "ERR the branch {} was made from database {own}: send this command there",
+            branch.0
+        ))),
+    }
+}
+
+/// A stored record, if it is a key now.
+pub(super) fn alive<'a>(
+    cx: &ReadContext<'_>,
+    record: Option<Record<'a>>,
+) -> Outcome<Option<Record<'a>>> {
+    Ok(match record {
+        Some(record) if cx.exists(&record)? => Some(record),
+        _ => None,
+    })
+}
+
+/// A key of any database, if it exists now. That is no use of it.
+pub(super) fn key_in<'a>(cx: &ReadContext<'a>, db: Db, name: &[u8]) -> Outcome<Option<Record<'a>>> {
+    alive(cx, cx.view.get(db, &cx.view.key(name))?)
+}
+
+/// Whether two keys differ in type, value or deadline.
+pub(super) fn differ<'a>(view: &View<'a>, new: &Record<'a>, old: &Record<'a>) -> Outcome<bool> {
+    Ok(new.deadline_ms() != old.deadline_ms() || !same_value(view, new, old)?)
+}
+
+/// Whether the database differs from another in a key or an index.
+pub(super) fn has_changed_since(cx: &ReadContext<'_>, other: Db) -> Outcome<bool> {
+    let (view, mut cursor) = (cx.view, 0);
+    loop {
+        let mut found = Vec::new();
+        cursor =
+            view.differences(cx.db, (view, other), cursor, STEPS_AT_ONCE, &mut |new, old| {
+                found.push((new.copied(), old.copied()));
+                Ok(true)
+            })?;
+        for (new, old) in found {
+            match (alive(cx, new)?, alive(cx, old)?) {
+                (None, None) => {}
+                (Some(new), Some(old)) if !differ(&view, &new, &old)? => {}
+                _ => return Ok(true),
+            }
+        }
+        if cursor == 0 {
+            return Ok(definitions_of(&view, cx.db)? != definitions_of(&view, other)?);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+use cairn_protocol::database::SERIALS;
+use cairn_protocol::database_name::placeholder;
+use cairn_protocol::slot::slot_of;
+
+use super::*;
+use crate::NamesChange;
+use crate::keyspace::names::{VACANT_MS, number_of};
+
+fn change(bench: &mut Bench, change: NamesChange<'_>) -> String {
+    let reply = bench.internal(|out| change.encode(out, placeholder(b"ada")));
+    String::from_utf8_lossy(&reply).trim_end().to_owned()
+}
+
+fn select(bench: &mut Bench) -> Db {
+    let reply = change(bench, NamesChange::Give(b"ada"));
+    bench.db = Db(reply.strip_prefix(':').expect(&reply).parse().unwrap());
+    bench.db
+}
+
+fn outlives_sweep(bench: &mut Bench, after_ms: u64) -> bool {
+    bench.advance_ms(after_ms);
+    change(bench, NamesChange::Sweep);
+    number_of(&bench.engine.store().view(), b"ada").is_some()
+}
+
+// Promise: databases.md#names
+#[test]
+fn a_name_goes_after_its_database_and_its_number_is_not_given_again() {
+    let bench = &mut bench();
+    let first = select(bench);
+    for keeps in [&["SET k v"][..], &["CAIRN.SNAPSHOT CREATE all", "FLUSHALL"]] {
+        keeps.iter().for_each(|line| bench.check(&[(line, "+OK")]));
+        assert!((0..3).all(|_| outlives_sweep(bench, VACANT_MS)), "{keeps:?}");
+    }
+    bench.check(&[("CAIRN.SNAPSHOT DROP all", "+OK")]);
+    // A node keeps it for a connection, which knows only the number.
+    for _ in 0..3 {
+        bench.internal(|out| NamesChange::Give(b"").encode(out, first.0));
+        assert!(outlives_sweep(bench, VACANT_MS));
+    }
+    assert!(outlives_sweep(bench, VACANT_MS - 1));
+    assert!(!outlives_sweep(bench, 1));
+    assert!(select(bench) > first);
+    bench.check(&[("SET k v", "+OK")]);
+    refuses(bench, &format!("MOVE k {}", first.0), "-NOSUCHDB");
+    bench.db = first;
+    for line in ["GET k", "SET k v", "CAIRN.DB BRANCH"] {
+        refuses(bench, line, "-NOSUCHDB");
+    }
+}
+
+#[test]
+fn the_count_of_a_slot_follows_it_to_another_shard() {
+    let (here, there) = (&mut bench(), &mut bench());
+    let first = select(here);
+    let sent = send(here, there, None);
+    assert!(outlives_sweep(here, VACANT_MS) && !outlives_sweep(here, VACANT_MS));
+    send(here, there, Some(&sent));
+    assert!(select(there) > first);
+}
+
+// Promise: databases.md#numbers
+#[test]
+fn a_slot_without_numbers_or_room_refuses_only_new_names() {
+    let other = (0..)
+        .map(|n| format!("n{n}"))
+        .find(|it| slot_of(it.as_bytes()) == slot_of(b"ada"))
+        .unwrap();
+    let head = |last: u32| [&[0; 8][..], &last.to_le_bytes()].concat();
+    // 12 bytes are left, and "ada" takes 7.
+    let crowded = [head(9000), b"\x01\0\0\x04name".repeat(8189)].concat();
+    for directory in [head(SERIALS.end - 2), crowded] {
+        let bench = &mut bench();
+        change(bench, NamesChange::Put(&directory));
+        let last = select(bench);
+        assert!(change(bench, NamesChange::Give(other.as_bytes())).starts_with("-NAMELIMIT"));
+        assert_eq!(select(bench), last);
+        bench.check(&[("SET k v", "+OK")]);
+    }
+}
+
+#[test]
+fn entries_before_the_switch_know_no_names() {
+    let bench = &mut Bench::before_the_switch();
+    bench.engine.begin_entry(3);
+    refuses(bench, "CAIRN.DB BRANCH NAME x", "-ERR syntax");
+    refuses(bench, "MOVE k 3000000000", "-ERR DB index is out of range");
+}

@@ -1,0 +1,123 @@
+//! The rules of FT.CREATE, synonyms, and forms that only some clients send.
+
+use super::filling::wrong;
+use super::{check, found, index_all, run};
+use crate::commands::test::Bench;
+
+fn after(commands: &[&str]) -> Bench {
+    let mut bench = Bench::new();
+    for command in commands {
+        let reply = run(&mut bench, command);
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+    }
+    index_all(&mut bench);
+    bench
+}
+
+/// Checks what a query finds after each write, and that the index agrees with its keys.
+fn follows(bench: &mut Bench, query: &str, rows: &[(&str, &str)]) {
+    for (write, wanted) in rows {
+        run(bench, write);
+        assert_eq!(found(bench, query), *wanted, "after {write}");
+        assert_eq!(wrong(bench), [""; 0], "after {write}");
+    }
+}
+
+#[test]
+fn keys_enter_and_leave_an_index_as_its_filter_says() {
+    let create = "FT.CREATE~i~FILTER~@age > 16 && !startswith(@__key, 'x')~SCHEMA~t~TEXT";
+    let mut bench = after(&["HSET~a~t~tea~age~20", "HSET~b~t~tea~age~9", create]);
+    follows(
+        &mut bench,
+        "tea",
+        &[
+            ("HSET~c~t~tea", "a"),
+            ("HINCRBY~b~age~10", "a b"),
+            ("HDEL~a~age", "b"),
+            ("RENAME~b~x", ""),
+            ("COPY~x~d", "d"),
+        ],
+    );
+    assert!(run(&mut bench, "FT.ALTER~i~SCHEMA~ADD~years~AS~age~TAG").contains("uses this name"));
+    assert!(run(&mut bench, "FT.INFO~i").contains("+filter|"));
+    assert!(run(&mut Bench::before_the_switch(), create).contains("finish the upgrade"));
+}
+
+#[test]
+fn a_document_is_stemmed_again_when_its_language_changes() {
+    let mut bench = after(&["FT.CREATE~i~ON~JSON~LANGUAGE_FIELD~$.in~SCHEMA~$t~AS~t~TEXT"]);
+    follows(
+        &mut bench,
+        "haus~LANGUAGE~german",
+        &[
+            (r#"JSON.SET~a~$~{"t":"Häuser"}"#, ""),
+            (r#"JSON.SET~a~$.in~"German""#, "a"),
+            (r#"JSON.SET~a~$.in~"klingon""#, ""),
+            (r#"JSON.SET~a~$.in~"german""#, "a"),
+        ],
+    );
+    assert!(
+        run(&mut bench, "FT.SEARCH~i~haus~LANGUAGE~german~RETURN~1~t~HIGHLIGHT").contains("<b>")
+    );
+}
+
+#[test]
+fn documents_rank_by_their_own_scores() {
+    for query in ["tea", "*", "tea~SCORER~DOCSCORE"] {
+        let mut bench =
+            after(&["FT.CREATE~i~SCORE~0.5~SCORE_FIELD~s~SCHEMA~t~TEXT", "HSET~a~t~tea"]);
+        let rows = [("HSET~b~t~tea~s~0.9", "b a"), ("HSET~a~s~1", "a b"), ("HSET~a~s~nan", "b a")];
+        follows(&mut bench, query, &rows);
+    }
+}
+
+#[test]
+fn a_word_finds_the_terms_of_its_groups() {
+    let mut bench = after(&[
+        "FT.CREATE~i~SCHEMA~t~TEXT",
+        "HSET~a~t~boy",
+        "HSET~b~t~little one",
+        "HSET~c~t~one little",
+        "FT.SYNUPDATE~i~1~Boy~child",
+        "FT.SYNUPDATE~i~2~SKIPINITIALSCAN~child~little one",
+        "FT.ALTER~i~SCHEMA~ADD~u~TEXT",
+    ]);
+    for (query, wanted) in [
+        ("CHILD~SORTBY~t", "a b"),
+        ("boy~EXPANDER~SYNONYM", "a"),
+        ("-child", "c"),
+        ("@u:child", ""),
+        ("child~VERBATIM", ""),
+        ("chil", ""),
+    ] {
+        assert_eq!(found(&mut bench, query), wanted, "{query}");
+    }
+    assert!(run(&mut bench, "FT.SEARCH~i~child~HIGHLIGHT").contains("<b>boy</b>"));
+    check(
+        &mut bench,
+        &[("FT.SYNDUMP~i", "*6|$3|boy|*1|$1|1|$5|child|*2|$1|1|$1|2|$10|little one|*1|$1|2")],
+    );
+}
+
+#[test]
+fn rare_forms_mean_what_they_mean_to_redisearch() {
+    let mut bench = after(&[
+        "FT.CREATE~i~SCHEMA~g~TAG~SORTABLE~n~NUMERIC~v~VECTOR~FLAT~6~TYPE~INT8~DIM~1~DISTANCE_METRIC~L2",
+        "HSET~a~g~Red~n~1~v~x",
+        "HSET~b~g~RED~n~2~v~y",
+        "FT.CONFIG~SET~timeout~100",
+        "FT.CONFIG~SET~DEFAULT_DIALECT~1",
+    ]);
+    check(
+        &mut bench,
+        &[
+            ("FT.AGGREGATE~i~*~GROUPBY~1~@g", "*2|:1|*2|$1|g|$3|red"),
+            ("FT.AGGREGATE~i~*~LOAD~1~g~GROUPBY~1~@g~LIMIT~0~0", "*1|:2"),
+            ("FT.AGGREGATE~i~*~LOAD~1~*", "*3|:2|*0|*0"),
+            ("FT.AGGREGATE~i~*~SORTBY~1~@n~MAX~1~LIMIT~1~5", "*2|:2|*2|$1|n|$1|2"),
+        ],
+    );
+    let fused = "FT.HYBRID~i~2~SEARCH~*~VSIM~@v~x~FILTER~@g:{red}~FILTER~@n > 1";
+    let reply = run(&mut bench, fused);
+    assert!(reply.contains("|b|") && !reply.contains("|a|"), "{reply}");
+}

@@ -1,0 +1,140 @@
+//! An index whose postings are packed answers as one does that keeps each by itself.
+
+use cairn_store::{Db, Store};
+
+use super::filling::wrong;
+use super::moves::seeds;
+use super::run;
+use crate::base::seed::Draws;
+use crate::commands::test::Bench;
+use crate::index::catalogue;
+use crate::index::postings::TERM;
+use crate::index::runs::Lists;
+
+const SCHEMA: &str = "SCHEMA~title~TEXT~WEIGHT~3~text~TEXT~tags~TAG~INDEXMISSING~n~NUMERIC~at~GEO";
+
+/// The index `old` is from before the switch, and `new` from after it.
+fn with_both() -> Bench {
+    let mut bench = Bench::before_the_switch();
+    assert_eq!(run(&mut bench, &format!("FT.CREATE~old~{SCHEMA}")), "+OK|");
+    bench.engine.store_mut().begin_fourth_engine();
+    assert_eq!(run(&mut bench, &format!("FT.CREATE~new~{SCHEMA}")), "+OK|");
+    bench
+}
+
+/// Few words are frequent, and many are rare.
+fn word(draws: &mut Draws) -> String {
+    let end = 1 << draws.below(12);
+    let letters = draws
+        .below(end)
+        .to_string()
+        .bytes()
+        .map(|digit| char::from(digit + 50))
+        .collect::<String>();
+    format!("wo{letters}{}", ["", "", "s", "ing"][draws.below(4) as usize])
+}
+
+fn text(draws: &mut Draws, words: u64) -> String {
+    (0..draws.below(words)).map(|_| word(draws) + " ").collect()
+}
+
+fn field(draws: &mut Draws, which: u64) -> String {
+    match which {
+        0 => format!("title~{}", text(draws, 4)),
+        1 if draws.below(60) == 0 => {
+            format!("text~{}", text(draws, 4).repeat(40 << draws.below(6)))
+        }
+        1 => format!("text~{}", text(draws, 40)),
+        2 if draws.below(40) == 0 => format!("tags~{}", word(draws).repeat(1 << draws.below(11))),
+        2 => format!("tags~{},{}", word(draws), word(draws)),
+        3 => format!("n~{}", draws.below(2000).saturating_sub(500)),
+        _ => format!("at~13.{},52.{}", draws.below(9), draws.below(9)),
+    }
+}
+
+fn query(draws: &mut Draws) -> String {
+    let ([a, b, c], n) = ([(); 3].map(|()| word(draws)), draws.below(1500));
+    let query = match draws.below(14) {
+        0 => a,
+        1 => format!("{a} {b}"),
+        2 => format!("{a} | ({b} {c})"),
+        3 => format!("\"{a} {b}\""),
+        4 => format!("({a} {b})=>{{$slop: 2}}"),
+        5 => format!("@title:{a} -{b}"),
+        6 => format!("{a}*"),
+        7 => format!("%{a}% @n:[{n} inf]"),
+        8 => format!("@tags:{{{a}}} {b}"),
+        9 => format!("@tags:{{*{a} | {b}*}}"),
+        10 => format!("@n:[{n} {}] @tags:{{wob}} wob", n + 2),
+        11 => format!("@at:[13.4 52.4 {} km]", 1 + n / 50),
+        12 => "ismissing(@tags)".to_owned(),
+        _ => "*".to_owned(),
+    };
+    let orders = [
+        "WITHSCORES",
+        "WITHSCORES~SCORER~BM25",
+        "WITHSCORES~SCORER~DISMAX",
+        "SORTBY~n",
+        "SORTBY~n~DESC",
+    ];
+    format!("{query}~NOCONTENT~{}~DIALECT~2", orders[draws.below(7).saturating_sub(2) as usize])
+}
+
+/// The bytes of an index, and the runs that a word is sought in.
+fn size(bench: &Bench, index: &[u8]) -> (u64, usize) {
+    let view = bench.engine.store().view();
+    let record = catalogue::elements(&view, Db(0), index).unwrap().unwrap();
+    let lists = Lists::of(&view.tree(&record).unwrap()).unwrap();
+    (Store::counted_bytes(&record), lists.sources(&[TERM]).len())
+}
+
+#[test]
+fn both_forms_answer_alike_while_segments_are_merged_and_changed() {
+    for seed in seeds().step_by(10) {
+        println!("seed {seed}");
+        let (mut draws, mut bench, mut keys) = (Draws::new(seed), with_both(), 1);
+        let empty = size(&bench, b"new");
+        for step in 1..=3000 {
+            let back = 1 << draws.below(12);
+            let (key, which) = (keys - draws.below(back.min(keys)), draws.below(5));
+            let command = match draws.below(10) {
+                0 => format!("DEL~k{key}"),
+                1 => format!("HDEL~k{key}~text~tags"),
+                2 | 3 => format!("HSET~k{key}~{}", field(&mut draws, which)),
+                _ => {
+                    keys += 1;
+                    format!(
+                        "HSET~k{keys}~{}",
+                        [0, 1, 2, 3, 4].map(|it| field(&mut draws, it)).join("~")
+                    )
+                }
+            };
+            assert!(run(&mut bench, &command).starts_with(':'), "{command}");
+            if step % 7 == 0 {
+                let query = query(&mut draws);
+                let [old, new] =
+                    ["old", "new"].map(|it| run(&mut bench, &format!("FT.SEARCH~{it}~{query}")));
+                assert!(old.starts_with('*') && old == new, "{step}: {query}\n{old}\n{new}");
+            }
+        }
+        assert_eq!(wrong(&bench), [""; 0]);
+        assert_eq!(run(&mut bench, "FT.TAGVALS~old~tags"), run(&mut bench, "FT.TAGVALS~new~tags"));
+        let [(old_bytes, _), (bytes, runs)] = [b"old", b"new"].map(|it| size(&bench, it));
+        assert!(bytes < old_bytes / 2 && runs < 30, "{bytes} and {old_bytes} bytes, {runs} runs");
+        (1..=keys).for_each(|key| drop(run(&mut bench, &format!("DEL~k{key}"))));
+        assert_eq!(wrong(&bench), [""; 0]);
+        // Only the segments of unfinished merges are still listed.
+        assert!(size(&bench, b"new").0 < empty.0 + 500);
+    }
+}
+
+#[test]
+fn a_document_that_is_too_long_for_the_row_of_lengths_scores_alike() {
+    let mut bench = with_both();
+    for (key, words) in [("a", 21_844), ("b", 21_845), ("c", 1)] {
+        run(&mut bench, &format!("HSET~{key}~text~x y~title~{}", "z ".repeat(words)));
+    }
+    let [old, new] = ["old", "new"]
+        .map(|it| run(&mut bench, &format!("FT.SEARCH~{it}~x z~NOCONTENT~WITHSCORES")));
+    assert!(old.starts_with("*7|:3") && old == new, "{old}\n{new}");
+}

@@ -1,0 +1,136 @@
+//! An approximate field against the exact search of the same index.
+
+use cairn_protocol::resp::Argv;
+use cairn_store::Db;
+
+use super::super::filling::{say, wrong};
+use super::super::{index_all, run, words};
+use crate::base::seed::Draws;
+use crate::commands::test::Bench;
+use crate::index::catalogue;
+use crate::with_approximation;
+
+const CREATE: &str = "FT.CREATE i ON JSON SCHEMA $.n AS n NUMERIC $.v[*] AS v \
+                      VECTOR HNSW 8 TYPE FLOAT32 DIM 12 DISTANCE_METRIC L2 APPROXIMATE YES";
+
+fn any(draws: &mut Draws, offset: f32) -> Vec<f32> {
+    (0..12).map(|_| offset + draws.below(1024) as f32 / 1024.0).collect()
+}
+
+fn put(bench: &mut Bench, n: u64, vectors: &[Vec<f32>]) {
+    assert_eq!(run(bench, &format!("JSON.SET~k{n}~$~{{\"n\":{n},\"v\":{vectors:?}}}")), "+OK|");
+}
+
+fn keys(bench: &mut Bench, query: &str, vector: &[f32]) -> Vec<String> {
+    let command = format!("FT.SEARCH~i~{query}~NOCONTENT~LIMIT~0~999~DIALECT~2~PARAMS~2~v");
+    let blob: Vec<u8> = vector.iter().flat_map(|number| number.to_le_bytes()).collect();
+    let reply =
+        String::from_utf8(bench.run(&[&words(&command)[..], &[&blob[..]]].concat())).unwrap();
+    assert!(reply.starts_with('*'), "{reply}");
+    reply.lines().filter(|line| line.starts_with('k')).map(str::to_owned).collect()
+}
+
+/// The share of the exact answers that a query finds. It lacks its last bracket.
+fn recall(bench: &mut Bench, query: &str, offset: f32) -> f64 {
+    let (mut hits, mut all) = (0, 0);
+    for seed in 0..12 {
+        let vector = any(&mut Draws::new(100 + seed), offset);
+        let exact = keys(bench, &format!("{query} HYBRID_POLICY ADHOC_BF]"), &vector);
+        let found = keys(bench, &format!("{query}]"), &vector);
+        assert!(found.len() == exact.len() || query.contains("RANGE") && found.len() < exact.len());
+        hits += exact.iter().filter(|key| found.contains(key)).count();
+        all += exact.len();
+    }
+    hits as f64 / all as f64
+}
+
+#[test]
+fn most_neighbours_are_found_whatever_happens_to_the_keys() {
+    let (bench, draws) = (&mut Bench::new(), &mut Draws::new(1));
+    for step in 0..3600 {
+        if step == 300 {
+            say(bench, CREATE);
+        }
+        let vectors: Vec<_> = (0..1 + draws.below(5) / 3).map(|_| any(draws, 0.0)).collect();
+        put(bench, 50 + step % 3000, &vectors);
+    }
+    index_all(bench);
+    let (probe, knn) = (any(draws, 0.0), "*=>[KNN 10 @v $v EF_RUNTIME 1]");
+    let before = keys(bench, knn, &probe);
+    say(bench, "CAIRN.DB SNAPSHOT s");
+    // Many near vectors of one document crowd no other document out.
+    put(bench, 0, &vec![probe.clone(); 50]);
+    run(bench, &format!("JSON.ARRAPPEND~k0~$.v~{probe:?}"));
+    (100..400).for_each(|n| drop(say(bench, &format!("DEL k{n}"))));
+    before.iter().for_each(|key| drop(say(bench, &format!("PEXPIRE {key} 1"))));
+    bench.advance_ms(1);
+    let after = keys(bench, knn, &probe);
+    assert!(after.len() == 10 && after[0] == "k0" && !after.iter().any(|key| before.contains(key)));
+    for (query, wanted) in [
+        ("*=>[KNN 10 @v $v", 0.95..=1.0),
+        ("*=>[KNN 40 @v $v EF_RUNTIME 1", 0.7..=0.999),
+        ("*=>[KNN 40 @v $v EF_RUNTIME 1000", 1.0..=1.0),
+        ("@n:[900 inf]=>[KNN 10 @v $v", 0.95..=1.0),
+        ("@n:[0 900]=>[KNN 10 @v $v EF_RUNTIME 1", 1.0..=1.0),
+        ("@v:[VECTOR_RANGE 0.45 $v", 0.95..=1.0),
+    ] {
+        let recall = recall(bench, query, 0.0);
+        assert!(wanted.contains(&recall), "{query}: {recall}");
+    }
+    assert_eq!(wrong(bench), [""; 0]);
+    say(bench, "CAIRN.DB ROLLBACK s");
+    assert_eq!(keys(bench, knn, &probe), before);
+}
+
+#[test]
+fn vectors_that_their_codes_cannot_tell_apart_are_searched_exactly() {
+    let (bench, draws) = (&mut Bench::new(), &mut Draws::new(2));
+    say(bench, CREATE);
+    (0..420).for_each(|n| put(bench, n, &[(); 5].map(|()| any(draws, 1000.0))));
+    assert_eq!(recall(bench, "*=>[KNN 10 @v $v EF_RUNTIME 1", 1000.0), 1.0);
+}
+
+#[test]
+fn the_check_finds_partitions_that_differ_from_the_codes() {
+    for (from, wanted) in [(b"v\x01a", "0 of its 1 vectors"), (b"v\x01c", "a wrong partition")] {
+        let bench = &mut Bench::new();
+        say(bench, CREATE);
+        put(bench, 0, &[vec![1.0; 12]]);
+        let (index, _) = catalogue::find(&bench.engine.store().view(), Db(0), b"i").unwrap();
+        index.edit(bench.engine.store_mut(), |edit| edit.remove_named_between(from, b"w")).unwrap();
+        assert!(wrong(bench).concat().contains(wanted), "{:?}", wrong(bench));
+    }
+}
+
+#[test]
+fn the_choice_is_checked_and_shown() {
+    assert!(say(&mut Bench::before_the_switch(), CREATE).contains("finish the upgrade"));
+    let bench = &mut Bench::new();
+    assert!(say(bench, &CREATE.replace("HNSW", "FLAT")).contains("FLAT has no attribute"));
+    assert!(say(bench, &CREATE.replace("YES", "1")).contains("YES or NO"));
+    say(bench, CREATE);
+    put(bench, 0, &vec![vec![1.0; 12]; 4097]);
+    let info = run(bench, "FT.INFO~i");
+    assert!(
+        info.contains("+approximate|$3|YES|") && info.contains("at most 4096 vectors"),
+        "{info}"
+    );
+}
+
+#[test]
+fn the_parameter_chooses_only_where_the_client_has_not() {
+    for (given, wanted) in [
+        ("vector vector hnsw 6 _", "vector vector hnsw 8 APPROXIMATE YES _"),
+        (
+            "a VECTOR SVS-VAMANA 6 _ b VECTOR HNSW 6 _",
+            "a VECTOR SVS-VAMANA 8 APPROXIMATE YES _ b VECTOR HNSW 8 APPROXIMATE YES _",
+        ),
+        ("a VECTOR FLAT 6 _", "a VECTOR FLAT 6 _"),
+        ("a VECTOR HNSW 8 _ APPROXIMATE NO", "a VECTOR HNSW 8 _ APPROXIMATE NO"),
+        ("a VECTOR HNSW 99 _ VECTOR", "a VECTOR HNSW 99 _ VECTOR"),
+    ] {
+        let [given, wanted] = [given, wanted]
+            .map(|it| it.replace('_', "TYPE INT8 DIM 2 DISTANCE_METRIC IP").replace(' ', "~"));
+        assert_eq!(with_approximation(Argv::from(&words(&given)[..])), words(&wanted));
+    }
+}

@@ -1,0 +1,86 @@
+//! Words beyond ASCII, in new indexes and in those of older builds.
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::Argv;
+
+use super::{check, found};
+use crate::commands::test::Bench;
+use crate::index::catalogue;
+
+const TEXTS: [&str; 7] = [
+    "“Green\u{a0}tea”—hot…",
+    "the cook’s pot☕\u{fe0f}",
+    "我住在東京都，用iPhone手机",
+    "京東のお茶",
+    "학교에서 공부",
+    "много еды",
+    "plain",
+];
+
+fn create(mut bench: Bench) -> Bench {
+    check(&mut bench, &[("FT.CREATE~i~LANGUAGE~russian~SCHEMA~t~TEXT", "+OK")]);
+    bench
+}
+
+fn fill(bench: &mut Bench) {
+    for (key, text) in TEXTS.iter().enumerate() {
+        check(bench, &[(&format!("HSET~{key}~t~{text}"), ":1")]);
+    }
+}
+
+#[test]
+fn queries_phrases_and_highlights_split_text_as_the_index_does() {
+    let mut bench = create(Bench::new());
+    fill(&mut bench);
+    for (query, wanted) in [
+        ("tea", "0"),
+        ("@t:“tea”", "0"),
+        ("\"green tea…hot\"", "0"),
+        ("\"tea—green\"", ""),
+        ("“gre*", "0"),
+        ("%“grean%", "0"),
+        ("cook ☕ pot", "1"),
+        ("cook’s", "1"),
+        ("☕", ""),
+        ("東京", "2"),
+        ("*東京*", "2"),
+        ("東 -東京", "3"),
+        ("iphone手机", "2"),
+        ("お茶", "3"),
+        ("학교", "4"),
+        ("еда", "5"),
+    ] {
+        for dialect in 1..=2 {
+            assert_eq!(found(&mut bench, &format!("{query}~DIALECT~{dialect}")), wanted, "{query}");
+        }
+    }
+    for (key, text) in TEXTS.iter().enumerate() {
+        assert_eq!(found(&mut bench, text), key.to_string());
+        assert_eq!(found(&mut bench, &format!("\"{text}\"")), key.to_string());
+    }
+    for (query, wanted) in
+        [("tea", "<b>tea</b>”"), ("東京", "在<b>東京</b>都"), ("еда", "<b>еды</b>")]
+    {
+        let reply = bench.run_line(&format!("FT.SEARCH i {query} HIGHLIGHT"));
+        assert!(String::from_utf8_lossy(&reply).contains(wanted), "{query}");
+    }
+}
+
+#[test]
+fn an_older_index_keeps_its_words_here_and_in_another_shard() {
+    let (mut here, mut there) = (create(Bench::before_the_switch()), Bench::new());
+    here.engine.store_mut().begin_fourth_engine();
+    check(&mut here, &[("FT.ALTER~i~SCHEMA~ADD~u~TEXT", "+OK")]);
+    let kept = catalogue::definition(&here.engine.store().view(), here.db, b"i").unwrap();
+    let words = catalogue::recreation(b"i", &kept);
+    there.internal(|out| encode_op(out, CommandId::FtCreate, 0, Argv::from(&words[..])));
+    for bench in [&mut here, &mut there] {
+        fill(bench);
+        for (query, wanted) in
+            [("tea", ""), ("cook’s", "1"), ("東京", ""), ("京東のお茶", "3"), ("еда", "")]
+        {
+            assert_eq!(found(bench, query), wanted, "{query}");
+        }
+    }
+}

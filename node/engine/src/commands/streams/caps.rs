@@ -1,0 +1,51 @@
+//! MAXCOUNT and MAXSIZE: caps on the entries of all streams in one reply.
+//!
+//! Sizes are never taken from the reply. A follower writes none, and must deliver the same entries as its leader.
+
+use cairn_protocol::resp::{Proto, Writer};
+use cairn_store::Value;
+
+use crate::values::stream::entry;
+
+/// A pending entry that was deleted counts as so many bytes: a usual id, and a null.
+const DELETED_BYTES: u64 = 31;
+/// No entry counts as fewer bytes.
+const LEAST_BYTES: u64 = 16;
+
+/// The room that a reply has left. The entry that uses up the bytes is still a part of it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Caps {
+    pub(super) entries: Option<u64>,
+    pub(super) bytes: Option<u64>,
+}
+
+impl Caps {
+    pub(super) fn has_room(&self) -> bool {
+        self.entries != Some(0) && self.bytes != Some(0)
+    }
+
+    /// A bound on the entries that fit, by which a read's effort is told beforehand.
+    pub(super) fn most_entries(&self) -> u64 {
+        let by_size = self.bytes.map_or(u64::MAX, |bytes| bytes.div_ceil(LEAST_BYTES));
+        self.entries.unwrap_or(u64::MAX).min(by_size)
+    }
+
+    /// Counts an entry, and returns whether another may follow.
+    pub(super) fn take(&mut self, value: Value<'_>) -> cairn_store::Result<bool> {
+        let mut encoded = Vec::new();
+        if self.bytes.is_some() {
+            entry::reply(value, &mut Writer::new(&mut encoded, Proto::Resp2))?;
+        }
+        self.spend(encoded.len() as u64);
+        Ok(self.has_room())
+    }
+
+    pub(super) fn take_deleted(&mut self) {
+        self.spend(DELETED_BYTES);
+    }
+
+    fn spend(&mut self, bytes: u64) {
+        self.entries = self.entries.map(|left| left.saturating_sub(1));
+        self.bytes = self.bytes.map(|left| left.saturating_sub(bytes));
+    }
+}

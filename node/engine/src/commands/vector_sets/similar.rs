@@ -1,0 +1,147 @@
+//! VSIM and VLINKS.
+
+use cairn_protocol::command::Args;
+use cairn_protocol::number::parse_f64;
+use cairn_protocol::resp::{Argv, Proto, Writer};
+
+use super::{EFFORTS, bounded, element_at, encode, numbers, set_at, wrong_arity};
+use crate::base::failure::{Failure, Outcome};
+use crate::keyspace::{Hold, ReadContext};
+use crate::query::attributes::Condition;
+use crate::query::budget::Budget;
+use crate::values::module::similar::Filter;
+use crate::values::module::vector_set::{Element, VectorSet};
+use crate::values::vectors::EFFORT_USUAL;
+
+#[derive(Default)]
+struct Options<'a> {
+    count: Option<u64>,
+    effort: Option<u64>,
+    /// The most by which a score may be below 1.
+    epsilon: Option<f64>,
+    condition: Option<Condition<'a>>,
+    is_exact: bool,
+    with_scores: bool,
+    with_attributes: bool,
+}
+
+impl<'a> Options<'a> {
+    fn parse(mut args: Args<'a>) -> Outcome<Options<'a>> {
+        let mut options = Options::default();
+        while !args.is_empty() {
+            if args.keyword("WITHSCORES") {
+                options.with_scores = true;
+            } else if args.keyword("WITHATTRIBS") {
+                options.with_attributes = true;
+            } else if args.keyword("TRUTH") {
+                options.is_exact = true;
+            } else if let Some(count) = bounded(&mut args, "COUNT", 1..=u64::MAX)? {
+                options.count = Some(count);
+            } else if let Some(effort) = bounded(&mut args, "EF", EFFORTS)? {
+                options.effort = Some(effort);
+            } else if let Some(text) = args.keyword_with_value("EPSILON") {
+                let epsilon = parse_f64(text).filter(|it| *it > 0.0);
+                options.epsilon = Some(epsilon.ok_or(Failure::reply("ERR invalid EPSILON"))?);
+            } else if let Some(text) = args.keyword_with_value("FILTER") {
+                options.condition = Some(Condition::parse(text)?);
+            } else if !args.keyword("NOTHREAD")
+                && bounded(&mut args, "FILTER-EF", 1..=u64::MAX)?.is_none()
+            {
+                return Err(Failure::reply("ERR syntax error in VSIM command"));
+            }
+        }
+        Ok(options)
+    }
+
+    fn search(
+        &self,
+        cx: &ReadContext<'_>,
+        set: &VectorSet<'_>,
+        vector: &[u8],
+    ) -> Outcome<Vec<(f32, u32)>> {
+        cx.may_take(set.len())?;
+        cx.may_read(set.len().saturating_mul(vector.len() as u64))?;
+        let mut budget = Budget::new(cx.hold == Hold::Lock);
+        let mut filter = self.condition.as_ref().map(|condition| {
+            move |it: &Element<'_>| {
+                it.attributes()?.map_or(Ok(false), |json| condition.holds(&json, &mut budget))
+            }
+        });
+        let effort = (!self.is_exact).then_some(self.effort.unwrap_or(EFFORT_USUAL));
+        let filter = filter.as_mut().map(|it| it as &mut Filter<'_>);
+        let mut found = set.nearest(vector, self.count.unwrap_or(10), effort, filter)?;
+        found.retain(|(distance, _)| self.epsilon.is_none_or(|most| distance / 2.0 <= most as f32));
+        Ok(found)
+    }
+
+    fn reply(
+        &self,
+        cx: &ReadContext<'_>,
+        set: &VectorSet<'_>,
+        found: &[(f32, u32)],
+        w: &mut Writer<'_>,
+    ) -> Outcome {
+        let beside = usize::from(self.with_scores) + usize::from(self.with_attributes);
+        let (is_mapped, start) = (beside > 0 && w.proto() == Proto::Resp3, w.position());
+        if is_mapped {
+            w.map(found.len())
+        } else {
+            w.array(found.len() * (1 + beside))
+        }
+        for &(distance, number) in found {
+            let element = set.at(number)?;
+            cx.may_copy((w.position() - start) as u64 + element.len_bytes())?;
+            w.bulk(&element.name()?);
+            (is_mapped && beside > 1).then(|| w.array(beside));
+            self.with_scores.then(|| w.double(1.0 - f64::from(distance) / 2.0));
+            if self.with_attributes {
+                match element.attributes()? {
+                    Some(attributes) => w.bulk(&attributes),
+                    None => w.null(),
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// VSIM key (ELE element | FP32 blob | VALUES count number ...) [option ...]
+pub(crate) fn vsim(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let Some(set) = set_at(cx, &argv[1])? else {
+        w.array(0);
+        return Ok(());
+    };
+    let (mut args, format) = (Args::new(argv, 2), set.format);
+    let vector = match args.keyword_with_value("ELE") {
+        Some(name) => {
+            set.get(name)?.ok_or(Failure::reply("ERR element not found in set"))?.vector()?
+        }
+        None => {
+            let numbers = numbers(&mut args)?;
+            // A query may have been reduced already, as the reply of VEMB is.
+            let is_reduced =
+                numbers.len() == format.dimensions && numbers.len() != format.input_dimensions;
+            encode(format, &numbers, format.input_dimensions > 0 && !is_reduced)?.into()
+        }
+    };
+    let options = Options::parse(args)?;
+    options.reply(cx, &set, &options.search(cx, &set, &vector)?, w)
+}
+
+/// VLINKS key element [WITHSCORES]. There is no graph, so one level has the M nearest.
+pub(crate) fn vlinks(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let mut args = Args::new(argv, 3);
+    let with_scores = args.keyword("WITHSCORES");
+    args.expect_end().map_err(|_| wrong_arity("vlinks"))?;
+    let Some((set, element)) = element_at(cx, &argv[1], &argv[2])? else {
+        w.null();
+        return Ok(());
+    };
+    let links = usize::from(set.format.links);
+    let options = Options { count: Some(links as u64 + 1), with_scores, ..Options::default() };
+    let mut found = options.search(cx, &set, &element.vector()?)?;
+    found.retain(|(_, number)| *number != element.number);
+    found.truncate(links);
+    w.array(1);
+    options.reply(cx, &set, &found, w)
+}

@@ -1,0 +1,192 @@
+//! Vector sets against Redis's recorded replies, and where they are large, full, copied and merged.
+
+use std::collections::BTreeMap;
+
+use cairn_protocol::resp::Proto;
+use cairn_store::Db;
+use serde_json::{Value, json};
+
+use crate::base::seed::Draws;
+use crate::commands::test::Bench;
+use crate::recordings::{bytes, read, recorded};
+use crate::transfer::moving::encode_key;
+use crate::value_hash;
+use crate::values::module::Module;
+use crate::values::rdb::payload;
+
+fn ask(bench: &mut Bench, line: &str) -> Value {
+    read(&mut &bench.run_line(line)[..])
+}
+
+/// Whether two replies are the same, as the README of the recording means that.
+fn agree(ours: &Value, theirs: &Value) -> bool {
+    match (ours, theirs) {
+        _ if theirs.get("?").or(theirs.get("b64")).is_some() => ours.get("-").is_none(),
+        (Value::Array(a), Value::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| agree(a, b))
+        }
+        (Value::Object(a), Value::Object(b)) => b.iter().all(|(kind, b)| {
+            let mut b = b.clone();
+            b.as_array_mut()
+                .into_iter()
+                .for_each(|pairs| pairs.sort_by_key(|it| it[0].as_str().map(str::to_owned)));
+            let fault = |it: &Value| Some(it.as_str()?.split("near").next()?.to_lowercase());
+            a.get(kind)
+                .is_some_and(|a| if kind == "-" { fault(a) == fault(&b) } else { agree(a, &b) })
+        }),
+        (Value::String(a), Value::String(b)) => match (a.parse::<f64>(), b.parse::<f64>()) {
+            (Ok(a), Ok(b)) => (a - b).abs() < 0.005,
+            _ => a == b,
+        },
+        _ => ours == theirs,
+    }
+}
+
+#[cairn_needs::needs(recordings)]
+#[test]
+fn replies_are_those_of_redis() {
+    let (mut bench, mut wrong) = (Bench::new(), 0);
+    for stream in recorded("vectors").chunk_by(|a, b| a["stream"] == b["stream"]) {
+        bench.run_line("FLUSHALL");
+        bench.speak(if stream[0]["proto"] == 3 { Proto::Resp3 } else { Proto::Resp2 });
+        // Redis forgets to count the attributes that come with CAS.
+        let has_cas = stream.iter().any(|line| line["cmd"].to_string().contains("\"CAS\""));
+        for line in stream.iter().filter(|line| !(has_cas && line["cmd"][0] == "VINFO")) {
+            let words: Vec<_> = line["cmd"].as_array().expect("words").iter().map(bytes).collect();
+            let ours =
+                read(&mut &bench.run(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())[..]);
+            if !agree(&ours, &line["reply"]) {
+                println!("{}\n  ours   {ours}\n  theirs {}", line["cmd"], line["reply"]);
+                wrong += 1;
+            }
+        }
+    }
+    assert_eq!(wrong, 0);
+}
+
+fn any_vector(draws: &mut Draws) -> String {
+    (0..24)
+        .fold("VALUES 24".to_owned(), |text, _| format!("{text} {}", draws.below(201) as i64 - 100))
+}
+
+#[test]
+fn a_large_set_finds_the_nearest_after_changes_and_in_its_copies() {
+    let seed = 5;
+    println!("seed {seed}");
+    let (mut bench, mut draws, mut model) = (Bench::new(), Draws::new(seed), BTreeMap::new());
+    for step in 0..4000 {
+        let name = format!("e{}", draws.below(2000));
+        if step % 5 == 4 {
+            assert_eq!(
+                ask(&mut bench, &format!("VREM v {name}")) == 1,
+                model.remove(&name).is_some()
+            );
+            continue;
+        }
+        let vector = any_vector(&mut draws);
+        let added = ask(&mut bench, &format!(r#"VADD v {vector} {name} SETATTR {{"n":{step}}}"#));
+        assert_eq!(added == 1, model.insert(name, vector).is_none());
+    }
+    let (view, mut moved) = (bench.engine.store().view(), Vec::new());
+    let record = view.get(Db(0), &view.key(b"v")).unwrap().unwrap();
+    encode_key(&mut moved, &view, Db(0), &record).unwrap();
+    bench.check(&[("RENAME v first", "+OK")]);
+    bench.internal(|out| out.extend(moved));
+    bench.check(&[
+        ("COPY first other", ":1"),
+        ("RENAME other copied", "+OK"),
+        ("EXPIRE copied 99", ":1"),
+    ]);
+    let digests = ["first", "v", "copied"].map(|key| {
+        assert_eq!(
+            ask(&mut bench, &format!("VRANGE {key} - +")),
+            json!(model.keys().collect::<Vec<_>>())
+        );
+        assert_eq!(ask(&mut bench, &format!("VINFO {key}"))[13], model.len());
+        let mut shared = 0;
+        for (at, (name, vector)) in model.iter().take(20).enumerate() {
+            assert_eq!(ask(&mut bench, &format!("VSIM {key} {vector} COUNT 1")), json!([name]));
+            let line = format!("VSIM {key} ELE {name} FILTER .n%{}==0", [1, 50][at % 2]);
+            let [near, exact] =
+                ["", " TRUTH"].map(|more| ask(&mut bench, &format!("{line}{more}")));
+            shared += near
+                .as_array()
+                .unwrap()
+                .iter()
+                .filter(|it| exact.as_array().unwrap().contains(it))
+                .count();
+        }
+        assert!(shared >= 180, "{shared} of 200 in {key}");
+        let view = bench.engine.store().view();
+        let record = view.get(Db(0), &view.key(key.as_bytes())).unwrap().unwrap();
+        let set = Module::of(&view, &record).unwrap().vectors().unwrap();
+        assert_eq!(set.indexed().unwrap(), model.len() as u64);
+        value_hash(&view, &record).unwrap()
+    });
+    assert_eq!(digests, [digests[0]; 3]);
+}
+
+#[test]
+fn a_dump_of_redis_is_restored_and_a_damaged_one_does_no_harm() {
+    // VADD v REDUCE 2 VALUES 3 1 2 4 a SETATTR {"n":1}, and 3 -2 1 as b, in redis-server 8.8.0.
+    let hex = "0781bde72da2bb1eb400020202020250010203020305183acd133f3acd133f3acd133f3acd133f3acd13bf3acd133f05016205\
+               0005022a7f0207020202800100000002010220020102813eae862c0000000002813f72dce94069b1e705016105077b226e223a\
+               317d05027f360207020102800100000002010220020202813eae862c0000000002813f6b4d16408cb3f800";
+    let content: Vec<u8> = (0..hex.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
+        .collect();
+    let restore = |bench: &mut Bench, content: &[u8]| {
+        bench.run(&[
+            b"RESTORE",
+            b"v",
+            b"0",
+            &payload::seal(content.to_vec(), payload::VERSION),
+            b"REPLACE",
+        ])
+    };
+    assert!(restore(&mut Bench::before_the_switch(), &content).starts_with(b"-ERR"));
+    let mut bench = Bench::new();
+    assert_eq!(restore(&mut bench, &content), b"+OK\r\n");
+    bench.dump_and_restore("v", "again");
+    let found = ask(&mut bench, "VSIM again VALUES 3 1 2 4 WITHSCORES WITHATTRIBS");
+    assert!(agree(&found, &json!(["a", "1", "{\"n\":1}", "b", "0.8296", null])), "{found}");
+    for (at, bits) in (0..content.len()).flat_map(|at| [1, 2, 0x40, 0xff].map(|bits| (at, bits))) {
+        let mut damaged = content.clone();
+        damaged[at] ^= bits;
+        restore(&mut bench, &damaged);
+        bench.run_line("VSIM v VALUES 3 1 2 4 FILTER .n");
+    }
+}
+
+#[test]
+fn a_full_node_takes_no_element_and_still_removes_all() {
+    let (mut bench, mut draws) = (Bench::full_at(64 << 10), Draws::new(1));
+    let mut add =
+        |n: &u32| bench.run_line(&format!("VADD v {} {n} NOQUANT", any_vector(&mut draws)));
+    let count = (0..5000).find(|n| add(n).starts_with(b"-OOM")).expect("a limit");
+    (0..count).for_each(|n| bench.check(&[(&format!("VREM v {n}"), ":1")]));
+    bench.check(&[("EXISTS v", ":0")]);
+}
+
+#[test]
+fn branches_merge_by_element_if_their_vectors_are_alike() {
+    let mut bench = Bench::new();
+    bench.check(&[("VADD v VALUES 2 1 0 old", ":1"), ("VADD v VALUES 2 1 1 kept", ":1")]);
+    let [alike, unlike] =
+        [(); 2].map(|()| Db(ask(&mut bench, "CAIRN.DB BRANCH").as_u64().expect("a number")));
+    bench.db = alike;
+    bench.check(&[("VREM v old", ":1"), ("VADD v VALUES 2 0 1 theirs", ":1")]);
+    bench.db = unlike;
+    bench.check(&[("DEL v", ":1"), ("VADD v VALUES 3 0 1 2 longer", ":1")]);
+    bench.db = Db(0);
+    bench.check(&[("VADD v VALUES 2 -1 0 ours", ":1")]);
+    for branch in [alike, unlike] {
+        let reply = ask(&mut bench, &format!("CAIRN.DB MERGE {}", branch.0));
+        assert_eq!(
+            ask(&mut bench, "VSIM v VALUES 2 0 1"),
+            json!(["theirs", "kept", "ours"]),
+            "{reply}"
+        );
+    }
+}

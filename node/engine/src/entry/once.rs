@@ -1,0 +1,264 @@
+//! An operation with a [name](cairn_protocol::once) is executed the first time that it comes, and answered from its
+//! [receipt](crate::keyspace::receipts) after that. Every replica decides so when it applies the operation, so two
+//! attempts need not know of each other.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::spec::Effort;
+use cairn_protocol::command::{AnsweredBy, CommandId};
+use cairn_protocol::error::{Retry, code_of, retry_of};
+use cairn_protocol::once::{Once, SenderKind};
+use cairn_protocol::op::{OpRef, encode_op, set_once};
+use cairn_protocol::resp::frame::{elements, reply_end};
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::slot_map::Unit;
+use cairn_store::{Db, StoreError};
+
+use crate::base::effects::Effects;
+use crate::base::failure::Fatal;
+use crate::base::seed::At;
+use crate::entry::engine::Engine;
+use crate::entry::transaction::Parts;
+use crate::keyspace::Door;
+use crate::keyspace::Touch;
+use crate::keyspace::receipts::{Bar, Closed, Kept, Receipts, time_of};
+use crate::keyspace::units::Holding;
+
+/// The reply of a `_recall` that is the first under its name, and leaves [`Kept::Nothing`].
+pub const CLAIMED: &[u8] = b"+CLAIMED\r\n";
+/// Bytes of replies from which a batch's reads are put off, to be made as the client takes them.
+pub const REPLY_BYTES: usize = 8 << 20;
+/// A long read is made in place, so that its reply can be kept, if its keys hold no more than this.
+const READ_BYTES_MAX: u64 = 4 << 20;
+/// A longer buffer is given back after its use.
+const BUFFER_BYTES: usize = 64 << 10;
+/// Requests under way may be so much older than a clock that has just been set back.
+const UNDER_WAY_MS: u64 = 2000;
+
+const NO_REPLY: &str =
+    "NOREPLY the command was begun before, and its reply is not kept: it is not executed again";
+/// Our libraries know it by its first words, since a script may use the same code.
+const TOO_LATE: &str = "TOOLATE the time is over a minute old, or its id has had a later one: the command is not \
+                        executed now, and may have been before";
+const TOO_EARLY: &str =
+    "NOONCE the time is over a minute ahead: CAIRN.ONCE alone tells the cluster's";
+const CLOSED: &str =
+    "NOONCE the room for kept replies is used up: use ids again, or raise maxmemory";
+
+/// Appends the operation that stands in for the one with this name. It gets that one's reply, or else has the outcome
+/// `instead`, and bars that one for good. With a `unit` only the shard that has it decides.
+pub fn encode_recall(out: &mut Vec<u8>, once: Once, instead: Kept<'_>, unit: Option<Unit>) {
+    let ((form, reply), start) = (instead.encode(), out.len());
+    let unit = unit.map_or(u16::MAX, Unit::get).to_le_bytes();
+    let words = [&b"_recall"[..], &unit, &[form], reply];
+    encode_op(out, CommandId::InternalRecall, 0, Argv::from(&words));
+    set_once(out, start, Some(once));
+}
+
+/// The outcome that an operation brings along, as its last two words.
+fn told_by<'a>(op: &OpRef<'a>) -> Option<Kept<'a>> {
+    let at = match op.command {
+        CommandId::InternalRecall => 2,
+        CommandId::InternalExec => 3,
+        _ => return None,
+    };
+    Some(Kept::decode(*op.argv().get(at)?.first()?, op.argv().get(at + 1)?))
+}
+
+/// Whether a client is meant to send its command again after this outcome.
+fn is_passing(kept: Kept<'_>) -> bool {
+    match kept {
+        Kept::Reply(_, [b'-', text @ ..]) => {
+            retry_of(code_of(&String::from_utf8_lossy(text))) != Retry::Never
+        }
+        kept => kept == Kept::Elsewhere,
+    }
+}
+
+/// Writes a reply, in parts if it is a transaction's and they are wanted.
+fn give(reply: &[u8], w: &mut Writer<'_>, parts: Option<Parts<'_>>) {
+    let Some((parts, (_, mut rest))) = parts.and_then(|it| Some((it, elements(reply)?))) else {
+        return w.raw(reply);
+    };
+    if parts.is_array {
+        w.raw(&reply[..reply.len() - rest.len()]);
+    }
+    while let Some(end) = reply_end(rest) {
+        w.raw(&rest[..end]);
+        (parts.answered)(&rest[..end], w.position());
+        rest = &rest[end..];
+    }
+}
+
+impl Engine {
+    /// Has an operation executed by `execute`, unless its receipt bars it.
+    #[inline(never)]
+    pub(crate) fn once(
+        &mut self,
+        (op, once): (&OpRef<'_>, Once),
+        at: &At,
+        (w, parts): (&mut Writer<'_>, Option<Parts<'_>>),
+        execute: impl FnOnce(&mut Engine, &mut Writer<'_>) -> Result<Effects, Fatal>,
+    ) -> Result<Effects, Fatal> {
+        if !self.receipts.is_open_for(&once) {
+            self.with_receipts(|receipts, door| receipts.open(door, &once))?;
+        }
+        if let Some(bar) = self.receipts.bar(&once, at.now_ms) {
+            match bar {
+                Bar::Seen(Kept::Reply(proto, reply)) if proto == once.proto => {
+                    give(reply, w, parts)
+                }
+                Bar::Seen(Kept::Elsewhere) => w.error(&WireError::Elsewhere),
+                Bar::Seen(_) => w.error_text(NO_REPLY),
+                Bar::TooLate => w.error_text(TOO_LATE),
+                Bar::TooEarly => w.error_text(TOO_EARLY),
+                Bar::Closed => w.error_text(CLOSED),
+            }
+            let elsewhere = (bar == Bar::Seen(Kept::Elsewhere)).into();
+            return Ok(Effects { elsewhere, ..self.skip(op, at)? });
+        }
+        let is_read = op.command.spec().answered_by == AnsweredBy::Read;
+        // A node's recall must bar its batch, and its sender mostly has a receipt already.
+        let is_recall = op.command == CommandId::InternalRecall;
+        let is_denied = self.denies_next() && !(is_recall && once.kind == SenderKind::Node);
+        if is_denied && is_recall {
+            w.error_text(CLOSED);
+            return self.skip(op, at);
+        }
+        let mut reply = std::mem::take(&mut self.reply);
+        let mut own = Writer::new(&mut reply, once.proto);
+        let effects = match is_read {
+            true => self.read_once((op, &once), at, w.position() >= REPLY_BYTES, &mut own)?,
+            false => execute(self, &mut own)?,
+        };
+        let is_refused = reply.starts_with(b"-");
+        let (kept, may_pass) = match told_by(op) {
+            _ if effects.elsewhere > 0 && is_refused => (Kept::Elsewhere, true),
+            Some(told) if !is_refused => (told, told == Kept::Elsewhere),
+            _ if effects.deferred => (Kept::Nothing, false),
+            // The errors of a read may be this replica's own.
+            _ => (Kept::Reply(once.proto, &reply), !is_read),
+        };
+        if once.kind == SenderKind::Node || !(may_pass && is_passing(kept)) {
+            // A transaction that brings other receipts has closed this one.
+            if !self.receipts.is_open_for(&once) {
+                self.with_receipts(|receipts, door| receipts.open(door, &once))?;
+            }
+            // A pool that denies a write may have no room for its receipt either.
+            self.receipts.add(&self.store, &once, kept, !is_denied);
+        }
+        give(&reply, w, parts);
+        if reply.capacity() <= BUFFER_BYTES {
+            reply.clear();
+            self.reply = reply;
+        }
+        Ok(effects)
+    }
+
+    /// Answers a read that stands before a write, or puts it off. A repetition could not read the same any more.
+    fn read_once(
+        &mut self,
+        (op, once): (&OpRef<'_>, &Once),
+        at: &At,
+        comes_late: bool,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, Fatal> {
+        self.is_next_denied();
+        let (spec, db, argv) = (op.command.spec(), Db(op.db), op.argv());
+        let is_put_off = comes_late || spec.effort == Effort::Long || self.store.is_on_trial();
+        if is_put_off && !self.lacks(spec, db, argv) {
+            return Ok(Effects { deferred: true, ..Effects::default() });
+        }
+        let touch = if once.peeks { Touch::Peek } else { Touch::Use };
+        let effects = self.read_or_defer(spec, db, argv, None, touch, at, w)?;
+        // A count may ask for far more than the keys hold.
+        let is_bounded = effects.deferred
+            && !once.peeks
+            && !matches!(spec.effort, Effort::Count | Effort::Paths);
+        let bytes = if is_bounded { self.bytes_of_keys(op) } else { 0 };
+        match (1..=READ_BYTES_MAX).contains(&bytes)
+            && self.receipts.has_room(&self.store, once, bytes)
+        {
+            true => self.read(spec, db, argv, at, w),
+            false => Ok(effects),
+        }
+    }
+
+    /// Whether an operation with this name would be executed now.
+    ///
+    /// # Errors
+    /// The store is damaged.
+    pub fn is_first(&self, once: &Once, at: &At) -> Result<bool, Fatal> {
+        if self.receipts.is_open_for(once) {
+            return Ok(self.receipts.bar(once, at.now_ms).is_none());
+        }
+        let mut stored = Receipts::default();
+        stored.read(&self.store, once).map_err(|source| Fatal { command: "_receipts", source })?;
+        Ok(stored.bar(once, at.now_ms).is_none())
+    }
+
+    /// Stores the open receipt: no entry ends without that.
+    #[inline]
+    pub(crate) fn store_receipt(&mut self) -> Result<(), Fatal> {
+        if self.receipts.is_open() { self.with_receipts(Receipts::store) } else { Ok(()) }
+    }
+
+    /// Changes receipts between two operations.
+    fn with_receipts(
+        &mut self,
+        change: impl FnOnce(&mut Receipts, &mut Door<'_>) -> Result<(), StoreError>,
+    ) -> Result<(), Fatal> {
+        let changed = self.as_agreed(CommandId::InternalReceipts, |engine| {
+            let mut door = Door::new(&mut engine.store, &mut engine.derived);
+            let changed = change(&mut engine.receipts, &mut door).map(|()| Effects::default());
+            changed.map_err(|source| Fatal { command: "_receipts", source })
+        });
+        changed.map(drop)
+    }
+
+    /// _RECALL unit form reply, where it is the first under its name.
+    pub(crate) fn recall(&self, op: &OpRef<'_>, w: &mut Writer<'_>) -> Effects {
+        let unit = op.argv()[1].try_into().ok().map(u16::from_le_bytes).and_then(Unit::new);
+        let is_here = unit.is_none_or(|unit| self.units.of(unit) == Holding::Own);
+        let kept = if is_here { told_by(op).unwrap_or(Kept::Nothing) } else { Kept::Elsewhere };
+        match kept {
+            Kept::Nothing => w.raw(CLAIMED),
+            Kept::Elsewhere => w.error(&WireError::Elsewhere),
+            Kept::Reply(_, reply) => w.raw(reply),
+        }
+        Effects { elsewhere: (kept == Kept::Elsewhere).into(), ..Effects::default() }
+    }
+
+    /// _RECEIPTS merge name value, or _RECEIPTS forget kind,closed,before_us [sender ...]
+    pub(crate) fn change_receipts(
+        &mut self,
+        argv: Argv<'_>,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, StoreError> {
+        let door = &mut Door::new(&mut self.store, &mut self.derived);
+        match (&argv[1], &argv[2], argv.get(3)) {
+            (b"merge", name, Some(value)) => self.receipts.merge(door, name, value)?,
+            (b"forget", [kind @ (0 | 1), closed, before_us @ ..], _) => {
+                let (kind, senders) = (SenderKind::ALL[usize::from(*kind)], argv.iter().skip(3));
+                let senders = senders.flat_map(<[u8; 8]>::try_from).map(u64::from_le_bytes);
+                self.receipts.forget(door, (kind, time_of(before_us)), senders)?;
+                self.receipts.move_horizon(door, kind, |it| it.closed = Closed::decode(*closed))?;
+            }
+            _ => {
+                w.error(&WireError::Syntax);
+                return Ok(Effects::default());
+            }
+        }
+        w.ok();
+        Ok(Effects::default())
+    }
+
+    /// Takes the horizons back with the shard's clock. They would bar all senders until it has caught up.
+    pub(crate) fn follow_clock(&mut self) -> Result<(), StoreError> {
+        let latest_us = self.store.clock_ms().saturating_sub(UNDER_WAY_MS).saturating_mul(1000);
+        let door = &mut Door::new(&mut self.store, &mut self.derived);
+        SenderKind::ALL.into_iter().try_for_each(|kind| {
+            self.receipts
+                .move_horizon(door, kind, |it| it.forgotten_us = it.forgotten_us.min(latest_us))
+        })
+    }
+}

@@ -1,0 +1,63 @@
+//! The lengths of the documents of a packed index, side by side: a score needs that of each match.
+//!
+//! An element has a u16 for each of 256 numbers, up to the last that a document has: 0 for none, or else one more than
+//! its words. A longer document has the largest u16, and its own element says how long it is.
+
+use cairn_store::{Edit, Result, Tree};
+
+use super::postings::{LENGTHS, Number};
+
+/// The numbers of an element.
+pub(crate) const ROW: Number = 256;
+/// A document with so many words may have more.
+pub(crate) const LONG: u32 = u16::MAX as u32 - 1;
+
+fn name(number: Number) -> [u8; 4] {
+    let [a, b, c, _] = number.to_be_bytes();
+    [LENGTHS, a, b, c]
+}
+
+/// Notes the words of a document, or that it is gone.
+pub(crate) fn set(edit: &mut Edit<'_>, number: Number, words: Option<u32>) -> Result<()> {
+    let (name, at) = (name(number), (number % ROW) as usize);
+    let mut row = [[0; 2]; ROW as usize];
+    let old = edit.tree()?.named(&name)?.unwrap_or_default().as_chunks().0;
+    row.iter_mut().zip(old).for_each(|(new, old)| *new = *old);
+    row[at] = words.map_or(0, |words| words.min(LONG) as u16 + 1).to_le_bytes();
+    match row.iter().rposition(|it| *it != [0; 2]) {
+        Some(last) => edit.put_named(&name, row[..=last].as_flattened()).map(drop),
+        None => edit.remove_named(&name).map(drop),
+    }
+}
+
+/// The lengths of one element.
+pub(crate) struct Row<'a> {
+    pub(crate) first: Number,
+    lengths: &'a [[u8; 2]],
+}
+
+impl Row<'_> {
+    /// The words of a document, up to [`LONG`].
+    #[inline]
+    pub(crate) fn of(&self, number: Number) -> Option<u32> {
+        let length = self.lengths.get(number.wrapping_sub(self.first) as usize)?;
+        u32::from(u16::from_le_bytes(*length)).checked_sub(1)
+    }
+
+    pub(crate) fn documents(&self) -> impl Iterator<Item = Number> {
+        let all = (self.first..=self.first + (ROW - 1)).zip(self.lengths);
+        all.filter(|(_, length)| **length != [0; 2]).map(|(number, _)| number)
+    }
+}
+
+/// Shows `visit` the rows from that of a document on, until it says `false`.
+pub(crate) fn walk(
+    tree: &Tree<'_>,
+    from: Number,
+    mut visit: impl FnMut(Row<'_>) -> bool,
+) -> Result<()> {
+    tree.named_from(&name(from), false, &mut |name, value| {
+        let &[LENGTHS, a, b, c] = name else { return Ok(false) };
+        Ok(visit(Row { first: Number::from_be_bytes([a, b, c, 0]), lengths: value.as_chunks().0 }))
+    })
+}

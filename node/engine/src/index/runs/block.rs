@@ -1,0 +1,231 @@
+//! A block: up to 128 postings of one list, in the order of their documents.
+//!
+//! ```text
+//! one posting:  2 * document; its positions as differences
+//! several:      2 * first document + 1; last - first; count u8; the width of each column in bits, 3 * u8;
+//!               the columns: the gap before each document, its frequency, and all positions
+//! ```
+//!
+//! Numbers outside the columns have seven bits a byte. A search reads only the columns that it needs.
+
+use crate::index::postings::{Number, frequency, push_positions, read_positions};
+use crate::values::stream::bytes::{push_number, take_number};
+
+/// The most postings of a block.
+pub(crate) const POSTINGS_MAX: usize = 128;
+/// A block with more positions is divided, since each change writes it anew.
+const POSITIONS_MAX: usize = 512;
+
+/// Room for one column of a block.
+pub(crate) type Column = [u32; POSTINGS_MAX];
+
+/// A block as it lies in the pool.
+#[derive(Clone, Copy)]
+pub(crate) struct Block<'a> {
+    pub(crate) first: Number,
+    pub(crate) last: Number,
+    count: u8,
+    widths: [u8; 3],
+    bytes: &'a [u8],
+}
+
+impl<'a> Block<'a> {
+    pub(super) fn of_one(number: Number, positions: &'a [u8]) -> Block<'a> {
+        Block { first: number, last: number, count: 1, widths: [0; 3], bytes: positions }
+    }
+
+    #[inline]
+    pub(super) fn read(mut bytes: &'a [u8]) -> Option<Block<'a>> {
+        let head = take_number(&mut bytes)?;
+        let first = Number::try_from(head >> 1).ok()?;
+        if head & 1 == 0 {
+            return Some(Block::of_one(first, bytes));
+        }
+        let last = first.checked_add(take_number(&mut bytes)?.try_into().ok()?)?;
+        let (&[count, gap, frequency, position], bytes) = bytes.split_first_chunk()?;
+        let is_sound =
+            (2..=POSTINGS_MAX).contains(&count.into()) && gap.max(position) <= 32 && frequency <= 8;
+        is_sound.then_some(Block { first, last, count, widths: [gap, frequency, position], bytes })
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        push_number(out, u64::from(self.first) << 1 | u64::from(self.count > 1));
+        if self.count > 1 {
+            push_number(out, self.last.wrapping_sub(self.first).into());
+            out.push(self.count);
+            out.extend_from_slice(&self.widths);
+        }
+        out.extend_from_slice(self.bytes);
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.count.into()
+    }
+
+    pub(super) fn len_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Its documents.
+    #[inline]
+    pub(crate) fn numbers<'c>(&self, column: &'c mut Column) -> &'c [Number] {
+        let (numbers, mut number) = (&mut column[..self.len()], self.first);
+        unpack(self.bytes, 0, self.widths[0], numbers, |gap| {
+            number = number.wrapping_add(gap);
+            number
+        });
+        numbers
+    }
+
+    /// How many positions it has of each document. A word without any has them [apart](super::Lists::positions_apart).
+    #[inline]
+    pub(crate) fn frequencies<'c>(&self, column: &'c mut Column) -> &'c [u32] {
+        let (frequencies, [gap, width, _]) = (&mut column[..self.len()], self.widths);
+        match frequencies {
+            [only] => *only = frequency(self.bytes),
+            _ => unpack(self.bytes, self.len() * usize::from(gap), width, frequencies, |it| it),
+        }
+        frequencies
+    }
+
+    /// Appends the `count` positions of whole postings, which have `before` others before them.
+    #[inline]
+    pub(crate) fn positions(&self, before: u32, count: u32, out: &mut Vec<u32>) {
+        if self.count == 1 {
+            return read_positions(self.bytes, 0, out);
+        }
+        let [gap, frequency, width] = self.widths.map(usize::from);
+        let (first, mask) = (self.len() * (gap + frequency), (1 << width) - 1);
+        let each = (before..before + count).map(|at| first + at as usize * width);
+        out.extend(each.map(|bit| (bits_at(self.bytes, bit) & mask) as u32));
+    }
+}
+
+/// At least 57 bits from one on. Behind the end they are zeros.
+#[inline]
+fn bits_at(bytes: &[u8], bit: usize) -> u64 {
+    let rest = bytes.get(bit / 8..).unwrap_or_default();
+    let word = match rest.first_chunk() {
+        Some(word) => u64::from_le_bytes(*word),
+        None => rest.iter().rev().fold(0, |word, &byte| word << 8 | u64::from(byte)),
+    };
+    word >> (bit % 8)
+}
+
+#[inline]
+fn unpack(
+    bytes: &[u8],
+    mut bit: usize,
+    width: u8,
+    out: &mut [u32],
+    mut map: impl FnMut(u32) -> u32,
+) {
+    let (width, mask) = (usize::from(width), (1u64 << width) - 1);
+    // One load has four narrow values.
+    let (fours, rest) = if width <= 14 { out.as_chunks_mut::<4>() } else { (&mut [][..], out) };
+    for four in fours {
+        let mut word = bits_at(bytes, bit);
+        for value in four {
+            *value = map((word & mask) as u32);
+            word >>= width;
+        }
+        bit += 4 * width;
+    }
+    for value in rest {
+        *value = map((bits_at(bytes, bit) & mask) as u32);
+        bit += width;
+    }
+}
+
+/// Postings that are being changed, or joined into one block.
+#[derive(Default)]
+pub(super) struct Unpacked {
+    numbers: Vec<Number>,
+    frequencies: Vec<u32>,
+    positions: Vec<u32>,
+    bytes: Vec<u8>,
+}
+
+impl Unpacked {
+    pub(super) fn clear(&mut self) {
+        self.numbers.clear();
+        self.frequencies.clear();
+        self.positions.clear();
+    }
+
+    /// Adds postings of later documents.
+    pub(super) fn push(&mut self, block: &Block<'_>) {
+        let before = self.positions.len();
+        if block.count == 1 {
+            read_positions(block.bytes, 0, &mut self.positions);
+            self.numbers.push(block.first);
+            return self.frequencies.push((self.positions.len() - before) as u32);
+        }
+        let mut column = [0; POSTINGS_MAX];
+        self.numbers.extend_from_slice(block.numbers(&mut column));
+        let frequencies = block.frequencies(&mut column);
+        self.frequencies.extend_from_slice(frequencies);
+        block.positions(0, frequencies.iter().sum(), &mut self.positions);
+    }
+
+    fn positions_before(&self, at: usize) -> usize {
+        self.frequencies[..at].iter().sum::<u32>() as usize
+    }
+
+    /// Gives a document these positions, or takes its posting out.
+    pub(super) fn set(&mut self, number: Number, positions: Option<&[u8]>) {
+        let at = self.numbers.partition_point(|other| *other < number);
+        let before = self.positions_before(at);
+        if self.numbers.get(at) == Some(&number) {
+            self.numbers.remove(at);
+            self.positions.drain(before..before + self.frequencies.remove(at) as usize);
+        }
+        if let Some(positions) = positions {
+            let count = frequency(positions);
+            self.numbers.insert(at, number);
+            self.frequencies.insert(at, count);
+            read_positions(positions, 0, &mut self.positions);
+            self.positions[before..].rotate_right(count as usize);
+        }
+    }
+
+    /// Shows `visit` the postings as blocks: none, one, or two halves if they are too many.
+    pub(super) fn pack(&mut self, mut visit: impl FnMut(&Block<'_>)) {
+        let len = self.numbers.len();
+        let fits = len <= POSTINGS_MAX && self.positions.len() <= POSITIONS_MAX;
+        let middle = if fits { 0 } else { len / 2 };
+        for part in [0..middle, middle..len].into_iter().filter(|part| !part.is_empty()) {
+            let positions = self.positions_before(part.start)..self.positions_before(part.end);
+            let (numbers, frequencies) = (&self.numbers[part.clone()], &self.frequencies[part]);
+            visit(&pack([numbers, frequencies, &self.positions[positions]], &mut self.bytes));
+        }
+    }
+}
+
+fn pack<'b>([numbers, frequencies, positions]: [&[u32]; 3], bytes: &'b mut Vec<u8>) -> Block<'b> {
+    bytes.clear();
+    if let [number] = numbers {
+        push_positions(bytes, 0, positions);
+        return Block::of_one(*number, bytes);
+    }
+    let mut gaps = [0; POSTINGS_MAX];
+    for (gap, pair) in gaps[1..].iter_mut().zip(numbers.windows(2)) {
+        *gap = pair[1].wrapping_sub(pair[0]);
+    }
+    let (mut word, mut bits) = (0u64, 0);
+    let widths = [&gaps[..numbers.len()], frequencies, positions].map(|column| {
+        let width = u32::BITS - column.iter().fold(0, |all, value| all | value).leading_zeros();
+        for &value in if width == 0 { &[] } else { column } {
+            word |= u64::from(value) << bits;
+            bits += width;
+            if bits >= u32::BITS {
+                bytes.extend_from_slice(&(word as u32).to_le_bytes());
+                (word, bits) = (word >> u32::BITS, bits - u32::BITS);
+            }
+        }
+        width as u8
+    });
+    bytes.extend_from_slice(&word.to_le_bytes()[..bits.div_ceil(8) as usize]);
+    let (first, last) = (numbers[0], numbers[numbers.len() - 1]);
+    Block { first, last, count: numbers.len() as u8, widths, bytes }
+}

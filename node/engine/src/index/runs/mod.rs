@@ -1,0 +1,192 @@
+//! Lists of postings: the documents that have a word, a tag or a number.
+//!
+//! The name of a list is that of its [postings](super::postings) without the document. An index from before the fourth
+//! engine keeps each posting as an element. Any other packs them:
+//!
+//! | module | has |
+//! |---|---|
+//! | `block` | up to 128 postings of a list, as columns of bits |
+//! | `page` | a kilobyte of blocks, in one element |
+//! | `run` | pages in order; one run has all tags, numbers and places |
+//! | `segments` | the runs of words |
+//!
+//! A search sees blocks in both cases.
+
+mod block;
+mod page;
+mod run;
+mod segments;
+
+#[cfg(test)]
+mod tests;
+
+use cairn_store::{Edit, Result, Tree};
+
+pub(crate) use block::{Block, Column, POSTINGS_MAX};
+
+use super::postings::{
+    APART, LENGTHS, Number, POSITIONS_BYTES_MAX, TERM, push_positions, read_positions,
+    split_posting, with_number,
+};
+use block::Unpacked;
+use run::Run;
+use segments::Segments;
+
+/// A place where lists stand in the order of their names.
+#[derive(Clone, Copy)]
+pub(crate) enum Source {
+    Elements,
+    Run(Run),
+}
+
+/// The lists of an index.
+pub(crate) struct Lists(Option<Segments>);
+
+impl Lists {
+    pub(crate) fn of(tree: &Tree<'_>) -> Result<Lists> {
+        Segments::read(tree).map(Lists)
+    }
+
+    /// Has a new index pack its postings.
+    pub(crate) fn begin_packed(edit: &mut Edit<'_>) -> Result<()> {
+        Segments::default().write(edit)
+    }
+
+    pub(crate) fn are_packed(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// The sources of the lists whose names begin so, in the order of their documents. Only words have several.
+    pub(crate) fn sources(&self, name: &[u8]) -> Vec<Source> {
+        match &self.0 {
+            Some(segments) if name.starts_with(&[TERM]) => {
+                segments.runs().map(Source::Run).collect()
+            }
+            Some(_) => vec![Source::Run(Run::VALUES)],
+            None => vec![Source::Elements],
+        }
+    }
+
+    /// About how many postings the lists from one name up to another have.
+    pub(crate) fn count(&self, tree: &Tree<'_>, from: &[u8], to: &[u8]) -> Result<u64> {
+        let count = |source| match source {
+            Source::Elements => Ok(tree.names_before(to)?.saturating_sub(tree.names_before(from)?)),
+            Source::Run(run) => run.count(tree, from, to),
+        };
+        self.sources(from).into_iter().map(count).sum()
+    }
+
+    /// The elements that an index of so many documents would have if each posting were one.
+    pub(crate) fn elements(&self, tree: &Tree<'_>, documents: u64) -> Result<u64> {
+        match &self.0 {
+            Some(segments) => Ok(segments.postings.saturating_add(2 * documents)),
+            None => tree.names_before(&[0xff]),
+        }
+    }
+
+    /// The same, by reading all pages.
+    pub(crate) fn count_elements(&self, tree: &Tree<'_>) -> Result<u64> {
+        let mut count = tree.names_before(&[0xff])?;
+        let Some(segments) = &self.0 else { return Ok(count) };
+        for run in segments.runs().chain([Run::VALUES]) {
+            // A page of any other run is left to count as one element too many.
+            count -= tree.names_before(&run.name(&[0xff], &[]))?
+                - tree.names_before(&run.name(&[], &[]))?;
+            run.walk(tree, &[], &mut |_, block| {
+                count += block.len() as u64;
+                true
+            })?;
+        }
+        Ok(count - 1 - (tree.names_before(&[LENGTHS + 1])? - tree.names_before(&[LENGTHS])?))
+    }
+
+    /// The value of the posting with this name.
+    pub(crate) fn get(&self, tree: &Tree<'_>, name: &[u8]) -> Result<Option<Vec<u8>>> {
+        let (Some(segments), Some((list, number))) = (&self.0, split_posting(name)) else {
+            return Ok(tree.named(name)?.map(<[u8]>::to_vec));
+        };
+        let runs =
+            if list[0] == TERM { segments.runs_of(number) } else { [Some(Run::VALUES), None] };
+        let (mut column, mut positions, mut value) = ([0; POSTINGS_MAX], Vec::new(), Vec::new());
+        for run in runs.into_iter().flatten() {
+            if let Some(block) = run.block_of(tree, list, number)?
+                && let Ok(at) = block.numbers(&mut column).binary_search(&number)
+            {
+                let frequencies = block.frequencies(&mut column);
+                block.positions(frequencies[..at].iter().sum(), frequencies[at], &mut positions);
+                push_positions(&mut value, 0, &positions);
+                return Ok(Some(value));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Appends the positions that a word's block lacks, since they are too many.
+    pub(crate) fn positions_apart(
+        &self,
+        tree: &Tree<'_>,
+        (list, number): (&[u8], Number),
+        out: &mut Vec<u32>,
+    ) -> Result<()> {
+        let (mut name, before) = (with_number(list.to_vec(), number), out.len());
+        name[0] = if self.are_packed() { APART } else { TERM };
+        tree.named_from(&name, false, &mut |there, part| {
+            let is_part = there.starts_with(&name);
+            if is_part {
+                read_positions(part, out[before..].last().copied().unwrap_or(0), out);
+            }
+            Ok(is_part)
+        })
+    }
+
+    /// Gives postings of one document their values. A posting without a value goes. There are `more` afterwards.
+    pub(crate) fn change<'c>(
+        &mut self,
+        edit: &mut Edit<'_>,
+        (number, more): (Number, i64),
+        postings: impl Iterator<Item = (&'c [u8], Option<&'c [u8]>)>,
+    ) -> Result<()> {
+        let (mut words, mut unpacked) =
+            (Vec::with_capacity(postings.size_hint().0), Unpacked::default());
+        for (name, value) in postings {
+            match (split_posting(name).filter(|_| self.are_packed()), value) {
+                (Some((list @ [TERM, ..], _)), _) => words.push((list, value)),
+                (Some(posting), _) => Run::VALUES.set(edit, posting, value, &mut unpacked)?,
+                (None, Some(value)) => drop(edit.put_named(name, value)?),
+                (None, None) => drop(edit.remove_named(name)?),
+            }
+        }
+        let Some(segments) = self.0.as_mut().filter(|_| more != 0 || !words.is_empty()) else {
+            return Ok(());
+        };
+        if !words.is_empty() {
+            words.sort_by_key(|(list, _)| *list);
+            segments.change(edit, number, &words)?;
+        }
+        segments.postings = segments.postings.saturating_add_signed(more);
+        segments.write(edit)
+    }
+}
+
+impl Source {
+    /// Shows `visit` the blocks of the lists from a name on, or of those before it backwards, until it says `false`.
+    pub(crate) fn walk<'a>(
+        self,
+        tree: &Tree<'a>,
+        (from, reverse): (&[u8], bool),
+        visit: &mut dyn FnMut(&[u8], Block<'a>) -> bool,
+    ) -> Result<()> {
+        match self {
+            Source::Run(run) if reverse => run.walk_back(tree, from, visit),
+            Source::Run(run) => run.walk(tree, from, visit),
+            Source::Elements => tree.named_from(from, reverse, &mut |name, value| {
+                // The later parts of many positions are read with the first.
+                let Some((list, number)) = split_posting(name) else {
+                    return Ok(name.starts_with(&[TERM]));
+                };
+                let is_whole = value.len() <= POSITIONS_BYTES_MAX;
+                Ok(visit(list, Block::of_one(number, if is_whole { value } else { &[] })))
+            }),
+        }
+    }
+}

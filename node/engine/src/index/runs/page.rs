@@ -1,0 +1,272 @@
+//! A page: blocks in the order of their lists and documents, in one element of an index.
+//!
+//! The page's name is its run, a list and a document. None of its postings stands before those, and all stand before the
+//! name of the next page. Each block has this before it, with seven bits a byte:
+//!
+//! ```text
+//! the bytes that its list shares with that of the name; the length of the rest; the block's length; the rest
+//! ```
+//!
+//! So no block depends on its neighbours, and a change copies them as they are.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use cairn_store::{Result, StoreError};
+
+use super::block::{Block, POSTINGS_MAX, Unpacked};
+use super::run::{RUN_BYTES, Run};
+use crate::index::postings::Elements;
+use crate::query::text::words::head_of;
+use crate::values::stream::bytes::{push_number, take_number};
+
+/// The bytes of a page with its name, unless it has a single block. Two such pages fill a chunk of the store.
+pub(super) const PAGE_BYTES: usize = 997;
+/// Blocks are joined up to so many bytes, so that several fill a page.
+const JOINED_BYTES: usize = 310;
+
+pub(super) fn damaged() -> StoreError {
+    StoreError::corrupt("postings of an index that cannot be read", 0)
+}
+
+fn shared_len(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+}
+
+/// A page, or the rest of one.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Page<'a> {
+    pub(super) name: &'a [u8],
+    pub(super) bytes: &'a [u8],
+}
+
+/// A block in a page. The name of its list is `shared` and then `rest`.
+#[derive(Clone, Copy)]
+pub(super) struct Listed<'a> {
+    shared: &'a [u8],
+    rest: &'a [u8],
+    block: &'a [u8],
+}
+
+impl<'a> Listed<'a> {
+    /// The block, and in `list` the name of its list.
+    #[inline]
+    pub(super) fn read(&self, list: &mut Vec<u8>) -> Result<Block<'a>> {
+        list.clear();
+        list.extend_from_slice(self.shared);
+        list.extend_from_slice(self.rest);
+        Block::read(self.block).ok_or_else(damaged)
+    }
+}
+
+impl<'a> Page<'a> {
+    pub(super) fn len_bytes(&self) -> usize {
+        self.name.len() + self.bytes.len()
+    }
+
+    #[inline]
+    fn list(&self) -> &'a [u8] {
+        self.name.get(RUN_BYTES..self.name.len().saturating_sub(4)).unwrap_or_default()
+    }
+
+    /// Takes the first block off.
+    #[inline]
+    pub(super) fn take(&mut self) -> Result<Option<Listed<'a>>> {
+        match self.bytes.is_empty() {
+            true => Ok(None),
+            false => self.take_sound().map(Some).ok_or_else(damaged),
+        }
+    }
+
+    #[inline]
+    fn take_sound(&mut self) -> Option<Listed<'a>> {
+        let [shared, rest, block] = match self.bytes.split_first_chunk() {
+            Some((&[a, b, c], behind)) if a | b | c < 0x80 => {
+                self.bytes = behind;
+                [a.into(), b.into(), c.into()]
+            }
+            _ => {
+                let mut len = || usize::try_from(take_number(&mut self.bytes)?).ok();
+                [len()?, len()?, len()?]
+            }
+        };
+        Some(Listed {
+            shared: self.list().get(..shared)?,
+            rest: self.bytes.split_off(..rest)?,
+            block: self.bytes.split_off(..block)?,
+        })
+    }
+
+    /// Takes off the blocks of all lists before this one.
+    pub(super) fn skip_to(&mut self, list: &[u8]) -> Result<()> {
+        if list <= self.list() {
+            return Ok(());
+        }
+        let (common, mut ahead) = (shared_len(self.list(), list), *self);
+        while let Some(Listed { shared, rest, .. }) = ahead.take()? {
+            // A list that shares more with the page's name stands nearer to it.
+            let stands = common.cmp(&shared.len()).then_with(|| rest.iter().cmp(&list[common..]));
+            if stands != Ordering::Less {
+                break;
+            }
+            *self = ahead;
+        }
+        Ok(())
+    }
+
+    /// The block that has a document's posting or would get it, and its bytes in the page. Without one, the place for it.
+    pub(super) fn find(
+        &self,
+        list: &[u8],
+        number: u32,
+    ) -> Result<(Option<Block<'a>>, Range<usize>)> {
+        let (mut rest, len) = (*self, self.bytes.len());
+        rest.skip_to(list)?;
+        let (mut found, mut range) = (None, len - rest.bytes.len()..len - rest.bytes.len());
+        while let Some(next) = rest.take()?
+            && list.strip_prefix(next.shared) == Some(next.rest)
+        {
+            let block = Block::read(next.block).ok_or_else(damaged)?;
+            if found.is_some() && block.first > number {
+                break;
+            }
+            (found, range) = (Some(block), range.end..len - rest.bytes.len());
+        }
+        Ok((found, range))
+    }
+
+    /// Appends a block as this page would have it.
+    pub(super) fn write(&self, list: &[u8], block: &Block<'_>, out: &mut Vec<u8>) {
+        let shared = shared_len(self.list(), list);
+        push_number(out, shared as u64);
+        push_number(out, (list.len() - shared) as u64);
+        let len_at = out.len();
+        out.push(0);
+        out.extend_from_slice(&list[shared..]);
+        let begin = out.len();
+        block.write(out);
+        let len = out.len() - begin;
+        out[len_at] = len as u8;
+        if len >= 0x80 {
+            out[len_at] |= 0x80;
+            out.insert(len_at + 1, (len >> 7) as u8);
+        }
+    }
+}
+
+/// Fills new pages with blocks that come in order.
+pub(super) struct PageWriter {
+    run: Run,
+    pages: Elements,
+    name: Vec<u8>,
+    bytes: Vec<u8>,
+}
+
+impl PageWriter {
+    pub(super) fn new(run: Run) -> PageWriter {
+        let bytes = Vec::with_capacity(2 * PAGE_BYTES);
+        PageWriter { run, pages: Elements::default(), name: Vec::new(), bytes }
+    }
+
+    pub(super) fn push(&mut self, list: &[u8], block: &Block<'_>) {
+        let before = self.bytes.len();
+        if before == 0 {
+            self.name = self.run.name(list, &block.first.to_be_bytes());
+        }
+        Page { name: &self.name, bytes: &[] }.write(list, block, &mut self.bytes);
+        if before > 0 && self.name.len() + self.bytes.len() > PAGE_BYTES {
+            self.pages.push(&[&self.name], &self.bytes[..before]);
+            self.bytes.clear();
+            self.push(list, block);
+        }
+    }
+
+    /// The same for several blocks of a list. Small neighbours become one.
+    fn push_joined(&mut self, list: &[u8], mut blocks: &[Block<'_>], joined: &mut Unpacked) {
+        while let Some(first) = blocks.first() {
+            let (mut len, mut bytes) = (0, 0);
+            let fitting = blocks.iter().take_while(|block| {
+                (len, bytes) = (len + block.len(), bytes + block.len_bytes());
+                len <= POSTINGS_MAX && bytes <= JOINED_BYTES
+            });
+            let count = fitting.count().max(1);
+            if count == 1 {
+                self.push(list, first);
+            } else {
+                joined.clear();
+                blocks[..count].iter().for_each(|block| joined.push(block));
+                joined.pack(|block| self.push(list, block));
+            }
+            blocks = &blocks[count..];
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Elements {
+        if !self.bytes.is_empty() {
+            self.pages.push(&[&self.name], &self.bytes);
+        }
+        self.pages
+    }
+}
+
+/// Pages that a merge reads.
+pub(super) struct Input<'a> {
+    later: std::vec::IntoIter<Page<'a>>,
+    /// The current page from the next block on, and from the one behind it.
+    left: Page<'a>,
+    ahead: Page<'a>,
+    block: Option<Block<'a>>,
+    list: Vec<u8>,
+    /// The list's first bytes, which decide most comparisons.
+    head: u64,
+}
+
+impl<'a> Input<'a> {
+    pub(super) fn new(pages: Vec<Page<'a>>) -> Result<Input<'a>> {
+        let (later, left, list) = (pages.into_iter(), Page::default(), Vec::with_capacity(32));
+        let mut input = Input { later, left, ahead: left, block: None, list, head: 0 };
+        input.advance()?;
+        Ok(input)
+    }
+
+    /// The rest of the page in which the merge has stopped; `None` if it has taken all.
+    pub(super) fn left(&self) -> Option<Page<'a>> {
+        self.block.map(|_| self.left)
+    }
+
+    fn advance(&mut self) -> Result<()> {
+        if self.ahead.bytes.is_empty() {
+            self.ahead = self.later.next().unwrap_or_default();
+        }
+        self.left = self.ahead;
+        self.block = self.ahead.take()?.map(|next| next.read(&mut self.list)).transpose()?;
+        self.head = self.block.map_or(u64::MAX, |_| head_of(&self.list));
+        Ok(())
+    }
+}
+
+/// Merges pages into new ones for a run, until it has read `most_bytes` of their blocks. Each input has later documents
+/// than the one before.
+pub(super) fn merge(inputs: &mut [Input<'_>], into: Run, most_bytes: usize) -> Result<Elements> {
+    let (mut writer, mut joined) = (PageWriter::new(into), Unpacked::default());
+    let (mut list, mut blocks, mut read_bytes) = (Vec::new(), Vec::new(), 0);
+    while read_bytes < most_bytes {
+        let head = inputs.iter().map(|input| input.head).min().unwrap_or(0);
+        let firsts = inputs.iter().filter(|input| input.head == head && input.block.is_some());
+        let Some(least) = firsts.map(|input| &input.list).min() else { break };
+        list.clone_from(least);
+        blocks.clear();
+        for input in inputs.iter_mut() {
+            while input.head == head
+                && read_bytes < most_bytes
+                && let Some(block) = input.block.filter(|_| input.list == list)
+            {
+                blocks.push(block);
+                read_bytes += input.left.bytes.len() - input.ahead.bytes.len();
+                input.advance()?;
+            }
+        }
+        writer.push_joined(&list, &blocks, &mut joined);
+    }
+    Ok(writer.finish())
+}

@@ -1,0 +1,232 @@
+//! Segments: the runs that have the words, each for a range of documents.
+//!
+//! A text has many words, and each would change another page of a single run. So a new document begins a segment, and
+//! eight segments of a level are merged into one of the next. The writes that bring words do that, in short steps. A
+//! merge takes the least postings out of its inputs, so each posting lies in one place at any time.
+//!
+//! A change to an older document is made in its segment. So a deletion frees its bytes at once, and counts are exact.
+//!
+//! ```text
+//! the last run that was begun, the last document, the bytes merged in advance: 3 * u32; the postings of all runs u64
+//! for each segment: its run u32, its first document u32, its level u8, whether the next eight are merged into it u8
+//! ```
+
+use cairn_store::{Edit, Result, Tree};
+
+use super::block::{Block, Unpacked};
+use super::page::{Input, PAGE_BYTES, Page, PageWriter, damaged, merge};
+use super::run::{Run, put_all};
+use crate::index::postings::{Number, SEGMENTS};
+
+/// The inputs of a merge.
+const INPUTS: usize = 8;
+/// With so many segments, new documents go into the last one. Only a row of huge documents outruns the merges so far.
+const SEGMENTS_MAX: usize = 80;
+/// A new document joins the last segment while both have no more than this.
+const YOUNG_BYTES: usize = 2 * PAGE_BYTES;
+/// The bytes that are merged for each new one: more than all levels need.
+const PACE: usize = 8;
+/// The bytes of a step: some 0.2 ms. A long document makes a longer one.
+const STEP_BYTES: usize = if cfg!(test) { 4 << 10 } else { 24 << 10 };
+const STEP_BYTES_MAX: usize = 512 << 10;
+
+/// A list, and the positions that a document has in it from now on.
+pub(super) type Changed<'a> = (&'a [u8], Option<&'a [u8]>);
+
+#[derive(Clone, Copy)]
+struct Segment {
+    run: Run,
+    first: Number,
+    level: u8,
+    is_merging: bool,
+}
+
+/// Those of an index, in the order of their documents.
+#[derive(Default)]
+pub(super) struct Segments {
+    last_run: u32,
+    last_document: Number,
+    advance_bytes: u32,
+    pub(super) postings: u64,
+    all: Vec<Segment>,
+}
+
+impl Segments {
+    /// An index whose postings are not packed has none.
+    pub(super) fn read(tree: &Tree<'_>) -> Result<Option<Segments>> {
+        let Some(bytes) = tree.named(&[SEGMENTS])? else { return Ok(None) };
+        let word = |bytes: &[u8], at: usize| u32::from_le_bytes(bytes.as_chunks().0[at]);
+        let (head, rest) = bytes.split_first_chunk::<12>().ok_or_else(damaged)?;
+        let (postings, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
+        let all = Vec::from_iter(rest.as_chunks::<10>().0.iter().map(|it| Segment {
+            run: Run(word(it, 0)),
+            first: word(it, 1),
+            level: it[8],
+            is_merging: it[9] != 0,
+        }));
+        if all.iter().rev().take(INPUTS).any(|segment| segment.is_merging) {
+            return Err(damaged());
+        }
+        let [last_run, last_document, advance_bytes] = [0, 1, 2].map(|at| word(head, at));
+        let postings = u64::from_le_bytes(*postings);
+        Ok(Some(Segments { last_run, last_document, advance_bytes, postings, all }))
+    }
+
+    pub(super) fn write(&self, edit: &mut Edit<'_>) -> Result<()> {
+        let mut bytes = Vec::with_capacity(20 + 10 * self.all.len());
+        let head = [self.last_run, self.last_document, self.advance_bytes];
+        bytes.extend_from_slice(head.map(u32::to_le_bytes).as_flattened());
+        bytes.extend_from_slice(&self.postings.to_le_bytes());
+        for Segment { run, first, level, is_merging } in &self.all {
+            bytes.extend_from_slice([run.0, *first].map(u32::to_le_bytes).as_flattened());
+            bytes.extend_from_slice(&[*level, u8::from(*is_merging)]);
+        }
+        edit.put_named(&[SEGMENTS], &bytes).map(drop)
+    }
+
+    /// A list has its documents in the order of these.
+    pub(super) fn runs(&self) -> impl Iterator<Item = Run> {
+        self.all.iter().map(|segment| segment.run)
+    }
+
+    /// The segment of a document.
+    fn place_of(&self, number: Number) -> Option<usize> {
+        let first = || self.all.iter().position(|it| !it.is_merging);
+        self.all.iter().rposition(|it| !it.is_merging && it.first <= number).or_else(first)
+    }
+
+    /// The run that a segment is being merged into.
+    fn output_of(&self, at: usize) -> Option<Run> {
+        self.all[at.saturating_sub(INPUTS)..at].iter().find(|it| it.is_merging).map(|it| it.run)
+    }
+
+    /// The runs that may have the words of a document.
+    pub(super) fn runs_of(&self, number: Number) -> [Option<Run>; 2] {
+        self.place_of(number).map_or([None; 2], |at| [Some(self.all[at].run), self.output_of(at)])
+    }
+
+    fn new_run(&mut self) -> Run {
+        loop {
+            self.last_run = self.last_run.wrapping_add(1);
+            let new = Run(self.last_run);
+            if self.runs().chain([Run::VALUES]).all(|run| run != new) {
+                return new;
+            }
+        }
+    }
+
+    /// Changes the words of a document, which come in order.
+    pub(super) fn change(
+        &mut self,
+        edit: &mut Edit<'_>,
+        number: Number,
+        words: &[Changed<'_>],
+    ) -> Result<()> {
+        let is_new = number > self.last_document || self.all.is_empty();
+        match self.place_of(number) {
+            Some(at) if !is_new || self.all.len() >= SEGMENTS_MAX => {
+                self.change_in(edit, at, number, words)?
+            }
+            _ => self.append(edit, number, words)?,
+        }
+        if is_new {
+            self.last_document = number;
+            let bytes = words.iter().map(|(list, new)| list.len() + new.map_or(0, <[u8]>::len) + 4);
+            self.merge_for(edit, bytes.sum())?;
+        }
+        Ok(())
+    }
+
+    fn change_in(
+        &mut self,
+        edit: &mut Edit<'_>,
+        at: usize,
+        number: Number,
+        words: &[Changed<'_>],
+    ) -> Result<()> {
+        let (own, output, mut unpacked) =
+            (self.all[at].run, self.output_of(at), Unpacked::default());
+        let merged = output.map(|run| run.last(&edit.tree()?)).transpose()?.flatten();
+        for &(list, positions) in words {
+            let is_merged = merged.as_ref().is_some_and(|last| (list, number) <= (&last.0, last.1));
+            let run = output.filter(|_| is_merged).unwrap_or(own);
+            run.set(edit, (list, number), positions, &mut unpacked)?;
+        }
+        if output.is_none() && own.first_pages(&edit.tree()?, 0)?.is_empty() {
+            self.all.remove(at);
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, edit: &mut Edit<'_>, number: Number, words: &[Changed<'_>]) -> Result<()> {
+        let run = self.new_run();
+        let mut writer = PageWriter::new(run);
+        for (list, positions) in words.iter().filter_map(|(list, new)| Some((list, (*new)?))) {
+            writer.push(list, &Block::of_one(number, positions));
+        }
+        let new = writer.finish();
+        if let Some(last) = self.all.last().filter(|last| last.level == 0)
+            && self.output_of(self.all.len() - 1).is_none()
+            && let old = last.run.first_pages(&edit.tree()?, YOUNG_BYTES)?
+            && old.iter().map(Page::len_bytes).sum::<usize>() + new.len_bytes() < YOUNG_BYTES
+        {
+            let new = new.iter().map(|(name, bytes)| Page { name, bytes }).collect();
+            let both = merge(&mut [Input::new(old)?, Input::new(new)?], last.run, usize::MAX)?;
+            last.run.trim(edit, None)?;
+            return put_all(edit, &both);
+        }
+        self.all.push(Segment { run, first: number, level: 0, is_merging: false });
+        put_all(edit, &new)
+    }
+
+    /// Does the share of merging for so many new bytes.
+    fn merge_for(&mut self, edit: &mut Edit<'_>, new_bytes: usize) -> Result<()> {
+        let due_bytes = new_bytes.saturating_mul(PACE).min(STEP_BYTES_MAX);
+        let mut done_bytes = self.advance_bytes as usize;
+        while done_bytes < due_bytes
+            && let Some(at) = self.next_merge()
+        {
+            done_bytes += self.step(edit, at, STEP_BYTES.max(due_bytes - done_bytes))?;
+        }
+        self.advance_bytes = done_bytes.saturating_sub(due_bytes) as u32;
+        Ok(())
+    }
+
+    /// Begins a merge if one is due, and says which goes on: the youngest, since it is the shortest.
+    fn next_merge(&mut self) -> Option<usize> {
+        let is_due = |&at: &usize| {
+            let is_alike = |it: &Segment| it.level == self.all[at].level && !it.is_merging;
+            self.all[at..at + INPUTS].iter().rev().all(is_alike) && self.output_of(at).is_none()
+        };
+        // The last segment may still grow.
+        if let Some(at) = (0..self.all.len().saturating_sub(INPUTS)).find(is_due) {
+            let (run, Segment { first, level, .. }) = (self.new_run(), self.all[at]);
+            self.all.insert(
+                at,
+                Segment { run, first, level: level.saturating_add(1), is_merging: true },
+            );
+        }
+        // A segment has to wait for the older ones of its level, or it would never be merged with them.
+        let level = self.all.iter().rfind(|it| it.is_merging)?.level;
+        self.all.iter().position(|it| it.is_merging && it.level == level)
+    }
+
+    /// Moves about so many bytes from the inputs of a merge to its output, and says how many it wrote.
+    fn step(&mut self, edit: &mut Edit<'_>, at: usize, bytes: usize) -> Result<usize> {
+        let (tree, places) = (edit.tree()?, at + 1..=at + INPUTS);
+        let read = |it: &Segment| Input::new(it.run.first_pages(&tree, bytes)?);
+        let mut inputs = self.all[places.clone()].iter().map(read).collect::<Result<Vec<_>>>()?;
+        let pages = merge(&mut inputs, self.all[at].run, bytes)?;
+        let copy = |page: Page<'_>| [page.name, page.bytes].map(<[u8]>::to_vec);
+        let left: Vec<_> = inputs.into_iter().map(|input| input.left().map(copy)).collect();
+        for (input, left) in self.all[places.clone()].iter().zip(&left) {
+            input.run.trim(edit, left.as_ref().map(|[name, bytes]| Page { name, bytes }))?;
+        }
+        put_all(edit, &pages)?;
+        if left.iter().all(Option::is_none) {
+            self.all.drain(places);
+            self.all[at].is_merging = false;
+        }
+        Ok(pages.len_bytes())
+    }
+}

@@ -1,0 +1,120 @@
+//! The [partitions](crate::values::vectors) of an approximate field. They are made of the field's codes, which lie in the
+//! same record: a split reads no key.
+
+use cairn_store::{Edit, Result, StoreError, Tree};
+
+use super::codes::{self, code_bytes};
+use crate::index::definition::{Definition, Kind, Source};
+use crate::index::postings::Number;
+use crate::values::vectors::{Partitions, VectorId};
+
+/// The names of their elements begin with this byte and the field's.
+const PARTITIONS: u8 = b'v';
+/// The vectors that one document may have in the field. All of them are placed in one write.
+const VECTORS_MAX: usize = 4096;
+
+/// An approximate field.
+#[derive(Clone, Copy)]
+pub(crate) struct Approximate {
+    field: usize,
+    pub(crate) partitions: Partitions,
+}
+
+impl Approximate {
+    pub(crate) fn of(definition: &Definition, at: usize) -> Option<Approximate> {
+        let field =
+            definition.fields.get(at).filter(|it| it.described.is_approximate == Some(true))?;
+        let Kind::Vector(space) = field.kind else { return None };
+        let (prefix, dimensions, metric) = ([PARTITIONS, at as u8], space.dimensions, space.metric);
+        Some(Approximate { field: at, partitions: Partitions { prefix, dimensions, metric } })
+    }
+
+    pub(crate) fn all(definition: &Definition) -> impl Iterator<Item = Approximate> {
+        (0..definition.fields.len()).filter_map(|at| Approximate::of(definition, at))
+    }
+
+    fn code_bytes(self) -> usize {
+        code_bytes(self.partitions.dimensions)
+    }
+
+    fn source(self) -> impl Fn(&Tree<'_>, VectorId, &mut Vec<f32>) -> Result<()> {
+        move |tree, id, out| {
+            let len = self.code_bytes() as u64;
+            let start = u64::from(id.part) * len;
+            codes::read(tree, self.field, id.number, start..start + len)
+                .map(|code| codes::decode(&code, out))
+        }
+    }
+
+    /// Gives a document new codes, or none. A vector that keeps its code and its place in the document costs nothing.
+    pub(crate) fn put(self, edit: &mut Edit<'_>, number: Number, new: Option<&[u8]>) -> Result<()> {
+        let (old, source) =
+            (codes::read(&edit.tree()?, self.field, number, 0..u64::MAX)?, self.source());
+        for part in self.differing(&old, new.unwrap_or_default()) {
+            self.partitions.remove(edit, VectorId { number, part }, &source)?;
+        }
+        codes::put(edit, &codes::head(self.field, number), new)?;
+        self.differing(new.unwrap_or_default(), &old)
+            .try_for_each(|part| self.partitions.insert(edit, VectorId { number, part }, &source))
+    }
+
+    /// The places of the codes that `others` lacks there.
+    fn differing(self, codes: &[u8], others: &[u8]) -> impl Iterator<Item = u32> {
+        let mut others = others.chunks(self.code_bytes());
+        let each = codes.chunks(self.code_bytes()).zip(0..);
+        each.filter_map(move |(code, part)| (others.next() != Some(code)).then_some(part))
+    }
+}
+
+/// Refuses a document whose codes are too many for a field.
+pub(crate) fn admit(
+    definition: &Definition,
+    at: usize,
+    codes: &[u8],
+) -> std::result::Result<(), String> {
+    match Approximate::of(definition, at) {
+        Some(field) if codes.len() > VECTORS_MAX * field.code_bytes() => Err(format!(
+            "field '{}' is APPROXIMATE, and takes at most {VECTORS_MAX} vectors of one document",
+            definition.fields[at].name.escape_ascii()
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// The content that partitions may add for a value of so many bytes, and the bytes that they copy.
+pub(crate) fn upkeep(definition: &Definition, bytes: u64) -> (u64, u64) {
+    Approximate::all(definition).fold((0, 0), |(added, copied), Approximate { partitions, .. }| {
+        let vectors = match definition.source {
+            Source::Hash => 1,
+            // A number of an array has a digit and a comma at least.
+            Source::Json => (bytes / 2 / partitions.dimensions as u64).clamp(1, VECTORS_MAX as u64),
+        };
+        (
+            added + vectors.div_ceil(8) * partitions.added_bytes(),
+            copied + vectors * partitions.copied_bytes(),
+        )
+    })
+}
+
+/// The elements of all partitions of an index.
+pub(crate) fn count_elements(tree: &Tree<'_>) -> Result<u64> {
+    Ok(tree.names_before(&[PARTITIONS + 1])?.saturating_sub(tree.names_before(&[PARTITIONS])?))
+}
+
+/// Holds the partitions of an index against its codes, and names the first fault.
+pub(crate) fn fault(definition: &Definition, tree: &Tree<'_>) -> Result<Option<String>> {
+    for it in Approximate::all(definition) {
+        let wanted = codes::count(tree, it.field, it.partitions.dimensions)?;
+        let fault = match it.partitions.check(tree, &it.source()) {
+            Ok(vectors) if vectors == wanted => continue,
+            Ok(vectors) => format!("{vectors} of its {wanted} vectors in partitions"),
+            Err(StoreError::Corrupt(damage)) => damage.what,
+            Err(error) => return Err(error),
+        };
+        return Ok(Some(format!(
+            "has, in field '{}', {fault}",
+            definition.fields[it.field].name.escape_ascii()
+        )));
+    }
+    Ok(None)
+}

@@ -1,0 +1,101 @@
+//! Giving a key the result of its merge. The merge as a whole has been admitted, so nothing here is refused.
+
+use cairn_store::{Db, Encoding, Key, Type};
+
+use super::{Growth, Missing, Plan, WriteContext, ZSetPlan};
+use crate::base::failure::Outcome;
+use crate::values::list::End;
+use crate::values::members::{MembersEdit, Stop};
+use crate::values::merging::{Edit, Merged};
+use crate::values::parts::Part;
+use crate::values::zset::Draft;
+use crate::values::{hash, set};
+
+type Parts = [(Vec<u8>, Option<Part>)];
+
+impl WriteContext<'_> {
+    /// Changes a key as its merge with `branch` says.
+    pub(crate) fn put_merged(&mut self, name: &[u8], merged: &Merged, branch: Db) -> Outcome {
+        let key = &self.key(name);
+        self.named = None;
+        self.room.forget();
+        let old_ms = self.find(key, |record| Ok(record.deadline_ms()))?.flatten();
+        match &merged.edit {
+            Edit::Keep => {}
+            Edit::Remove => self.remove(key).map(drop)?,
+            Edit::Take => self.copy((branch, key), self.db, key)?,
+            Edit::Parts(Type::ZSet, parts) => self.put_scores(key, parts)?,
+            Edit::Parts(Type::Module, parts) => {
+                for (name, part) in parts {
+                    match part {
+                        Some(Part::Entry(shape, body)) => {
+                            self.write_entry(key, *shape, name, body)?
+                        }
+                        _ => self.remove_entry(key, name)?,
+                    };
+                }
+            }
+            Edit::Parts(ty, parts) => self.put_members(key, *ty, parts)?,
+            Edit::Append(elements) => {
+                let (limit, bytes) = (self.limits.list(), elements.iter().map(Vec::len));
+                let bytes = bytes.sum::<usize>() as u64;
+                self.change_list(key, 0, |list| {
+                    list.will_grow(limit, elements.len() as u64, bytes)?;
+                    elements.iter().try_for_each(|element| list.push(End::Right, element))
+                })?;
+            }
+            Edit::Entries { from, entries, totals } => {
+                self.change_stream(key, Growth::Unasked, |edit| {
+                    let later = edit.stream()?.len() - from;
+                    if later > 0 {
+                        edit.remove(*from, later)?;
+                    }
+                    entries.iter().try_for_each(|entry| edit.push(entry))?;
+                    edit.set_totals(*totals).map(|()| ((), true))
+                })?;
+            }
+            Edit::Document(change) => self.write_document(key, change, old_ms)?,
+        }
+        match self.find(key, |record| Ok(record.deadline_ms() != merged.deadline_ms))? {
+            Some(true) => self.set_deadline(key, merged.deadline_ms),
+            _ => Ok(()),
+        }
+    }
+
+    fn put_members(&mut self, key: &Key<'_>, ty: Type, parts: &Parts) -> Outcome {
+        let (of_hash, of_set) = (self.limits.hash(), self.limits.set());
+        let change = |members: &mut MembersEdit<'_, '_>| -> Result<_, Stop> {
+            for (name, part) in parts {
+                match part {
+                    Some(Part::Field { value, deadline_ms }) => {
+                        match deadline_ms {
+                            Some(deadline_ms) => members.put_until(name, value, *deadline_ms)?,
+                            None => members.put(name, value)?,
+                        };
+                        let is_large = of_hash.is_long(name) || of_hash.is_long(value);
+                        hash::settle_encoding(of_hash, members, is_large);
+                    }
+                    Some(_) => set::add(of_set, members, name).map(drop)?,
+                    None => members.remove(name).map(drop)?,
+                }
+            }
+            Ok(((), true))
+        };
+        let fresh = if ty == Type::Set { Encoding::Intset } else { Encoding::Listpack };
+        self.change_members(key, Plan { ty, fresh, cost: 0 }, |_| Ok(None), change)
+    }
+
+    fn put_scores(&mut self, key: &Key<'_>, parts: &Parts) -> Outcome {
+        let change = |draft: &mut Draft<'_, '_>| {
+            parts.iter().try_for_each(|(name, part)| match part {
+                Some(Part::Score(score)) => {
+                    let is_new = draft.view()?.score(name)?.is_none();
+                    draft.put(name, *score, is_new)
+                }
+                _ => draft.remove(name).map(drop),
+            })
+        };
+        let plan = ZSetPlan { missing: Missing::Create, cost: 0 };
+        self.change_zset(key, plan, |_| Ok(None), change).map(drop)
+    }
+}

@@ -1,0 +1,69 @@
+//! Reading and changing the vector set or the dictionary of suggestions at a key.
+
+use cairn_store::{Key, Meta, Type};
+
+use super::{ReadContext, Touch, WriteContext};
+use crate::base::failure::Outcome;
+use crate::values::module::{Module, Shape};
+
+impl<'a> ReadContext<'a> {
+    /// The value at the key, if the key exists now.
+    pub(crate) fn module(&mut self, key: &[u8]) -> Outcome<Option<Module<'a>>> {
+        self.find(key, Touch::Use)?.map(|record| Module::of(&self.view, &record)).transpose()
+    }
+}
+
+impl WriteContext<'_> {
+    /// The result of `read` for the value at the key, if the key exists now.
+    pub(crate) fn read_module<T>(
+        &mut self,
+        key: &Key<'_>,
+        read: impl FnOnce(Module<'_>) -> Outcome<T>,
+    ) -> Outcome<Option<T>> {
+        self.find_in(self.db, key, |view, record| read(Module::of(view, record)?))
+    }
+
+    /// Gives an entry to a key that has this shape, or does not exist; says whether the entry is new.
+    pub(crate) fn put_entry(
+        &mut self,
+        key: &Key<'_>,
+        shape: Shape,
+        name: &[u8],
+        body: &[u8],
+    ) -> Outcome<bool> {
+        shape.check(name, body)?;
+        let key_bytes = if self.exists(key)? { 0 } else { shape.key_cost(key.bytes.len()) };
+        self.reserve(key_bytes + shape.cost(name, body))?;
+        self.write_entry(key, shape, name, body)
+    }
+
+    /// The same for an entry that was checked, and has room.
+    pub(super) fn write_entry(
+        &mut self,
+        key: &Key<'_>,
+        shape: Shape,
+        name: &[u8],
+        body: &[u8],
+    ) -> Outcome<bool> {
+        // A partition that splits takes more than was asked for.
+        self.room.forget();
+        if self.exists(key)? {
+            return self.edit(key, |edit| Ok((shape.put(edit, name, body)?, true)));
+        }
+        let meta = Meta { ty: Type::Module, encoding: shape.encoding(), deadline_ms: None };
+        Ok(self.build(key, meta, |edit| shape.put(edit, name, body))?)
+    }
+
+    /// Removes an entry, and the key with its last one; says whether it was there.
+    pub(crate) fn remove_entry(&mut self, key: &Key<'_>, name: &[u8]) -> Outcome<bool> {
+        let found = self.read_module(key, |it| Ok(it.get(name)?.map(|_| (it.shape, it.len()))))?;
+        self.room.forget();
+        match found.flatten() {
+            None => Ok(false),
+            Some((_, 1)) => self.remove(key),
+            Some((shape, _)) => {
+                Ok(self.edit(key, |edit| shape.remove(edit, name).map(|()| (true, true)))?)
+            }
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! The names of databases, and the allocator of their numbers.
+//!
+//! Each hash slot has a *directory*: one system record with its names, and with the count of the numbers that it has
+//! given. A name's number lies in the name's slot, so name and database move together.
+//!
+//! Connections keep numbers. So no command takes a name away, not even FORGET, FLUSHALL or a rollback: only a sweep
+//! does, in two steps. It marks a name without a database as *vacant*, and removes it if it is still so [`VACANT_MS`]
+//! later. A number is used only after its mark has been taken off, and so holds for that long at least. No number is
+//! given twice, so one that was kept for too long is refused, and never leads to another's keys.
+
+use std::borrow::Cow;
+
+use cairn_protocol::database::{self, SERIALS};
+use cairn_protocol::database_name::{NO_BRANCH, NO_SUCH_BRANCH};
+use cairn_protocol::slot::{SlotId, slot_of};
+use cairn_store::{Db, Role, Store, StoreError, View};
+
+use crate::base::failure::{Failure, Outcome};
+use crate::keyspace::system::NAMES;
+use crate::keyspace::{RECORD, WriteContext};
+
+/// A name stays for so long at least after it was found without a mark.
+pub const VACANT_MS: u64 = 5 * 60_000;
+/// A directory is searched and written whole, under the shard's lock.
+const DIRECTORY_BYTES_MAX: usize = 64 << 10;
+/// A directory begins with the time of its last sweep (u64) and the last serial number that it gave (u32).
+const HEAD_BYTES: usize = 12;
+/// Each name follows a u32: its serial number, this mark, and its length in the top byte.
+const VACANT: u32 = 1 << 23;
+
+/// A name in a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Entry<'a> {
+    /// The name.
+    pub name: &'a [u8],
+    /// Its database.
+    pub db: Db,
+    /// The next sweep may remove it.
+    pub is_vacant: bool,
+}
+
+/// The names of one slot, in the order of their numbers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Directory<'a> {
+    pub(crate) slot: SlotId,
+    /// Empty for a slot that never had a name.
+    pub(crate) bytes: Cow<'a, [u8]>,
+}
+
+impl<'a> Directory<'a> {
+    /// That of a slot.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`].
+    pub fn of(view: &View<'a>, slot: SlotId) -> Result<Directory<'a>, StoreError> {
+        let value = view.get(Db::STAGE, &view.key(&record_name(slot)))?.map(|it| it.value());
+        let bytes = match value.as_ref().map(|value| (value, value.as_inline())) {
+            None => Cow::default(),
+            Some((_, Some(bytes))) => Cow::Borrowed(bytes),
+            Some((value, None)) => Cow::Owned(value.to_vec()?),
+        };
+        Ok(Directory { slot, bytes })
+    }
+
+    /// The entry of a name.
+    pub fn named(&self, name: &[u8]) -> Option<Entry<'_>> {
+        // Names mostly begin alike.
+        self.entries().find(|entry| entry.name.last() == name.last() && entry.name == name)
+    }
+
+    /// The entry of a database's family.
+    pub(crate) fn numbered(&self, db: Db) -> Option<Entry<'_>> {
+        self.entries().find(|entry| entry.db == db.family())
+    }
+
+    pub(crate) fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
+        let mut rest = self.bytes.get(HEAD_BYTES..).unwrap_or_default();
+        std::iter::from_fn(move || {
+            let (head, behind) = rest.split_first_chunk()?;
+            let word = u32::from_le_bytes(*head);
+            let (name, behind) = behind.split_at_checked((word >> 24) as usize)?;
+            rest = behind;
+            let db = Db(database::allocated(self.slot, word % VACANT));
+            Some(Entry { name, db, is_vacant: word & VACANT != 0 })
+        })
+    }
+
+    fn swept_ms(&self) -> u64 {
+        self.bytes.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    }
+
+    fn last_serial(&self) -> u32 {
+        let bytes = self.bytes.get(size_of::<u64>()..).and_then(<[u8]>::first_chunk);
+        bytes.map_or(0, |bytes| u32::from_le_bytes(*bytes))
+    }
+
+    /// The same slot's with other contents.
+    fn with<'e>(
+        &self,
+        swept_ms: u64,
+        last_serial: u32,
+        entries: impl IntoIterator<Item = Entry<'e>>,
+    ) -> Directory<'static> {
+        let mut bytes = Vec::with_capacity(self.bytes.len());
+        bytes.extend(swept_ms.to_le_bytes().into_iter().chain(last_serial.to_le_bytes()));
+        for Entry { name, db, is_vacant } in entries {
+            let mark = if is_vacant { VACANT } else { 0 };
+            bytes.extend((database::serial(db.0) | mark | (name.len() as u32) << 24).to_le_bytes());
+            bytes.extend_from_slice(name);
+        }
+        Directory { slot: self.slot, bytes: bytes.into() }
+    }
+
+    /// The same with a new name, and the number that this gets.
+    pub(crate) fn allocate(&self, name: &[u8]) -> Outcome<(Directory<'static>, Db)> {
+        let serial = self.last_serial().saturating_add(1);
+        if !SERIALS.contains(&serial) {
+            return Err(Failure::reply(
+                "NAMELIMIT the hash slot of this name has used up its numbers, and none is given twice: choose another name",
+            ));
+        }
+        let new = Entry { name, db: Db(database::allocated(self.slot, serial)), is_vacant: false };
+        let longer = self.with(self.swept_ms(), serial, self.entries().chain([new]));
+        if longer.bytes.len() > DIRECTORY_BYTES_MAX {
+            return Err(Failure::reply(
+                "NAMELIMIT the hash slot of this name has as many names as it can hold: choose another name, or forget databases",
+            ));
+        }
+        Ok((longer, new.db))
+    }
+
+    /// The same without a mark at the name of `db`.
+    pub(crate) fn unmarked(&self, db: Db) -> Directory<'static> {
+        let entries =
+            self.entries().map(|it| Entry { is_vacant: it.is_vacant && it.db != db, ..it });
+        self.with(self.swept_ms(), self.last_serial(), entries)
+    }
+}
+
+/// A slot's directory after a sweep at `now_ms`; None if that changes nothing.
+///
+/// # Errors
+/// [`StoreError::Corrupt`].
+pub fn swept(
+    store: &Store,
+    slot: SlotId,
+    now_ms: u64,
+) -> Result<Option<Directory<'static>>, StoreError> {
+    let view = store.view();
+    let directory = Directory::of(&view, slot)?;
+    if directory.entries().next().is_none() || now_ms.abs_diff(directory.swept_ms()) < VACANT_MS {
+        return Ok(None);
+    }
+    // A rollback of all data brings databases back, and they need their names then.
+    let snapshots = store.snapshots()?.into_iter().map(|it| store.pin_snapshot(&it.name));
+    let snapshots = snapshots.collect::<Result<Vec<_>, _>>()?;
+    let mut kept = Vec::new();
+    for entry in directory.entries() {
+        let mut is_vacant = view.role(entry.db)?.is_none();
+        for snapshot in snapshots.iter().flatten() {
+            is_vacant = is_vacant && snapshot.view().role(entry.db)?.is_none();
+        }
+        kept.extend((!is_vacant || !entry.is_vacant).then_some(Entry { is_vacant, ..entry }));
+    }
+    let is_same = directory.entries().eq(kept.iter().copied());
+    Ok((!is_same).then(|| directory.with(now_ms, directory.last_serial(), kept)))
+}
+
+/// The database of a name, marked or not. Damage is told by whoever scrubs.
+pub fn number_of(view: &View<'_>, name: &[u8]) -> Option<Db> {
+    Directory::of(view, slot_of(name)).ok()?.named(name).map(|entry| entry.db)
+}
+
+/// The name of a database's family.
+///
+/// # Errors
+/// [`StoreError::Corrupt`].
+pub fn name_of(view: &View<'_>, db: Db) -> Result<Option<Vec<u8>>, StoreError> {
+    if !database::is_allocated(db.0) {
+        return Ok(None);
+    }
+    Ok(Directory::of(view, database::slot(db.0))?.numbered(db).map(|entry| entry.name.to_vec()))
+}
+
+/// The branch of that name in a database's family.
+pub(crate) fn branch_named(view: &View<'_>, db: Db, name: &[u8]) -> Result<Option<Db>, StoreError> {
+    let mut family = view.family(db)?.into_iter();
+    Ok(family.find(|(_, it)| it.role == Role::Branch && it.name == name).map(|(branch, _)| branch))
+}
+
+/// The same, or else a number that every command refuses.
+pub(crate) fn branch_or_none(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Db> {
+    let none = db.relative(NO_BRANCH);
+    match branch_named(view, db, name)? {
+        Some(branch) => Ok(branch),
+        // A family may have given that number before engine version 4.
+        None if view.role(none)?.is_some() => Err(NO_SUCH_BRANCH.into()),
+        None => Ok(none),
+    }
+}
+
+/// The name of the system record that holds a slot's directory.
+pub(crate) fn record_name(slot: SlotId) -> [u8; NAMES.len() + 2] {
+    let mut name = [0; NAMES.len() + 2];
+    name[..NAMES.len()].copy_from_slice(NAMES);
+    name[NAMES.len()..].copy_from_slice(&slot.get().to_le_bytes());
+    name
+}
+
+impl WriteContext<'_> {
+    /// Writes a directory.
+    pub(crate) fn put_directory(&mut self, directory: &Directory<'_>) -> Outcome {
+        let name = record_name(directory.slot);
+        let key = self.store.key(&name);
+        self.room.forget();
+        Ok(self.store.put_record(&key, RECORD, &directory.bytes)?)
+    }
+
+    /// Refuses a new name while the shard is at its memory limit.
+    pub(crate) fn admit_name(&self) -> Outcome {
+        match self.room.gauge(&self.store) {
+            Some(shard) if shard.is_full() => Err(shard.refusal().into()),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,340 @@
+//! The receipts of a shard: for each [sender](cairn_protocol::once), the operations of its newest request and their
+//! replies. They are system records, so they outlive a restart and travel with a pool.
+//!
+//! All replicas have the same operations in a receipt, since that decides what is executed. The replies decide
+//! nothing, and a replica without room leaves long ones out.
+//!
+//! ```text
+//! name                 value
+//! tag                  the newest time that was forgotten (8), to whom the shard is closed (1)
+//! tag, sender (8)      time_us (8); for each operation: step (1), part (2), form (1), length (4), reply
+//! ```
+
+use cairn_protocol::once::{Once, SenderKind, WINDOW_US};
+use cairn_protocol::resp::Proto;
+use cairn_store::{Db, Demand, Key, Result, Spare, Store};
+
+use crate::keyspace::Door;
+use crate::keyspace::shard::RECORD;
+
+/// A reply up to this length is always kept.
+pub const SHORT_REPLY_BYTES: usize = 128;
+/// Each kind of senders may take this part of the memory limit on top of it, and at least so many bytes.
+const BUDGET_PART: u64 = 32;
+const BUDGET_BYTES_MIN: u64 = 2 << 20;
+/// A longer buffer is given back after its use.
+const BUFFER_BYTES: usize = 256 << 10;
+const TIME_BYTES: usize = 8;
+
+/// The room for the receipts of one kind of senders.
+pub(crate) fn budget_bytes(store: &Store) -> u64 {
+    (store.limit_bytes() / BUDGET_PART).max(BUDGET_BYTES_MIN)
+}
+
+/// The outcome of an operation, as far as a receipt has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kept<'a> {
+    /// It was begun, and its reply is not kept.
+    Nothing,
+    /// Another shard had its keys.
+    Elsewhere,
+    /// Its reply.
+    Reply(Proto, &'a [u8]),
+}
+
+impl<'a> Kept<'a> {
+    pub(crate) fn encode(self) -> (u8, &'a [u8]) {
+        match self {
+            Kept::Nothing => (0, &[]),
+            Kept::Elsewhere => (1, &[]),
+            Kept::Reply(Proto::Resp2, reply) => (2, reply),
+            Kept::Reply(Proto::Resp3, reply) => (3, reply),
+        }
+    }
+
+    pub(crate) fn decode(form: u8, reply: &'a [u8]) -> Kept<'a> {
+        match form {
+            1 => Kept::Elsewhere,
+            2 => Kept::Reply(Proto::Resp2, reply),
+            3 => Kept::Reply(Proto::Resp3, reply),
+            _ => Kept::Nothing,
+        }
+    }
+}
+
+/// Why an operation is not executed now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Bar<'a> {
+    /// It has come before.
+    Seen(Kept<'a>),
+    /// It may have, and its receipt would be gone.
+    TooLate,
+    /// Its receipt would have to be kept for too long.
+    TooEarly,
+    /// The receipts have used up their room.
+    Closed,
+}
+
+/// The record that concerns all senders of a kind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Horizon {
+    /// No request up to this time is executed any more.
+    pub(crate) forgotten_us: u64,
+    pub(crate) closed: Closed,
+}
+
+/// The senders whose new operations are refused for lack of room.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Closed {
+    #[default]
+    Not,
+    /// Those without a receipt. The others mostly replace theirs.
+    ToNew,
+    ToAll,
+}
+
+impl Closed {
+    pub(crate) fn decode(byte: u8) -> Closed {
+        [Closed::Not, Closed::ToNew, Closed::ToAll][usize::from(byte.min(2))]
+    }
+}
+
+impl Horizon {
+    pub(crate) fn of(store: &Store, kind: SenderKind) -> Result<Horizon> {
+        let Some(record) = store.get(Db::STAGE, &store.key(kind.tag()))? else {
+            return Ok(Horizon::default());
+        };
+        let bytes = record.value().to_vec()?;
+        let closed = Closed::decode(bytes.get(TIME_BYTES).copied().unwrap_or(0));
+        Ok(Horizon { forgotten_us: time_of(&bytes), closed })
+    }
+}
+
+/// The time with which both kinds of records begin.
+pub(crate) fn time_of(value: &[u8]) -> u64 {
+    value.first_chunk().copied().map_or(0, u64::from_le_bytes)
+}
+
+fn name_of((kind, sender): (SenderKind, u64)) -> [u8; 14] {
+    let mut name = [0; 14];
+    name[..6].copy_from_slice(kind.tag());
+    name[6..].copy_from_slice(&sender.to_le_bytes());
+    name
+}
+
+/// The operations in a receipt, by step and part.
+fn operations(receipt: &[u8]) -> impl Iterator<Item = ((u8, u16), Kept<'_>)> {
+    let mut rest = receipt.get(TIME_BYTES..).unwrap_or_default();
+    std::iter::from_fn(move || {
+        let (&[step, low, high, form, len @ ..], tail) = rest.split_first_chunk::<8>()?;
+        let reply;
+        (reply, rest) = tail.split_at_checked(u32::from_le_bytes(len) as usize)?;
+        Some(((step, u16::from_le_bytes([low, high])), Kept::decode(form, reply)))
+    })
+}
+
+/// The receipt that is open. A pipeline's operations follow each other, so it is read and stored once for all of them.
+#[derive(Debug, Default)]
+pub(crate) struct Receipts {
+    sender: Option<(SenderKind, u64)>,
+    /// The hash of its name.
+    hash: u64,
+    bytes: Vec<u8>,
+    /// Its length in the pool.
+    stored_bytes: u64,
+    /// The highest step and part in it.
+    last: Option<(u8, u16)>,
+    is_changed: bool,
+    /// Copies of these records, by kind.
+    horizons: [Option<Horizon>; 2],
+}
+
+impl Receipts {
+    /// Whether a receipt has to be [stored](Self::store) before its entry ends.
+    #[inline]
+    pub(crate) fn is_open(&self) -> bool {
+        self.sender.is_some()
+    }
+
+    /// Whether it is the one of this operation.
+    #[inline]
+    pub(crate) fn is_open_for(&self, once: &Once) -> bool {
+        self.sender == Some((once.kind, once.sender))
+    }
+
+    /// Forgets all that was read of the pool, or not written to it.
+    pub(crate) fn discard(&mut self) {
+        (self.sender, self.is_changed, self.horizons) = (None, false, [None; 2]);
+    }
+
+    /// Closes the open receipt.
+    pub(crate) fn store(&mut self, door: &mut Door<'_>) -> Result<()> {
+        let is_changed = std::mem::take(&mut self.is_changed);
+        if let Some(sender) = self.sender.take().filter(|_| is_changed) {
+            let name = Key { bytes: &name_of(sender), slot: sender.0.slot(), hash: self.hash };
+            // A sender's receipts mostly have one length, and are then written in place.
+            match self.bytes.len() {
+                len @ ..=SHORT_REPLY_BYTES if len as u64 == self.stored_bytes => {
+                    door.write_record(&name, 0, &self.bytes)?
+                }
+                _ => door.put_record(&name, RECORD, &self.bytes)?,
+            }
+        }
+        if self.bytes.capacity() > BUFFER_BYTES {
+            self.bytes = Vec::new();
+        }
+        Ok(())
+    }
+
+    /// Opens the receipt of an operation's sender.
+    pub(crate) fn open(&mut self, door: &mut Door<'_>, once: &Once) -> Result<()> {
+        self.store(door)?;
+        self.read(door, once)
+    }
+
+    /// The same, while none is open.
+    pub(crate) fn read(&mut self, store: &Store, once: &Once) -> Result<()> {
+        if self.horizons[once.kind as usize].is_none() {
+            self.horizons[once.kind as usize] = Some(Horizon::of(store, once.kind)?);
+        }
+        let sender = (once.kind, once.sender);
+        let name = name_of(sender);
+        let name = store.key_in(once.kind.slot(), &name);
+        self.hash = name.hash;
+        self.bytes.clear();
+        if let Some(record) = store.get(Db::STAGE, &name)? {
+            let value = record.value();
+            value.read(0..value.len(), |part| self.bytes.extend_from_slice(part))?;
+        }
+        (self.sender, self.stored_bytes) = (Some(sender), self.bytes.len() as u64);
+        self.last = operations(&self.bytes).map(|(number, _)| number).max();
+        Ok(())
+    }
+
+    /// The outcome of an operation of the receipt's request. A whole command and its parts bar each other.
+    fn find(&self, (step, part): (u8, u16)) -> Option<Kept<'_>> {
+        if self.last.is_none_or(|last| last < (step, part) && last != (step, 0)) {
+            return None;
+        }
+        let mut of_step = operations(&self.bytes).filter(|(number, _)| number.0 == step);
+        of_step.find_map(|((_, known), kept)| match (known, kept) {
+            _ if known == part => Some(kept),
+            // The data were spread since. The parts add up to the whole's reply: the first has all of a count.
+            (0, Kept::Reply(proto, [b':', ..])) if part > 1 => Some(Kept::Reply(proto, b":0\r\n")),
+            (0, Kept::Reply(_, [b':' | b'+' | b'-', ..])) => Some(kept),
+            _ => (known == 0 || part == 0).then_some(Kept::Nothing),
+        })
+    }
+
+    /// The reason not to execute an operation whose receipt is open, if there is one.
+    pub(crate) fn bar(&self, once: &Once, now_ms: u64) -> Option<Bar<'_>> {
+        let (known_us, now_us) = (time_of(&self.bytes), now_ms.saturating_mul(1000));
+        if known_us == once.time_us
+            && let Some(kept) = self.find((once.step, once.part))
+        {
+            return Some(Bar::Seen(kept));
+        }
+        let horizon = self.horizons[once.kind as usize].unwrap_or_default();
+        let is_far = once.kind == SenderKind::Client && once.time_us.abs_diff(now_us) > WINDOW_US;
+        match () {
+            () if once.time_us < known_us || once.time_us <= horizon.forgotten_us => {
+                Some(Bar::TooLate)
+            }
+            () if is_far => Some(if once.time_us < now_us { Bar::TooLate } else { Bar::TooEarly }),
+            () if horizon.closed == Closed::ToNew && known_us == 0 => Some(Bar::Closed),
+            () => (horizon.closed == Closed::ToAll).then_some(Bar::Closed),
+        }
+    }
+
+    /// Whether a reply of this length would be kept. Long ones leave a quarter of the budget to short ones.
+    pub(crate) fn has_room(&self, store: &Store, once: &Once, len_bytes: u64) -> bool {
+        let own_bytes = if time_of(&self.bytes) == once.time_us { self.bytes.len() } else { 0 };
+        let own_bytes = len_bytes.saturating_add(own_bytes as u64);
+        let others_bytes = store.view().receipt_bytes(once.kind).saturating_sub(self.stored_bytes);
+        own_bytes.saturating_add(others_bytes) <= budget_bytes(store) / 4 * 3
+            && len_bytes <= u32::MAX.into()
+            && !store.refuses_to_grow()
+            && (own_bytes <= BUFFER_BYTES as u64
+                || store.has_plenty(&Demand::of_nodes(own_bytes), Spare::Deletes))
+    }
+
+    /// Adds an operation that nothing has [barred](Self::bar). Without `must_store` it lasts only if the receipt is
+    /// stored for another one.
+    pub(crate) fn add(&mut self, store: &Store, once: &Once, kept: Kept<'_>, must_store: bool) {
+        let len = kept.encode().1.len();
+        let fits = len <= SHORT_REPLY_BYTES || self.has_room(store, once, len as u64);
+        if time_of(&self.bytes) != once.time_us {
+            self.bytes.clear();
+            self.bytes.extend_from_slice(&once.time_us.to_le_bytes());
+            self.last = None;
+        }
+        let (form, reply) = if fits { kept } else { Kept::Nothing }.encode();
+        let [low, high] = once.part.to_le_bytes();
+        let head = [[once.step, low, high, form], (reply.len() as u32).to_le_bytes()];
+        self.bytes.extend_from_slice(head.as_flattened());
+        self.bytes.extend_from_slice(reply);
+        self.last = self.last.max(Some((once.step, once.part)));
+        self.is_changed |= must_store;
+    }
+
+    /// Changes the horizon of a kind of senders.
+    pub(crate) fn move_horizon(
+        &mut self,
+        door: &mut Door<'_>,
+        kind: SenderKind,
+        change: impl FnOnce(&mut Horizon),
+    ) -> Result<()> {
+        let before = Horizon::of(door, kind)?;
+        let mut horizon = before;
+        change(&mut horizon);
+        self.horizons[kind as usize] = Some(horizon);
+        if horizon == before {
+            return Ok(());
+        }
+        let value = [&horizon.forgotten_us.to_le_bytes()[..], &[horizon.closed as u8]].concat();
+        door.put_record(&door.key(kind.tag()), RECORD, &value)
+    }
+
+    /// Deletes those of these senders' receipts that are older than `before_us`.
+    pub(crate) fn forget(
+        &mut self,
+        door: &mut Door<'_>,
+        (kind, before_us): (SenderKind, u64),
+        senders: impl Iterator<Item = u64>,
+    ) -> Result<()> {
+        let mut newest_us = 0;
+        for sender in senders {
+            self.open(door, &Once { kind, sender, ..Once::default() })?;
+            // The sender may have come again since the leader looked.
+            if time_of(&self.bytes) < before_us {
+                newest_us = newest_us.max(time_of(&self.bytes));
+                self.sender = None;
+                door.remove_record(&door.key(&name_of((kind, sender))))?;
+            }
+        }
+        self.move_horizon(door, kind, |it| it.forgotten_us = it.forgotten_us.max(newest_us))
+    }
+
+    /// Takes in a record about clients from the shard that gives some of its keys to this one.
+    pub(crate) fn merge(&mut self, door: &mut Door<'_>, name: &[u8], value: &[u8]) -> Result<()> {
+        let (kind, time_us) = (SenderKind::Client, time_of(value));
+        let Some(sender) = sender_in(kind, name) else {
+            return self
+                .move_horizon(door, kind, |it| it.forgotten_us = it.forgotten_us.max(time_us));
+        };
+        let request = Once { kind, sender, time_us, ..Once::default() };
+        self.open(door, &request)?;
+        for ((step, part), kept) in operations(value) {
+            let known_us = time_of(&self.bytes);
+            if known_us < time_us || known_us == time_us && self.find((step, part)).is_none() {
+                self.add(door, &Once { step, part, ..request }, kept, true);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The sender whose receipt has this name.
+pub(crate) fn sender_in(kind: SenderKind, name: &[u8]) -> Option<u64> {
+    name.strip_prefix(kind.tag())?.try_into().ok().map(u64::from_le_bytes)
+}

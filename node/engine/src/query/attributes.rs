@@ -1,0 +1,222 @@
+//! The FILTER of VSIM: a condition on the members of a JSON object, such as `.year > 1980 and "tea" in .tags`.
+//!
+//! Its operators and conversions are those of Redis's vector sets, and differ from those of FT.AGGREGATE.
+
+use std::borrow::Cow;
+
+use super::budget::Budget;
+use crate::base::failure::{Failure, Outcome};
+use crate::values::json::{self, Document, Kind, Node};
+
+const TEXT_BYTES_MAX: usize = 1 << 20;
+const DEPTH_MAX: usize = 100;
+/// The strength of `**`, which alone binds from the right.
+const POWER: u8 = 5;
+
+type Binary = fn(&Value<'_>, &Value<'_>) -> f64;
+
+/// Operators with the strength by which they bind. Longer ones stand before their beginnings.
+const OPERATORS: [(&[&str], u8, Binary); 15] = [
+    (&["or", "||"], 0, |a, b| (a.holds() || b.holds()).into()),
+    (&["and", "&&"], 1, |a, b| (a.holds() && b.holds()).into()),
+    (&["=="], 2, |a, b| a.equals(b).into()),
+    (&["!="], 2, |a, b| (!a.equals(b)).into()),
+    (&["<="], 2, |a, b| (a.number() <= b.number()).into()),
+    (&[">="], 2, |a, b| (a.number() >= b.number()).into()),
+    (&["<"], 2, |a, b| (a.number() < b.number()).into()),
+    (&[">"], 2, |a, b| (a.number() > b.number()).into()),
+    (&["in"], 2, |a, b| b.contains(a).into()),
+    (&["+"], 3, |a, b| a.number() + b.number()),
+    (&["-"], 3, |a, b| a.number() - b.number()),
+    (&["**"], POWER, |a, b| libm::pow(a.number(), b.number())),
+    (&["*"], 4, |a, b| a.number() * b.number()),
+    (&["/"], 4, |a, b| a.number() / b.number()),
+    (&["%"], 4, |a, b| a.number() % b.number()),
+];
+
+#[derive(Clone)]
+enum Value<'a> {
+    Null,
+    Number(f64),
+    Text(Cow<'a, [u8]>),
+    List(Vec<Value<'a>>),
+}
+
+fn number(text: &[u8]) -> Option<f64> {
+    str::from_utf8(text).ok()?.trim_ascii_start().parse().ok()
+}
+
+impl<'a> Value<'a> {
+    /// An object is no value, and neither is an array with one in it.
+    fn of(node: &Node<'a>) -> Option<Value<'a>> {
+        Some(match node.kind() {
+            Kind::Null => Value::Null,
+            Kind::String => Value::Text(node.string().ok()??),
+            Kind::Array => {
+                Value::List(node.children().map(|it| Value::of(&it.ok()?)).collect::<Option<_>>()?)
+            }
+            _ => Value::Number(node.as_f64().or(node.as_bool().map(f64::from))?),
+        })
+    }
+
+    fn number(&self) -> f64 {
+        match self {
+            Value::Number(number) => *number,
+            Value::Text(text) if text.len() < 256 => number(text).unwrap_or(0.0),
+            _ => 0.0,
+        }
+    }
+
+    fn holds(&self) -> bool {
+        match self {
+            Value::Text(text) => !text.is_empty(),
+            Value::List(_) => true,
+            other => other.number() != 0.0,
+        }
+    }
+
+    fn equals(&self, other: &Value<'_>) -> bool {
+        match (self, other) {
+            (Value::Text(one), Value::Text(other)) => one == other,
+            (Value::Null, other) | (other, Value::Null) => matches!(other, Value::Null),
+            _ => self.number() == other.number(),
+        }
+    }
+
+    fn contains(&self, part: &Value<'_>) -> bool {
+        match (self, part) {
+            (Value::List(values), _) => values.iter().any(|value| value.equals(part)),
+            (Value::Text(text), Value::Text(part)) => memchr::memmem::find(text, part).is_some(),
+            _ => false,
+        }
+    }
+}
+
+enum Term<'a> {
+    Literal(Value<'a>),
+    Member(&'a [u8]),
+    Not(Box<Term<'a>>),
+    /// Each operator takes the value of all that stands before it.
+    Chain(Box<Term<'a>>, Vec<(Binary, Term<'a>)>),
+}
+
+impl Term<'_> {
+    /// None if the object lacks any member that the term names, even one beside a true `or`.
+    fn value<'v>(&'v self, object: Option<&Node<'v>>) -> Option<Cow<'v, Value<'v>>> {
+        Some(Cow::Owned(match self {
+            Term::Literal(value) => return Some(Cow::Borrowed(value)),
+            Term::Member(name) => {
+                Value::of(&object?.entries().map_while(Result::ok).find(|it| *it.0 == **name)?.1)?
+            }
+            Term::Not(term) => Value::Number((!term.value(object)?.holds()).into()),
+            Term::Chain(first, rest) => {
+                return rest.iter().try_fold(first.value(object)?, |left, (operator, right)| {
+                    Some(Cow::Owned(Value::Number(operator(&left, &*right.value(object)?))))
+                });
+            }
+        }))
+    }
+}
+
+/// A filter that was parsed.
+pub(crate) struct Condition<'a> {
+    root: Term<'a>,
+    text_bytes: u64,
+    members: u64,
+}
+
+impl<'a> Condition<'a> {
+    pub(crate) fn parse(text: &'a [u8]) -> Outcome<Condition<'a>> {
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(Failure::reply("ERR a FILTER expression may have 1 MiB"));
+        }
+        let mut parser = Parser { rest: text, members: 0 };
+        let root = parser.chain(0, 0).filter(|_| parser.rest.is_empty()).ok_or_else(|| {
+            let near = parser.rest[..parser.rest.len().min(64)].escape_ascii();
+            Failure::text(format!("ERR syntax error in FILTER expression near: {near}"))
+        })?;
+        Ok(Condition { root, text_bytes: text.len() as u64, members: parser.members })
+    }
+
+    /// Whether it holds for these attributes. A text that is no JSON object has no members.
+    pub(crate) fn holds(&self, attributes: &[u8], budget: &mut Budget) -> Outcome<bool> {
+        budget.read(self.text_bytes + (self.members + 4) * attributes.len() as u64)?;
+        let parsed = json::parse(attributes, None).ok();
+        let document = parsed.as_ref().map(|parsed| Document::of(&parsed.bytes));
+        let object = document.as_ref().map(Document::root).transpose()?;
+        let value = self.root.value(object.as_ref().filter(|it| it.kind() == Kind::Object));
+        Ok(value.is_some_and(|value| value.holds()))
+    }
+}
+
+struct Parser<'a> {
+    rest: &'a [u8],
+    members: u64,
+}
+
+impl<'a> Parser<'a> {
+    /// Leaves out blanks, and reads `token` if it stands behind them.
+    fn eat(&mut self, token: &str) -> bool {
+        self.rest = self.rest.trim_ascii_start();
+        self.rest.strip_prefix(token.as_bytes()).map(|rest| self.rest = rest).is_some()
+    }
+
+    fn take_while(&mut self, mut belongs: impl FnMut(u8) -> bool) -> &'a [u8] {
+        let len = self.rest.iter().take_while(|byte| belongs(**byte)).count();
+        self.rest.split_off(..len).unwrap_or_default()
+    }
+
+    /// Operands with operators between them that bind at least so strongly.
+    fn chain(&mut self, least: u8, depth: usize) -> Option<Term<'a>> {
+        let (first, mut rest) = (self.operand(depth)?, Vec::new());
+        while let Some((_, strength, operator)) =
+            OPERATORS.iter().find(|it| it.1 >= least && it.0.iter().any(|token| self.eat(token)))
+        {
+            rest.push((*operator, self.chain((strength + 1).min(POWER), depth + 1)?));
+        }
+        Some(if rest.is_empty() { first } else { Term::Chain(Box::new(first), rest) })
+    }
+
+    fn operand(&mut self, depth: usize) -> Option<Term<'a>> {
+        if depth > DEPTH_MAX {
+            None
+        } else if self.eat("!") || self.eat("not") {
+            Some(Term::Not(Box::new(self.operand(depth + 1)?)))
+        } else if self.eat("(") {
+            self.chain(0, depth + 1).filter(|_| self.eat(")"))
+        } else if self.eat(".") {
+            self.members += 1;
+            let name =
+                self.take_while(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+            (!name.is_empty()).then_some(Term::Member(name))
+        } else if self.eat("[") {
+            let mut values = Vec::new();
+            while !self.eat("]") {
+                values
+                    .push(self.scalar().filter(|_| self.eat(",") || self.rest.starts_with(b"]"))?);
+            }
+            Some(Term::Literal(Value::List(values)))
+        } else {
+            self.scalar().map(Term::Literal)
+        }
+    }
+
+    fn scalar(&mut self) -> Option<Value<'a>> {
+        if self.eat("null") {
+            return Some(Value::Null);
+        }
+        if let Some(quote) = ["'", "\""].into_iter().find(|quote| self.eat(quote)) {
+            // A backslash keeps a quote from ending the text, and stays in it.
+            let mut is_escaped = false;
+            let text = self.take_while(|byte| {
+                let belongs = is_escaped || [byte] != quote.as_bytes();
+                is_escaped = !is_escaped && byte == b'\\';
+                belongs
+            });
+            return self.eat(quote).then_some(Value::Text(text.into()));
+        }
+        let sign = if self.eat("-") { -1.0 } else { 1.0 };
+        let digits = self.take_while(|byte| byte.is_ascii_digit() || b".eE".contains(&byte));
+        Some(Value::Number(sign * number(digits)?))
+    }
+}

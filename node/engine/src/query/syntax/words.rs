@@ -1,0 +1,120 @@
+//! A word of a query as the terms of an index. The grammar knows only ASCII, so `tea’s` and `東京` come here whole.
+
+use std::collections::BTreeSet;
+
+use super::ast::{Kind, Node};
+use super::error::QueryError;
+use super::parser::{Parser, all_of, any_of};
+use super::schema::FieldKind;
+use crate::query::text::words::{TextVersion, inner_spans, is_syllable, normal_form};
+
+/// The way in which a word is looked for.
+#[derive(Clone, Copy)]
+pub(super) enum Sought {
+    Whole,
+    /// With a star at these ends.
+    Starred {
+        before: bool,
+        behind: bool,
+    },
+    /// With so many changes at most.
+    Fuzzy(u8),
+}
+
+impl Parser<'_> {
+    /// The part that looks for all words in a written one. `None` if it has only stop words.
+    pub(super) fn written_word(
+        &mut self,
+        written: &[u8],
+        sought: Sought,
+    ) -> Result<Option<Node>, QueryError> {
+        let analysis = self.request.analysis;
+        if written.is_ascii() || analysis.version == TextVersion::Ascii {
+            return self.term(written, sought);
+        }
+        let spans = inner_spans(written).map(|span| self.count_part().map(|()| span));
+        let (spans, mut parts) = (spans.collect::<Result<Vec<_>, _>>()?, Vec::new());
+        let has_syllable = |at: usize| is_syllable(&written[at..]);
+        for run in spans
+            .chunk_by(|a, b| a.end == b.start && has_syllable(a.start) && has_syllable(b.start))
+        {
+            let span = run[0].start..run[run.len() - 1].end;
+            let sought = match sought {
+                // A row of syllables is found anywhere in a longer one, so it needs no pattern.
+                _ if has_syllable(span.start) => Sought::Whole,
+                Sought::Starred { before, behind } => Sought::Starred {
+                    before: before && span.start == 0,
+                    behind: behind && span.end == written.len(),
+                },
+                other => other,
+            };
+            parts.extend(match run {
+                [_] => self.term(&written[span], sought)?,
+                _ => self.with_synonyms(&written[span.clone()], self.in_a_row(&written[span]))?,
+            });
+        }
+        Ok(all_of(parts, |kind| self.node(kind)))
+    }
+
+    /// The part that looks for the words of a text, one behind the other.
+    fn in_a_row(&self, text: &[u8]) -> Option<Node> {
+        let mut words: Vec<_> = self.request.analysis.words(text).collect();
+        Some(self.node(match words.len() {
+            0 | 1 => Kind::Word { word: words.pop()?, stem: None },
+            _ => Kind::Phrase(words),
+        }))
+    }
+
+    fn term(&mut self, written: &[u8], sought: Sought) -> Result<Option<Node>, QueryError> {
+        let (word, analysis) = (normal_form(written), self.request.analysis);
+        let kind = match sought {
+            Sought::Fuzzy(distance) => Kind::Fuzzy { word, distance },
+            Sought::Starred { before: true, behind: true } => Kind::Infix(word),
+            Sought::Starred { before: true, .. } => Kind::Suffix(word),
+            Sought::Starred { behind: true, .. } => Kind::Prefix(word),
+            _ if analysis.stop_words.contains(&word) => return Ok(None),
+            _ => {
+                let stem =
+                    self.stems(&word).then(|| analysis.language.stem(&word, analysis.version));
+                return self.with_synonyms(written, Some(self.node(Kind::Word { word, stem })));
+            }
+        };
+        Ok(Some(self.node(kind)))
+    }
+
+    /// The part that looks for a word, widened by the word's synonyms.
+    fn with_synonyms(
+        &mut self,
+        written: &[u8],
+        own: Option<Node>,
+    ) -> Result<Option<Node>, QueryError> {
+        let synonyms = self.request.schema.synonyms();
+        if synonyms.0.is_empty() || self.request.verbatim {
+            return Ok(own);
+        }
+        let word = normal_form(written);
+        let (mut parts, mut seen) = (Vec::from_iter(own), BTreeSet::from([&word[..]]));
+        for synonym in synonyms.of(&word) {
+            // A long one may be many words.
+            (0..=synonym.len() / 16).try_for_each(|_| self.count_part())?;
+            if seen.insert(synonym) {
+                parts.extend(self.in_a_row(synonym));
+            }
+        }
+        Ok(any_of(parts, |kind| self.node(kind)))
+    }
+
+    /// Whether this word is looked for by its stem, too.
+    fn stems(&self, word: &[u8]) -> bool {
+        let stemmed = |name: &Vec<u8>| {
+            let field = self.request.schema.field(name);
+            field.is_some_and(|field| field.kind == FieldKind::Text { stemmed: true })
+        };
+        !self.request.verbatim
+            && !word.iter().all(|byte| byte.is_ascii_digit() || *byte == b'-')
+            && match &self.fields {
+                Some(fields) => fields.iter().any(stemmed),
+                None => self.request.schema.stems(),
+            }
+    }
+}

@@ -1,0 +1,68 @@
+//! The groups of synonyms of an index. Queries are widened by them, so no document is indexed again for a new one.
+//!
+//! They are part of the definition, which every search reads. So they lie in sorted lines that are searched in place:
+//! `t` term, tab, group; and `g` group, tab, term.
+
+use std::collections::BTreeSet;
+
+const BY_TERM: u8 = b't';
+const BY_GROUP: u8 = b'g';
+
+/// The lines.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Synonyms<'a>(pub(crate) &'a [u8]);
+
+impl<'a> Synonyms<'a> {
+    /// The lines with more terms in a group. Neither has a control character.
+    pub(crate) fn with(self, group: &[u8], terms: &[Vec<u8>]) -> Vec<u8> {
+        let line =
+            |kind, first: &[u8], second: &[u8]| [&[kind], first, b"\t", second, b"\n"].concat();
+        let both =
+            terms.iter().flat_map(|it| [line(BY_TERM, it, group), line(BY_GROUP, group, it)]);
+        let new: Vec<_> = both.collect();
+        let old = self.0.split_inclusive(|byte| *byte == b'\n');
+        let mut lines: Vec<_> = old.chain(new.iter().map(Vec::as_slice)).collect();
+        lines.sort();
+        lines.dedup();
+        lines.concat()
+    }
+
+    /// Each term with each of its groups, in order.
+    pub(crate) fn pairs(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        self.behind(vec![BY_TERM]).filter_map(|line| {
+            let tab = memchr::memchr(b'\t', line)?;
+            Some((&line[..tab], &line[tab + 1..]))
+        })
+    }
+
+    /// The terms of all groups that have a word, as often as they stand there.
+    pub(crate) fn of(self, word: &[u8]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let groups = self.behind([&[BY_TERM], word, b"\t"].concat());
+        groups.flat_map(move |group| self.behind([&[BY_GROUP], group, b"\t"].concat()))
+    }
+
+    /// A group, and its terms that `fewer` lacks. None if that lacks nothing, or has a pair of its own.
+    pub(crate) fn beyond(self, fewer: Synonyms<'a>) -> Option<Vec<&'a [u8]>> {
+        let [own, others]: [BTreeSet<_>; 2] = [self, fewer].map(|it| it.pairs().collect());
+        let &(_, group) = own.difference(&others).next().filter(|_| own.is_superset(&others))?;
+        let terms = own.difference(&others).filter(|pair| pair.1 == group).map(|pair| pair.0);
+        Some([group].into_iter().chain(terms).collect())
+    }
+
+    /// The rest of each line that begins so.
+    fn behind(self, head: Vec<u8>) -> impl Iterator<Item = &'a [u8]> {
+        let (lines, mut low, mut high) = (self.0, 0, self.0.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            let start = memchr::memrchr(b'\n', &lines[low..middle]).map_or(low, |at| low + at + 1);
+            if lines[start..] < head[..] {
+                low = memchr::memchr(b'\n', &lines[middle..]).map_or(high, |at| middle + at + 1);
+            } else {
+                high = start;
+            }
+        }
+        lines[low..]
+            .split(|byte| *byte == b'\n')
+            .map_while(move |line| line.strip_prefix(&head[..]))
+    }
+}

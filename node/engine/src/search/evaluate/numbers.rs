@@ -1,0 +1,133 @@
+//! Sets of documents: how one is made of postings, and where a document stands in one.
+
+use roaring::RoaringBitmap;
+
+use crate::index::postings::Number;
+use crate::index::runs::{Block, Column, POSTINGS_MAX};
+
+/// Numbers that wait to be put into a set.
+const WAITING_MAX: usize = 1 << 14;
+/// A bit for each number of a range costs less than sorting or searching, if there is a document among so many.
+const SPREAD_MAX: usize = 256;
+
+/// Gathers documents that come in any order.
+pub(crate) struct Union {
+    all: RoaringBitmap,
+    waiting: Vec<Number>,
+    column: Column,
+}
+
+impl Union {
+    pub(crate) fn new() -> Union {
+        Union { all: RoaringBitmap::new(), waiting: Vec::new(), column: [0; POSTINGS_MAX] }
+    }
+
+    #[inline]
+    pub(crate) fn add(&mut self, block: &Block<'_>) {
+        self.waiting.extend_from_slice(block.numbers(&mut self.column));
+        self.extend([]);
+    }
+
+    #[inline]
+    pub(crate) fn extend(&mut self, numbers: impl IntoIterator<Item = Number>) {
+        self.waiting.extend(numbers);
+        if self.waiting.len() >= WAITING_MAX {
+            self.flush();
+        }
+    }
+
+    fn flush(&mut self) {
+        let bounds = |(least, most): (Number, Number), it: &Number| (least.min(*it), most.max(*it));
+        let (least, most) = self.waiting.iter().fold((Number::MAX, 0), bounds);
+        let first = least & !7;
+        let new = match most.checked_sub(first) {
+            None => return,
+            Some(span) if span as usize / SPREAD_MAX < self.waiting.len() => {
+                let mut bits = vec![0u8; span as usize / 8 + 1];
+                self.waiting.iter().for_each(|it| bits[(it - first) as usize / 8] |= 1 << (it % 8));
+                RoaringBitmap::from_lsb0_bytes(first, &bits)
+            }
+            Some(_) => {
+                self.waiting.sort_unstable();
+                self.waiting.iter().collect()
+            }
+        };
+        self.all |= new;
+        self.waiting.clear();
+    }
+
+    pub(crate) fn finish(mut self) -> RoaringBitmap {
+        self.flush();
+        self.all
+    }
+}
+
+/// Documents in ascending order, each found by its number at once.
+pub(crate) struct Ranked {
+    pub(crate) numbers: Vec<Number>,
+    /// For each eight numbers from the first on, the documents before them and a bit for each. A sparse set has none.
+    eights: Vec<(u32, u8)>,
+}
+
+/// The bits that each byte has. A processor's own instruction for that cannot be relied on.
+const ONES: [u8; 256] = {
+    let (mut ones, mut byte) = ([0; 256], 0);
+    while byte < ones.len() {
+        ones[byte] = byte.count_ones() as u8;
+        byte += 1;
+    }
+    ones
+};
+
+impl Ranked {
+    pub(crate) fn of(set: &RoaringBitmap) -> Ranked {
+        let mut numbers = vec![0; set.len() as usize];
+        let _ = set.iter().next_many(&mut numbers);
+        let mut eights = Vec::new();
+        if let [first, .., last] = numbers[..]
+            && (last - first) as usize / SPREAD_MAX < numbers.len()
+        {
+            eights.resize((last - first) as usize / 8 + 1, (0, 0));
+            for (place, number) in numbers.iter().enumerate().rev() {
+                let (before, bits) = &mut eights[(number - first) as usize / 8];
+                (*before, *bits) = (place as u32, *bits | 1 << ((number - first) % 8));
+            }
+        }
+        Ranked { numbers, eights }
+    }
+
+    /// Leaves those postings of a block that are of these documents: the place of each among them, and its frequency.
+    /// Few documents leave most blocks packed.
+    #[inline]
+    pub(crate) fn meet<'c>(
+        &self,
+        block: &Block<'_>,
+        [places, frequencies]: &'c mut [Column; 2],
+    ) -> (&'c [u32], &'c mut [u32]) {
+        let (mut len, from) = (0, self.numbers.partition_point(|number| *number < block.first));
+        if self.numbers.get(from).is_none_or(|number| *number > block.last) {
+            return (&[], &mut []);
+        }
+        block.numbers(places);
+        block.frequencies(frequencies);
+        let first = self.numbers[0];
+        for posting in 0..block.len().min(POSTINGS_MAX) {
+            let at = places[posting].wrapping_sub(first) as usize;
+            let (place, is_there) = match self.eights.get(at / 8) {
+                Some(&(before, bits)) => (
+                    before + u32::from(ONES[usize::from(bits) & !(0xff << (at % 8))]),
+                    bits >> (at % 8) & 1 == 1,
+                ),
+                None => self
+                    .numbers
+                    .binary_search(&places[posting])
+                    .map_or((0, false), |at| (at as u32, true)),
+            };
+            // A branch here would often be guessed wrong.
+            (places[len % POSTINGS_MAX], frequencies[len % POSTINGS_MAX]) =
+                (place, frequencies[posting]);
+            len += usize::from(is_there);
+        }
+        (&places[..len], &mut frequencies[..len])
+    }
+}

@@ -1,0 +1,193 @@
+//! How a query reads postings, and what that costs it.
+
+use std::rc::Rc;
+
+use roaring::RoaringBitmap;
+
+use super::numbers::Union;
+use super::{Evaluation, LOOK_UP};
+use crate::base::failure::Outcome;
+use crate::index::postings::{Number, term_name, word_of};
+use crate::index::runs::{Block, Column, POSTINGS_MAX, Source};
+use crate::query::budget::Budget;
+
+/// Packed postings that are read in the time of one element.
+pub(crate) const POSTINGS_AN_ELEMENT: u64 = 8;
+/// The memory that a block takes while it is known.
+pub(super) const BLOCK_BYTES: u64 = size_of::<(u8, Block<'_>)>() as u64;
+
+/// The blocks of a term with their fields, in the order of fields and documents.
+pub(crate) type Blocks<'a> = Rc<Vec<(u8, Block<'a>)>>;
+
+/// The work of unpacking a block.
+pub(crate) fn work_of(block: &Block<'_>) -> u64 {
+    (block.len() as u64).div_ceil(POSTINGS_AN_ELEMENT)
+}
+
+impl<'a> Evaluation<'a> {
+    /// Shows `visit` the blocks of the lists from a name on, until it says `false`.
+    pub(super) fn walk_in(
+        &mut self,
+        source: Source,
+        from: &[u8],
+        mut visit: impl FnMut(&[u8], Block<'a>, &mut Budget) -> Outcome<bool>,
+    ) -> Outcome {
+        self.charge(LOOK_UP)?;
+        let mut failure = None;
+        source.walk(&self.tree, (from, false), &mut |list, block| {
+            visit(list, block, &mut self.budget).unwrap_or_else(|it| {
+                failure = Some(it);
+                false
+            })
+        })?;
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// The documents of those lists that `takes`, from one name up to another.
+    pub(super) fn between(
+        &mut self,
+        [from, to]: [&[u8]; 2],
+        takes: &dyn Fn(&[u8]) -> bool,
+    ) -> Outcome<RoaringBitmap> {
+        let mut found = Union::new();
+        for source in self.lists.sources(from) {
+            self.walk_in(source, from, |list, block, budget| {
+                let is_within = list < to;
+                if is_within && takes(list) {
+                    found.add(&block);
+                }
+                budget.charge(work_of(&block)).map(|()| is_within)
+            })?;
+        }
+        Ok(found.finish())
+    }
+
+    /// The blocks of a term. Matching, counting and scoring all need them, so those of a packed index are sought once.
+    pub(crate) fn blocks(&mut self, term: &[u8]) -> Outcome<Blocks<'a>> {
+        if let Some(known) = self.known_blocks.get(term).cloned() {
+            return self.charge(1).map(|()| known);
+        }
+        let (name, mut all) = (term_name(term), Vec::new());
+        for source in self.lists.sources(&name) {
+            self.walk_in(source, &name, |list, block, budget| {
+                let Some((_, field)) = word_of(list).filter(|_| list.starts_with(&name)) else {
+                    return Ok(false);
+                };
+                all.push((field, block));
+                // A frequent word is put off before all its blocks were sought under the lock.
+                budget.charge(work_of(&block))?;
+                budget.hold(BLOCK_BYTES).map(|()| true)
+            })?;
+        }
+        Ok(self.keep_blocks(term, all))
+    }
+
+    /// Takes the blocks of a term in the order of their sources. The budget holds their bytes.
+    pub(super) fn keep_blocks(&mut self, term: &[u8], mut all: Vec<(u8, Block<'a>)>) -> Blocks<'a> {
+        all.sort_by_key(|(field, _)| *field);
+        let all = Rc::new(all);
+        if !self.lists.are_packed()
+            || self.known_blocks.insert(term.to_vec(), Rc::clone(&all)).is_some()
+        {
+            self.budget.release(all.len() as u64 * BLOCK_BYTES);
+        }
+        all
+    }
+
+    /// The documents that have one of the terms in one of the fields.
+    pub(crate) fn with_terms(
+        &mut self,
+        terms: &[impl AsRef<[u8]>],
+        fields: Option<&[u8]>,
+    ) -> Outcome<RoaringBitmap> {
+        let mut found = Union::new();
+        for term in terms {
+            for (field, block) in self.blocks(term.as_ref())?.iter() {
+                self.charge(work_of(block))?;
+                if fields.is_none_or(|fields| fields.contains(field)) {
+                    found.add(block);
+                }
+            }
+        }
+        Ok(found.finish())
+    }
+
+    /// Appends the positions of a term that are too many for its block.
+    #[cold]
+    pub(crate) fn positions_apart(
+        &mut self,
+        (term, field): (&[u8], u8),
+        number: Number,
+        out: &mut Vec<u32>,
+    ) -> Outcome {
+        let (mut list, before) = (term_name(term), out.len());
+        list.push(field);
+        self.lists.positions_apart(&self.tree, (&list, number), out)?;
+        self.charge(LOOK_UP + (out.len() - before) as u64 / POSTINGS_AN_ELEMENT)
+    }
+}
+
+/// Reads the positions of a term in one field, for documents in ascending order.
+pub(super) struct Positions<'a> {
+    term: &'a [u8],
+    /// The blocks that are left.
+    blocks: &'a [(u8, Block<'a>)],
+    /// The next posting in the first of those, once that is unpacked: its documents, and where the positions of each end.
+    next: Option<usize>,
+    numbers: Column,
+    ends: Column,
+}
+
+impl<'a> Positions<'a> {
+    /// `None` if no document has the term in the field.
+    pub(super) fn new(
+        term: &'a [u8],
+        all: &'a [(u8, Block<'a>)],
+        field: u8,
+    ) -> Option<Positions<'a>> {
+        let blocks =
+            &all[all.partition_point(|it| it.0 < field)..all.partition_point(|it| it.0 <= field)];
+        let [numbers, ends] = [[0; POSTINGS_MAX]; 2];
+        (!blocks.is_empty()).then_some(Positions { term, blocks, next: None, numbers, ends })
+    }
+
+    /// Appends those of a document.
+    #[inline]
+    pub(super) fn read(
+        &mut self,
+        evaluation: &mut Evaluation<'_>,
+        number: Number,
+        out: &mut Vec<u32>,
+    ) -> Outcome {
+        if self.blocks.first().is_some_and(|(_, block)| block.last < number) {
+            self.blocks =
+                &self.blocks[self.blocks.partition_point(|(_, block)| block.last < number)..];
+            self.next = None;
+        }
+        let Some((field, block)) = self.blocks.first().filter(|(_, block)| block.first <= number)
+        else {
+            return Ok(());
+        };
+        if self.next.is_none() {
+            evaluation.charge(work_of(block))?;
+            block.numbers(&mut self.numbers);
+            block.frequencies(&mut self.ends);
+            let mut sum = 0;
+            for end in &mut self.ends[..block.len()] {
+                sum += *end;
+                *end = sum;
+            }
+        }
+        let (numbers, next) = (&self.numbers[..block.len()], self.next.get_or_insert(0));
+        *next += numbers[*next..].iter().take_while(|it| **it < number).count();
+        let Some(at) = Some(*next).filter(|at| numbers.get(*at) == Some(&number)) else {
+            return Ok(());
+        };
+        let before = at.checked_sub(1).map_or(0, |at| self.ends[at]);
+        match self.ends[at] - before {
+            0 => return evaluation.positions_apart((self.term, *field), number, out),
+            count => block.positions(before, count, out),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,32 @@
+//! The score and the language of one document. The index keeps neither, so they are read from the key.
+
+use super::evaluate::{Evaluation, FIELD_WORK};
+use crate::base::failure::Outcome;
+use crate::index::postings::Number;
+use crate::query::text::language::Language;
+
+impl Evaluation<'_> {
+    /// That of its SCORE_FIELD, or that of the index.
+    #[inline]
+    pub(crate) fn own_score(&mut self, number: Number) -> Outcome<f64> {
+        let (definition, mut own) = (self.definition, None);
+        if definition.score_field.is_some()
+            && let Some((_, record)) = self.key_of(number)?
+        {
+            self.charge(FIELD_WORK)?;
+            own = definition.score_of(&self.view, &record)?;
+        }
+        Ok(own.unwrap_or(definition.score))
+    }
+
+    /// That of its LANGUAGE_FIELD, or that of the index.
+    pub(crate) fn own_language(&mut self, number: Number) -> Outcome<Language> {
+        let (definition, mut own) = (self.definition, None);
+        if definition.language_field.is_some()
+            && let Some((_, record)) = self.key_of(number)?
+        {
+            own = definition.language_of(&self.view, &record)?;
+        }
+        Ok(own.unwrap_or(definition.analysis.language))
+    }
+}

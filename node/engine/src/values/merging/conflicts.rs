@@ -1,0 +1,65 @@
+//! The conflicts of a merge, and the side that wins them.
+
+/// Conflicts that a reply names, and the bytes of their names after which it names no more.
+const LISTED_MAX: usize = 1000;
+const LISTED_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Side {
+    /// The origin.
+    Ours,
+    /// The branch.
+    Theirs,
+}
+
+/// The thing that both sides have changed.
+#[derive(Clone, Copy)]
+pub(crate) enum Place<'p> {
+    Key,
+    Field(&'p [u8]),
+    Member(&'p [u8]),
+    Path(&'p [u8]),
+    Index,
+}
+
+/// A conflict in the words of a reply.
+pub(crate) struct Conflict {
+    /// The name of a key or an index.
+    pub(crate) name: Vec<u8>,
+    pub(crate) kind: &'static str,
+    pub(crate) part: Option<Vec<u8>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Conflicts {
+    /// The side that wins; None if a conflict refuses the merge.
+    pub(crate) preferred: Option<Side>,
+    /// Two changes with the same result are no conflict.
+    pub(crate) allows_equal: bool,
+    pub(crate) count: u64,
+    /// The first ones.
+    pub(crate) listed: Vec<Conflict>,
+    listed_bytes: usize,
+}
+
+impl Conflicts {
+    /// Takes note that both sides have changed a place. `is_equal` says whether the results are the same.
+    pub(crate) fn winner(&mut self, name: &[u8], place: Place<'_>, is_equal: bool) -> Side {
+        if is_equal && self.allows_equal {
+            return Side::Ours;
+        }
+        self.count += 1;
+        if self.listed.len() < LISTED_MAX && self.listed_bytes < LISTED_BYTES_MAX {
+            let (kind, part) = match place {
+                Place::Key => ("key", None),
+                Place::Field(field) => ("field", Some(field.to_vec())),
+                Place::Member(member) => ("member", Some(member.to_vec())),
+                Place::Path(path) => ("path", Some(path.to_vec())),
+                Place::Index => ("index", None),
+            };
+            self.listed_bytes += name.len() + part.as_ref().map_or(0, Vec::len);
+            self.listed.push(Conflict { name: name.to_vec(), kind, part });
+        }
+        self.preferred.filter(|_| !is_equal).unwrap_or(Side::Ours)
+    }
+}

@@ -1,0 +1,167 @@
+//! Three-way merges of one key. The sides are the base, ours (the origin) and theirs (the branch), in that order.
+//!
+//! Nothing is changed here. Only values decide, since replicas differ in the blocks that their databases share.
+
+mod conflicts;
+mod documents;
+mod sequences;
+
+pub(crate) use conflicts::{Conflict, Conflicts, Place, Side};
+
+use cairn_store::{Record, Store, Type, View};
+
+use super::json::Change;
+use super::module::{Module, Shape};
+use super::parts::{ByName, Part};
+use super::stream::Totals;
+use super::typed::same_value;
+use crate::base::failure::Outcome;
+
+/// A key on the three sides, where it exists.
+pub(crate) type Sides<'r, 'a> = [Option<&'r Record<'a>>; 3];
+
+/// The change that a merge makes to our value.
+pub(crate) enum Edit {
+    Keep,
+    Remove,
+    /// Their value takes its place.
+    Take,
+    /// Named parts come, change or go.
+    Parts(Type, Vec<(Vec<u8>, Option<Part>)>),
+    /// A list gets more elements.
+    Append(Vec<Vec<u8>>),
+    /// A stream has these entries from a place on.
+    Entries {
+        from: u64,
+        entries: Vec<Vec<u8>>,
+        totals: Totals,
+    },
+    Document(Change),
+}
+
+/// The result for a key that the merge changes.
+pub(crate) struct Merged {
+    pub(crate) edit: Edit,
+    pub(crate) deadline_ms: Option<u64>,
+    /// The content that the key grows by, roughly.
+    pub(crate) growth_bytes: i64,
+}
+
+/// Merges a key, by its parts unless it `is_whole`; None if ours stays as it is.
+pub(crate) fn merge<'a>(
+    view: &View<'a>,
+    key: &[u8],
+    sides: Sides<'_, 'a>,
+    is_whole: bool,
+    conflicts: &mut Conflicts,
+) -> Outcome<Option<Merged>> {
+    let ([base, ours, theirs], mut deadline_ms) = (sides, merge_deadlines(sides));
+    let whole = if theirs.is_some() { Edit::Take } else { Edit::Remove };
+    let of_parts = if is_whole { None } else { by_parts(view, key, sides, conflicts)? };
+    let edit = match of_parts {
+        Some(edit) => edit,
+        None if ours.or(theirs).is_none() || same(view, base, theirs)? => Edit::Keep,
+        None if same(view, base, ours)? => whole,
+        None => {
+            let is_equal = same(view, ours, theirs)?;
+            match conflicts.winner(key, Place::Key, is_equal) {
+                _ if is_equal => Edit::Keep,
+                Side::Ours => return Ok(None),
+                Side::Theirs => {
+                    deadline_ms = theirs.and_then(Record::deadline_ms);
+                    whole
+                }
+            }
+        }
+    };
+    let [base_bytes, our_bytes, their_bytes] =
+        sides.map(|record| record.map_or(0, Store::counted_bytes) as i64);
+    // The origin grows as the branch did, or by more where it lacks the parts that the branch has replaced.
+    let with_parts = |written_bytes: u64| {
+        (their_bytes - base_bytes).max((their_bytes - our_bytes).min(written_bytes as i64))
+    };
+    let growth_bytes = match &edit {
+        Edit::Keep if ours.is_none_or(|it| it.deadline_ms() == deadline_ms) => return Ok(None),
+        Edit::Keep => 0,
+        Edit::Remove => -our_bytes,
+        Edit::Take => their_bytes - our_bytes,
+        Edit::Append(_) | Edit::Entries { .. } => their_bytes - base_bytes,
+        Edit::Parts(_, parts) => with_parts(
+            parts.iter().filter_map(|(name, part)| Some(part.as_ref()?.cost(name))).sum(),
+        ),
+        Edit::Document(change) => with_parts(change.cost(key.len())),
+    };
+    Ok(Some(Merged { edit, deadline_ms, growth_bytes }))
+}
+
+fn same<'a>(view: &View<'a>, a: Option<&Record<'a>>, b: Option<&Record<'a>>) -> Outcome<bool> {
+    a.zip(b).map_or(Ok(a.or(b).is_none()), |(a, b)| same_value(view, a, b))
+}
+
+/// Deadlines never conflict, since many programs push one on whenever they read.
+fn merge_deadlines(sides: Sides<'_, '_>) -> Option<u64> {
+    match sides.map(|record| record.map(Record::deadline_ms)) {
+        [_, None, only] | [_, only, None] => only.flatten(),
+        [base, ours, Some(theirs)] if base == ours => theirs,
+        [base, Some(ours), theirs] if base == theirs => ours,
+        [_, Some(ours), Some(theirs)] => Some(ours?.max(theirs?)),
+    }
+}
+
+/// Merges the parts of a value; None if it can only be taken whole.
+fn by_parts<'a>(
+    view: &View<'a>,
+    key: &[u8],
+    sides: Sides<'_, 'a>,
+    conflicts: &mut Conflicts,
+) -> Outcome<Option<Edit>> {
+    let [base, ours, theirs] = sides;
+    let is_of_all = |ty: &Type| sides.iter().flatten().all(|record| record.ty() == *ty);
+    let Some(ty) = base.or(ours).map(Record::ty).filter(is_of_all) else { return Ok(None) };
+    match ty {
+        _ if theirs.is_none() && same(view, base, ours)? => Ok(Some(Edit::Remove)),
+        Type::Module if !have_one_shape(view, sides)? => Ok(None),
+        Type::Hash | Type::Set | Type::ZSet | Type::Module => {
+            let [base, ours, theirs] = sides.map(|record| ByName::of(view, record));
+            by_name(key, ty, [base?, ours?, theirs?], conflicts).map(Some)
+        }
+        _ if ours.and(theirs).is_none() => Ok(None),
+        Type::List | Type::Stream => sequences::merge(view, sides),
+        Type::Json => documents::merge(view, key, sides, conflicts),
+        Type::String | Type::Artifact => Ok(None),
+    }
+}
+
+fn have_one_shape<'a>(view: &View<'a>, sides: Sides<'_, 'a>) -> Outcome<bool> {
+    let shapes = sides.into_iter().flatten().map(|record| Ok(Module::of(view, record)?.shape));
+    Ok(shapes.collect::<Outcome<Vec<_>>>()?.windows(2).all(|pair| pair[0] == pair[1]))
+}
+
+fn by_name(
+    key: &[u8],
+    ty: Type,
+    [base, ours, theirs]: [ByName<'_>; 3],
+    conflicts: &mut Conflicts,
+) -> Outcome<Edit> {
+    let (mut parts, mut len) = (Vec::new(), ours.len());
+    theirs.changes_since(&base, &mut |name, old, new| {
+        let own = ours.get(name)?;
+        // These changes come to the same whether they are made once or twice.
+        let is_idempotent =
+            matches!((&old, &new), (_, None | Some(Part::Member)) | (None, Some(Part::Score(0.0))));
+        let is_idempotent = is_idempotent
+            || matches!((&old, &new), (None, Some(Part::Entry(Shape::Vectors(_), _))));
+        let place = if ty == Type::Hash { Place::Field(name) } else { Place::Member(name) };
+        let is_agreed = own == old || own == new && is_idempotent;
+        if (is_agreed || conflicts.winner(key, place, own == new) == Side::Theirs) && own != new {
+            len = (len + u64::from(own.is_none())).saturating_sub(new.is_none().into());
+            parts.push((name.to_vec(), new));
+        }
+        Ok(())
+    })?;
+    Ok(match len {
+        _ if parts.is_empty() => Edit::Keep,
+        0 => Edit::Remove,
+        _ => Edit::Parts(ty, parts),
+    })
+}

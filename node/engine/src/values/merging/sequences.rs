@@ -1,0 +1,83 @@
+//! Lists and streams merge where the branch has only appended.
+
+use cairn_store::{Result, View};
+
+use super::{Edit, Sides};
+use crate::base::failure::Outcome;
+use crate::values::equal::{same_bytes, same_readers};
+use crate::values::parts::Sequence;
+use crate::values::stream::id::StreamId;
+use crate::values::stream::{Stream, Totals};
+
+/// Gives ours the elements that theirs has appended; None if there are none, or that would lose a change.
+pub(super) fn merge<'a>(view: &View<'a>, sides: Sides<'_, 'a>) -> Outcome<Option<Edit>> {
+    let [base, ours, theirs] = sides.map(|record| Sequence::of(view, record));
+    let (base, ours, theirs) = (base?, ours?, theirs?);
+    if theirs.len() <= base.len() || theirs.common_head(&base)? < base.len() {
+        return Ok(None);
+    }
+    let mut entries = theirs.copies(base.len())?;
+    let (Sequence::Stream(our_stream), Sequence::Stream(their_stream)) = (&ours, &theirs) else {
+        return Ok(has_in_order(&ours, &base)?.then_some(Edit::Append(entries)));
+    };
+    let Some((from, totals)) = place_in_stream(&base, our_stream, their_stream)? else {
+        return Ok(None);
+    };
+    entries.extend(ours.copies(from)?);
+    Ok(Some(Edit::Entries { from, entries, totals }))
+}
+
+/// Whether a list has all elements of the base. After an earlier merge its own stand between them.
+fn has_in_order<'a>(list: &Sequence<'a>, base: &Sequence<'a>) -> Result<bool> {
+    let mut wanted = base.elements(0);
+    let mut next = wanted.next().transpose()?;
+    for element in list.elements(0) {
+        let Some(sought) = next else { break };
+        if same_bytes(element?, sought)? {
+            next = wanted.next().transpose()?;
+        }
+    }
+    Ok(next.is_none())
+}
+
+/// The place of their new entries in our stream, and its totals with them.
+fn place_in_stream(
+    base: &Sequence<'_>,
+    ours: &Stream<'_>,
+    theirs: &Stream<'_>,
+) -> Result<Option<(u64, Totals)>> {
+    let (old, has_same_readers) = match base {
+        Sequence::Stream(base) => (base.totals()?, same_readers(base, theirs)?),
+        _ => (Totals::default(), theirs.totals()?.next_group == Totals::default().next_group),
+    };
+    let (own, new, count) = (ours.totals()?, theirs.totals()?, theirs.len() - base.len());
+    let ids = theirs.id_at(base.len())?.zip(theirs.id_at(theirs.len() - 1)?);
+    let (first, last) = ids.unwrap_or_default();
+    let with_new =
+        |it: Totals| Totals { last: it.last.max(last), added: it.added.wrapping_add(count), ..it };
+    if !has_same_readers || with_new(Totals { next_group: new.next_group, ..old }) != new {
+        return Ok(None);
+    }
+    if first > own.last {
+        return Ok(Some((ours.len(), with_new(own))));
+    }
+    // Else they stand before all our new entries, if none of those is gone or was delivered.
+    let known = ours.seek(old.last)?;
+    let from = known.place + u64::from(known.is_there);
+    let fits = ours.id_at(from)?.is_some_and(|next| last < next)
+        && first > old.last
+        && own.added.wrapping_sub(ours.len()) == old.added.wrapping_sub(base.len())
+        && last_delivered(ours)? < first;
+    Ok(fits.then(|| (from, with_new(own))))
+}
+
+fn last_delivered(stream: &Stream<'_>) -> Result<StreamId> {
+    let mut last = StreamId::MIN;
+    if let Some(groups) = stream.groups() {
+        groups.each_group(&mut |(_, group)| {
+            last = last.max(group.last);
+            Ok(true)
+        })?;
+    }
+    Ok(last)
+}

@@ -1,0 +1,119 @@
+//! Vector sets and dictionaries of suggestions, in the [pieces](super::modules) that modules write.
+//!
+//! ```text
+//! trietype0 1:     count | each: string and 0, score, payload and 0      version 0 has no payloads
+//! vectorset 1000:  four words of the format | count | each: name, body
+//! ```
+//!
+//! Version 0 needs a [graph](super::graph), which is dear. Version 1000 is Cairn's own, and Redis refuses it.
+
+use super::modules::{END, Module, Piece, STRING, id, integer, piece, string};
+use super::{Each, Part, Refused, Source, graph, write};
+use crate::values::module::quantized::Format;
+use crate::values::module::{self, Shape, suggestions};
+
+pub(super) const VECTORS: &str = "vectorset";
+const SUGGESTIONS: &str = "trietype0";
+const WITHOUT_LINKS: u64 = 1000;
+const UNSIGNED: u8 = 2;
+const DOUBLE: u8 = 4;
+
+impl Module {
+    /// Whether its values are of one of these forms.
+    pub(super) fn has_entries(&self) -> bool {
+        matches!(
+            (&self.name[..], self.version),
+            (VECTORS, 0 | WITHOUT_LINKS) | (SUGGESTIONS, 0 | 1)
+        )
+    }
+}
+
+/// Whether the bytes behind the kind are of one of these forms, which engines before the fourth cannot read.
+pub(crate) fn are_entries(mut value: &[u8]) -> bool {
+    Module::read(&mut value).is_ok_and(|module| module.has_entries())
+}
+
+/// Hands out all that follows the kind.
+pub(crate) fn write(
+    value: &module::Module<'_>,
+    put: &mut dyn FnMut(&[u8]) -> cairn_store::Result<()>,
+) -> cairn_store::Result<()> {
+    let (id, words) = match value.shape {
+        Shape::Vectors(format) => (id(VECTORS, WITHOUT_LINKS), format.words().to_vec()),
+        Shape::Suggestions => (id(SUGGESTIONS, 1), Vec::new()),
+    };
+    let mut out = write::length(id).as_bytes().to_vec();
+    push_integers(&mut out, words.into_iter().chain([value.len()]));
+    put(&out)?;
+    value.for_each(&mut |name, body| {
+        out.clear();
+        match value.shape {
+            Shape::Vectors(_) => {
+                [name, body].into_iter().for_each(|text| push_string(&mut out, text))
+            }
+            Shape::Suggestions => {
+                let (score, payload) = suggestions::split(body);
+                push_string(&mut out, &[name, b"\0"].concat());
+                out.push(DOUBLE);
+                out.extend(f64::from(score).to_le_bytes());
+                push_string(&mut out, &[payload, b"\0"].concat());
+            }
+        }
+        put(&out).map(|()| true)
+    })?;
+    put(&[END as u8])
+}
+
+/// Reads a value to its end. Its entries are not checked.
+pub(super) fn read<E: From<Refused>>(
+    module: &Module,
+    source: &mut impl Source,
+    each: &mut Each<'_, E>,
+) -> Result<(), E> {
+    match (&module.name[..], module.version) {
+        (VECTORS, 0) => graph::read(source, each)?,
+        (VECTORS, _) => {
+            let format = Format::from_words(four_integers(source)?).ok_or(Refused::Malformed)?;
+            for _ in 0..integer(source)? {
+                each(Part::Entry(Shape::Vectors(format), &string(source)?, &string(source)?))?;
+            }
+        }
+        (_, version) => {
+            for _ in 0..integer(source)? {
+                let name = terminated(source)?;
+                let Piece::Float(score) = piece(source)? else {
+                    return Err(Refused::Malformed.into());
+                };
+                let payload = if version > 0 { terminated(source)? } else { Vec::new() };
+                each(Part::Entry(
+                    Shape::Suggestions,
+                    &name,
+                    &suggestions::body(score as f32, &payload),
+                ))?;
+            }
+        }
+    }
+    if let Piece::End = piece(source)? { Ok(()) } else { Err(Refused::Malformed.into()) }
+}
+
+pub(super) fn push_integers(out: &mut Vec<u8>, integers: impl IntoIterator<Item = u64>) {
+    for integer in integers {
+        out.push(UNSIGNED);
+        out.extend_from_slice(write::length(integer).as_bytes());
+    }
+}
+
+pub(super) fn push_string(out: &mut Vec<u8>, text: &[u8]) {
+    out.push(STRING as u8);
+    write::push_string(out, text);
+}
+
+pub(super) fn four_integers(source: &mut impl Source) -> Result<[u64; 4], Refused> {
+    Ok([integer(source)?, integer(source)?, integer(source)?, integer(source)?])
+}
+
+fn terminated(source: &mut impl Source) -> Result<Vec<u8>, Refused> {
+    let mut text = string(source)?;
+    text.pop();
+    Ok(text)
+}

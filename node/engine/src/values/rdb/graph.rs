@@ -1,0 +1,128 @@
+//! A vector set as Redis writes it, with the links of its graph.
+//!
+//! ```text
+//! set:      dimensions | count | quantization, M << 8 | flags | [input dimensions | matrix] | elements
+//! element:  name | [attributes] | codes | how many integers | id | top level, 1 << 24 | levels | length, magnitude
+//! level:    links | room for links | their ids | the place of the longest, and its distance
+//! ```
+//!
+//! Redis searches along the links as it finds them. So a graph is made for it, and one that is read is left out.
+
+use super::entries::{VECTORS, four_integers, push_integers, push_string};
+use super::modules::{END, id, integer, string};
+use super::{Each, Part, Refused, Source, write};
+use crate::base::failure::Outcome;
+use crate::base::seed::mix;
+use crate::values::module::Shape;
+use crate::values::module::quantized::{Format, floats, parts};
+use crate::values::module::vector_set::{self, Element, VectorSet};
+
+/// The links that an element makes, and the most that it takes.
+const LINKS: u64 = 16;
+const LINKS_MAX: usize = 128;
+/// Links need not lead to the very nearest.
+const EFFORT: u64 = 20;
+/// The most numbers in the matrix of REDUCE.
+const MATRIX_MAX: usize = 1 << 24;
+
+/// The distances and numbers of each element's neighbours.
+///
+/// Each element in turn is linked with the nearest before it (a navigable small world). In a random
+/// order the first links are long, so one level is enough.
+fn links(set: &VectorSet<'_>, order: &[u32]) -> Outcome<Vec<Vec<(f32, u32)>>> {
+    let mut all: Vec<Vec<_>> = vec![Vec::new(); order.len()];
+    for &number in order {
+        let mut is_open = |other: &Element<'_>| {
+            let has_room = all.get(other.number as usize).is_some_and(|it| it.len() < LINKS_MAX);
+            Ok(has_room && turn(other.number) < turn(number))
+        };
+        let nearest =
+            set.nearest(&set.at(number)?.vector()?, LINKS, Some(EFFORT), Some(&mut is_open))?;
+        nearest.iter().for_each(|&(distance, other)| all[other as usize].push((distance, number)));
+        all[number as usize] = nearest;
+    }
+    Ok(all)
+}
+
+fn turn(number: u32) -> u64 {
+    mix(number.into())
+}
+
+/// All that follows the kind; None if the matrix is too large. It takes a search for each element.
+pub(crate) fn written(set: &VectorSet<'_>) -> Outcome<Option<Vec<u8>>> {
+    if set.format.dimensions * set.format.input_dimensions > MATRIX_MAX {
+        return Ok(None);
+    }
+    let mut order = (0..set.len() as u32)
+        .map(|number| Ok(set.at(number)?.number))
+        .collect::<Outcome<Vec<_>>>()?;
+    order.sort_unstable_by_key(|number| turn(*number));
+    let (links, [dimensions, input, quantization, m]) = (links(set, &order)?, set.format.words());
+    let mut out = write::length(id(VECTORS, 0)).as_bytes().to_vec();
+    push_integers(
+        &mut out,
+        [dimensions, set.len(), quantization | m << 8, 2 | u64::from(input > 0)],
+    );
+    if input > 0 {
+        push_integers(&mut out, [input]);
+        push_string(&mut out, &hadamard(set.format).flat_map(f32::to_le_bytes).collect::<Vec<_>>());
+    }
+    let pair = |low: u32, high: f32| u64::from(low) | u64::from(high.to_bits()) << 32;
+    for number in order {
+        let (element, links) = (set.at(number)?, &links[number as usize]);
+        let (vector, count) = (element.vector()?, links.len() as u64);
+        let (length, range, codes) = parts(&vector);
+        for text in [&element.name()?, &element.attributes()?.unwrap_or_default(), codes] {
+            push_string(&mut out, text);
+        }
+        let longest = (0..).zip(links).map(|(at, link)| pair(at, link.0)).max().unwrap_or(0);
+        push_integers(
+            &mut out,
+            [count + 6, u64::from(number) + 1, 1 << 24, count, count.max(2 * m)],
+        );
+        push_integers(&mut out, links.iter().map(|link| u64::from(link.1) + 1));
+        push_integers(&mut out, [longest, pair(length.to_bits(), range)]);
+    }
+    out.push(END as u8);
+    Ok(Some(out))
+}
+
+pub(super) fn read<E: From<Refused>>(
+    source: &mut impl Source,
+    each: &mut Each<'_, E>,
+) -> Result<(), E> {
+    let [dimensions, count, settings, flags] = four_integers(source)?;
+    let (is_reduced, has_attributes) = (flags & 1 != 0, flags & 2 != 0);
+    let words =
+        [dimensions, if is_reduced { integer(source)? } else { 0 }, settings & 0xff, settings >> 8];
+    let format = Format::from_words(words).ok_or(Refused::Malformed)?;
+    if is_reduced && !is_hadamard(&string(source)?, format) {
+        return Err(Refused::Unknown("a vector set with a random projection").into());
+    }
+    for _ in 0..count {
+        let name = string(source)?;
+        let attributes = if has_attributes { string(source)? } else { Vec::new() };
+        let codes = string(source)?;
+        let head = (0..integer(source)?).try_fold(0, |_, _| integer(source))?;
+        let vector = [&head.to_le_bytes()[..], &codes].concat();
+        if vector.len() != format.vector_bytes() {
+            return Err(Refused::Malformed.into());
+        }
+        let body = vector_set::body(vector, Some(&attributes[..]).filter(|it| !it.is_empty()));
+        each(Part::Entry(Shape::Vectors(format), &name, &body))?;
+    }
+    Ok(())
+}
+
+/// The matrix that [`Format::reduce`] multiplies by, row after row.
+fn hadamard(format: Format) -> impl Iterator<Item = f32> {
+    let width = format.input_dimensions;
+    let scale = (1.0 / (width as f64).sqrt()) as f32;
+    (0..width * format.dimensions)
+        .map(move |at| [scale, -scale][((at / width) & (at % width)).count_ones() as usize % 2])
+}
+
+fn is_hadamard(matrix: &[u8], format: Format) -> bool {
+    matrix.len() == 4 * format.input_dimensions * format.dimensions
+        && floats(matrix).zip(hadamard(format)).all(|(given, own)| (given - own).abs() < 1e-6)
+}

@@ -1,0 +1,196 @@
+//! Finds the vectors that may be nearest to a query.
+
+use cairn_store::{Result, Tree};
+
+use super::block::{Probe, Rank};
+use super::layout::Reader;
+use super::point::{NUMBER_MAX, Rotation, WIDTH_MAX};
+use super::walk::Walk;
+use super::{Metric, Partitions, VectorId};
+
+/// The effort that gives a recall above 0.95 for embeddings of texts.
+pub(crate) const EFFORT_USUAL: u64 = 100;
+/// The usual effort reads so many codes for the ten nearest, times the square root of all.
+const CODES_A_ROOT: f64 = 32.0;
+/// The standard deviations by which it allows an estimate to be too high.
+const DEVIATIONS: f32 = 1.8;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Query<'q> {
+    pub(crate) vector: &'q [f32],
+    /// How many numbers are wanted.
+    pub(crate) count: u64,
+    /// Four times the effort reads twice the codes, and trusts them less.
+    pub(crate) effort: u64,
+    /// About the Euclidean distance between a vector of the source and the one that the caller ranks by.
+    pub(crate) blur: f32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Candidate {
+    pub(crate) number: u32,
+    /// Its distance is very likely no less than this.
+    pub(crate) least: f32,
+    /// ... and likely no more than this.
+    most: f32,
+}
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Found {
+    /// In the order of `least`, each number once. There are as many as were wanted, or all that the filter takes.
+    pub(crate) candidates: Vec<Candidate>,
+    /// The codes that were read.
+    pub(crate) scanned: u64,
+    /// The index cannot tell the vectors around the query apart: they differ by less than the blur, or are too long.
+    pub(crate) is_blurred: bool,
+}
+
+impl Query<'_> {
+    /// The codes that are read of so many, if the filter takes this share of them.
+    pub(crate) fn codes(&self, vectors: u64, share: f64) -> u64 {
+        let tens = (self.count as f64 / 10.0).max(1.0);
+        (CODES_A_ROOT * (vectors as f64 * self.times_usual() * tens.sqrt() / share).sqrt()) as u64
+    }
+
+    fn times_usual(&self) -> f64 {
+        self.effort.max(1) as f64 / EFFORT_USUAL as f64
+    }
+
+    /// The standard deviations by which an estimate may be too high.
+    fn deviations(&self) -> f32 {
+        DEVIATIONS * self.times_usual().sqrt().sqrt().sqrt() as f32
+    }
+}
+
+/// The candidates so far.
+struct Shortlist {
+    candidates: Vec<Candidate>,
+    count: usize,
+    /// Enough candidates are likely nearer than this.
+    limit: f32,
+    /// The length at which the limit is computed again.
+    prune_at: usize,
+    /// Some number may stand in the list twice.
+    has_parts: bool,
+}
+
+impl Shortlist {
+    fn push(&mut self, id: VectorId, least: f32, most: f32) {
+        self.has_parts |= id.part > 0;
+        self.candidates.push(Candidate { number: id.number, least, most });
+        if self.candidates.len() >= self.prune_at {
+            self.prune();
+        }
+    }
+
+    fn prune(&mut self) {
+        let all = &mut self.candidates;
+        if self.has_parts {
+            all.sort_unstable_by_key(|candidate| candidate.number);
+            all.dedup_by(|other, kept| {
+                if other.number == kept.number {
+                    (kept.least, kept.most) =
+                        (kept.least.min(other.least), kept.most.min(other.most));
+                }
+                other.number == kept.number
+            });
+        }
+        if all.len() >= self.count {
+            self.limit =
+                all.select_nth_unstable_by(self.count - 1, |a, b| a.most.total_cmp(&b.most)).1.most;
+            all.retain(|candidate| candidate.least <= self.limit);
+        }
+        self.prune_at = all.len() + all.len() / 2 + 1;
+    }
+}
+
+impl Partitions {
+    /// The candidates for a query among the numbers that `filter` takes. The filter is asked only about those that are
+    /// near enough. The more it refuses, the farther the search goes.
+    pub(crate) fn candidates(
+        self,
+        tree: &Tree<'_>,
+        query: &Query<'_>,
+        filter: &mut dyn FnMut(u32) -> Result<bool>,
+    ) -> Result<Found> {
+        let count = usize::try_from(query.count).unwrap_or(usize::MAX);
+        if count == 0 {
+            return Ok(Found::default());
+        }
+        let (reader, point) =
+            (Reader::new(self, tree)?, Rotation::new(self).point(query.vector.to_vec()));
+        let by_product = self.metric == Metric::InnerProduct;
+        let probe =
+            Probe::new(&point, if by_product { Rank::Product } else { Rank::SquaredDistance });
+        let (candidates, limit) = (Vec::new(), f32::INFINITY);
+        let mut list = Shortlist { candidates, count, limit, prune_at: count, has_parts: false };
+        let (mut walk, deviations) = (Walk::new(&reader, &probe, 0), query.deviations());
+        let (mut scanned, mut asked, mut taken) = (0, 0.0, 0.0);
+        let (mut nearest, mut farthest) = (f32::INFINITY, f32::NEG_INFINITY);
+        let mut next = walk.next()?;
+        while (list.limit == f32::INFINITY
+            || scanned < query.codes(reader.state.vectors, taken / asked))
+            && let Some((partition, rank)) = next
+        {
+            next = walk.next()?;
+            (nearest, farthest) = (nearest.min(rank), farthest.max(rank));
+            let margin = deviations * probe.deviation(rank);
+            let slack = deviations * self.deviation_of_points(&probe, rank, query.blur);
+            partition.blocks(next.as_ref().map(|next| &next.0), |block| {
+                scanned += block.len() as u64;
+                let estimates = probe.estimates(&block, rank - slack, margin);
+                // Most blocks end here, after a few vector instructions.
+                if !estimates.iter().fold(false, |any, least| any | (*least <= list.limit)) {
+                    return Ok(());
+                }
+                for (lane, &least) in estimates[..block.len()].iter().enumerate() {
+                    if least <= list.limit {
+                        let id = VectorId::of(block.member(lane));
+                        asked += 1.0;
+                        if filter(id.number)? {
+                            taken += 1.0;
+                            list.push(
+                                id,
+                                least,
+                                least + 1.5 * (slack + margin * block.scale(lane)),
+                            );
+                        }
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        list.prune();
+        let mut candidates = list.candidates;
+        for Candidate { least, most, .. } in &mut candidates {
+            (*least, *most) = (self.distance(*least), self.distance(*most));
+        }
+        candidates
+            .sort_unstable_by(|a, b| a.least.total_cmp(&b.least).then(a.number.cmp(&b.number)));
+        let is_clear =
+            farthest - nearest > 4.0 * self.deviation_of_blur(&probe, farthest, query.blur);
+        Ok(Found { candidates, scanned, is_blurred: !is_clear || probe.length >= NUMBER_MAX / 2.0 })
+    }
+
+    /// The standard deviation by which the rank of a point differs from that of its vector.
+    fn deviation_of_points(self, probe: &Probe<'_>, rank: f32, blur: f32) -> f32 {
+        let share = if self.dimensions > WIDTH_MAX { 1.0 / 40.0 } else { 1e-6 };
+        share * rank.abs() + self.deviation_of_blur(probe, rank, blur)
+    }
+
+    fn deviation_of_blur(self, probe: &Probe<'_>, rank: f32, blur: f32) -> f32 {
+        let share = 2.0 * blur / (self.dimensions as f32).sqrt();
+        match probe.rank {
+            Rank::SquaredDistance => share * rank.sqrt() + blur * blur,
+            Rank::Product => share * probe.length,
+        }
+    }
+
+    fn distance(self, rank: f32) -> f32 {
+        match self.metric {
+            Metric::L2 => rank,
+            Metric::Cosine => rank / 2.0,
+            Metric::InnerProduct => 1.0 + rank / 2.0,
+        }
+    }
+}

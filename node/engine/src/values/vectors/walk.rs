@@ -1,0 +1,105 @@
+//! The partitions of a level, about in the order of their distance from a point. A walk that goes on meets all of them.
+//!
+//! A partition is first estimated by its code in its parent, then measured by its centre, and then given out. Each stage
+//! stays well ahead of the next.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use cairn_store::Result;
+
+use super::block::Probe;
+use super::layout::{PartitionId, Reader, Stored};
+
+/// Partitions that are estimated before the first is given out, and for each further one.
+const ESTIMATED_FIRST: usize = 1536;
+const ESTIMATED_EACH: usize = 24;
+/// Partitions that are measured before the first is given out.
+const MEASURED_FIRST: usize = 10;
+
+/// Partitions with their ranks, the lowest first. Both lie in one word that has their order.
+#[derive(Default)]
+struct Queue {
+    heap: BinaryHeap<Reverse<i64>>,
+    pushed: usize,
+}
+
+/// Turns the bits of an f32 into a number of the same order, and back.
+fn ordered(bits: i32) -> i32 {
+    bits ^ (bits >> 31 & i32::MAX)
+}
+
+impl Queue {
+    #[inline]
+    fn push(&mut self, id: PartitionId, rank: f32) {
+        self.heap.push(Reverse(i64::from(ordered(rank.to_bits() as i32)) << 32 | i64::from(id)));
+        self.pushed += 1;
+    }
+
+    fn pop(&mut self) -> Option<(PartitionId, f32)> {
+        let Reverse(word) = self.heap.pop()?;
+        Some((word as u32, f32::from_bits(ordered((word >> 32) as i32) as u32)))
+    }
+}
+
+#[derive(Default)]
+struct Level<'w> {
+    estimated: Queue,
+    opened: Vec<Stored<'w>>,
+    /// Its numbers are places in `opened`.
+    measured: Queue,
+    given: usize,
+}
+
+pub(super) struct Walk<'w> {
+    reader: &'w Reader<'w>,
+    probe: &'w Probe<'w>,
+    /// From the level that is walked up to the root's.
+    levels: Vec<Level<'w>>,
+}
+
+impl<'w> Walk<'w> {
+    pub(super) fn new(reader: &'w Reader<'w>, probe: &'w Probe<'w>, level: u8) -> Walk<'w> {
+        let mut levels: Vec<_> = (level..=reader.state.top).map(|_| Level::default()).collect();
+        if let Some(top) = levels.last_mut().filter(|_| reader.state.root != 0) {
+            top.estimated.push(reader.state.root, 0.0);
+        }
+        Walk { reader, probe, levels }
+    }
+
+    /// The next partition, and the rank of its centre.
+    pub(super) fn next(&mut self) -> Result<Option<(Stored<'w>, f32)>> {
+        next(self.reader, self.probe, &mut self.levels)
+    }
+}
+
+fn next<'w>(
+    reader: &Reader<'w>,
+    probe: &Probe<'_>,
+    levels: &mut [Level<'w>],
+) -> Result<Option<(Stored<'w>, f32)>> {
+    let Some((level, above)) = levels.split_first_mut() else { return Ok(None) };
+    while level.estimated.pushed < ESTIMATED_FIRST + ESTIMATED_EACH * level.given
+        && let Some((parent, rank)) = next(reader, probe, above)?
+    {
+        parent.blocks(None, |block| {
+            for (lane, rank) in probe.estimates(&block, rank, 0.0)[..block.len()].iter().enumerate()
+            {
+                level.estimated.push(block.member(lane) as PartitionId, *rank);
+            }
+            Ok(())
+        })?;
+    }
+    let wanted = MEASURED_FIRST + level.given + level.given / 4;
+    // One more is opened, so that its centre is in the cache by the next call.
+    while level.opened.len() <= wanted
+        && let Some((id, _)) = level.estimated.pop()
+    {
+        level.opened.push(reader.open(id)?);
+    }
+    for at in level.measured.pushed..wanted.min(level.opened.len()) {
+        level.measured.push(at as u32, level.opened[at].rank(probe)?);
+    }
+    level.given += 1;
+    Ok(level.measured.pop().map(|(at, rank)| (level.opened[at as usize], rank)))
+}

@@ -1,0 +1,170 @@
+//! Inserts and removals. They keep each partition but the root between its least and its most members.
+
+use cairn_store::{Edit, Result};
+
+use super::block::{Probe, Rank, block_bytes};
+use super::layout::{Partition, PartitionId, Reader, State};
+use super::point::Rotation;
+use super::walk::Walk;
+use super::{Member, Partitions, Source, VectorId, damaged};
+
+impl Partitions {
+    /// Adds a vector that is not in the index. `source` has it already.
+    pub(crate) fn insert(
+        self,
+        edit: &mut Edit<'_>,
+        id: VectorId,
+        source: Source<'_>,
+    ) -> Result<()> {
+        let mut writer = Writer::new(self, edit, source)?;
+        let point = writer.point(0, id.member())?;
+        writer.state.vectors = writer.state.vectors.saturating_add(1);
+        if writer.state.root == 0 {
+            self.put_state(writer.edit, writer.state)?;
+            writer.state.root = writer.allocate()?;
+            Partition::new(writer.state.root, point.clone()).save(self, writer.edit)?;
+        }
+        writer.place(0, id.member(), &point)?;
+        self.put_state(writer.edit, writer.state)
+    }
+
+    /// Takes a vector out, and says whether it was there. `source` is asked only for others.
+    pub(crate) fn remove(
+        self,
+        edit: &mut Edit<'_>,
+        id: VectorId,
+        source: Source<'_>,
+    ) -> Result<bool> {
+        if self.home(&edit.tree()?, 0, id.member())?.is_none() {
+            return Ok(false);
+        }
+        let mut writer = Writer::new(self, edit, source)?;
+        let home = writer.take(0, id.member())?;
+        writer.state.vectors = writer.state.vectors.saturating_sub(1);
+        writer.dissolve_if_small(0, home)?;
+        self.put_state(writer.edit, writer.state).map(|()| true)
+    }
+
+    /// About the content that an insert adds if it makes a partition. The mean is a hundredth of that.
+    pub(crate) fn added_bytes(self) -> u64 {
+        6 * block_bytes(self.width()) as u64
+    }
+
+    /// About the bytes of the pool that a write copies, with its share of a split.
+    pub(crate) fn copied_bytes(self) -> u64 {
+        (16 << 10) + 3 * block_bytes(self.width()) as u64
+    }
+}
+
+/// A write that is under way.
+pub(super) struct Writer<'w, 's> {
+    pub(super) index: Partitions,
+    pub(super) edit: &'w mut Edit<'s>,
+    pub(super) state: State,
+    place: u64,
+    source: Source<'w>,
+    rotation: Rotation,
+}
+
+impl<'w, 's> Writer<'w, 's> {
+    fn new(index: Partitions, edit: &'w mut Edit<'s>, source: Source<'w>) -> Result<Self> {
+        let (state, place) = index.state(&edit.tree()?)?;
+        Ok(Writer { index, edit, state, place, source, rotation: Rotation::new(index) })
+    }
+
+    pub(super) fn reader(&self) -> Result<Reader<'_>> {
+        Ok(Reader {
+            index: self.index,
+            tree: self.edit.tree()?,
+            state: self.state,
+            place: self.place,
+        })
+    }
+
+    pub(super) fn point(&mut self, level: u8, member: Member) -> Result<Vec<f32>> {
+        match level {
+            0 => self.rotation.read(&self.edit.tree()?, member, self.source),
+            _ => self.reader()?.open(member as PartitionId)?.centre(),
+        }
+    }
+
+    pub(super) fn allocate(&mut self) -> Result<PartitionId> {
+        if self.state.free != 0 {
+            let next = self.reader()?.open(self.state.free)?.next_free()?;
+            return Ok(std::mem::replace(&mut self.state.free, next));
+        }
+        self.state.last =
+            self.state.last.checked_add(1).ok_or_else(|| damaged("no numbers left"))?;
+        self.index.put_free(self.edit, self.state.last, 0).map(|()| self.state.last)
+    }
+
+    fn free(&mut self, id: PartitionId) -> Result<()> {
+        self.index.put_free(self.edit, id, std::mem::replace(&mut self.state.free, id))
+    }
+
+    /// Up to `count` partitions of a level, the nearest first.
+    pub(super) fn nearest(&self, level: u8, point: &[f32], count: usize) -> Result<Vec<Partition>> {
+        let (reader, probe) = (self.reader()?, Probe::new(point, Rank::SquaredDistance));
+        let mut walk = Walk::new(&reader, &probe, level);
+        let found = std::iter::from_fn(|| walk.next().transpose()).take(count);
+        found.map(|found| found?.0.load()).collect()
+    }
+
+    /// Adds a member to the nearest partition of a level.
+    pub(super) fn place(&mut self, level: u8, member: Member, point: &[f32]) -> Result<()> {
+        let mut home =
+            self.nearest(level, point, 1)?.pop().ok_or_else(|| damaged("an empty level"))?;
+        self.join(level, &mut home, member, point)?;
+        match home.len < self.index.members_max() {
+            true => home.save(self.index, self.edit),
+            false => self.split(level, &home),
+        }
+    }
+
+    /// Adds a member to a partition, which the caller saves.
+    pub(super) fn join(
+        &mut self,
+        level: u8,
+        home: &mut Partition,
+        member: Member,
+        point: &[f32],
+    ) -> Result<()> {
+        home.push(member, point);
+        self.index.put_home(self.edit, level, member, Some(home.id))
+    }
+
+    /// The partition of a member, without that member. The caller saves it.
+    pub(super) fn without(&self, level: u8, member: Member) -> Result<Partition> {
+        let reader = self.reader()?;
+        let home = self.index.home(&reader.tree, level, member)?;
+        let mut home =
+            reader.open(home.ok_or_else(|| damaged("a partition without a parent"))?)?.load()?;
+        home.remove(member).map(|()| home)
+    }
+
+    fn take(&mut self, level: u8, member: Member) -> Result<Partition> {
+        let home = self.without(level, member)?;
+        home.save(self.index, self.edit)?;
+        self.index.put_home(self.edit, level, member, None).map(|()| home)
+    }
+
+    /// Merges a small partition into those around it. A root with one child makes way for that child.
+    fn dissolve_if_small(&mut self, level: u8, small: Partition) -> Result<()> {
+        if level == self.state.top {
+            if let Some(child) = small.members().next().filter(|_| level > 0 && small.len == 1) {
+                (self.state.root, self.state.top) = (child as PartitionId, level - 1);
+                self.index.put_home(self.edit, level, child, None)?;
+                self.free(small.id)?;
+            }
+        } else if small.len < self.index.members_min() {
+            let parent = self.take(level + 1, small.id.into())?;
+            self.free(small.id)?;
+            self.dissolve_if_small(level + 1, parent)?;
+            for member in small.members() {
+                let point = self.point(level, member)?;
+                self.place(level, member, &point)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,219 @@
+//! Examples of all that the model leaves out: indexes, groups, limits, values in diffs and schedules.
+
+use cairn_engine::{DatabaseChange, check_indexes};
+use cairn_store::Db;
+
+use super::shard::{Move, Shard};
+
+const ORIGIN: Db = Db(42);
+const BRANCH: Db = ORIGIN.relative(16);
+
+/// Runs lines in the origin, or after `> ` in its first branch. `=>` stands before the reply, and `...` cuts that short.
+#[track_caller]
+fn play(shard: &mut Shard, script: &str) {
+    for line in script.replace("%B", &BRANCH.0.to_string()).lines().map(str::trim) {
+        let (db, line) = line.strip_prefix("> ").map_or((ORIGIN, line), |line| (BRANCH, line));
+        let (command, wanted) = line.split_once(" => ").unwrap_or((line, "..."));
+        let reply = shard.say(db, command);
+        let fits = match wanted.split_once("...") {
+            Some(("", "")) => !["ERR", "CONFLICT", "OOM"].iter().any(|it| reply.starts_with(it)),
+            Some((begin, end)) => reply.starts_with(begin) && reply.ends_with(end),
+            None => reply == wanted,
+        };
+        assert!(fits, "{line}: {reply}");
+    }
+}
+
+#[track_caller]
+fn played(script: &str) -> Shard {
+    let mut shard = Shard::new();
+    play(&mut shard, script);
+    shard
+}
+
+#[test]
+fn a_merge_needs_a_branch_of_this_database() {
+    let mut shard = played(
+        "CAIRN.DB MERGE %B => NOSUCHDB...
+         CAIRN.DB BRANCH => %B
+         CAIRN.DB MERGE 42 => NOBASE...
+         CAIRN.DB DIFF 0 BASE => NOBASE...
+         > CAIRN.DB MERGE %B => ERR the branch %B was made from database 42...
+         CAIRN.DB MERGE %B OURS THEIRS => ERR syntax error
+         CAIRN.DB ADOPT %B NOW => ERR syntax error",
+    );
+    assert!(shard.say(BRANCH, "CAIRN.DB INFO").contains("merges-into 42 base-ms 1700000000000"));
+    for line in ["GET k", "SET k v", "CAIRN.DB FORGET", "CAIRN.DB BRANCH"] {
+        assert!(shard.say(ORIGIN.relative(17), line).starts_with("NOSUCHDB"), "{line} in a base");
+    }
+    play(&mut shard, "> CAIRN.DB FORGET");
+    assert_eq!(shard.0.engine.store().view().database_from(0).unwrap(), None);
+}
+
+// Promise: databases.md#merges
+#[test]
+fn indexes_and_aliases_merge_by_name() {
+    let mut shard = played(
+        "FT.CREATE altered SCHEMA a TAG
+         FT.CREATE dropped SCHEMA a TAG
+         CAIRN.DB BRANCH
+         HSET ours a x b y
+         FT.ALIASADD dangling dropped
+         FT.CREATE equal SCHEMA a TAG
+         FT.CREATE other SCHEMA a TAG
+         > HSET theirs a x b y
+         > FT.ALTER altered SCHEMA ADD b TAG
+         > FT.DROPINDEX dropped
+         > FT.CREATE equal SCHEMA a TAG
+         > FT.CREATE other SCHEMA b TAG
+         > FT.ALIASADD alias other
+         CAIRN.DB MERGE %B => CONFLICT 1 conflict, so nothing was merged: index 'other'...
+         CAIRN.DB MERGE %B THEIRS => ... conflicts other index nil
+         FT._LIST => altered equal other
+         FT.ALIASDEL dangling => ERR Alias does not exist
+         FT.SEARCH altered @a:{x} LIMIT 0 0 => 2",
+    );
+    assert!(shard.0.engine.due_databases(shard.0.now_ms, 9).contains(&ORIGIN));
+    while let Some(slice) = shard.0.engine.next_to_index_in(ORIGIN) {
+        shard.0.propose(|out| slice.encode(out), 0);
+    }
+    play(
+        &mut shard,
+        "FT.SEARCH altered @b:{y} LIMIT 0 0 => 2\nFT.SEARCH alias @b:{y} LIMIT 0 0 => 2",
+    );
+    assert_eq!(check_indexes(shard.0.engine.store()).unwrap().wrong, [""; 0]);
+}
+
+/// A branch arrives as a fork of its base, which may be the first database with an index there.
+#[test]
+fn the_index_of_a_base_follows_the_keys_that_arrive() {
+    let mut here = played("FT.CREATE i SCHEMA t TAG\nHSET k t x\nCAIRN.DB BRANCH\nFT.DROPINDEX i");
+    let mut there = Move::begin(&mut here, ORIGIN).finish(&mut here);
+    play(&mut there, "> FT.SEARCH i @t:{x} NOCONTENT => 1 k");
+}
+
+// Promise: databases.md#merges
+#[test]
+fn no_group_misses_a_merged_entry() {
+    played(
+        "XGROUP CREATE s g 0 MKSTREAM
+         CAIRN.DB BRANCH
+         > XADD s 1 f theirs
+         XADD s 3 f ours
+         CAIRN.DB MERGE %B
+         XREADGROUP GROUP g c STREAMS s > => s 1-0 f theirs 3-0 f ours
+         > XADD s 2 f late
+         CAIRN.DB MERGE %B OURS => ... s key nil
+         > XADD s 4 f next
+         XTRIM s MAXLEN 1
+         CAIRN.DB MERGE %B
+         XREADGROUP GROUP g c STREAMS s > => s 4-0 f next
+         > XADD s 5 f read
+         > XREADGROUP GROUP g c STREAMS s >
+         CAIRN.DB MERGE %B => CONFLICT...",
+    );
+}
+
+// Promise: databases.md#merges
+#[test]
+fn a_limit_refuses_a_merge_whole_unless_its_branch_makes_the_room() {
+    played(
+        "CAIRN.DB SET MAXMEMORY 200000
+         SET gone v
+         CAIRN.DB BRANCH
+         > DEL gone
+         > SETRANGE long 205000 x
+         SET more v => OOM...
+         CAIRN.DB MERGE %B DRYRUN => added 1 changed 0 removed 1...
+         CAIRN.DB MERGE %B => OOM this database...
+         KEYS * => gone
+         CAIRN.DB MERGE %B FORGET
+         KEYS * => long",
+    );
+}
+
+// Promise: databases.md#differences
+#[test]
+fn changes_have_old_and_new_values() {
+    played(
+        r#"SET s before
+           HSET h same 1 other 2 gone 3
+           ZADD z 1.5 m
+           RPUSH l a b c
+           XADD x 1 f v
+           JSON.SET j $ {"a":{"b":1,"c":[2]}}
+           SET t text
+           CAIRN.DB BRANCH
+           > SET s after PXAT 1800000000000
+           > CAIRN.DB DIFF 0 BASE => 0 s
+           > CAIRN.DB CHANGES s BASE => old-type string new-type string old-deadline-ms -1 new-deadline-ms 1800000000000 count 1 changes nil before after
+           CAIRN.DB CHANGES s DB %B MAXLEN 2 => ... changes nil af be
+           > HSET h other 4 new 5
+           > HDEL h gone
+           > CAIRN.DB CHANGES h BASE => ... changes other 2 4 new nil 5 gone 3 nil
+           > CAIRN.DB CHANGES h BASE LIMIT 1 1 => ... count 3 changes new nil 5
+           > ZINCRBY z 1 m
+           > CAIRN.DB CHANGES z BASE => ... changes m 1.5 2.5
+           > LINSERT l AFTER a new
+           > CAIRN.DB CHANGES l BASE => ... changes 1 nil new
+           > XADD x MAXLEN 1 2 g "w
+           > CAIRN.DB CHANGES x BASE => ... changes 1-0 ["f","v"] nil 2-0 nil ["g","\"w"]
+           > JSON.ARRAPPEND j $.a.c 3
+           > CAIRN.DB CHANGES j BASE => ... changes $["a"]["c"] [2] [2,3]
+           > RENAME z t
+           > CAIRN.DB CHANGES t BASE => old-type string new-type zset ... changes nil text nil m nil 2.5
+           > CAIRN.DB CHANGES none BASE => old-type none new-type none ... count 0 changes"#,
+    );
+}
+
+// Promise: databases.md#a-schedule
+#[test]
+fn a_schedule_takes_a_snapshot_in_each_period_with_changes() {
+    let mut here = played(
+        "CAIRN.DB SET SCHEDULE 10 0 => ERR SCHEDULE...\nCAIRN.DB SET SCHEDULE 10 2\nCAIRN.DB SNAPSHOT own",
+    );
+    let mut shard = Move::begin(&mut here, ORIGIN).finish(&mut here);
+    for (line, wanted) in [
+        ("INCR n", "1330Z own"),
+        ("SET n 1", "1330Z own"),
+        ("INCR n", "1350Z 1330Z own"),
+        ("INCR n\nCAIRN.DB BRANCH", "1400Z 1350Z own"),
+        ("INCR n\nCAIRN.DB SET SCHEDULE 0 0", "1400Z 1350Z own"),
+    ] {
+        shard.0.now_ms += 10_000;
+        play(&mut shard, line);
+        for db in shard.0.engine.due_databases(shard.0.now_ms, 9) {
+            shard.0.propose(|out| DatabaseChange::Tend.encode(out, db), 0);
+        }
+        assert_eq!(shard.0.engine.due_databases(shard.0.now_ms + 9999, 9), []);
+        shard.0.crash_and_recover();
+        let told = shard.words(ORIGIN, "CAIRN.DB SNAPSHOTS");
+        let names = told.windows(2).filter(|it| it[0] == "name");
+        let names: Vec<_> = names.map(|it| it[1].replace("auto-20231114T22", "")).collect();
+        assert_eq!(names.join(" "), wanted);
+    }
+}
+
+#[test]
+fn a_list_that_has_outlived_its_base_is_not_appended_to_itself() {
+    let mut shard = played(
+        "RPUSH l a b
+         EXPIRE l 10
+         CAIRN.DB BRANCH
+         EXPIRE l 1000
+         > EXPIRE l 2000",
+    );
+    shard.0.now_ms += 20_000;
+    play(&mut shard, "CAIRN.DB MERGE %B\nLLEN l => 2");
+}
+
+#[test]
+fn the_groups_of_a_stream_that_both_have_made_are_not_dropped() {
+    played(
+        "CAIRN.DB BRANCH
+         XADD s 1 f v
+         > XADD s 2 f v
+         > XGROUP CREATE s g 0
+         CAIRN.DB MERGE %B => CONFLICT...",
+    );
+}

@@ -1,0 +1,34 @@
+//! Has the names removed whose databases are gone.
+
+use cairn_engine::{NamesChange, names};
+use cairn_protocol::command::CommandId;
+use cairn_protocol::database;
+use cairn_protocol::slot::{SLOTS, SlotId};
+use cairn_store::Db;
+
+use crate::routing::client::ShardClient;
+
+/// All slots have their turn in less than two minutes.
+const SLOTS_A_TICK: u64 = 16;
+
+/// Sweeps the slots whose turn it is at that tick.
+pub async fn sweep(way: &mut ShardClient<'_>, tick: u64) {
+    let first = (tick * SLOTS_A_TICK % u64::from(SLOTS)) as u16;
+    for slot in (first..first + SLOTS_A_TICK as u16).filter_map(SlotId::new) {
+        let (replica, db) = (way.replica(), database::placeholder(slot));
+        let engine = replica.read();
+        let now_ms = replica.wall_ms().max(engine.store().clock_ms());
+        // The scrubber tells of damage.
+        if engine.has(Db(db), b"")
+            && matches!(names::swept(engine.store(), slot, now_ms), Ok(Some(_)))
+        {
+            let spec = CommandId::InternalNames.spec();
+            way.batch().push_encoded(spec, |out| NamesChange::Sweep.encode(out, db));
+        }
+    }
+    if !way.batch().is_empty() {
+        way.run().await;
+        // After a failure the next round finds them again.
+        way.batch().take_replies(&mut Vec::new());
+    }
+}

@@ -1,0 +1,33 @@
+//! Has old receipts forgotten, and keeps those of clients within their budget.
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::once::SenderKind;
+
+use crate::routing::client::ShardClient;
+
+/// Ticks between the starts of two sweeps.
+const SWEEP_TICKS: u64 = 50;
+
+/// How far the sweep of each kind of senders has come.
+#[derive(Debug, Default)]
+pub struct Sweep([Option<u64>; 2]);
+
+impl Sweep {
+    /// Does one step of it.
+    pub async fn step(&mut self, way: &mut ShardClient<'_>, tick: u64) {
+        for (kind, cursor) in SenderKind::ALL.into_iter().zip(&mut self.0) {
+            *cursor = cursor.or(tick.is_multiple_of(SWEEP_TICKS).then_some(0));
+            let replica = way.replica();
+            // The scrubber tells of damage.
+            let Ok(Some(op)) = replica.read().sweep_receipts(kind, cursor, replica.wall_ms())
+            else {
+                continue;
+            };
+            let spec = CommandId::InternalReceipts.spec();
+            way.batch().push_encoded(spec, |out| out.extend_from_slice(&op));
+            way.run().await;
+            // After a failure the next sweep finds them again.
+            way.batch().take_replies(&mut Vec::new());
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The command line of the program when it is called as `redis-cli`, which health checks in compose files do.
+
+use std::ffi::OsString;
+
+use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, Command, value_parser};
+
+use super::cli::EnvIfSet;
+use super::reach::{HealthArgs, connection_args, tls_args};
+use super::settings::TlsSettings;
+use super::url::ServerUrl;
+
+/// One command for a node.
+#[derive(Debug)]
+pub struct CallArgs {
+    /// Which node is asked, and as whom.
+    pub node: HealthArgs,
+    /// The database, unless it is the first.
+    pub db: Option<String>,
+    /// The command and its arguments.
+    pub words: Vec<OsString>,
+    /// An error reply makes the exit code 1.
+    pub fails_on_error: bool,
+}
+
+pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<CallArgs, clap::Error> {
+    let flag = |name| Arg::new(name).action(ArgAction::SetTrue);
+    let mut command = Command::new("redis-cli")
+        .about("Cairn's stand-in for redis-cli: sends one command, and prints the reply")
+        .disable_help_flag(true)
+        .arg(Arg::new("help").long("help").action(ArgAction::Help))
+        .arg(Arg::new("host").short('h').default_value("127.0.0.1"))
+        .arg(Arg::new("port").short('p').default_value("6379").value_parser(value_parser!(u16)))
+        .arg(Arg::new("url").short('u'))
+        .arg(Arg::new("db").short('n'))
+        .arg(Arg::new("user").long("user"))
+        .arg(
+            Arg::new("password")
+                .short('a')
+                .long("pass")
+                .allow_hyphen_values(true)
+                .env_if_set("REDISCLI_AUTH")
+                .hide_env_values(true),
+        )
+        .arg(flag("fail").short('e').help("Exit with 1 if the reply is an error"))
+        .args(["raw", "no-auth-warning"].map(|name| flag(name).long(name).help("Always so")))
+        .args(connection_args())
+        .arg(
+            Arg::new("command")
+                .required(true)
+                .num_args(1..)
+                .trailing_var_arg(true)
+                .value_parser(value_parser!(OsString)),
+        );
+    let matches = command.try_get_matches_from_mut(args)?;
+    let text = |name| matches.get_one::<String>(name).cloned();
+    let tls = tls_args(&matches, TlsSettings::default());
+    let mut node = HealthArgs {
+        host: text("host").unwrap_or_default(),
+        port: matches.get_one("port").copied().unwrap_or_default(),
+        tls: matches.get_flag("tls").then(|| tls.clone()),
+        user: text("user").unwrap_or_default(),
+        password: text("password").unwrap_or_default(),
+        ..HealthArgs::default()
+    };
+    if let Some(url) = text("url") {
+        let url =
+            ServerUrl::parse(&url).map_err(|why| command.error(ErrorKind::ValueValidation, why))?;
+        node.take(url, tls);
+    }
+    let words = matches.get_many("command").into_iter().flatten().cloned().collect();
+    Ok(CallArgs { node, db: text("db"), words, fails_on_error: matches.get_flag("fail") })
+}

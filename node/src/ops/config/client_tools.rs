@@ -1,0 +1,68 @@
+//! The command lines of `cairn mcp`, `db` and `model`. Their crate has their own arguments; the way to a node is added here.
+
+use cairn_tools::{Options, Tool};
+use clap::error::ErrorKind;
+use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
+
+use super::cli::{CommandLineError, command};
+use super::reach::{HealthArgs, TlsArgs, args_without_url, node_args};
+
+const URL_HELP: &str = "All of that at once: redis://[user:password@]host[:port][,host...][/database], \
+                        rediss:// under TLS, or unix:///path";
+
+/// Arguments of `cairn mcp`, `db` and `model`.
+#[derive(Debug)]
+pub struct ClientToolArgs {
+    /// The command.
+    pub tool: Tool,
+    /// The addresses, and all else that a URL says.
+    pub options: Options,
+    /// The login, for a URL that has none.
+    pub node: HealthArgs,
+    /// The files for TLS, for a URL that names none.
+    pub tls: Option<TlsArgs>,
+}
+
+pub(super) fn client_tool_commands() -> Vec<Command> {
+    let tools = Tool::augment_subcommands(Command::new("cairn"));
+    let node = node_args().into_iter().map(|arg| arg.global(true).help_heading("Connection"));
+    let with_node = |tool: &Command| {
+        // The help lists these behind the commands for operators.
+        let tool = tool.clone().display_order(100).args(node.clone());
+        tool.mut_arg("url", |arg| arg.help(URL_HELP))
+    };
+    tools.get_subcommands().map(with_node).collect()
+}
+
+/// `all` are the matches of the whole line, and `own` those of the tool.
+pub(super) fn client_tool_args(
+    all: &ArgMatches,
+    own: &ArgMatches,
+) -> Result<ClientToolArgs, CommandLineError> {
+    let tool = Tool::from_arg_matches(all).map_err(CommandLineError::Usage)?;
+    let (node, tls) = args_without_url(own)?;
+    let (options, is_tls) = match own.get_one::<String>("url") {
+        Some(url) => {
+            // The flags say whom to trust, as for the other tools, unless the URL does.
+            let has_files = url.split_once('?').is_some_and(|(_, query)| query.contains("ssl_"));
+            let plain = url
+                .strip_prefix("rediss:")
+                .filter(|_| !has_files)
+                .map(|rest| format!("redis:{rest}"));
+            let options = Options::from_url(plain.as_ref().unwrap_or(url)).map_err(|why| {
+                CommandLineError::Usage(
+                    command().error(ErrorKind::ValueValidation, format!("--url: {why}")),
+                )
+            })?;
+            (options, plain.is_some() || own.get_flag("tls") && !has_files)
+        }
+        None => {
+            let address = match node.host.parse() {
+                Ok(ip) => std::net::SocketAddr::new(ip, node.port).to_string(),
+                Err(_) => format!("{}:{}", node.host, node.port),
+            };
+            (Options::new(address).failover(), node.tls.is_some())
+        }
+    };
+    Ok(ClientToolArgs { tool, options, node, tls: is_tls.then_some(tls) })
+}

@@ -1,0 +1,91 @@
+//! The port for clients of Redis Sentinel.
+
+use super::{Change, Group, OptionRow};
+use crate::ops::config::settings::DerivedPort;
+use crate::ops::config::values::{path_or_none, path_text, text_value};
+
+pub(super) const ROWS: &[OptionRow] = &[
+    OptionRow {
+        name: "sentinel-port",
+        config_name: "sentinel-port",
+        group: Group::Sentinel,
+        value_name: "PORT",
+        default: "no",
+        help: "TCP port for clients of Redis Sentinel, usually 26379. It speaks TLS where --tls-port is \
+               alone. `auto` is --port + 20000, and none while another server has that; `no` is none; 0 \
+               lets the system choose one, which INFO tells",
+        change: Change::AtStart,
+        several: false,
+        set: |s, text| {
+            s.sentinel.port = DerivedPort::parse(text)?;
+            Ok(())
+        },
+        get: |s| s.sentinel.port.to_string(),
+    },
+    OptionRow {
+        name: "sentinel-master-name",
+        config_name: "sentinel-master-name",
+        group: Group::Sentinel,
+        value_name: "NAME",
+        default: "mymaster",
+        help: "The name by which those clients ask for the master. Give all nodes the same",
+        change: Change::AtStart,
+        several: false,
+        set: |s, text| {
+            let name = text_value(text);
+            if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
+                return Err("give one word, such as mymaster".to_owned());
+            }
+            s.sentinel.master_name = name.to_owned();
+            Ok(())
+        },
+        get: |s| s.sentinel.master_name.clone(),
+    },
+    OptionRow {
+        name: "sentinel-password",
+        config_name: "sentinel-password",
+        group: Group::Sentinel,
+        value_name: "PASSWORD",
+        default: "",
+        help: "Password of the Sentinel port; empty asks for none, whatever the data port asks for. Prefer \
+               the environment or the file: flags show in the process list",
+        change: Change::AtStart,
+        several: false,
+        set: |s, text| {
+            s.sentinel.password = text.to_owned();
+            Ok(())
+        },
+        get: |s| if s.sentinel.password.is_empty() { "" } else { "(hidden)" }.into(),
+    },
+    OptionRow {
+        name: "sentinel-password-file",
+        config_name: "sentinel-password-file",
+        group: Group::Sentinel,
+        value_name: "FILE",
+        default: "",
+        help: "File that holds that password, in place of --sentinel-password",
+        change: Change::AtStart,
+        several: false,
+        set: |s, text| {
+            s.sentinel.password_file = path_or_none(text)?;
+            Ok(())
+        },
+        get: |s| path_text(s.sentinel.password_file.as_deref()),
+    },
+    OptionRow {
+        name: "sentinel-advertise",
+        config_name: "sentinel-advertise",
+        group: Group::Sentinel,
+        value_name: "HOST[:PORT]",
+        default: "",
+        help: "Where clients reach this node's Sentinel port, as the other nodes tell them. Empty: the host \
+               at which clients reach the node, at --sentinel-port",
+        change: Change::AtStart,
+        several: false,
+        set: |s, text| {
+            s.sentinel.advertise = text_value(text).to_owned();
+            Ok(())
+        },
+        get: |s| s.sentinel.advertise.clone(),
+    },
+];

@@ -1,0 +1,84 @@
+//! Takes a redis.conf and Redis's flags out of a command line. Such a flag has any number of values: `--save 60 1`.
+
+use std::ffi::{OsStr, OsString};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use super::{Directive, file, is_known};
+use crate::ops::config::load::ConfigError;
+use crate::ops::config::options::OPTIONS;
+
+/// A command line, taken apart.
+#[derive(Debug, Default)]
+pub struct Line {
+    /// The program's name, and the words that are Cairn's own.
+    pub own: Vec<OsString>,
+    /// The redis.conf before the flags.
+    pub file: Option<PathBuf>,
+    /// Those of the file, then those of the flags.
+    pub directives: Vec<Directive>,
+}
+
+/// Whether the program was called by a link that has the name of Redis's or Valkey's `tool`.
+pub fn is_called(program: &OsStr, tool: &str) -> bool {
+    let name = Path::new(program).file_name().and_then(OsStr::to_str).unwrap_or_default();
+    ["redis-", "valkey-"].iter().any(|product| name.strip_prefix(product) == Some(tool))
+}
+
+fn is_flag(word: &OsString) -> bool {
+    word.as_encoded_bytes().starts_with(b"--") || ["-c", "-h", "-V"].iter().any(|flag| word == flag)
+}
+
+/// Redis's `--bind` takes several. No command of Cairn's has such a name.
+fn is_address(word: &OsString) -> bool {
+    let address = word.to_str().unwrap_or_default().trim_start_matches('-');
+    ["*", "::*", "localhost"].contains(&address) || address.parse::<IpAddr>().is_ok()
+}
+
+impl Line {
+    /// A flag that both know is Cairn's, unless the program is called as Redis.
+    pub fn split(args: impl IntoIterator<Item = OsString>) -> Result<Line, ConfigError> {
+        let (mut line, mut words) = (Line::default(), args.into_iter().peekable());
+        let is_redis = words.peek().is_some_and(|program| is_called(program, "server"));
+        line.own.extend(words.next());
+        line.own.extend(words.next_if(|word| word == "server" || word == "cairn"));
+        let is_file = |word: &OsString| {
+            let word = word.as_encoded_bytes();
+            !word.starts_with(b"-") && (is_redis || word.ends_with(b".conf"))
+        };
+        line.file = words.next_if(is_file).map(PathBuf::from);
+        if let Some(path) = &line.file {
+            file::read(path, 0, &mut line.directives)?;
+        }
+        while let Some(word) = words.next_if(is_flag) {
+            let flag = word.to_str().and_then(|word| word.strip_prefix("--")).unwrap_or_default();
+            let (name, rest) = flag.split_at(flag.find([' ', '=']).unwrap_or(flag.len()));
+            let is_own =
+                !is_redis && !rest.starts_with(' ') && OPTIONS.iter().any(|row| row.name == name);
+            if is_own || !is_known(&name.to_ascii_lowercase()) {
+                let value = words.next_if(|_| rest.is_empty());
+                let is_bind = name == "bind";
+                line.own.extend([word].into_iter().chain(value));
+                while let Some(address) = words.next_if(|word| is_bind && is_address(word)) {
+                    line.own.extend(["--bind".into(), address]);
+                }
+                continue;
+            }
+            // A list in a compose file often has a flag and its value in one word.
+            let attached = rest.strip_prefix('=');
+            let mut directive = file::split(
+                "the command line".to_owned(),
+                if attached.is_some() { name } else { flag },
+            )?;
+            directive.args.extend(attached.map(str::to_owned));
+            while let Some(value) = words.next_if(|word| !is_flag(word)) {
+                let value =
+                    value.into_string().map_err(|_| directive.refused("a value is not UTF-8"))?;
+                directive.args.push(value);
+            }
+            file::add(directive, 0, &mut line.directives)?;
+        }
+        line.own.extend(words);
+        Ok(line)
+    }
+}

@@ -1,0 +1,211 @@
+//! Options as Redis and Valkey take them: the directives of a redis.conf, and the same as flags.
+//!
+//! [`file`] and [`flags`] read directives. Here each takes effect, is noted as [`needless`], or is refused.
+
+pub(super) mod file;
+pub(super) mod flags;
+mod needless;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use cairn_engine::LIMITS;
+
+use super::facts::FACTS;
+use super::inert::{KeptValues, LATENCY_PERCENTILES};
+use super::load::ConfigError;
+use super::options::{OPTIONS, OptionRow};
+use super::settings::Settings;
+use super::values::memory_value;
+
+/// A line of a redis.conf, or a flag with its values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Directive {
+    /// Where it stands, for messages.
+    pub source: String,
+    /// Its name, in lower case.
+    pub name: String,
+    /// Its arguments, without quotes.
+    pub args: Vec<String>,
+}
+
+impl Directive {
+    /// The arguments are left out, since they may hold a password.
+    fn refused(&self, reason: &str) -> ConfigError {
+        ConfigError::Directive {
+            source: self.source.clone(),
+            reason: format!("{}: {reason}", self.name),
+        }
+    }
+}
+
+/// The names of directives that have no effect, by the reason.
+pub type Needless = BTreeMap<&'static str, BTreeSet<String>>;
+
+/// Directives that add up. Of any other the last one counts.
+const REPEATED: [&str; 3] = ["user", "loadmodule", "client-output-buffer-limit"];
+
+/// Directives without effect that take several words, beside `save`.
+const SEVERAL: &str = "loadmodule replicaof slaveof oom-score-adj-values rdma-bind \
+                       shutdown-on-sigint shutdown-on-sigterm";
+
+/// Modules whose commands are built in, by a part of their files' names.
+const MODULES: [&str; 2] = ["json", "search"];
+
+/// Directives that CONFIG GET does not list, each with the one value that holds here, and advice for any other.
+const UNSUPPORTED: [(&str, Option<&str>, &str); 9] = [
+    (
+        "rename-command",
+        None,
+        "forbid the command instead: user default on >PASSWORD ~* &* +@all -flushall",
+    ),
+    ("loadmodule", None, "JSON and search are built in; leave other modules out"),
+    ("sentinel", None, "start the nodes of the cluster with --sentinel-port instead"),
+    ("preload-file", Some(""), "`cairn import FILE` loads a dump"),
+    ("unixsocketgroup", Some(""), "run the node in that group"),
+    ("tls-auth-clients-user", Some("off"), "have clients log in with AUTH"),
+    ("rdma-port", Some("0"), "have clients use TCP"),
+    ("import-mode", Some("no"), "`cairn import` copies data from another server"),
+    ("cluster-databases", Some("1"), "use `databases`"),
+];
+
+/// The option that a directive sets.
+fn row_of(name: &str) -> Option<&'static OptionRow> {
+    let name = match name {
+        "appendfsync" => "durability",
+        "availability-zone" => "zone",
+        name => name,
+    };
+    OPTIONS.iter().find(|row| row.config_name == name || row.name == name)
+}
+
+/// The default of a limit on encodings.
+fn default_of_limit(name: &str) -> Option<i64> {
+    LIMITS
+        .iter()
+        .find(|limit| limit.name == name || limit.alias == Some(name))
+        .map(|limit| limit.default)
+}
+
+fn is_known(name: &str) -> bool {
+    ["include", "user"].contains(&name)
+        || row_of(name).is_some()
+        || default_of_limit(name).is_some()
+        || needless::reason(name).is_some()
+        || KeptValues::default().get(name).is_some()
+        || FACTS.iter().any(|fact| fact.name == name)
+        || UNSUPPORTED.iter().any(|(known, ..)| *known == name)
+}
+
+/// Lays directives over `settings`, except over the options that `is_fixed` names.
+pub(super) fn apply(
+    settings: &mut Settings,
+    directives: &[Directive],
+    is_fixed: impl Fn(&str) -> bool,
+) -> Result<(), ConfigError> {
+    let last =
+        |name: &str| directives.iter().rfind(|it| it.name == name).filter(|_| !is_fixed(name));
+    let dir = last("dir").and_then(|dir| dir.args.first()).map_or(Path::new(""), Path::new);
+    for (at, directive) in directives.iter().enumerate() {
+        let name = directive.name.as_str();
+        if !REPEATED.contains(&name) && directives[at + 1..].iter().any(|it| it.name == name) {
+            continue;
+        }
+        let outcome = match row_of(name) {
+            Some(row) if is_fixed(row.name) => Ok(()),
+            // An empty password must not open a node that has one from its environment.
+            Some(_) if name == "requirepass" && directive.args == [""] => Ok(()),
+            Some(row) => {
+                value_for(row, directive, dir).and_then(|value| (row.set)(settings, &value))
+            }
+            None => apply_other(settings, directive),
+        };
+        outcome.map_err(|reason| directive.refused(&reason))?;
+    }
+    if let Some(port) = last("port").filter(|_| settings.port == 0 && settings.tls.port == 0) {
+        return Err(port.refused(
+            "a node always has a TCP port: name one, with `bind 127.0.0.1` and a password",
+        ));
+    }
+    if let Some(user) = last("user").filter(|_| settings.aclfile.is_some()) {
+        return Err(user.refused("there is an aclfile, too: move the users there"));
+    }
+    // The image opens the console to its network, which a file that keeps Redis private does not expect.
+    let is_private = last("bind").is_some() && settings.bind.iter().all(|ip| !ip.is_unspecified());
+    if is_private && last("http-bind").is_none() && !is_fixed("http-bind") {
+        settings.http_bind = Settings::defaults().http_bind;
+    }
+    Ok(())
+}
+
+/// A directive's value as its option takes it.
+fn value_for(row: &OptionRow, directive: &Directive, dir: &Path) -> Result<String, String> {
+    let takes_several =
+        row.several || row.value_name.contains(' ') || row.name == "cluster-slot-stats-enabled";
+    if directive.args.is_empty() || directive.args.len() > 1 && !takes_several {
+        return Err("it takes one value; quote a value that is empty or has blanks".to_owned());
+    }
+    let value = directive.args.join(" ");
+    let is_path =
+        ["FILE", "PATH"].contains(&row.value_name) && !["", "auto", "no"].contains(&&*value);
+    Ok(match &*directive.name {
+        "maxmemory" if memory_value(&value) == Ok(0) => "auto".to_owned(),
+        "appendfsync" if value.eq_ignore_ascii_case("no") => "everysec".to_owned(),
+        // Redis changes to `dir`, so relative paths begin there.
+        name if is_path && name != "dir" => dir.join(value).display().to_string(),
+        _ => value,
+    })
+}
+
+/// Takes a directive that is no option of Cairn's.
+fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), String> {
+    let (name, value) = (directive.name.as_str(), directive.args.join(" "));
+    let kept = settings.kept.set(name, &value);
+    let reason = if name == "user" {
+        if directive.args.first().is_some_and(|user| user.contains(char::is_whitespace)) {
+            return Err("a name has no blanks: give the name and each rule as a word".to_owned());
+        }
+        settings.users.push(directive.clone());
+        return Ok(());
+    } else if name == LATENCY_PERCENTILES {
+        return kept.unwrap_or(Ok(()));
+    } else if name == "loadmodule" && directive.args.first().is_some_and(|path| is_built_in(path)) {
+        "JSON and search are built in"
+    } else if let Some(default) = default_of_limit(name) {
+        if value.parse() == Ok(default) { needless::ALREADY } else { needless::ENCODINGS }
+    } else if let Some(reason) = needless::reason(name) {
+        reason
+    } else if let Some(fact) = FACTS.iter().find(|fact| fact.name == name) {
+        let value = if value.eq_ignore_ascii_case("no one") { "" } else { &value };
+        fact.admit(value).map_err(|why| format!("leave it out. {why}"))?;
+        needless::ALREADY
+    } else if let Some((_, holds, advice)) = UNSUPPORTED.iter().find(|(known, ..)| *known == name) {
+        if !holds.is_some_and(|holds| holds.eq_ignore_ascii_case(&value)) {
+            return Err(format!("not supported: {advice}"));
+        }
+        needless::ALREADY
+    } else if kept.is_some() {
+        needless::TUNING
+    } else {
+        return Err("no such directive is known: correct it, or leave it out".to_owned());
+    };
+    if has_stray_words(directive, &value) {
+        return Err("stray words follow it: give each option apart, and a file first".to_owned());
+    }
+    settings.needless.entry(reason).or_default().insert(name.to_owned());
+    Ok(())
+}
+
+/// Nothing reads the value of a needless directive, so a password or a file that slipped into it would be lost.
+fn has_stray_words(directive: &Directive, value: &str) -> bool {
+    let has_too_many = match directive.name.as_str() {
+        "save" => value.contains(char::is_alphabetic),
+        name => directive.args.len() > 1 && !SEVERAL.split(' ').any(|known| known == name),
+    };
+    has_too_many || value.contains(" --")
+}
+
+fn is_built_in(module_path: &str) -> bool {
+    let file = module_path.rsplit('/').next().unwrap_or_default();
+    MODULES.iter().any(|module| file.contains(module))
+}

@@ -1,0 +1,52 @@
+//! The numbers of names that a node knows without asking: from its own replicas, or from recent answers.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use cairn_engine::names::{Directory, VACANT_MS};
+use cairn_protocol::slot::slot_of;
+use parking_lot::RwLock;
+
+use crate::shard::replica::Replica;
+
+/// For so long a node goes by a number that it has found. The rest of the number's time is for commands on their way.
+pub const TRUSTED: Duration = Duration::from_millis(VACANT_MS / 5);
+/// Answers that a node keeps. Beyond that it begins anew.
+const ANSWERS_MAX: usize = 50_000;
+
+/// The number of a name in a replica that is recent enough. It never waits, for the caller may hold a shard's lock.
+pub fn in_replica(replica: &Replica, name: &[u8]) -> Option<u64> {
+    let (is_fresh, engine) = (replica.lease().is_some(), replica.try_read_beside()?);
+    let age = || Duration::from_millis(replica.wall_ms().abs_diff(engine.store().clock_ms()));
+    if !is_fresh && age() > TRUSTED {
+        return None;
+    }
+    let directory = Directory::of(&engine.store().view(), slot_of(name)).ok()?;
+    let entry = directory.named(name)?;
+    (!entry.is_vacant && engine.has(entry.db, b"")).then_some(entry.db.0)
+}
+
+/// The numbers that leaders have answered, each with the time of its question.
+#[derive(Debug, Default)]
+pub struct NameCache(RwLock<HashMap<Vec<u8>, (u64, Instant)>>);
+
+impl NameCache {
+    /// The number of a name.
+    pub fn get(&self, name: &[u8]) -> Option<u64> {
+        self.0.read().get(name).filter(|(_, asked)| asked.elapsed() < TRUSTED).map(|(db, _)| *db)
+    }
+
+    /// Keeps an answer.
+    pub fn put(&self, name: &[u8], db: u64, asked: Instant) {
+        let mut answers = self.0.write();
+        if answers.len() >= ANSWERS_MAX {
+            answers.clear();
+        }
+        answers.insert(name.to_vec(), (db, asked));
+    }
+
+    /// Frees the answers that are too old.
+    pub fn drop_old(&self) {
+        self.0.write().retain(|_, (_, asked)| asked.elapsed() < TRUSTED);
+    }
+}

@@ -1,0 +1,136 @@
+//! Asks the shards for the numbers of names.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_engine::{NamesChange, UNKNOWN_NAME, VACANT_NAME};
+use cairn_protocol::command::CommandId;
+use cairn_protocol::number::parse_i64;
+use cairn_protocol::resp::Argv;
+use cairn_protocol::slot_map::Unit;
+use cairn_protocol::{WireError, database_name};
+use futures_util::future::join_all;
+
+use super::{Asker, PATIENCE, PAUSE};
+use crate::ops::clock;
+use crate::routing::Way;
+use crate::shard::batch::Batch;
+
+/// Questions of one batch: about a millisecond under the lock.
+const QUESTIONS_AT_ONCE: usize = 128;
+const NO_ANSWER: WireError = WireError::Static(
+    "TRYAGAIN no shard has answered for the name of this database: send the command again",
+);
+
+/// A question for the number of a database.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NameQuestion {
+    db: u64,
+    text: Vec<u8>,
+    allocates: bool,
+}
+
+impl NameQuestion {
+    /// For a database's name. With `allocates`, a new name gets a number.
+    pub fn of_database(name: &[u8], allocates: bool) -> NameQuestion {
+        NameQuestion { db: database_name::placeholder(name), text: name.to_vec(), allocates }
+    }
+
+    /// For a branch of a family. A missing one has a number that every command refuses.
+    pub fn of_branch(family: u64, name: &[u8]) -> NameQuestion {
+        NameQuestion { db: family, text: [b"/", name].concat(), allocates: false }
+    }
+
+    /// Whether a family's number still has its name.
+    pub fn of_number(family: u64) -> NameQuestion {
+        NameQuestion { db: family, text: Vec::new(), allocates: false }
+    }
+
+    fn push_read(&self, batch: &mut Batch) {
+        let words = [&b"_name"[..], &self.text];
+        batch.push_read(CommandId::InternalName.spec(), self.db, Argv::from(&words), false);
+    }
+
+    fn push_write(&self, batch: &mut Batch) {
+        let give = NamesChange::Give(&self.text);
+        batch.push_encoded(CommandId::InternalNames.spec(), |out| give.encode(out, self.db));
+    }
+}
+
+impl Asker<'_> {
+    /// The answer to each question: a number, None for a name without one, or the refusal for the client. A database's
+    /// number holds for [`VACANT_MS`](cairn_engine::names::VACANT_MS).
+    pub async fn find_numbers(
+        &self,
+        questions: &[NameQuestion],
+    ) -> Vec<Result<Option<u64>, WireError>> {
+        if !self.shards.first().replica().all_have_fourth_engine() {
+            return vec![Err(database_name::NOT_UPGRADED); questions.len()];
+        }
+        let mut answers = vec![Err(NO_ANSWER); questions.len()];
+        for (some, answers) in
+            questions.chunks(QUESTIONS_AT_ONCE).zip(answers.chunks_mut(QUESTIONS_AT_ONCE))
+        {
+            let mut open: Vec<usize> = (0..some.len()).collect();
+            self.ask_holders(some, open.clone(), NameQuestion::push_read, answers).await;
+            open.retain(|&at| {
+                answers[at] == Ok(VACANT_NAME)
+                    || answers[at] == Ok(UNKNOWN_NAME) && some[at].allocates
+            });
+            let writer = Asker { takes_stale: false, ..*self };
+            writer.ask_holders(some, open, NameQuestion::push_write, answers).await;
+        }
+        let number = |reply: i64| (reply > UNKNOWN_NAME).then_some(reply.cast_unsigned());
+        answers.into_iter().map(|answer| answer.map(number)).collect()
+    }
+
+    /// Has the `open` questions answered by the shards that have their slots.
+    async fn ask_holders(
+        &self,
+        questions: &[NameQuestion],
+        mut open: Vec<usize>,
+        push: fn(&NameQuestion, &mut Batch),
+        answers: &mut [Result<i64, WireError>],
+    ) {
+        let (start, first) = (clock::now(), Way::Here(Arc::clone(self.shards.first())));
+        let unit = |at: usize| Unit::of_family(questions[at].db);
+        open.iter().for_each(|&at| answers[at] = Err(NO_ANSWER));
+        while !open.is_empty() && start.elapsed() < PATIENCE {
+            let (table, mut parts) = (self.shards.table(), BTreeMap::<_, Vec<usize>>::new());
+            open.drain(..).for_each(|at| parts.entry(table.holder(unit(at))).or_default().push(at));
+            let asked = parts.iter().map(|(shard, part)| {
+                let fill = move |batch: &mut Batch| {
+                    part.iter().for_each(|&at| push(&questions[at], batch))
+                };
+                self.ask_for_each(table.way(*shard).unwrap_or(&first), fill)
+            });
+            for (lane, (shard, part)) in join_all(asked).await.into_iter().zip(&parts) {
+                // A question does no harm if it is asked twice.
+                let Ok(lane) = lane else {
+                    open.extend(part);
+                    continue;
+                };
+                for (&at, (reply, is_elsewhere)) in part.iter().zip(lane.each()) {
+                    if is_elsewhere {
+                        table.note_elsewhere(unit(at), *shard);
+                        open.push(at);
+                    } else {
+                        answers[at] = integer_in(reply);
+                    }
+                }
+            }
+            if !open.is_empty() {
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+/// The integer that a shard has answered.
+///
+/// # Errors
+/// The error that it has answered instead.
+pub fn integer_in(reply: &[u8]) -> Result<i64, WireError> {
+    let text = reply.get(1..).unwrap_or_default().trim_ascii_end();
+    parse_i64(text).ok_or_else(|| WireError::Custom(String::from_utf8_lossy(text).into_owned()))
+}

@@ -1,0 +1,147 @@
+//! CAIRN.ONCE: a client names its command, so that it can send it again.
+//!
+//! A command that becomes an operation of the log takes the name along. Any other is *claimed* first: the log notes
+//! that it was begun, and only the attempt that gets there first goes on.
+
+use cairn_engine::{CLAIMED, Kept, Touch};
+use cairn_protocol::WireError;
+use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::{CommandId, Spec, resolve};
+use cairn_protocol::once::{Once, SenderKind, parse_time};
+use cairn_protocol::resp::Argv;
+use cairn_protocol::slot_map::Unit;
+use cairn_store::hash::siphash13;
+
+use super::classify::Next;
+use super::thread::Scratch;
+use super::{Connection, Gone};
+use crate::routing::several::NAMED_WORDS_MAX;
+use crate::routing::target::{self, Target};
+use crate::server::commands::check_receipts;
+
+const ID_BYTES_MAX: usize = 128;
+
+impl Connection {
+    /// Gives the next command the name in the words `CAIRN.ONCE id time`, and returns its row.
+    ///
+    /// # Errors
+    /// The refusal for the client. An EXEC ends its transaction all the same.
+    pub(super) fn enter_once(
+        &mut self,
+        whole: Argv<'_>,
+        command: Argv<'_>,
+    ) -> Result<&'static Spec, WireError> {
+        if !self.session.authenticated {
+            return Err(WireError::NoAuth);
+        }
+        let spec = resolve(command);
+        let ends = matches!(spec, Ok(Spec { id: CommandId::Exec | CommandId::Discard, .. }));
+        let (user, db) = (&self.session.user, self.session.db);
+        let allowed = match self.session.is_restricted {
+            true => self.check_permission(user, CommandId::Once.spec(), db, whole.up_to(1)),
+            false => Ok(()),
+        };
+        let once = allowed.and(spec).and_then(|spec| Ok((spec, self.name_in(whole, spec, ends)?)));
+        let (spec, once) = once.inspect_err(|_| {
+            if ends {
+                (self.session.queue, self.session.watching) = (None, None);
+            }
+        })?;
+        // Without a transaction, or with a spoiled one, EXEC and DISCARD execute nothing.
+        let is_void = ends && self.session.queue.as_ref().is_none_or(|queue| queue.has_failed());
+        (self.session.once, self.session.has_entered_once) = ((!is_void).then_some(once), true);
+        Ok(spec)
+    }
+
+    fn name_in(
+        &self,
+        whole: Argv<'_>,
+        spec: &Spec,
+        ends_transaction: bool,
+    ) -> Result<Once, WireError> {
+        use CommandId::{Auth, Hello, Multi, Reset, Select, Watch};
+        if self.session.queue.is_some() && !ends_transaction {
+            return Err(WireError::Static("ERR in a transaction CAIRN.ONCE stands before EXEC"));
+        }
+        if matches!(spec.id, Auth | Hello | Multi | CommandId::Once | Reset | Select | Watch) {
+            let name = spec.name.to_ascii_uppercase();
+            return Err(WireError::Custom(format!("ERR {name} cannot follow CAIRN.ONCE")));
+        }
+        if !(1..=ID_BYTES_MAX).contains(&whole[1].len()) {
+            return Err(WireError::Static("ERR the id of CAIRN.ONCE must have 1 to 128 bytes"));
+        }
+        let (time_us, step) = parse_time(&whole[2]).ok_or(WireError::Static(
+            "ERR the time of CAIRN.ONCE must be microseconds since 1970, with an optional -step",
+        ))?;
+        check_receipts(&self.thread.shared)?;
+        // No user gets another's replies. A long pipeline has several receipts, so that each stays short.
+        let key = [self.session.user.name_hash(), (step >> 8).into()];
+        Ok(Once {
+            kind: SenderKind::Client,
+            sender: siphash13(&key, &whole[1]),
+            time_us,
+            step: step as u8,
+            part: 0,
+            proto: self.session.proto,
+            is_binding: true,
+            peeks: self.session.touch == Touch::Peek,
+        })
+    }
+
+    /// The step that has to come before `next` for a command with a name.
+    pub(super) fn claim_before(&self, next: Next, argv: Argv<'_>) -> Next {
+        let is_logged = self.session.queue.as_ref().is_some_and(|queue| queue.is_all_engine());
+        match next {
+            Next::Server(spec) if spec.id == CommandId::Exec && is_logged => next,
+            Next::FanOut(_, Target::Keys(_)) if argv.len() <= NAMED_WORDS_MAX => next,
+            Next::Server(spec) | Next::FanOut(spec, _) | Next::Block(spec) | Next::Part(spec) => {
+                Next::Claim(spec)
+            }
+            _ => next,
+        }
+    }
+
+    /// Has the log note that the command at hand is begun. False if it was before: its client is answered then.
+    /// DISCARD is always answered here, as the EXEC with its name was or with a null.
+    pub(super) async fn claim(
+        &mut self,
+        scratch: &mut Scratch,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+    ) -> Result<bool, Gone> {
+        let key = keys_of(spec, argv).next().map_or(&[][..], |at| &argv[at]);
+        let unit = match &self.session.queue {
+            Some(queue) => unit_of(queue.ops()),
+            None => Unit::of(self.session.db, key),
+        };
+        let reply = match spec.id {
+            CommandId::Discard => self.give_up(unit).await?,
+            _ => self.recall(unit, Kept::Nothing).await?,
+        };
+        if reply == CLAIMED {
+            return Ok(true);
+        }
+        if self.session.queue.take().is_some() {
+            self.session.watching = None;
+        }
+        self.place(scratch, |w| w.raw(&reply));
+        Ok(false)
+    }
+
+    /// The reply to a transaction with a name that is not executed now: that of an earlier attempt, or a null for all.
+    pub(super) async fn give_up(&mut self, unit: Unit) -> Result<Vec<u8>, Gone> {
+        let null = self.written(|w| w.null_array());
+        self.recall(unit, Kept::Reply(self.session.proto, &null)).await
+    }
+
+    /// Uses up the name of the command at hand, at the shard that has `unit`.
+    async fn recall(&mut self, unit: Unit, instead: Kept<'_>) -> Result<Vec<u8>, Gone> {
+        let once = self.session.once.take().ok_or(Gone)?;
+        self.ask_holder(unit, |batch| batch.push_recall(once, instead, unit)).await
+    }
+}
+
+/// The unit whose shard has the receipt of a transaction.
+pub(super) fn unit_of(ops: &[u8]) -> Unit {
+    target::of_transaction(ops).ok().flatten().unwrap_or_default()
+}

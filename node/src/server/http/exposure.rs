@@ -1,0 +1,96 @@
+//! Which callers get to the databases. Operators open the HTTP port for Prometheus and for probes, and that must be
+//! no way around the protections of the client port.
+
+use std::net::IpAddr;
+
+use super::guard::Caller;
+use crate::ops::config::{AuthClients, Settings};
+use crate::server::acl::user::User;
+
+/// A proxy on this machine tells by one of these that it asks for somebody else.
+const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
+
+const OFF: &str = "This node runs with --http-data no, so its console shows no databases.";
+const OTHER_ADDRESS: &str = "Clients cannot connect at this address, so the console shows no databases here. \
+    Open it at an address of --bind, or start the node with --http-data yes.";
+const TLS: &str = "Clients need TLS, which the console lacks, so it shows no databases. Put a proxy with the \
+    same protection in front, and start the node with --http-data yes.";
+const NO_PASSWORD: &str = "Other machines see databases only with a password. Sign in as a user who has one, \
+    or start the node with --http-data yes.";
+
+/// Why a caller at the node's address `local` gets no databases, whatever `user` may do.
+pub fn why_closed(
+    caller: Caller<'_>,
+    local: IpAddr,
+    user: &User,
+    settings: &Settings,
+) -> Option<&'static str> {
+    if let Some(is_on) = settings.http_data {
+        return (!is_on).then_some(OFF);
+    }
+    let is_proxied = PROXY_HEADERS.iter().any(|name| caller.headers.contains_key(*name));
+    let is_remote = is_proxied || !caller.peer.ip().to_canonical().is_loopback();
+    let is_reached = |bound: &IpAddr| {
+        let is_here =
+            *bound == local || bound.is_unspecified() && bound.is_ipv4() == local.is_ipv4();
+        !is_remote || is_here && !bound.is_loopback()
+    };
+    if !settings.bind.iter().any(is_reached) {
+        Some(OTHER_ADDRESS)
+    } else if !settings.has_plain_port()
+        && (is_remote || settings.tls.auth_clients == AuthClients::Yes)
+    {
+        Some(TLS)
+    } else {
+        // A firewall or a container may keep this caller from the client port, and the node cannot know.
+        (is_remote && user.is_open()).then_some(NO_PASSWORD)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::{HeaderMap, Method};
+
+    use super::super::guard::Asked;
+    use super::*;
+    use crate::ops::config::OPTIONS;
+
+    // Promise: console.md#who-gets-to-the-databases
+    #[test]
+    fn the_console_is_no_way_around_the_client_port() {
+        let (near, far) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([192, 0, 2, 1]));
+        for (options, ip, password, wanted) in [
+            ("", near, "", None),
+            ("http-data=no", near, "pw", Some(OFF)),
+            ("", far, "pw", Some(OTHER_ADDRESS)),
+            ("bind=192.0.2.2", far, "pw", Some(OTHER_ADDRESS)),
+            ("bind=::", far, "pw", Some(OTHER_ADDRESS)),
+            ("bind=192.0.2.1", far, "pw", None),
+            ("bind=0.0.0.0", far, "pw", None),
+            ("bind=0.0.0.0 protected-mode=no", far, "", Some(NO_PASSWORD)),
+            ("http-data=yes", far, "", None),
+            ("port=0 tls-port=1", near, "pw", Some(TLS)),
+            ("port=0 tls-port=1 tls-auth-clients=no", near, "", None),
+            ("port=0 tls-port=1 tls-auth-clients=no bind=0.0.0.0", far, "pw", Some(TLS)),
+        ] {
+            let mut settings = Settings::defaults();
+            for (name, value) in options.split(' ').filter_map(|option| option.split_once('=')) {
+                let row = OPTIONS.iter().find(|row| row.name == name).expect("an option");
+                (row.set)(&mut settings, value).expect("a value");
+            }
+            let (headers, peer) = (&HeaderMap::new(), (ip, 1).into());
+            let caller = Caller {
+                method: &Method::POST,
+                authority: None,
+                headers,
+                peer,
+                asked: Asked::Commands,
+            };
+            assert_eq!(
+                why_closed(caller, ip, &User::usual(password), &settings),
+                wanted,
+                "{options}"
+            );
+        }
+    }
+}

@@ -1,0 +1,108 @@
+// The buttons that change a database. Each asks first.
+
+import { el, put } from './dom.js';
+import { count, encode, plural, readable } from './words.js';
+import { call, may, write } from './api.js';
+import { button, code, confirm, go, later, quiet, some } from './widgets.js';
+
+const nameField = () => el('label', {}, 'Name', el('input', { name: 'name', required: true, autocomplete: 'off', autocapitalize: 'none' }));
+
+const snapshot = (state) => confirm({
+  title: `Take a snapshot of ${state.title}?`,
+  body: [el('p', {}, 'You can compare with it, and go back to it.', state.keep > 0 && ` Only the newest ${state.keep} stay.`), nameField()],
+  action: 'Take snapshot',
+  async act({ name }) {
+    await write(state.id, 'CAIRN.DB', 'SNAPSHOT', encode(name));
+    go('history', { db: state.id });
+  },
+});
+
+const branch = (state, origin) => confirm({
+  title: `Make a branch of ${state.title}?`,
+  body: [el('p', {}, 'It begins with the same keys and indexes, and shares their memory.'), nameField()],
+  action: 'Make branch',
+  async act({ name }) {
+    const [db, ...from] = state.kind === 'snapshot' ? [origin.id, 'SNAPSHOT', state.name] : [state.id];
+    go('history', { db: await write(db, 'CAIRN.DB', 'BRANCH', 'NAME', encode(name), ...from) });
+  },
+});
+
+/// These commands take a name, which may have passed to another snapshot since the page was loaded.
+async function onSnapshot(command, state, origin) {
+  const same = (await call(origin.id, 'CAIRN.DB', 'SNAPSHOTS')).find((one) => one.db === state.db);
+  if (!same) throw new Error('This snapshot was dropped or replaced meanwhile, so nothing was changed. Choose another in the history.');
+  await write(origin.id, 'CAIRN.DB', command, same.name);
+}
+
+const rollback = (state, origin) => confirm({
+  title: `Roll ${origin.title} back to ${state.title}?`,
+  body: el('p', {}, 'All changes since then are lost, unless a later snapshot has them. Snapshots and branches stay.'),
+  action: 'Roll back',
+  isDangerous: true,
+  async act() {
+    await onSnapshot('ROLLBACK', state, origin);
+    go('keys', { db: origin.id });
+  },
+});
+
+const drop = (state, origin) => confirm({
+  title: `Drop the snapshot ${state.title}?`,
+  body: el('p', {}, `${origin.title} keeps its keys, and can no longer go back to this snapshot.`),
+  action: 'Drop',
+  isDangerous: true,
+  async act() {
+    await onSnapshot('DROP', state, origin);
+    go('history', { db: origin.id });
+  },
+});
+
+const forget = (state, origin) => confirm({
+  title: `Forget ${state.title}?`,
+  body: el('p', {}, 'The branch goes with its snapshots. Changes that were not merged are lost.'),
+  action: 'Forget',
+  isDangerous: true,
+  async act() {
+    await write(state.id, 'CAIRN.DB', 'FORGET');
+    go(origin ? 'history' : 'databases', { db: origin?.id });
+  },
+});
+
+const conflict = ([name, kind, part]) => quiet(code(readable(name)), part != null && [` ${kind} `, code(readable(part))]);
+
+function merge(state, origin) {
+  const run = (...options) => write(origin.id, 'CAIRN.DB', 'MERGE', state.id, ...options.filter(Boolean));
+  const preview = (winner) => later(async () => {
+    const told = await run('DRYRUN', winner);
+    return [
+      el('p', {}, `Keys of ${origin.title}: ${count(told.added)} added, ${count(told.changed)} changed, ${count(told.removed)} removed.`),
+      told['conflict-count'] > 0 && el('div', { class: 'problem warning' },
+        el('strong', {}, plural(told['conflict-count'], 'conflict', 'conflicts')), some(told.conflicts, conflict, 5)),
+    ];
+  });
+  const outcome = el('div', {}, preview());
+  const winners = [['', 'Merge nothing'], ['OURS', `${origin.title} wins`], ['THEIRS', `${state.title} wins`]];
+  confirm({
+    title: `Merge ${state.title} into ${origin.title}?`,
+    body: [outcome, el('label', {}, 'In a conflict', el('select', { name: 'winner', onchange: (event) => put(outcome, preview(event.target.value)) },
+      winners.map(([value, words]) => el('option', { value }, words))))],
+    action: 'Merge',
+    async act({ winner }) {
+      await run(winner);
+      go('keys', { db: origin.id });
+    },
+  });
+}
+
+/// The buttons for a state. `origin` is the database of a snapshot, or the one into which a branch merges.
+export function changeButtons(state, origin) {
+  const [isSnapshot, isBranch] = [state.kind === 'snapshot', state.kind === 'branch'];
+  const all = [
+    ['snapshot', 'Snapshot…', snapshot, !isSnapshot],
+    ['branch', 'Branch…', branch, true],
+    ['merge', 'Merge…', merge, isBranch && origin],
+    ['forget', 'Forget…', forget, isBranch],
+    ['rollback', 'Roll back…', rollback, isSnapshot],
+    ['drop', 'Drop…', drop, isSnapshot],
+  ];
+  return all.map(([command, title, ask, applies]) => applies && may(`cairn.db|${command}`) && button(title, () => ask(state, origin)));
+}

@@ -1,0 +1,121 @@
+// The page about the cluster: its problems, nodes and shards.
+
+import { el } from './dom.js';
+import { bytes, cores, count, list, micros, number, plural, span, text } from './words.js';
+import { section, table } from './widgets.js';
+
+// ---- What is wrong
+
+const KINDS = { bad: 'Act now', warning: 'Warning', note: 'Note' };
+
+/// The problems of all, the worst first, each once with the nodes that have it.
+export function problemsOf(status) {
+  const found = new Map();
+  const add = (problem, address) => {
+    const kind = Object.hasOwn(KINDS, problem?.level) ? problem.level : 'note';
+    const [what, remedy] = [text(problem?.what), text(problem?.remedy)];
+    const key = kind + what + remedy;
+    if (!found.has(key)) found.set(key, { kind, what, remedy, nodes: [] });
+    if (address) found.get(key).nodes.push(address);
+  };
+  list(status.problems).forEach((problem) => add(problem));
+  for (const node of status.nodes) list(node.report?.problems).forEach((problem) => add(problem, node.address));
+  const order = Object.keys(KINDS);
+  return [...found.values()].sort((a, b) => order.indexOf(a.kind) - order.indexOf(b.kind));
+}
+
+export function verdict(status, problems) {
+  const of = (kind) => problems.filter((problem) => problem.kind === kind).length;
+  const leader = status.nodes.find((node) => node.leads);
+  const lead = leader ? `${leader.address} leads` : 'nobody leads';
+  const who = status.is_cluster
+    ? `${plural(status.nodes.length, 'node', 'nodes')}, ${status.has_majority ? lead : 'no majority answers'}`
+    : 'one node, alone';
+  if (of('bad')) return `${plural(of('bad'), 'thing needs', 'things need')} you now: ${who}.`;
+  if (of('warning')) return `It works, with ${plural(of('warning'), 'warning', 'warnings')}: ${who}.`;
+  return `All is well: ${who}.`;
+}
+
+const problemCard = ({ kind, what, remedy, nodes }) =>
+  el('div', { class: `problem ${kind}` },
+    el('p', {}, el('span', { class: 'kind' }, `${KINDS[kind]}. `), nodes.length ? el('strong', {}, `${nodes.join(', ')}: `) : null, what),
+    el('p', {}, remedy));
+
+// ---- Nodes
+
+export const last = (node) => list(list(node.report?.history).at(-1));
+
+function lagOf(node) {
+  if (node.leads) return null;
+  const behind = number(node.lag);
+  if (behind == null) return node.answers ? 'not known here' : null;
+  if (!node.answers) return behind === 0 ? 'none so far' : `${plural(behind, 'entry', 'entries')} or more`;
+  const age = number(node.report?.stale_ms);
+  return (behind === 0 ? 'none' : plural(behind, 'entry', 'entries')) + (age > 1000 ? `, since ${span(age / 1000)}` : '');
+}
+
+function nodeCard(node, { is_cluster: isCluster, has_majority: hasMajority }) {
+  const report = node.report || {};
+  const memory = report.memory || {};
+  const cache = report.cache || {};
+  const reads = cache.keyspace_hits + cache.keyspace_misses;
+  const [, commands, , , cpu] = last(node);
+  const [badge, kind] = !node.answers ? ['Does not answer', 'silent']
+    : node.leads && isCluster ? ['Leads', 'leads']
+    : !isCluster ? ['Alone', 'follows']
+    : !hasMajority ? ['Waits for a majority', 'follows']
+    : node.is_voter ? ['Follows', 'follows'] : ['Being filled', 'follows'];
+  const rows = [
+    ['Lag', isCluster ? lagOf(node) : null],
+    ['Silent for', node.answers || number(node.silent_ms) == null ? null : span(node.silent_ms / 1000)],
+  ];
+  if (node.report) {
+    rows.push(
+      ['Commands a second', count(commands)],
+      ['Memory', `${bytes(memory.live)} of ${bytes(memory.limit)}`],
+      ['Hits', reads > 0 ? `${(100 * cache.keyspace_hits / reads).toFixed(1)} %` : null],
+      ['Evicted', cache.evicted_keys > 0 ? `${count(cache.evicted_keys)}, unused for ${span(cache.evicted_keys_idle_ms / cache.evicted_keys / 1000)}` : null],
+      ['Waited for room', cache.room_waits > 0 ? `${micros(cache.room_wait_usec)} in ${plural(cache.room_waits, 'wait', 'waits')}` : null],
+      ['Log', number(report.log_bytes) == null ? null : bytes(report.log_bytes)],
+      ['Disk', report.disk ? `${bytes(report.disk.free)} free of ${bytes(report.disk.total)}` : null],
+      ['Processors busy', number(cpu) == null ? null : `${cores(cpu)} of ${count(report.processors)}`],
+      ['Clients', count(report.clients)],
+      ['Running for', span(report.uptime_seconds)],
+      ['On', `${text(report.medium)}, version ${text(report.version)}`]);
+  }
+  return el('article', { class: `card ${kind}` },
+    el('header', {}, el('h3', {}, node.address), el('span', { class: `badge ${kind}` }, badge)),
+    el('dl', {}, rows.filter(([, value]) => value != null).map(([name, value]) => el('div', {}, el('dt', {}, name), el('dd', {}, value)))),
+    node.answers || !hasMajority || number(node.silent_ms) != null ? null : el('p', {}, 'The node that leads now has never heard from it.'),
+    node.is_own ? (isCluster ? el('p', { class: 'quiet' }, 'This page comes from this node.') : null)
+      : /^http:\/\//.test(node.console) ? el('p', {}, el('a', { href: node.console }, `Console of ${node.address}`)) : null);
+}
+
+// ---- Shards
+
+function shardTable({ layout, nodes }) {
+  const names = new Map(list(layout.nodes).map((node) => [node.node, text(node.address)]));
+  const name = (node) => names.get(node) || text(node);
+  const isSilent = (id) => nodes.some((node) => node.address === name(id) && !node.answers);
+  const leader = (shard) => (2 * list(shard.nodes).filter(isSilent).length < list(shard.nodes).length ? shard.leader : null);
+  // The first one holds what all nodes must know, and no keys once these are spread.
+  const shards = list(layout.shards).filter((shard) => shard.shard !== 0 || shard.keys > 0);
+  const slots = (shard) => list(shard.slots).reduce((sum, run) => sum + run[1] - run[0] + 1, 0);
+  const coming = shards.reduce((sum, shard) => sum + (number(shard.coming) || 0), 0);
+  const columns = [['Shard'], ['Keys', 'number'], ['Memory', 'number'], ['Slots', 'number'], ['Led by'], ['Also on', 'quiet']];
+  return el('div', { class: 'card' },
+    layout.is_moving ? el('p', {}, `Keys are on their way: of ${plural(coming, 'slot or database', 'slots and databases')} not all have arrived.`) : null,
+    table(columns, shards.map((shard) => [
+      text(shard.shard),
+      count(shard.keys),
+      `${bytes(shard.bytes)} of ${bytes(shard.limit_bytes)}`,
+      count(slots(shard)),
+      leader(shard) ? name(shard.leader) : 'nobody',
+      list(shard.nodes).filter((node) => node !== leader(shard)).map(name).join(', ')])));
+}
+
+export const clusterPage = (status) => [
+  el('section', { id: 'problems', 'aria-label': 'Problems and their remedies' }, problemsOf(status).map(problemCard)),
+  section('nodes', 'Nodes', status.nodes.map((node) => nodeCard(node, status))),
+  status.layout && section('shards', 'Shards', shardTable(status)),
+];

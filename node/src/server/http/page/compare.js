@@ -1,0 +1,112 @@
+// The page that shows two states of a family side by side.
+
+import { el } from './dom.js';
+import { byName, moment, readable } from './words.js';
+import { call, fitting, scan } from './api.js';
+import { badge, code, empty, fold, go, later, paged, quiet } from './widgets.js';
+import { loadFamily } from './family.js';
+import { typeName } from './value.js';
+
+const KINDS = ['added', 'changed', 'removed'];
+const OPEN_KEYS = 8;
+const CHANGES = 20;
+const VALUE_BYTES = 16 << 10;
+/// Words and gaps that stay on each side of a change in a long text.
+const CONTEXT = 40;
+
+/// Two texts, with the words marked that lie between their common head and tail.
+function marked(texts) {
+  const [a, b] = texts.map((text) => text.match(/[\p{L}\p{M}\p{N}]{1,30}|[^]/gu) ?? []);
+  const most = Math.min(a.length, b.length);
+  let [head, tail] = [0, 0];
+  while (head < most && a[head] === b[head]) head++;
+  while (head + tail < most && a.at(-1 - tail) === b.at(-1 - tail)) tail++;
+  return [a, b].map((words) => {
+    const [end, part] = [words.length - tail, (from, to) => words.slice(Math.max(from, 0), to).join('')];
+    return [head > CONTEXT && '…', part(head - CONTEXT, head), el('mark', {}, part(head, end)), part(end, end + CONTEXT), tail > CONTEXT && '…'];
+  });
+}
+
+/// A row with the old and the new text. A side that lacks the part has null.
+function sides(part, texts) {
+  const shown = texts.includes(null) ? texts : marked(texts);
+  return el('div', { class: 'sides' }, ['del', 'ins'].map((side, at) => (texts[at] == null ? el('div', {})
+    : el(side, {}, part && el('span', { class: 'member' }, part, texts[at] && ': '), shown[at]))));
+}
+
+function change([part, ...values], isJson) {
+  const name = part == null ? null : readable(String(part));
+  const row = sides(isJson ? name?.replace(/\["([A-Za-z_]\w*)"\]/g, '.$1') : name, values.map((raw) => (raw == null ? null : readable(String(raw), VALUE_BYTES))));
+  if (values.some((raw) => raw?.length > VALUE_BYTES)) row.append(quiet(`Only the first ${VALUE_BYTES >> 10} KiB are compared here.`));
+  else if (values[0] === values[1]) row.append(quiet('The text is the same. A deadline differs, or a file was replaced.'));
+  return row;
+}
+
+/// The rows for a key's type and deadline, where they differ.
+function properties(told) {
+  const [types, deadlines] = ['type', 'deadline-ms'].map((name) => [told[`old-${name}`], told[`new-${name}`]]);
+  if (types.some((type) => type == null || type === 'none')) return [];
+  return [
+    types[0] !== types[1] && sides('(type)', types.map(typeName)),
+    deadlines[0] !== deadlines[1] && sides('(expires)', deadlines.map((ms) => (ms > 0 ? moment(ms) : 'never'))),
+  ].filter(Boolean);
+}
+
+const changesOf = (db, other, key) => paged({
+  first: 0,
+  step: CHANGES,
+  kind: 'changes',
+  none: 'The elements are the same. The groups of a stream may differ.',
+  render: (rows) => rows,
+  async read(offset) {
+    const told = await call(db, 'CAIRN.DB', 'CHANGES', key, ...other, 'LIMIT', offset, CHANGES, 'MAXLEN', VALUE_BYTES + 1);
+    const isJson = [told['old-type'], told['new-type']].includes('ReJSON-RL');
+    const next = offset + told.changes.length;
+    return [next > offset && next < told.count ? next : null, [...(offset ? [] : properties(told)), ...told.changes.map((one) => change(one, isJson))]];
+  },
+});
+
+function differences(db, from) {
+  const other = from === 'base' ? ['BASE'] : ['DB', from];
+  let shown = 0;
+  const entry = ({ key, kind }) => fold([code(readable(key)), badge(kind, kind)], () => changesOf(db, other, key), shown++ < OPEN_KEYS, 'card flush');
+  return paged({
+    step: 25,
+    kind: 'diff',
+    none: 'The two have the same keys and values.',
+    order: (a, b) => byName(a.key, b.key),
+    render: (all) => all.map(entry),
+    async read(cursor) {
+      const [next, ...lists] = await fitting(200, (most) => scan(db, 'CAIRN.DB', 'DIFF', cursor, ...other, 'COUNT', most));
+      return [next, lists.flatMap((keys, at) => keys.map((key) => ({ key, kind: KINDS[at] })))];
+    },
+  });
+}
+
+const chooser = (title, options, chosen, choose) => el('label', {}, title, el('select', { onchange: (event) => choose(event.target.value) },
+  options.map(([value, words]) => el('option', { value, selected: String(value) === String(chosen) }, words))));
+
+function choosers(state, family, from) {
+  const titles = new Map(family.map((one) => [one.db, one.title]));
+  const states = family.map((one) => [one.db, one.kind === 'snapshot' ? `${titles.get(one.origin)} at ${one.title}` : one.title]);
+  state.branches.forEach((db, at) => {
+    const name = state['branch-names'][at];
+    if (!titles.has(db)) states.push([db, name ? `/${readable(name)}` : `Branch ${db}`]);
+  });
+  const sources = [...(state['base-ms'] > 0 ? [['base', 'Its fork or last merge']] : []), ...states];
+  if (!sources.some(([value]) => String(value) === String(from))) sources.push([from, String(from)]);
+  return el('div', { class: 'choosers' },
+    chooser('From', sources, from, (chosen) => go('compare', { db: state.id, from: chosen })),
+    chooser('To', states, state.db, (db) => go('compare', { db, from: from === 'base' ? null : from })));
+}
+
+/// The next state of the family: the newest snapshot of a database, or the one before a snapshot.
+const neighbour = (state, family) => (family[family.findIndex((one) => one.db === state.db) + 1] ?? family[0]).db;
+
+export async function comparePage(state, params) {
+  // The differences need not wait for the family.
+  const family = loadFamily(state);
+  const from = params.from ?? (state['base-ms'] > 0 ? 'base' : neighbour(state, await family));
+  if (from === state.db) return empty('There is nothing to compare with. Take a snapshot, or make a branch.');
+  return [later(async () => choosers(state, await family, from)), differences(state.id, from)];
+}

@@ -1,0 +1,83 @@
+// The console's frame: it shows the page that the address names, and asks every two seconds how the cluster is.
+
+import { el, fill, find, put } from './dom.js';
+import { byName, list, text } from './words.js';
+import { may, request, session } from './api.js';
+import { empty, later, tabs } from './widgets.js';
+import { clusterPage, problemsOf, verdict } from './cluster.js';
+import { loadPage } from './load.js';
+import { memoryPage } from './memory.js';
+import { commandsPage } from './commands.js';
+import { databasesPage } from './databases.js';
+import { DATABASE_PAGES, databasePage } from './database.js';
+
+const EVERY_MS = 2000;
+
+/// Pages with `figures` follow the status. Those about databases read only when they are opened.
+const PAGES = {
+  cluster: { title: 'Cluster', figures: clusterPage },
+  databases: { title: 'Databases' },
+  load: { title: 'Load', figures: loadPage },
+  memory: { title: 'Memory', figures: memoryPage },
+  commands: { title: 'Commands', figures: commandsPage },
+};
+
+let [current, status, answeredAt] = [null, null, null];
+
+function route() {
+  const [page, query] = location.hash.slice(2).split('?');
+  const params = Object.fromEntries(new URLSearchParams(query));
+  const pages = may('info') ? PAGES : { databases: PAGES.databases };
+  const [before, isOfDatabase] = [current, Object.hasOwn(DATABASE_PAGES, page)];
+  current = isOfDatabase ? 'databases' : Object.hasOwn(pages, page) ? page : Object.keys(pages)[0];
+  document.querySelector('dialog[open]')?.close();
+  document.body.dataset.page = current;
+  fill('pages', tabs(pages, current));
+  if (current !== before) put(find('main'));
+  if (current !== 'databases') showFigures();
+  else if (session.why_closed) put(find('main'), empty(session.why_closed));
+  else put(find('main'), later(() => (isOfDatabase ? databasePage(page, params) : databasesPage(params))));
+}
+
+function showFigures() {
+  if (!status || !PAGES[current].figures) return;
+  fill('main', PAGES[current].figures(status));
+  // The page's policy forbids a style in an attribute, but not one that a script sets.
+  for (const part of document.querySelectorAll('[data-share]')) part.style.width = `${part.dataset.share}%`;
+}
+
+function headline(words, kind, mark) {
+  fill('verdict', words);
+  find('verdict').className = kind;
+  document.title = mark ? `(${mark}) Cairn` : 'Cairn';
+}
+
+async function begin() {
+  Object.assign(session, await request('/api/session'));
+  fill('user', session.has_password ? `Signed in as ${session.user}` : el('a', { href: '/login' }, 'Sign in'));
+  find('verdict').hidden = !may('info');
+  addEventListener('hashchange', route);
+  route();
+}
+
+async function ask() {
+  try {
+    if (!current) await begin();
+    if (!may('info')) return;
+    status = await request('/api/status');
+    status.nodes = list(status.nodes).sort((a, b) => byName(text(a.address), text(b.address)));
+    answeredAt = new Date().toLocaleTimeString();
+    const urgent = problemsOf(status).filter((problem) => problem.kind !== 'note');
+    headline(verdict(status, urgent), urgent[0]?.kind ?? 'good', urgent.length);
+    fill('updated', `As of ${answeredAt}`);
+    showFigures();
+  } catch (error) {
+    headline(error.message + (answeredAt ? ` The figures are of ${answeredAt}.` : ''), 'bad', '!');
+  }
+}
+
+document.addEventListener('visibilitychange', () => { if (!document.hidden) ask(); });
+for (;;) {
+  if (!document.hidden) await ask();
+  await new Promise((resolve) => setTimeout(resolve, EVERY_MS));
+}

@@ -1,0 +1,115 @@
+// The value of one key, a page at a time.
+
+import { el } from './dom.js';
+import { byName, bytes, decode, plural, readable, span } from './words.js';
+import { batch, call, fitting, scan, valueOf } from './api.js';
+import { badge, code, empty, facts, fold, later, paged, quiet, some } from './widgets.js';
+import { documentTree, treeOf } from './json.js';
+
+const ELEMENTS = 50;
+const SHORT_BYTES = 300;
+const SHORT_BINARY_BYTES = 24;
+/// A string is read in pieces of this size, and a longer field only when it is opened.
+const PIECE_BYTES = 32 << 10;
+
+export const typeName = (type) => ({ 'ReJSON-RL': 'JSON', zset: 'sorted set' })[type] ?? type;
+export const pair = (name, value) => el('div', { class: 'pair' }, code(readable(String(name))), el('div', {}, value));
+
+const asText = (raw) => el('pre', { tabindex: 0 }, readable(raw, Infinity));
+
+function whole(raw) {
+  const tree = treeOf(raw);
+  return tree ? [tree, fold(el('span', { class: 'quiet' }, 'As text'), () => asText(raw), false)] : asText(raw);
+}
+
+/// A raw string. A long one shows its beginning until it is opened.
+export function element(raw) {
+  const most = decode(raw.slice(0, SHORT_BYTES), true) == null ? SHORT_BINARY_BYTES : SHORT_BYTES;
+  if (raw.length <= most) return code(readable(raw, most));
+  return fold([code(readable(raw, most / 3)), ' ', badge(bytes(raw.length))], () => whole(raw), false);
+}
+
+const rows = (options) => paged({ render: (all) => all, none: 'It is empty.', step: ELEMENTS, ...options });
+
+async function string(db, key, length) {
+  if (length <= PIECE_BYTES) return length ? whole(await call(db, 'GET', key) ?? '') : empty('It is empty.');
+  async function read(from) {
+    const raw = await call(db, 'GETRANGE', key, from, from + PIECE_BYTES + 3);
+    // A piece ends with its last character.
+    const end = PIECE_BYTES + raw.slice(PIECE_BYTES).match(/^[\x80-\xbf]{0,3}/)[0].length;
+    return [raw.length > end ? from + end : null, [asText(raw.slice(0, end))]];
+  }
+  return rows({ first: 0, read, step: 1 });
+}
+
+const hash = (db, key) => rows({
+  read: (cursor) => fitting(ELEMENTS, (most) => scan(db, 'HSCAN', key, cursor, 'COUNT', most, 'NOVALUES')),
+  order: byName,
+  async render(fields) {
+    const ask = async (command, all) => (await batch(all.map((field) => [db, command, key, field]))).map(valueOf);
+    const lengths = await ask('HSTRLEN', fields);
+    const short = await ask('HGET', fields.filter((_, at) => lengths[at] <= PIECE_BYTES));
+    const long = (field) => later(async () => whole(await call(db, 'HGET', key, field) ?? ''));
+    return fields.map((field, at) => pair(field, lengths[at] <= PIECE_BYTES ? element(short.shift() ?? '') : fold(badge(bytes(lengths[at])), () => long(field), false)));
+  },
+});
+
+const set = (db, key) => rows({
+  read: (cursor) => fitting(ELEMENTS, (most) => scan(db, 'SSCAN', key, cursor, 'COUNT', most)),
+  order: byName,
+  render: (members) => members.map((member) => el('div', { class: 'single' }, element(member))),
+});
+
+/// Elements by their ranks. One that is too long does not hide those behind it.
+const ranked = (length, range, row) => rows({
+  first: 0,
+  async read(from) {
+    const found = await fitting(ELEMENTS, async (most) => (await range(from, from + most - 1)).map((one, at) => row(one, from + at))).catch((error) => {
+      if (!error.isTooLong) throw error;
+      return [pair('', quiet(error.message))];
+    });
+    return [found.length && from + found.length < length ? from + found.length : null, found];
+  },
+});
+
+const list = (db, key, length) => ranked(length, (...range) => call(db, 'LRANGE', key, ...range), (raw, at) => pair(at, element(raw)));
+const zset = (db, key, length) => ranked(length, (...range) => call(db, 'ZRANGE', key, ...range, 'WITHSCORES'), ([raw, score]) => pair(score, element(raw)));
+
+const stream = (db, key) => rows({
+  first: '+',
+  read: (before) => fitting(ELEMENTS, async (most) => {
+    const entries = await call(db, 'XREVRANGE', key, before, '-', 'COUNT', most);
+    return [entries.length < most ? null : `(${entries.at(-1)[0]}`, entries];
+  }),
+  render: (entries) => entries.map(([id, words]) => pair(id, some(words.filter((_, at) => at % 2 === 0), (field, at) =>
+    el('div', {}, el('code', { class: 'member' }, `${readable(field)}: `), element(words[2 * at + 1]))))),
+});
+
+async function artifact(db, key) {
+  const stat = await call(db, 'CAIRN.STAT', key);
+  return el('div', { class: 'rows' }, Object.entries(stat ?? {}).map(([name, value]) => pair(name, code(String(value)))));
+}
+
+/// For each type: how it is shown, the command for its length, and the unit of that.
+const TYPES = {
+  string: [string, 'STRLEN', 'byte', 'bytes'],
+  hash: [hash, 'HLEN', 'field', 'fields'],
+  set: [set, 'SCARD', 'member', 'members'],
+  zset: [zset, 'ZCARD', 'member', 'members, by score'],
+  list: [list, 'LLEN', 'element', 'elements'],
+  stream: [stream, 'XLEN', 'entry', 'entries, the newest first'],
+  'ReJSON-RL': [documentTree],
+  artifact: [artifact],
+};
+
+export async function valueView(db, key) {
+  const [told, ttl, memory] = await batch([[db, 'TYPE', key], [db, 'PTTL', key], [db, 'MEMORY', 'USAGE', key]]);
+  const type = valueOf(told);
+  if (!TYPES[type]) return empty(type === 'none' ? 'This key is not there. It may have expired.' : `The console cannot show a ${type}.`);
+  const [show, lengthCommand, ...units] = TYPES[type];
+  const length = lengthCommand && await call(db, lengthCommand, key);
+  return [
+    facts(typeName(type), lengthCommand && plural(length, ...units), memory.value && `${bytes(memory.value)} of memory`, ttl.value >= 0 && `expires in ${span(ttl.value / 1000)}`),
+    el('div', { class: 'content' }, await show(db, key, length)),
+  ];
+}

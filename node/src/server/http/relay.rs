@@ -1,0 +1,219 @@
+//! Executes the console's commands as an ordinary client of this node, over a pair of sockets. So permissions, homes,
+//! names and shards work as for any other client.
+//!
+//! A request is a JSON array of commands, each an array of words. The answer has `{"value": ...}` or
+//! `{"error": ...}` for each. Keys and values are binary, so each character of a string stands for one byte.
+
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use bytes::{Buf, BytesMut};
+use cairn_protocol::command::databases::prefix_len;
+use cairn_protocol::command::{CommandId as Id, resolve};
+use cairn_protocol::resp::encode::push_request;
+use cairn_protocol::resp::{Argv, Limits, Value as Reply, ValueDecoder};
+use http_body_util::{BodyExt, Limited};
+use hyper::StatusCode;
+use hyper::body::Incoming;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+
+use crate::server::acl::user::User;
+
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+const COMMANDS_MAX: usize = 500;
+/// Of one command. An empty word takes eight times as much memory as its JSON.
+const WORDS_MAX: usize = 32;
+const REPLY_BYTES_MAX: usize = 2 << 20;
+const READ_BYTES: usize = 32 << 10;
+/// For the body and all commands. A connection at the end of its life waits a little longer for its last answer.
+const TIMEOUT: Duration = Duration::from_secs(9);
+
+#[rustfmt::skip]
+const READS: &[Id] = &[
+    Id::DbList, Id::DbInfo, Id::DbSnapshots, Id::DbDiff, Id::DbChanges, Id::DbSize,
+    Id::Scan, Id::Type, Id::PTtl, Id::MemoryUsage, Id::Get, Id::GetRange, Id::StrLen,
+    Id::HLen, Id::HScan, Id::HStrLen, Id::HGet, Id::SCard, Id::SScan, Id::ZCard, Id::ZRange,
+    Id::LLen, Id::LRange, Id::XLen, Id::XRevRange,
+    Id::JsonGet, Id::JsonType, Id::JsonObjKeys, Id::JsonArrLen,
+    Id::ArtifactStat, Id::FtList, Id::FtInfo, Id::FtSearch,
+];
+
+/// The commands behind the console's buttons. SET switches a model.
+pub const CHANGES: &[Id] =
+    &[Id::DbSnapshot, Id::DbBranch, Id::DbRollback, Id::DbDrop, Id::DbMerge, Id::DbForget, Id::Set];
+
+/// Has the node serve a socket as a client from that address.
+pub type Accept = Box<dyn Fn(TcpStream, SocketAddr) + Send>;
+
+/// The code and the text of an answer without replies.
+type Failure = (StatusCode, String);
+type Command = Vec<Vec<u8>>;
+
+/// Executes the commands in `body` as that user.
+///
+/// # Errors
+/// The request is refused whole, or its replies are too long or too late.
+pub async fn execute(
+    accept: &Accept,
+    address: SocketAddr,
+    user: &User,
+    password: &[u8],
+    body: &mut Incoming,
+) -> Result<Value, Failure> {
+    let work = async {
+        let commands = read_commands(body).await?;
+        let hello: [&[u8]; 7] =
+            [b"HELLO", b"3", b"AUTH", user.name(), password, b"SETNAME", b"console"];
+        let mut checks = Vec::new();
+        for command in &commands {
+            checks.extend(required_read(command, user)?);
+        }
+        let (mut stream, served) = UnixStream::pair().map_err(lost)?;
+        accept(OwnedFd::from(served.into_std().map_err(lost)?).into(), address);
+        // Commands behind a failed login would run as the default user, so they wait for it.
+        if let [Reply::Error(why)] =
+            &exchange(&mut stream, &[hello.map(Vec::from).into()]).await?[..]
+        {
+            return Err((StatusCode::SERVICE_UNAVAILABLE, why.clone()));
+        }
+        let is_denied =
+            |reply: &Reply| matches!(reply, Reply::Error(why) if why.starts_with("NOPERM"));
+        if exchange(&mut stream, &checks).await?.iter().any(is_denied) {
+            return Err(unreadable());
+        }
+        let replies =
+            exchange(&mut stream, &commands).await?.into_iter().map(|reply| match reply {
+                Reply::Error(why) => json!({ "error": why }),
+                reply => Value::from_iter([("value", to_json(reply))]),
+            });
+        Ok(replies.collect())
+    };
+    tokio::time::timeout(TIMEOUT, work).await.map_err(|_| lost("it took too long"))?
+}
+
+async fn read_commands(body: &mut Incoming) -> Result<Vec<Command>, Failure> {
+    let body = Limited::new(body, REQUEST_BYTES_MAX).collect().await.ok();
+    body.and_then(|body| parse(&body.to_bytes())).ok_or_else(|| {
+        let why = format!(
+            "The console takes up to {COMMANDS_MAX} commands of {WORDS_MAX} words in {REQUEST_BYTES_MAX} bytes of JSON. \
+             Use a client for more."
+        );
+        (StatusCode::BAD_REQUEST, why)
+    })
+}
+
+fn parse(body: &[u8]) -> Option<Vec<Command>> {
+    let commands: Vec<Vec<String>> = serde_json::from_slice(body).ok()?;
+    let bytes = |word: &String| -> Option<Vec<u8>> {
+        word.chars().map(|it| u8::try_from(it).ok()).collect()
+    };
+    if commands.len() > COMMANDS_MAX || commands.iter().any(|words| words.len() > WORDS_MAX) {
+        return None;
+    }
+    commands.iter().map(|words| words.iter().map(bytes).collect()).collect()
+}
+
+/// The read that a user must be allowed before a change. A command that is not the console's is refused.
+fn required_read(command: &[Vec<u8>], user: &User) -> Result<Option<Command>, Failure> {
+    let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
+    let is_in = words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"cairn.in"));
+    let (prefix, words) =
+        words.split_at(if is_in { prefix_len(Argv::from(&words[..])) } else { 0 });
+    let spec = resolve(Argv::from(words))
+        .map_err(|why| (StatusCode::BAD_REQUEST, why.text().into_owned()))?;
+    let key: &[u8] = match spec.id {
+        id if READS.contains(&id) => return Ok(None),
+        Id::Set => words[1],
+        id if CHANGES.contains(&id) => {
+            if !user.selectors().iter().any(|it| it.reads_all_keys()) {
+                return Err(unreadable());
+            }
+            // Any key tells whether the user may read in that database.
+            b"\0"
+        }
+        _ => {
+            let why = format!("The console does not execute '{}'. Use a client.", spec.name);
+            return Err((StatusCode::FORBIDDEN, why));
+        }
+    };
+    let read: [&[u8]; 2] = [b"GET", key];
+    Ok(Some(prefix.iter().chain(&read).map(|word| word.to_vec()).collect()))
+}
+
+/// Sends commands, and reads a reply for each.
+async fn exchange(stream: &mut UnixStream, commands: &[Command]) -> Result<Vec<Reply>, Failure> {
+    let (mut reader, mut writer) = stream.split();
+    let send = async {
+        let mut request = Vec::new();
+        for command in commands {
+            push_request(&mut request, command.iter().map(Vec::as_slice));
+        }
+        // A node that refuses the client has closed its end, and its reason can still be read.
+        let _ = writer.write_all(&request).await;
+        Ok(())
+    };
+    let receive = async {
+        let mut decoder = ValueDecoder::new(Limits::default());
+        let (mut input, mut replies, mut read_bytes) = (BytesMut::new(), Vec::new(), 0);
+        while replies.len() < commands.len() {
+            let (taken, reply) = decoder.decode(&input).map_err(lost)?;
+            input.advance(taken);
+            if let Some(reply) = reply {
+                replies.push(reply);
+                continue;
+            }
+            input.reserve(READ_BYTES);
+            match reader.read_buf(&mut input).await.map_err(lost)? {
+                0 => return Err(lost("the connection was closed")),
+                more => read_bytes += more,
+            }
+            if read_bytes > REPLY_BYTES_MAX {
+                let why = format!(
+                    "The console reads up to {} MiB at once. Use a client for this.",
+                    REPLY_BYTES_MAX >> 20
+                );
+                return Err((StatusCode::PAYLOAD_TOO_LARGE, why));
+            }
+        }
+        Ok(replies)
+    };
+    tokio::try_join!(send, receive).map(|((), replies)| replies)
+}
+
+fn unreadable() -> Failure {
+    let why = "The console changes only data that you may read. Sign in as a user who may read all of it.";
+    (StatusCode::FORBIDDEN, why.into())
+}
+
+fn lost(why: impl std::fmt::Display) -> Failure {
+    let text = format!(
+        "No reply came: {why}. A change may still take effect, so look before you repeat it."
+    );
+    (StatusCode::SERVICE_UNAVAILABLE, text)
+}
+
+fn to_json(reply: Reply) -> Value {
+    let text = |bytes: &[u8]| bytes.iter().copied().map(char::from).collect::<String>();
+    match reply {
+        Reply::Null => Value::Null,
+        Reply::Int(number) => number.into(),
+        Reply::Bool(is) => is.into(),
+        Reply::Double(number) if number.is_finite() => number.into(),
+        Reply::Double(number) => number.to_string().into(),
+        Reply::Bulk(bytes) => text(&bytes).into(),
+        Reply::Simple(it)
+        | Reply::Error(it)
+        | Reply::BigNumber(it)
+        | Reply::Verbatim { text: it, .. } => text(it.as_bytes()).into(),
+        Reply::Array(all) | Reply::Set(all) | Reply::Push(all) => {
+            all.into_iter().map(to_json).collect()
+        }
+        Reply::Map(pairs) => pairs
+            .into_iter()
+            .map(|(name, value)| (text(name.as_bytes().unwrap_or_default()), to_json(value)))
+            .collect(),
+    }
+}

@@ -1,0 +1,142 @@
+//! `MOVING number seconds endpoint`: a node that stops sends clients to another one, if they have asked for that with
+//! CLIENT MAINT_NOTIFICATIONS.
+//!
+//! A client uses the endpoint for so many seconds, and its own address after that. Without an endpoint it connects to
+//! its own address again when half of the time is over. Source: redis-py's `maint_notifications.py`.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use cairn_protocol::resp::{Proto, Writer};
+use parking_lot::Mutex;
+
+use crate::ops::clock;
+use crate::ops::config::{AnnounceRole, Settings};
+use crate::server::Shared;
+use crate::server::clients::outbox::Message;
+use crate::server::clients::registry::{Class, Client, EndpointType};
+
+/// The node serves on for so long at most, while its clients move.
+const GRACE: Duration = Duration::from_secs(2);
+/// Clients use the endpoint for so long. It is the node's time to come back; redis-py's process cannot end meanwhile.
+const AWAY: Duration = Duration::from_secs(15);
+/// The node does not wait for a client that has been idle for so long.
+const IDLE_MS: u64 = 1500;
+/// Between two looks at who is left.
+const LOOK: Duration = Duration::from_millis(10);
+
+/// A host and a port for clients.
+type Endpoint = (String, u16);
+
+/// A stop that clients are being told of.
+#[derive(Debug)]
+pub struct Departure {
+    /// A library acts once on all notices that have the same number.
+    number: u64,
+    own: Endpoint,
+    leader: Endpoint,
+    told: Mutex<BTreeSet<u64>>,
+}
+
+impl Departure {
+    /// Sends the notice to a client that has asked for it, once. The client must be about to read: redis-py 8.1 takes
+    /// a closed connection with unread bytes for an open one, and fails its next command.
+    pub fn tell(&self, shared: &Shared, client: &Client) {
+        let Some(wanted) = client.moving_endpoint() else { return };
+        if !self.told.lock().insert(client.id) {
+            return;
+        }
+        let settings = shared.config.get();
+        let is_named = client.local.port() == shared.identity.port
+            && can_follow(client, wanted, &settings, (&self.own, &self.leader));
+        let encode = |w: &mut Writer<'_>| moving(self.number, is_named.then_some(&self.leader), w);
+        client.tell(&mut Message::new(&encode), &settings.output_limits);
+    }
+}
+
+/// Has clients told before their next reply, and waits until the busy ones have gone; false if there were none.
+pub async fn send_clients_away(shared: &Shared) -> bool {
+    let Some((own, leader)) = own_and_leader(shared) else { return false };
+    spare_subscribers_of_redis_py(shared);
+    let departure = Departure { number: clock::wall_ms(), own, leader, told: Mutex::default() };
+    let (start, departure) = (clock::now(), shared.departure.get_or_init(|| departure));
+    let mut has_waited = false;
+    while start.elapsed() < GRACE {
+        let mut is_awaited = false;
+        for client in shared.clients.all().iter().filter(|it| it.moving_endpoint().is_some()) {
+            let is_reading = client.is_blocked() || client.class() == Class::PubSub;
+            if is_reading {
+                departure.tell(shared, client);
+            }
+            is_awaited |= is_reading || client.idle_ms(clock::now()) < IDLE_MS;
+        }
+        if !is_awaited {
+            break;
+        }
+        tokio::time::sleep(LOOK).await;
+        has_waited = true;
+    }
+    has_waited
+}
+
+/// A notice on any connection makes redis-py connect its whole pool anew, and a worker of Celery then waits for ever on
+/// the connection that had subscribed. The node cannot tell pools apart, so it goes by the client's host.
+fn spare_subscribers_of_redis_py(shared: &Shared) {
+    let mut clients = shared.clients.all();
+    clients
+        .retain(|it| it.moving_endpoint().is_some() && it.names().lib_name.starts_with("redis-py"));
+    let subscribers = clients.iter().filter(|client| client.class() == Class::PubSub);
+    let hosts: BTreeSet<IpAddr> = subscribers.map(|client| client.address.ip()).collect();
+    for client in clients.iter().filter(|client| hosts.contains(&client.address.ip())) {
+        client.set_moving_endpoint(None);
+    }
+}
+
+/// This node's endpoint and the leader's; None where no other node leads.
+fn own_and_leader(shared: &Shared) -> Option<(Endpoint, Endpoint)> {
+    let first = shared.first_replica();
+    let (own, members) = (first.status().node, first.members());
+    let leader = shared.keeper.first_leader().filter(|leader| *leader != own)?;
+    let endpoint = |node| Some(members.iter().find(|member| member.node == node)?.for_clients());
+    endpoint(own).zip(endpoint(leader))
+}
+
+/// Whether a client is likely to reach `next`. A wrong endpoint is worse than none: the client would keep trying it.
+fn can_follow(
+    client: &Client,
+    wanted: EndpointType,
+    settings: &Settings,
+    (own, next): (&Endpoint, &Endpoint),
+) -> bool {
+    let is_known = match wanted {
+        EndpointType::Internal => true,
+        EndpointType::External => !settings.client_advertise.is_empty(),
+        EndpointType::None => false,
+    };
+    let is_behind_balancer =
+        !settings.names_moving_endpoint || settings.announce_role == AnnounceRole::Master;
+    let is_loopback = |ip: IpAddr| ip.to_canonical().is_loopback();
+    let is_local = next.0 == "localhost" || next.0.parse().is_ok_and(is_loopback);
+    // redis-py keeps its own port, and takes the brackets of IPv6 for a part of the host's name.
+    let is_understood = (own.0 == next.0 || own.1 == next.1) && !next.0.starts_with('[');
+    is_known
+        && is_understood
+        && !is_behind_balancer
+        && (!is_local || is_loopback(client.address.ip()))
+}
+
+fn moving(number: u64, endpoint: Option<&Endpoint>, w: &mut Writer<'_>) {
+    // The client may have gone back to RESP2 since it asked.
+    if w.proto() == Proto::Resp2 {
+        return;
+    }
+    w.push(4);
+    w.bulk(b"MOVING");
+    w.int(number as i64);
+    w.int(if endpoint.is_some() { AWAY } else { GRACE }.as_secs() as i64);
+    match endpoint {
+        Some((host, port)) => w.bulk(format!("{host}:{port}").as_bytes()),
+        None => w.null(),
+    }
+}

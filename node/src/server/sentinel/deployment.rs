@@ -1,0 +1,176 @@
+//! The cluster in Sentinel's terms, and the events that tell of its changes.
+
+use std::net::IpAddr;
+
+use cairn_protocol::ids::NodeId;
+
+use crate::cluster::client_advertise;
+use crate::ops::config::AnnounceRole;
+use crate::server::Shared;
+use crate::server::stats::topology::id_of;
+use crate::shard::replica::GroupMember;
+
+/// A host, without the brackets of IPv6, and a port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Address {
+    pub host: String,
+    pub port: u16,
+}
+
+impl Address {
+    fn new((host, port): (String, u16)) -> Address {
+        Address { host: host.trim_matches(['[', ']']).to_owned(), port }
+    }
+
+    /// The name of a replica at this address.
+    pub fn name(&self) -> String {
+        match self.host.contains(':') {
+            true => format!("[{}]:{}", self.host, self.port),
+            false => format!("{}:{}", self.host, self.port),
+        }
+    }
+
+    /// The address as events have it.
+    fn words(&self) -> String {
+        format!("{} {}", self.host, self.port)
+    }
+}
+
+/// A node: a data server, and perhaps a Sentinel.
+#[derive(Clone, Debug)]
+pub(super) struct Instance {
+    pub node: NodeId,
+    /// Forty hexadecimal digits.
+    pub id: String,
+    pub address: Address,
+    pub sentinel: Option<Address>,
+    pub is_up: bool,
+    pub is_voter: bool,
+    /// Milliseconds since it last answered this node.
+    pub silent_ms: u64,
+    /// The last entry that it is known to have. Only the leader knows that.
+    pub offset: u64,
+}
+
+/// All nodes, as far as this one knows them.
+#[derive(Clone, Debug)]
+pub(super) struct Deployment {
+    pub own: NodeId,
+    /// The leader. While none is heard, it is the last one, and not up.
+    pub master: Instance,
+    pub others: Vec<Instance>,
+    /// False where all nodes call themselves masters: libraries would reject them as replicas.
+    has_replicas: bool,
+    pub term: u64,
+    pub election_ms: u64,
+}
+
+/// A channel, and a message on it.
+pub(super) type Event = (&'static str, String);
+
+impl Deployment {
+    /// The cluster now; None before this node knows any member. A client has reached this node at `local`.
+    pub fn of(shared: &Shared, last_master: Option<NodeId>, local: IpAddr) -> Option<Deployment> {
+        let (first, leader) = (shared.first_replica(), shared.keeper.first_leader());
+        let status = first.status();
+        let mut others: Vec<Instance> =
+            first.members().iter().map(|member| instance(shared, member, local)).collect();
+        let place = |node| others.iter().position(|other| Some(other.node) == node);
+        let at =
+            [leader, last_master, others.first().map(|any| any.node)].into_iter().find_map(place);
+        let mut master = others.remove(at?);
+        master.is_up = leader == Some(master.node);
+        Some(Deployment {
+            own: status.node,
+            master,
+            others,
+            has_replicas: shared.config.get().announce_role == AnnounceRole::Auto,
+            term: status.term.0,
+            election_ms: status.election_ms,
+        })
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &Instance> {
+        [&self.master].into_iter().chain(&self.others)
+    }
+
+    /// A member without a vote is still being filled, and no client is sent to it.
+    pub fn replicas(&self) -> impl Iterator<Item = &Instance> {
+        self.others.iter().filter(|other| self.has_replicas && other.is_voter)
+    }
+
+    /// The other nodes that have a Sentinel port.
+    pub fn sentinels(&self) -> impl Iterator<Item = (&Instance, &Address)> {
+        let others = self.all().filter(|other| other.node != self.own);
+        others.filter_map(|other| Some((other, other.sentinel.as_ref()?)))
+    }
+
+    /// The number of votes that an election takes.
+    pub fn quorum(&self) -> usize {
+        self.all().filter(|instance| instance.is_voter).count() / 2 + 1
+    }
+
+    /// The events since `before`, in Sentinel's words and order. `name` is the master's.
+    pub fn events_since(&self, before: &Deployment, name: &str) -> Vec<Event> {
+        let (old, new) = (before.master.address.words(), self.master.address.words());
+        let down = |is_up| if is_up { "-sdown" } else { "+sdown" };
+        let mut events = Vec::new();
+        let has_switched = self.master.is_up && old != new;
+        if has_switched {
+            events.push(("+failover-end", format!("master {name} {old}")));
+            events.push(("+switch-master", format!("{name} {old} {new}")));
+        } else if before.master.is_up != self.master.is_up {
+            events.push((down(self.master.is_up), format!("master {name} {old}")));
+        }
+        for Instance { address, is_up, .. } in self.replicas() {
+            let known = before.replicas().find(|known| known.address == *address);
+            let text = || format!("slave {} {} @ {name} {new}", address.name(), address.words());
+            if has_switched || known.is_none() {
+                events.push(("+slave", text()));
+            }
+            if known.is_none_or(|known| known.is_up) != *is_up {
+                events.push((down(*is_up), text()));
+            }
+        }
+        for (Instance { id, .. }, address) in self.sentinels() {
+            if before.sentinels().all(|(_, known)| known != address) {
+                events.push((
+                    "+sentinel",
+                    format!("sentinel {id} {} @ {name} {new}", address.words()),
+                ));
+            }
+        }
+        events
+    }
+}
+
+/// A node's id. That of a lone node in Redis Cluster would take the engine's lock.
+pub(super) fn id(shared: &Shared, node: NodeId) -> String {
+    match shared.peers {
+        Some(_) => id_of(shared, node),
+        None => shared.identity.run_id.clone(),
+    }
+}
+
+fn instance(shared: &Shared, member: &GroupMember, local: IpAddr) -> Instance {
+    let (node, keeper) = (member.node, &shared.keeper);
+    let address = match shared.peers {
+        Some(_) => member.for_clients(),
+        None => client_advertise(&shared.config.get())
+            .rsplit_once(':')
+            .and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)))
+            .unwrap_or_else(|| (local.to_canonical().to_string(), shared.identity.port)),
+    };
+    Instance {
+        node,
+        id: id(shared, node),
+        address: Address::new(address),
+        sentinel: keeper.sentinel_address(node).map(Address::new),
+        // The leader hears its members more often than they hear each other.
+        is_up: member.seen_ms.map_or_else(|| keeper.answers(node), |_| member.is_there()),
+        is_voter: member.is_voter,
+        silent_ms: keeper.silence(node).unwrap_or(shared.identity.started.elapsed()).as_millis()
+            as u64,
+        offset: member.matched.map_or(0, |index| index.0),
+    }
+}

@@ -1,0 +1,110 @@
+//! Follows who leads: it publishes the changes, and sends the clients of a node that is cut off back to the Sentinels.
+
+use std::cell::Cell;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_protocol::ids::NodeId;
+use tokio::sync::broadcast;
+use tokio::time::sleep;
+
+use super::deployment::{Deployment, Event};
+use crate::ops::clock;
+use crate::server::Shared;
+
+/// Between two looks at the cluster.
+const LOOK: Duration = Duration::from_millis(20);
+/// A subscriber that is so many events behind is closed.
+const EVENTS_MAX: usize = 1024;
+/// Questions wait for the next leader until so many election timeouts after the last one was lost.
+const ELECTED_WITHIN: u32 = 3;
+/// After so many election timeouts without a leader, the node counts as cut off.
+const CUT_OFF_AFTER: u32 = 6;
+
+/// The state that all connections of the port share.
+pub(super) struct Monitor {
+    pub shared: Arc<Shared>,
+    /// The master's name.
+    pub name: String,
+    pub events: broadcast::Sender<Event>,
+    /// The last leader.
+    master: Cell<Option<NodeId>>,
+    /// When that node became the master.
+    pub switched: Cell<Instant>,
+    /// The first look that found no leader any more.
+    lost: Cell<Option<Instant>>,
+}
+
+impl Monitor {
+    pub fn new(shared: Arc<Shared>) -> Monitor {
+        Monitor {
+            name: shared.config.get().sentinel.master_name.clone(),
+            shared,
+            events: broadcast::Sender::new(EVENTS_MAX),
+            master: Cell::new(None),
+            switched: Cell::new(clock::now()),
+            lost: Cell::new(None),
+        }
+    }
+
+    /// The cluster now, for a client that has reached this node at `local`.
+    pub fn look(&self, local: IpAddr) -> Option<Deployment> {
+        let seen = Deployment::of(&self.shared, self.master.get(), local)?;
+        let master = Some(seen.master.node);
+        if seen.master.is_up && self.master.replace(master) != master {
+            self.switched.set(clock::now());
+        }
+        self.lost.set((!seen.master.is_up).then(|| self.lost.get().unwrap_or_else(clock::now)));
+        Some(seen)
+    }
+
+    /// The same after an election that is under way. A client takes a short pause better than "no master".
+    pub async fn look_after_election(&self, local: IpAddr) -> Option<Deployment> {
+        loop {
+            let seen = self.look(local)?;
+            if seen.master.is_up || self.is_lost_for(&seen, ELECTED_WITHIN) {
+                return Some(seen);
+            }
+            sleep(LOOK / 4).await;
+        }
+    }
+
+    fn is_lost_for(&self, seen: &Deployment, timeouts: u32) -> bool {
+        let longest = Duration::from_millis(seen.election_ms) * timeouts;
+        self.lost.get().is_some_and(|lost| lost.elapsed() >= longest)
+    }
+
+    /// Publishes changes for as long as the node runs.
+    pub async fn watch(&self) {
+        let (mut before, mut was_led) = (None, false);
+        while self.shared.peers.is_some() {
+            sleep(LOOK).await;
+            // Only a lone node goes by the address that its client has reached.
+            let Some(seen) = self.look(Ipv4Addr::UNSPECIFIED.into()) else { continue };
+            for event in before.iter().flat_map(|before| seen.events_since(before, &self.name)) {
+                // There may be no subscriber.
+                let _ = self.events.send(event);
+            }
+            was_led |= seen.master.is_up;
+            if self.is_lost_for(&seen, CUT_OFF_AFTER) && std::mem::take(&mut was_led) {
+                self.close_data_clients();
+            }
+            before = Some(seen);
+        }
+        std::future::pending().await
+    }
+
+    /// Most libraries ask a Sentinel again only when their connection ends. They must not get CLUSTERDOWN first,
+    /// which ends a worker of Celery.
+    fn close_data_clients(&self) {
+        let mut clients = self.shared.clients.all();
+        let port = self.shared.identity.port;
+        clients.retain(|client| client.unixsocket.is_none() && client.local.port() == port);
+        clients.iter().for_each(|client| client.hang_up());
+        tracing::warn!(
+            "this node hears no leader: closing {} clients, so that they ask a Sentinel for another",
+            clients.len()
+        );
+    }
+}

@@ -1,0 +1,146 @@
+//! The thread and the sockets of the Sentinel port.
+
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use cairn_protocol::resp::{Frames, Limits, Proto, RequestDecoder, Writer};
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::{LocalSet, spawn_local};
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use super::monitor::Monitor;
+use super::session::Session;
+use crate::server::Shared;
+use crate::server::tasks::listener::{TOO_MANY, accepted, tune};
+
+/// A client may take so long for its handshake, and to take a reply.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The port may have no password, and no request to it needs to be long.
+const LIMITS: Limits = Limits {
+    max_bulk_bytes: 16 << 10,
+    max_args: 256,
+    max_query_bytes: 64 << 10,
+    ..Limits::AUTHENTICATED
+};
+
+/// The thread that answers at the Sentinel port.
+#[derive(Debug)]
+pub struct SentinelThread {
+    stop: oneshot::Sender<()>,
+    handle: JoinHandle<()>,
+}
+
+impl SentinelThread {
+    /// Starts it, unless there is no such port.
+    ///
+    /// # Errors
+    /// The system refuses a thread or its runtime.
+    pub fn start(
+        listeners: Vec<std::net::TcpListener>,
+        shared: &Arc<Shared>,
+    ) -> io::Result<Option<SentinelThread>> {
+        if listeners.is_empty() {
+            return Ok(None);
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let listeners = {
+            let _within = runtime.enter();
+            listeners.into_iter().map(TcpListener::from_std).collect::<io::Result<Vec<_>>>()?
+        };
+        let (shared, (stop, stopped)) = (Arc::clone(shared), oneshot::channel());
+        let work = move || LocalSet::new().block_on(&runtime, run(listeners, shared, stopped));
+        let handle = std::thread::Builder::new().name("cairn-sentinel".into()).spawn(work)?;
+        Ok(Some(SentinelThread { stop, handle }))
+    }
+
+    /// Closes the port and its connections.
+    pub fn stop(self) {
+        drop(self.stop);
+        // After a panic there is nothing left to wait for.
+        let _ = self.handle.join();
+    }
+}
+
+async fn run(listeners: Vec<TcpListener>, shared: Arc<Shared>, stopped: oneshot::Receiver<()>) {
+    let places = Arc::new(Semaphore::new(shared.config.get().maxclients as usize));
+    let monitor = Rc::new(Monitor::new(shared));
+    for listener in listeners {
+        spawn_local(accept_all(listener, Rc::clone(&monitor), Arc::clone(&places)));
+    }
+    tokio::select! {
+        _ = stopped => {}
+        () = monitor.watch() => {}
+    }
+}
+
+async fn accept_all(listener: TcpListener, monitor: Rc<Monitor>, places: Arc<Semaphore>) {
+    loop {
+        let Some((socket, _)) = accepted(listener.accept().await).await else { continue };
+        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+            // The text fits the socket's empty buffer.
+            let _ = SockRef::from(&socket).send(TOO_MANY);
+            continue;
+        };
+        let monitor = Rc::clone(&monitor);
+        spawn_local(async move {
+            if let Err(error) = meet(socket, monitor).await {
+                tracing::debug!("a connection to the Sentinel port has ended: {error}");
+            }
+            drop(place);
+        });
+    }
+}
+
+/// The port speaks TLS if the data port does to which it sends its clients.
+async fn meet(socket: TcpStream, monitor: Rc<Monitor>) -> io::Result<()> {
+    let settings = monitor.shared.config.get();
+    tune(&SockRef::from(&socket), &settings);
+    let session = Session::new(Rc::clone(&monitor), socket.local_addr()?, socket.peer_addr()?);
+    match monitor.shared.certificate.as_ref().filter(|_| !settings.has_plain_port()) {
+        Some(certificate) => {
+            let handshake = TlsAcceptor::from(certificate.config()).accept(socket);
+            converse(timeout(PATIENCE, handshake).await??, session, &monitor).await
+        }
+        None => converse(socket, session, &monitor).await,
+    }
+}
+
+async fn converse(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    mut session: Session,
+    monitor: &Monitor,
+) -> io::Result<()> {
+    let (mut decoder, mut frames) = (RequestDecoder::new(LIMITS), Frames::default());
+    let (mut input, mut out, mut events) = (Vec::new(), Vec::new(), monitor.events.subscribe());
+    while !session.is_over && input.len() <= LIMITS.max_query_bytes {
+        frames.clear();
+        match decoder.decode(&input, &mut frames, 1) {
+            Ok(0) => tokio::select! {
+                biased;
+                event = events.recv() => session.tell(&event.map_err(io::Error::other)?, &mut out),
+                read = stream.read_buf(&mut input) => session.is_over = read? == 0,
+            },
+            Ok(bytes) => {
+                if !frames.is_empty() {
+                    session.answer(frames.argv(0, &input), &mut out).await;
+                }
+                input.drain(..bytes);
+            }
+            Err(error) => {
+                Writer::new(&mut out, Proto::Resp2).error_text(&error.to_string());
+                session.is_over = true;
+            }
+        }
+        timeout(PATIENCE, stream.write_all(&out)).await??;
+        timeout(PATIENCE, stream.flush()).await??;
+        out.clear();
+    }
+    timeout(PATIENCE, stream.shutdown()).await?
+}

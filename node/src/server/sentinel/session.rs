@@ -1,0 +1,212 @@
+//! A client of the Sentinel port: its login, protocol and subscriptions. No IO.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use cairn_protocol::cluster::pubsub::Subject;
+use cairn_protocol::command::{CommandId as Id, Flags, is_http, lookup, resolve};
+use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_protocol::{WireError, glob};
+
+use super::deployment::Event;
+use super::monitor::Monitor;
+use super::queries;
+use crate::server::acl::user::{DEFAULT, User};
+use crate::server::commands::client::checked_name;
+use crate::server::commands::connection::{self, Hello};
+use crate::server::commands::pubsub::{confirm, verbs};
+use crate::server::commands::{is_for_subscribers, not_for_subscribers};
+
+/// The commands that Redis's Sentinel shares with a data server.
+const KNOWN: &str = "acl auth client command hello info ping psubscribe publish punsubscribe quit role \
+                     shutdown subscribe unsubscribe";
+/// Channels and patterns of one client, and the length of each. Sentinel has some fifty channels.
+const SUBSCRIPTIONS_MAX: usize = 128;
+const NAME_BYTES_MAX: usize = 128;
+
+pub(super) struct Session {
+    monitor: Rc<Monitor>,
+    id: u64,
+    local: SocketAddr,
+    peer: SocketAddr,
+    proto: Proto,
+    /// The port's only user.
+    user: User,
+    is_authenticated: bool,
+    name: String,
+    channels: BTreeSet<Vec<u8>>,
+    patterns: BTreeSet<Vec<u8>>,
+    /// The connection ends after the replies so far.
+    pub is_over: bool,
+}
+
+impl Session {
+    pub fn new(monitor: Rc<Monitor>, local: SocketAddr, peer: SocketAddr) -> Session {
+        let user = User::usual(&monitor.shared.config.get().sentinel.password);
+        Session {
+            id: monitor.shared.clients.next_id(),
+            monitor,
+            local,
+            peer,
+            proto: Proto::Resp2,
+            is_authenticated: user.is_open(),
+            user,
+            name: String::new(),
+            channels: BTreeSet::new(),
+            patterns: BTreeSet::new(),
+            is_over: false,
+        }
+    }
+
+    /// Appends the reply to a request.
+    pub async fn answer(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) {
+        if is_http(argv) {
+            self.is_over = true;
+        } else if let Err(error) = self.run(argv, out).await {
+            Writer::new(out, self.proto).error(&error);
+        }
+    }
+
+    /// Appends an event, once for each subscription that it matches.
+    pub fn tell(&self, (channel, text): &Event, out: &mut Vec<u8>) {
+        let (mut w, channel) = (Writer::new(out, self.proto), channel.as_bytes());
+        let mut push = |words: &[&[u8]]| {
+            w.push(words.len());
+            words.iter().for_each(|word| w.bulk(word));
+        };
+        if self.channels.contains(channel) {
+            push(&[b"message", channel, text.as_bytes()]);
+        }
+        for pattern in self.patterns.iter().filter(|it| glob::matches(it, channel, false)) {
+            push(&[b"pmessage", pattern, channel, text.as_bytes()]);
+        }
+    }
+
+    async fn run(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
+        let word = argv.get(0).unwrap_or_default();
+        // SENTINEL has no row in the table: a library takes a data port that knows it for a Sentinel.
+        let spec = match lookup(word) {
+            Some(spec) if KNOWN.split(' ').any(|name| name == spec.name) => Some(resolve(argv)?),
+            _ if word.eq_ignore_ascii_case(b"sentinel") => None,
+            _ => return Err(WireError::unknown_command(argv)),
+        };
+        if !self.is_authenticated && !spec.is_some_and(|spec| spec.flags.contains(Flags::NO_AUTH)) {
+            return Err(WireError::NoAuth);
+        }
+        let only_listens = self.proto == Proto::Resp2 && self.subscriptions() > 0;
+        if only_listens && !spec.is_some_and(|spec| is_for_subscribers(spec.id)) {
+            return Err(not_for_subscribers(spec.map_or("sentinel", |spec| spec.name)));
+        }
+        let w = &mut Writer::new(out, self.proto);
+        let Some(spec) = spec else {
+            return queries::sentinel(&self.monitor, (self.local, self.peer), argv, w).await;
+        };
+        match spec.id {
+            Id::Hello => self.hello(argv, out)?,
+            Id::Auth => {
+                self.log_in(connection::credentials(argv, || self.user.is_open())?)?;
+                w.ok();
+            }
+            Id::Ping => connection::ping(only_listens, argv, w)?,
+            Id::Info => queries::info(&self.monitor, self.local, argv, w),
+            Id::Role => {
+                w.array(2);
+                w.bulk(b"sentinel");
+                w.array(1);
+                w.bulk(self.monitor.name.as_bytes());
+            }
+            Id::Subscribe => self.subscribe(Subject::Channel, argv, w)?,
+            Id::PSubscribe => self.subscribe(Subject::Pattern, argv, w)?,
+            Id::Unsubscribe => self.unsubscribe(Subject::Channel, argv, w),
+            Id::PUnsubscribe => self.unsubscribe(Subject::Pattern, argv, w),
+            Id::ClientId => w.int(self.id as i64),
+            Id::ClientGetName if self.name.is_empty() => w.null(),
+            Id::ClientGetName => w.bulk(self.name.as_bytes()),
+            Id::ClientSetName => {
+                self.name = checked_name(&argv[2])?;
+                w.ok();
+            }
+            // Libraries send these on each connection. This port lists no clients, evicts none, and has no keys.
+            Id::ClientSetInfo | Id::ClientNoEvict | Id::ClientTracking => w.ok(),
+            Id::Quit => {
+                self.is_over = true;
+                w.ok();
+            }
+            _ => w.error_text(&format!(
+                "ERR '{}' is not supported at the Sentinel port: send it to the data port",
+                spec.name
+            )),
+        }
+        Ok(())
+    }
+
+    fn log_in(&mut self, (name, password): (&[u8], &[u8])) -> Result<(), WireError> {
+        if name != DEFAULT || !self.user.takes(password) {
+            return Err(WireError::WrongPass);
+        }
+        self.is_authenticated = true;
+        Ok(())
+    }
+
+    fn hello(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
+        let hello = Hello::parse(argv, self.proto)?;
+        hello.login.map_or(Ok(()), |login| self.log_in(login))?;
+        if !self.is_authenticated {
+            return Err(Hello::NO_AUTH);
+        }
+        if let Some(name) = hello.name {
+            self.name = name;
+        }
+        self.proto = hello.proto;
+        let w = &mut Writer::new(out, self.proto);
+        connection::begin_greeting(self.id, "sentinel", 1, w);
+        w.bulk(b"modules");
+        w.array(0);
+        Ok(())
+    }
+
+    fn subscriptions(&self) -> usize {
+        self.channels.len() + self.patterns.len()
+    }
+
+    fn names(&mut self, subject: Subject) -> &mut BTreeSet<Vec<u8>> {
+        if subject == Subject::Pattern { &mut self.patterns } else { &mut self.channels }
+    }
+
+    fn subscribe(
+        &mut self,
+        subject: Subject,
+        argv: Argv<'_>,
+        w: &mut Writer<'_>,
+    ) -> Result<(), WireError> {
+        let names = argv.slice_from(1);
+        if self.subscriptions() + names.len() > SUBSCRIPTIONS_MAX
+            || names.iter().any(|name| name.len() > NAME_BYTES_MAX)
+        {
+            return Err(WireError::Custom(format!(
+                "ERR the Sentinel port takes {SUBSCRIPTIONS_MAX} subscriptions of {NAME_BYTES_MAX} bytes \
+                 each: PSUBSCRIBE * gets all events"
+            )));
+        }
+        for name in names.iter() {
+            self.names(subject).insert(name.to_vec());
+            confirm(verbs(subject).0, Some(name), self.subscriptions(), w);
+        }
+        Ok(())
+    }
+
+    fn unsubscribe(&mut self, subject: Subject, argv: Argv<'_>, w: &mut Writer<'_>) {
+        let names: Vec<Vec<u8>> = match argv.len() {
+            1 => self.names(subject).iter().cloned().collect(),
+            _ => argv.iter().skip(1).map(<[u8]>::to_vec).collect(),
+        };
+        if names.is_empty() {
+            confirm(verbs(subject).1, None, self.subscriptions(), w);
+        }
+        for name in names {
+            self.names(subject).remove(&name);
+            confirm(verbs(subject).1, Some(&name), self.subscriptions(), w);
+        }
+    }
+}

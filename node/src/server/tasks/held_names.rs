@@ -1,0 +1,46 @@
+//! Keeps the names whose numbers this node's connections hold, also while their databases are empty.
+
+use std::collections::BTreeSet;
+
+use cairn_engine::Touch;
+use cairn_protocol::resp::Proto;
+
+use crate::ops::metrics::Shard as Stats;
+use crate::routing::names::TRUSTED;
+use crate::routing::several::{Asker, NameQuestion};
+use crate::server::Shared;
+
+/// Does so for ever.
+pub async fn keep(shared: &Shared, stats: &Stats) {
+    let asker = Asker {
+        shards: &shared.shards,
+        stats,
+        session: 0,
+        db: 0,
+        proto: Proto::Resp2,
+        touch: Touch::Peek,
+        takes_stale: false,
+        means_led_here: false,
+        once: None,
+    };
+    loop {
+        tokio::time::sleep(TRUSTED).await;
+        shared.name_cache.drop_old();
+        let held: BTreeSet<u64> =
+            shared.clients.all().iter().flat_map(|client| client.named_families()).collect();
+        let questions: Vec<_> = held.iter().copied().map(NameQuestion::of_number).collect();
+        let answers = held.into_iter().zip(asker.find_numbers(&questions).await);
+        let gone: BTreeSet<u64> =
+            answers.filter(|(_, it)| *it == Ok(None)).map(|(db, _)| db).collect();
+        // The node was cut off for minutes. A client that connects again gets the name's new number.
+        for client in shared.clients.all().iter().filter(|_| !gone.is_empty()) {
+            if !client.named_families().is_disjoint(&gone) {
+                tracing::warn!(
+                    "closing client {}: the number of its database has no name",
+                    client.address
+                );
+                client.kill();
+            }
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! A batch whose operations have [names](cairn_protocol::once), so that it can be sent again.
+
+use std::sync::Arc;
+
+use cairn_engine::{Kept, Touch, encode_recall};
+use cairn_protocol::command::{AnsweredBy, CommandId};
+use cairn_protocol::once::{ONCE_BYTES, Once, SenderKind};
+use cairn_protocol::op::{OpRef, once_of, set_once};
+use cairn_protocol::resp::Writer;
+use cairn_protocol::slot_map::Unit;
+use parking_lot::Mutex;
+
+use super::replies::Sent;
+use super::{Batch, Source, Step, split_off};
+
+/// A sender whose last time is so far ahead has seen the clock set back, and is not used again.
+const AHEAD_US: u64 = 10_000_000;
+pub(super) const NOT_EXECUTED: &str = "TRYAGAIN the command was not executed: send it again";
+/// The same for a client's name. A receipt would not keep a refusal that passes, and so would bar nothing.
+const GIVEN_UP: &str = "NOONCE the command was not executed: send it again with a later time";
+
+/// This node's senders that have no batch under way, each with its last time. The one that came back last goes first,
+/// so shards keep no more receipts than there have been batches at once.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Senders(Arc<Mutex<Vec<(u64, u64)>>>);
+
+/// A sender and the time of its batch. It is free again when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Sender {
+    free: Senders,
+    id: u64,
+    time_us: u64,
+}
+
+impl Senders {
+    /// A free one, or else one with an id from `draw`.
+    pub(crate) fn take(&self, now_ms: u64, draw: impl FnOnce() -> u64) -> Sender {
+        let now_us = now_ms * 1000;
+        let free = self.0.lock().pop().filter(|(_, last_us)| *last_us < now_us + AHEAD_US);
+        let (id, last_us) = free.unwrap_or_else(|| (draw(), 0));
+        Sender { free: self.clone(), id, time_us: now_us.max(last_us + 1) }
+    }
+}
+
+impl Drop for Sender {
+    fn drop(&mut self) {
+        self.free.0.lock().push((self.id, self.time_us));
+    }
+}
+
+impl Batch {
+    /// Gives the write that was added last the name that its client has chosen.
+    #[inline]
+    pub fn name_last(&mut self, once: Option<Once>) {
+        let (Some(once), Some(step)) = (once, self.steps.last_mut()) else { return };
+        let start = self.writes.len() - step.len as usize;
+        set_once(&mut self.writes, start, Some(once));
+        step.len += ONCE_BYTES as u32;
+        self.logs_reads |=
+            self.commands.last().is_some_and(|it| it.answered_by == AnsweredBy::Read);
+    }
+
+    /// Adds the operation that [stands in](encode_recall) for a client's command.
+    pub fn push_recall(&mut self, once: Once, instead: Kept<'_>, unit: Unit) {
+        let encode = |out: &mut Vec<u8>| encode_recall(out, once, instead, Some(unit));
+        self.push_encoded(CommandId::InternalRecall.spec(), encode);
+    }
+
+    /// Whether [`Batch::name`] would make it safe to send again. Staged operations cannot be changed any more.
+    pub(crate) fn lacks_names(&self) -> bool {
+        let is_open = self.sender.is_none() && self.staged.is_none();
+        is_open && self.write_count > 0 && self.steps.len() < u16::MAX.into()
+    }
+
+    /// Whether it is safe to send again.
+    pub(crate) fn is_named(&self) -> bool {
+        self.sender.is_some()
+    }
+
+    /// Has it never sent again: a replica still holds it.
+    pub(crate) fn abandon(&mut self) {
+        self.sender = None;
+    }
+
+    /// Names the operations that have no name from their client. Reads before the last write become operations too:
+    /// made again, they would see that write.
+    pub(crate) fn name(&mut self, sender: Sender, is_binding: bool) {
+        let (time_us, proto, peeks) = (sender.time_us, self.proto, self.touch == Touch::Peek);
+        let own = Once { sender: sender.id, time_us, proto, is_binding, peeks, ..Once::default() };
+        self.sender = Some(sender);
+        let count =
+            self.steps.iter().rposition(|it| it.source == Source::Write).map_or(0, |at| at + 1);
+        // The new operations grow behind the old ones, in the buffer that the thread uses again and again.
+        let old_bytes = if count == 1 { 0 } else { self.writes.len() };
+        let (mut written, mut reads) = (0, &self.reads[..]);
+        for (step, part) in self.steps[..count].iter_mut().zip(1..) {
+            let mut start = self.writes.len();
+            match step.source {
+                Source::Write if count == 1 => start = 0,
+                Source::Write => {
+                    self.writes.extend_from_within(written..written + step.len as usize);
+                    written += step.len as usize;
+                }
+                Source::Read => {
+                    self.writes.extend_from_slice(split_off(&mut reads, step.len));
+                    (self.write_count, self.logs_reads) = (self.write_count + 1, true);
+                }
+                Source::Raw | Source::Rehearsed => continue,
+            }
+            if once_of(&self.writes[start..]).is_none_or(|once| once.kind == SenderKind::Node) {
+                set_once(&mut self.writes, start, Some(Once { part, ..own }));
+            }
+            (step.source, step.len) = (Source::Write, (self.writes.len() - start) as u32);
+        }
+        self.reads.drain(..self.reads.len() - reads.len());
+        self.writes.drain(..old_bytes);
+    }
+
+    /// Makes it ready for another attempt.
+    pub(crate) fn begin_again(&mut self) {
+        self.unrehearse();
+        self.unanswer();
+        self.failed.clear();
+        self.split.iter_mut().for_each(Vec::clear);
+        self.is_unlogged = false;
+        if let Some(sender) = self.sender.take() {
+            self.name(sender, true);
+        }
+    }
+
+    /// Whether it was refused before the log, where nobody has looked for its receipt.
+    pub(crate) fn is_unlogged(&self) -> bool {
+        self.is_unlogged
+    }
+
+    /// The batch that gets the replies of an earlier attempt at this one, or else makes sure that none is executed.
+    pub(crate) fn recalling(&mut self) -> Batch {
+        let instead = [NOT_EXECUTED, GIVEN_UP].map(|text| {
+            let mut reply = Vec::new();
+            let mut w = Writer::new(&mut reply, self.proto);
+            if self.is_aborted() {
+                w.null_array()
+            } else {
+                w.error_text(text)
+            }
+            reply
+        });
+        let Batch { proto, touch, origin, write_count, .. } = *self;
+        let mut recall = Batch { proto, touch, origin, write_count, ..Batch::default() };
+        (recall.reads, recall.raw) = (self.reads.clone(), self.raw.clone());
+        recall.split = (self.split.is_some() || self.is_aborted()).then(Vec::new);
+        recall.sender = self.sender.take();
+        let mut writes = &self.writes[..];
+        for mut step in self.steps.iter().copied() {
+            if let Step { source: Source::Write, len, .. } = &mut step {
+                let once = once_of(split_off(&mut writes, *len)).expect("the batch is named");
+                let start = recall.writes.len();
+                encode_recall(
+                    &mut recall.writes,
+                    once,
+                    Kept::Reply(proto, &instead[once.kind as usize]),
+                    None,
+                );
+                *len = (recall.writes.len() - start) as u32;
+            }
+            recall.steps.push(step);
+        }
+        recall
+    }
+
+    /// Takes the replies that such a batch has got.
+    pub(crate) fn take_recalled(&mut self, recall: Batch) {
+        self.begin_again();
+        (self.replies, self.split, self.deferred) = (recall.replies, recall.split, recall.deferred);
+        (self.rest, self.elsewhere) = (recall.rest, recall.elsewhere);
+    }
+}
+
+impl Sent {
+    /// A logged step as its client sent it. A node's name holds for one shard only.
+    pub(super) fn of_logged(op: &[u8]) -> Sent {
+        let mut sent = Sent { op: op.to_vec(), writes: true };
+        if once_of(op).is_some_and(|once| once.kind == SenderKind::Node) {
+            set_once(&mut sent.op, 0, None);
+            sent.writes = !is_read(&sent.operation());
+        }
+        sent
+    }
+}
+
+pub(super) fn is_read(op: &OpRef<'_>) -> bool {
+    op.command.spec().answered_by == AnsweredBy::Read
+}

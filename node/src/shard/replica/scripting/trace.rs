@@ -1,0 +1,45 @@
+//! The commands that scripts call, kept for MONITOR. A script that is cut off runs again, so its commands are shown
+//! only once it has ended.
+
+use cairn_protocol::command::Spec;
+use cairn_protocol::op::{OpRef, encode_op, operations};
+use cairn_protocol::resp::Argv;
+use cairn_store::Db;
+
+/// A long script's commands are shown whenever they come to so many bytes, since it may never end.
+const KEPT_BYTES: usize = 1 << 20;
+
+/// Shows one command to the clients that monitor.
+type Show = Box<dyn Fn(&OpRef<'_>)>;
+
+/// Returns a [`Show`] if any client monitors.
+pub type Monitor = Box<dyn Fn() -> Option<Show> + Send + Sync>;
+
+/// The commands of one trial that were not shown yet.
+pub(crate) struct Trace {
+    show: Option<Show>,
+    ops: Vec<u8>,
+}
+
+impl Trace {
+    pub(super) fn new(monitor: Option<&Monitor>) -> Trace {
+        Trace { show: monitor.and_then(|monitor| monitor()), ops: Vec::new() }
+    }
+
+    pub(super) fn add(&mut self, (spec, db, argv): (&'static Spec, Db, Argv<'_>)) {
+        if self.show.is_some() {
+            encode_op(&mut self.ops, spec.id, db.0, argv);
+        }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.ops.len() >= KEPT_BYTES
+    }
+
+    pub(crate) fn show(&mut self) {
+        if let Some(show) = &self.show {
+            operations(&self.ops).flatten().for_each(|op| show(&op));
+            self.ops.clear();
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Starts `cairn mcp`, `db` and `model` with the login and the TLS of the other tools.
+
+use std::net::SocketAddr;
+
+use super::{dial, peer};
+use crate::ops::config::ClientToolArgs;
+
+/// Runs one of them to its end.
+///
+/// # Errors
+/// The reason, for people.
+pub fn client_tool(args: ClientToolArgs) -> Result<(), String> {
+    let ClientToolArgs { tool, mut options, node, tls } = args;
+    if options.password.is_none() {
+        options.password =
+            Some(peer::password(&node)?).filter(|it| !it.is_empty() || !node.user.is_empty());
+        options.username = Some(node.user).filter(|it| !it.is_empty());
+    }
+    if let Some(tls) = tls {
+        let is_here =
+            options.other_addresses.iter().chain([&options.address]).all(|it| is_loopback(it));
+        options.tls = Some(dial::config(&tls, is_here)?.into());
+    }
+    tool.run(options)
+}
+
+/// No other name counts, since it may lead elsewhere at the next connection.
+fn is_loopback(address: &str) -> bool {
+    address.starts_with("localhost:")
+        || address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback())
+}

@@ -1,0 +1,185 @@
+//! The name by which a shard knows an operation again, and so executes it once.
+//!
+//! A *sender* has one request under way at a time, and gives each a later time than the one before. So a shard needs
+//! only the replies to a sender's newest request. Times are near the cluster's clock, so a shard can forget old
+//! senders and still tell that a request may have been one of theirs.
+//!
+//! ```text
+//! bytes       field
+//!  0      8   sender
+//!  8      1   flags: bit 0 RESP3, bit 1 a client's, bit 2 binding, bit 3 reads do not use their keys
+//!  9      7   time_us
+//! 16      1   step
+//! 17      2   part
+//! ```
+
+use crate::number::parse_u64;
+use crate::resp::Proto;
+use crate::slot::SlotId;
+
+/// Bytes that the name adds to an operation.
+pub const ONCE_BYTES: usize = 19;
+/// The words `CAIRN.ONCE id time`.
+pub const PREFIX_WORDS: usize = 3;
+/// A client's time may be so far from the cluster's.
+pub const WINDOW_US: u64 = 60_000_000;
+const TIME_US_MAX: u64 = (1 << 56) - 1;
+
+/// The two kinds of senders. Each has its own room, so clients cannot crowd nodes out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SenderKind {
+    /// A node that forwards a batch. It repeats the batch at the same shard.
+    #[default]
+    Node,
+    /// A client with `CAIRN.ONCE`. It repeats its command wherever the keys are by then.
+    Client,
+}
+
+impl SenderKind {
+    /// Both, by their numbers.
+    pub const ALL: [SenderKind; 2] = [SenderKind::Node, SenderKind::Client];
+
+    /// The start of the names of their receipts, in the hidden database.
+    #[must_use]
+    pub const fn tag(self) -> &'static [u8; 6] {
+        [b"{node}", b"{once}"][self as usize]
+    }
+
+    /// The slot of these names.
+    #[must_use]
+    pub const fn slot(self) -> SlotId {
+        SlotId::new([14143, 12076][self as usize]).expect("a slot")
+    }
+}
+
+/// The name of an operation, and all that a replica needs to make its reply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Once {
+    /// The kind of its sender.
+    pub kind: SenderKind,
+    /// The sender.
+    pub sender: u64,
+    /// The request's time, in microseconds since the Unix epoch.
+    pub time_us: u64,
+    /// The command's place in a client's request.
+    pub step: u8,
+    /// A part of a command that is divided over shards, or of a node's batch; 0 is the whole.
+    pub part: u16,
+    /// The protocol of the reply.
+    pub proto: Proto,
+    /// Another attempt may be under way, so even a script that writes nothing leaves its reply.
+    pub is_binding: bool,
+    /// A read does not count as a use of its keys.
+    pub peeks: bool,
+}
+
+impl Once {
+    pub(crate) fn encode(&self) -> [u8; ONCE_BYTES] {
+        let flags = u64::from(self.proto == Proto::Resp3)
+            | (self.kind as u64) << 1
+            | u64::from(self.is_binding) << 2
+            | u64::from(self.peeks) << 3;
+        let mut bytes = [self.step; ONCE_BYTES];
+        bytes[..8].copy_from_slice(&self.sender.to_le_bytes());
+        bytes[8..16].copy_from_slice(&(self.time_us << 8 | flags).to_le_bytes());
+        bytes[17..].copy_from_slice(&self.part.to_le_bytes());
+        bytes
+    }
+
+    #[inline]
+    pub(crate) fn decode(bytes: &[u8; ONCE_BYTES]) -> Once {
+        let word = |at: usize| u64::from_le_bytes(bytes.as_chunks().0[at]);
+        let has = |bit: u8| bytes[8] >> bit & 1 == 1;
+        Once {
+            kind: SenderKind::ALL[usize::from(has(1))],
+            sender: word(0),
+            time_us: word(1) >> 8,
+            step: bytes[16],
+            part: u16::from_le_bytes([bytes[17], bytes[18]]),
+            proto: if has(0) { Proto::Resp3 } else { Proto::Resp2 },
+            is_binding: has(2),
+            peeks: has(3),
+        }
+    }
+}
+
+/// Reads a client's `time_us` or `time_us-step`.
+#[must_use]
+pub fn parse_time(word: &[u8]) -> Option<(u64, u32)> {
+    // The times of these centuries have 16 digits.
+    let (time_us, rest) = match word.as_chunks::<8>().0 {
+        [high @ [b'1'..=b'9', ..], low, ..]
+            if let (Some(high), Some(low), None | Some(b'-')) =
+                (eight_digits(*high), eight_digits(*low), word.get(16)) =>
+        {
+            (high * 100_000_000 + low, &word[16..])
+        }
+        _ => {
+            let (time, rest) = word.split_at(memchr::memchr(b'-', word).unwrap_or(word.len()));
+            (parse_u64(time).filter(|time_us| *time_us <= TIME_US_MAX)?, rest)
+        }
+    };
+    Some((time_us, rest.get(1..).map_or(Some(0), parse_u64)?.try_into().ok()?))
+}
+
+/// Adds neighbouring digits up within one word: to pairs, to fours, to the whole.
+fn eight_digits(text: [u8; 8]) -> Option<u64> {
+    const EACH: u64 = u64::MAX / 0xff;
+    let digits = u64::from_le_bytes(text) ^ (u64::from(b'0') * EACH);
+    if (digits | digits.wrapping_add(6 * EACH)) & (0xf0 * EACH) != 0 {
+        return None;
+    }
+    let pairs = (digits * 10 + (digits >> 8)) & 0x00ff_00ff_00ff_00ff;
+    let fours = (pairs * 100 + (pairs >> 16)) & 0x0000_ffff_0000_ffff;
+    Some((fours * 10_000 + (fours >> 32)) & 0xffff_ffff)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::CommandId;
+    use crate::op::{OpRef, encode_op, set_once};
+    use crate::resp::Argv;
+
+    #[test]
+    fn a_name_is_added_replaced_and_taken_off() {
+        let mut op = Vec::new();
+        encode_op(&mut op, CommandId::Incr, 77, Argv::from(&[&b"INCR"[..], b"k"]));
+        let (plain, kind, proto) = (op.clone(), SenderKind::Client, Proto::Resp3);
+        let first = Once { sender: u64::MAX, time_us: TIME_US_MAX, peeks: true, ..Once::default() };
+        let second = Once { kind, proto, step: 3, part: 700, is_binding: true, ..Once::default() };
+        for once in [Some(first), Some(second), None] {
+            set_once(&mut op, 0, once);
+            let read = OpRef::decode(&op).unwrap();
+            assert_eq!((read.once(), read.db, &read.argv()[1]), (once, 77, &b"k"[..]));
+        }
+        assert_eq!(op, plain);
+    }
+
+    #[test]
+    fn receipts_lie_in_the_slot_of_their_tag() {
+        SenderKind::ALL.iter().for_each(|it| assert_eq!(crate::slot::slot_of(it.tag()), it.slot()));
+    }
+
+    #[test]
+    fn a_time_of_today_is_read_like_any_other() {
+        for (at, byte) in (0..18).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+            let mut word = *b"1798440399765432-7";
+            word[at] = byte;
+            for word in [&word[..16], &word[..17], &word] {
+                let mut parts = word.splitn(2, |byte| *byte == b'-').map(parse_u64);
+                let time_us = parts.next().flatten().filter(|time_us| *time_us <= TIME_US_MAX);
+                let step = parts.next().unwrap_or(Some(0)).and_then(|step| step.try_into().ok());
+                assert_eq!(parse_time(word), time_us.zip(step), "{}", word.escape_ascii());
+            }
+        }
+    }
+
+    #[test]
+    fn a_time_may_have_a_step() {
+        assert_eq!([parse_time(b"12"), parse_time(b"12-300")], [Some((12, 0)), Some((12, 300))]);
+        for wrong in ["", "-1", "1-", "1-2-3", "1.5", "1-4294967296", "72057594037927936"] {
+            assert_eq!(parse_time(wrong.as_bytes()), None, "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Clients that count, each on keys of its own: every reply shows whether a command was executed twice, or not at all.
+
+use std::sync::Arc;
+
+use cairn_node::shard::batch::Batch;
+use cairn_protocol::command::{AnsweredBy, resolve};
+use cairn_protocol::once::{Once, SenderKind, WINDOW_US};
+use cairn_protocol::resp::Argv;
+use cairn_protocol::slot_map::Unit;
+
+use crate::clients::{Answer, History, submit};
+use crate::host::Hosted;
+use crate::invariants::Violation;
+use crate::workloads::next_member;
+use crate::world::World;
+
+const PIPELINE: [&str; 4] =
+    ["INCR {}n", "GET {}n", "RPUSH {}l x", "EVAL return(redis.call('INCR',KEYS[1])) 1 {}n"];
+
+fn fill(batch: &mut Batch, tag: &str, once: Option<Once>) {
+    for (command, step) in PIPELINE.iter().zip(0..) {
+        let command = command.replace("{}", tag);
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let argv = Argv::from(&words[..]);
+        let spec = resolve(argv).expect("a command");
+        match spec.answered_by {
+            AnsweredBy::Read if once.is_none() => batch.push_read(spec, 0, argv, false),
+            _ => batch.push_write(spec, 0, argv, false),
+        }
+        batch.name_last(once.map(|once| Once { step, ..once }));
+    }
+}
+
+/// A client that `names` its commands sends them again to any node. Another relies on its node, and begins with new
+/// keys if it gets no answer.
+pub(crate) async fn count(world: Arc<World>, history: History, until: u64, names: bool) {
+    let (mut sender, mut done, mut time_us, mut repeats) = (history.next_value(), 0, 0, false);
+    while let Some(member) = next_member(&world, until).await {
+        if !repeats {
+            time_us = (member.group.wall_ms() * 1000).max(time_us + 1);
+        }
+        let (kind, tag) = (SenderKind::Client, format!("{{{sender}}}"));
+        let once = Once { kind, sender, time_us, is_binding: true, ..Once::default() };
+        let fill = |batch: &mut Batch| fill(batch, &tag, names.then_some(once));
+        let unit = Unit::of(0, tag.as_bytes());
+        let reply = match submit(&world, &member, history.next_value(), unit, fill).await {
+            Answer::Reply(reply, _) => Some(reply),
+            Answer::Unknown => None,
+        };
+        let odd = (2 * done + 1u64).to_string();
+        let wanted =
+            format!(":{odd}\r\n${}\r\n{odd}\r\n:{}\r\n:{}\r\n", odd.len(), done + 1, 2 * done + 2);
+        let is_refusal =
+            |line: &str| line.starts_with("-CLUSTERDOWN") || line.starts_with("-TRYAGAIN");
+        // The clocks here differ by more than the window, and a node that has just started goes by its own.
+        let is_late =
+            |it: &Arc<Hosted>| it.group.read().store().clock_ms() * 1000 > time_us + WINDOW_US;
+        let is_excused = |reply: &str| {
+            reply.contains("-OOM")
+                || names && reply.contains("-TOOLATE") && world.replicas().iter().any(is_late)
+        };
+        match reply {
+            Some(reply) if reply == wanted => {
+                world.count(if repeats { "pipelines repeated" } else { "pipelines counted" });
+                (done, repeats) = (done + 1, false);
+            }
+            Some(reply) if reply.lines().all(is_refusal) => repeats = names,
+            Some(reply) if reply.lines().all(|line| line.starts_with("-NOONCE")) => repeats = false,
+            None if names => repeats = true,
+            Some(reply) if !is_excused(&reply) => {
+                let what = format!("{tag} was answered {reply:?}, and not {wanted:?}");
+                return world
+                    .violated(Violation { invariant: "each command is executed once", what });
+            }
+            _ => (sender, done, repeats) = (history.next_value(), 0, false),
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! The console's pages about databases: who may read and change data there, and what a browser shows.
+
+use std::net::SocketAddr;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use cairn_needs::needs;
+use cairn_tests::artifacts;
+use cairn_tests::browser::Browser;
+use cairn_tests::cluster::insist;
+use cairn_tests::http::{Answer, ask, get};
+use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::resp::Reply;
+use cairn_tests::scratch::{Medium, Scratch};
+use serde_json::json;
+
+use crate::http::assert_readable;
+
+const MARK: &str = "X-Cairn-Console: 1";
+
+fn start(lines: &[&str]) -> (Scratch, Node) {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(&scratch.path().join("node")).set("http-port", "0").start();
+    for line in lines {
+        run(&node, line);
+    }
+    (scratch, node)
+}
+
+fn run(node: &Node, line: &str) -> Reply {
+    insist(node.address(), &Vec::from_iter(line.split(' ')))
+}
+
+fn post(at: SocketAddr, headers: &[&str], body: &str) -> Answer {
+    let length = format!("Content-Length: {}", body.len());
+    let head =
+        [&["POST /api/commands HTTP/1.1", "Connection: close", &length][..], headers].concat();
+    ask(at, &format!("{}\r\n\r\n{body}", head.join("\r\n"))).expect("an answer")
+}
+
+/// Sends commands as the page does. Semicolons stand between them.
+pub fn send(at: SocketAddr, headers: &[&str], lines: &str) -> Answer {
+    let commands = Vec::from_iter(lines.split("; ").map(|line| Vec::from_iter(line.split(' '))));
+    post(at, &[headers, &[MARK]].concat(), &json!(commands).to_string())
+}
+
+fn login(words: &str) -> String {
+    format!("Authorization: Basic {}", BASE64_STANDARD.encode(words))
+}
+
+// Promise: console.md#permissions
+#[test]
+fn commands_come_only_from_the_own_page_and_within_bounds() {
+    let (_scratch, node) = start(&["SET k é", "SETRANGE long 3000000 x"]);
+    let at = node.console();
+    for header in [
+        "Origin: http://other.example",
+        "Sec-Fetch-Site: same-site",
+        "Host: other.example",
+        "X-Forwarded-For: 192.0.2.1",
+    ] {
+        assert_eq!(send(at, &[header], "SET k changed").status, 403, "{header}");
+    }
+    assert_eq!(post(at, &[], r#"[["SET","k","changed"]]"#).status, 403, "a form");
+    let preflight = ask(at, "OPTIONS /api/commands HTTP/1.1\r\nConnection: close\r\n\r\n");
+    assert_eq!(preflight.expect("an answer").status, 405);
+    for other in
+        ["FLUSHALL", "CAIRN.IN 0 FLUSHDB", "CAIRN.IN 0 CAIRN.IN 0 FLUSHDB", "CAIRN.ONCE a 1 GET k"]
+    {
+        assert_eq!(send(at, &[], &format!("SET k changed; {other}")).status, 403, "{other}");
+    }
+    for body in ["", "{}", "[[]]", "[[1]]", r#"[["SET"]]"#, r#"[["GET","€"]]"#] {
+        assert_eq!(post(at, &[MARK], body).status, 400, "{body}");
+    }
+    assert_eq!(send(at, &[], &["GET k"; 501].join("; ")).status, 400);
+    assert_eq!(send(at, &[], &["SCAN"; 33].join(" ")).status, 400);
+    assert_eq!(send(at, &[], "GET long").status, 413);
+    assert_eq!(send(at, &[], "GET k; STRLEN k").body, r#"[{"value":"Ã©"},{"value":2}]"#);
+    run(&node, "CONFIG SET http-data no");
+    assert_eq!(send(at, &[], "GET k").status, 403);
+}
+
+// Promise: console.md#permissions
+#[test]
+fn users_read_and_change_only_what_they_may() {
+    let (_scratch, node) = start(&[
+        "MSET secret 1 public 2",
+        "CAIRN.IN ada SET plan A",
+        "ACL SETUSER metrics on >pw +info",
+        "ACL SETUSER some on >pw ~public +@all",
+        "ACL SETUSER blind on >pw %W~* %R~[^s]* +@all",
+        "ACL SETUSER guest on nopass ~* +@read",
+        "ACL SETUSER reviewer on >pw ~* +@read +@connection home=ada",
+        "ACL SETUSER owner on >pw ~* +@all -@admin home=ada",
+    ]);
+    let at = node.console();
+    let status = |path, headers: &[&str]| get(at, path, headers).expect("an answer").status;
+    assert_eq!([status("/login", &[]), status("/login", &[&login("some:pw")])], [401, 303]);
+    for (user, line, wanted) in [
+        ("metrics", "GET public", "NOPERM"),
+        ("some", "GET public", r#""2""#),
+        ("some", "GET secret", "NOPERM"),
+        ("some", "CAIRN.DB CHANGES secret DB 1", "NOPERM"),
+        ("some", "CAIRN.IN ada CAIRN.DB FORGET", "only data that you may read"),
+        ("blind", "SET secret 3", "only data that you may read"),
+        ("blind", "CAIRN.DB ROLLBACK s", "only data that you may read"),
+        ("reviewer", "GET plan", r#""A""#),
+        ("reviewer", "CAIRN.IN bob GET plan", "NOPERM"),
+        ("reviewer", "CAIRN.DB SNAPSHOT s", "NOPERM"),
+        ("owner", "CAIRN.DB SNAPSHOT s", "value"),
+    ] {
+        let body = send(at, &[&login(&format!("{user}:pw"))], line).body;
+        assert!(body.contains(wanted), "{user}, {line}: {body}");
+    }
+    run(&node, "ACL SETUSER default resetpass >sesame");
+    assert_eq!(send(at, &[], "GET secret").status, 401);
+    assert_eq!(send(at, &[&login("some:wrong")], "GET public").status, 401);
+    assert_eq!(send(at, &[&login(":sesame")], "GET secret").body, r#"[{"value":"1"}]"#);
+    assert_eq!(send(at, &[&login("guest:"), "Host: other.example"], "GET secret").status, 403);
+    let reviewer = login("reviewer:pw");
+    assert_eq!([status("/", &[&reviewer]), status("/api/status", &[&reviewer])], [200, 401]);
+}
+
+/// Waits until the page is loaded and has such an element, and returns the expression for it.
+fn find(browser: &mut Browser, selector: &str, text: &str) -> String {
+    let found = format!(
+        "[...document.querySelectorAll({selector:?})].find((it) => it.textContent.includes({text:?}))"
+    );
+    // A list pauses on a slow machine.
+    let go_on = "[...document.querySelectorAll('.more button')].find((it) => it.textContent === 'Search on')?.click()";
+    browser.until(&format!("{go_on}; !document.querySelector('[aria-busy]') && !!{found}"));
+    found
+}
+
+fn click(browser: &mut Browser, selector: &str, text: &str) {
+    let found = find(browser, selector, text);
+    browser.evaluate(&format!("{found}.click()"));
+}
+
+/// Fills a field in, and sends its form.
+fn submit(browser: &mut Browser, selector: &str, value: &str) {
+    let found = find(browser, selector, "");
+    browser.evaluate(&format!("{found}.value = {value:?}; {found}.form.requestSubmit()"));
+}
+
+// Promise: console.md#a-database
+#[needs(chromium)]
+#[test]
+fn a_browser_shows_values_indexes_and_models() {
+    let entry = r#"{"id":"a","files":["w"],"is_whole":true}"#;
+    let catalog =
+        |history| format!(r#"{{"versions":{{"old":{entry},"2":{entry}}},"history":{history}}}"#);
+    let (scratch, node) = start(&[
+        "FT.CREATE notes PREFIX 1 note: SCHEMA text TEXT stars NUMERIC",
+        "SET <img/src=x> <img/src=y>",
+        r#"JSON.SET profile $ {"a":{"id":9007199254740993}}"#,
+        "RPUSH queue first",
+        "SADD tags red",
+        "ZADD ranks inf top",
+        "XADD events 1-1 tool search",
+        "HSET note:1 text tea stars 5",
+        "HSET note:2 text milk stars many",
+        &format!("SET model:{{ranker}} {}", catalog(r#"["old"]"#)),
+    ]);
+    node.connect().call(&[&b"SET"[..], b"bin\xff", b"\0\xfe"]).expect("a reply");
+    artifacts::put(&mut node.connect(), "model:{ranker}:a:w", b"weights").expect("room");
+    let browser = &mut Browser::start(&scratch.path().join("browser"));
+    browser.open(&format!("http://{}/#/keys?db=0", node.console()));
+    for (key, value) in [
+        ("<img/src=x>", "<img/src=y>"),
+        (r"bin\xff", r"\x00\xfe"),
+        ("queue", "first"),
+        ("tags", "red"),
+        ("ranks", "inftop"),
+        ("events", "tool: search"),
+        ("note:1", "tea"),
+        (":a:w", "crc32"),
+        ("profile", "id: 9007199254740993"),
+    ] {
+        click(browser, "#keys a", key);
+        find(browser, "#value .content", value);
+    }
+    assert_readable(browser, "keys");
+
+    click(browser, ".tabs a", "Indexes");
+    find(browser, ".problem", "note:2");
+    submit(browser, ".card input", "@stars:[4 5]");
+    find(browser, "details", "tea");
+    assert_readable(browser, "indexes");
+
+    click(browser, ".tabs a", "Models");
+    click(browser, ".version button", "Switch");
+    click(browser, "dialog[open] button", "Switch");
+    find(browser, ".version", "2 current");
+    assert_eq!(run(&node, "GET model:{ranker}").text(), catalog(r#"["old","2"]"#));
+    assert_readable(browser, "models");
+    assert_eq!(browser.complaints, [""; 0]);
+}
+
+// Promise: console.md#a-database
+#[needs(chromium)]
+#[test]
+fn a_browser_branches_compares_merges_and_rolls_back_after_questions() {
+    let (scratch, node) = start(&["CAIRN.IN ada HSET cart tea one", "CAIRN.IN bob SET k v"]);
+    let tea = || run(&node, "CAIRN.IN ada HGET cart tea").text();
+    let browser = &mut Browser::start(&scratch.path().join("browser"));
+    browser.open(&format!("http://{}/#/databases", node.console()));
+    find(browser, ".row", "bob");
+    assert_readable(browser, "databases");
+    submit(browser, "input", "ad");
+    click(browser, ".row:only-child", "ada");
+    for (button, name) in [("Snapshot", "<b>before"), ("Branch", "run")] {
+        click(browser, ".title button", button);
+        submit(browser, "dialog[open] input", name);
+        find(browser, ".point a", name);
+    }
+    assert_readable(browser, "history");
+
+    run(&node, "CAIRN.IN ada/run HSET cart tea two");
+    run(&node, "CAIRN.IN ada HSET cart tea three");
+    click(browser, ".point.branch input", "");
+    click(browser, ".point.snapshot input", "");
+    click(browser, ".toolbar button", "Compare");
+    find(browser, "del", "tea: one");
+    find(browser, "ins mark", "two");
+    assert_readable(browser, "compare");
+
+    click(browser, ".title button", "Merge");
+    find(browser, "dialog[open] .problem", "cart field tea");
+    click(browser, "dialog[open] button", "Merge");
+    find(browser, "dialog[open] [role=alert]", "CONFLICT");
+    assert_readable(browser, "merge");
+    submit(browser, "dialog[open] select", "THEIRS");
+    find(browser, "#keys", "cart");
+    assert_eq!(tea(), "two");
+
+    click(browser, ".tabs a", "History");
+    click(browser, ".point a", "<b>before");
+    click(browser, ".title button", "Roll back");
+    click(browser, "dialog[open] button", "Cancel");
+    assert_eq!(tea(), "two");
+    click(browser, ".title button", "Roll back");
+    click(browser, "dialog[open] button", "Roll back");
+    find(browser, ".title h2", "ada");
+    assert_eq!(tea(), "one");
+
+    click(browser, ".tabs a", "History");
+    click(browser, ".point a", "<b>before");
+    click(browser, ".title button", "Drop");
+    run(&node, "CAIRN.IN ada CAIRN.DB SNAPSHOT <b>before REPLACE");
+    click(browser, "dialog[open] button", "Drop");
+    find(browser, "dialog[open] [role=alert]", "replaced meanwhile");
+    click(browser, "dialog[open] button", "Cancel");
+
+    click(browser, ".title a", "ada");
+    for (state, button) in [("<b>before", "Drop"), ("ada/run", "Forget")] {
+        click(browser, ".point a", state);
+        click(browser, ".title button", button);
+        click(browser, "dialog[open] button", button);
+    }
+    find(browser, ".toolbar", "no snapshots or branches");
+
+    for at in 0..21 {
+        run(&node, &format!("CAIRN.IN bob CAIRN.DB BRANCH NAME b{at}"));
+    }
+    browser.evaluate("location.hash = '/history?db=bob'");
+    click(browser, ".fact a", "Older");
+    find(browser, ".point a", "bob/b0");
+    assert_eq!(browser.evaluate("document.querySelectorAll('.point.branch').length"), 1);
+    assert_eq!(browser.complaints, [""; 0]);
+}

@@ -1,0 +1,250 @@
+//! CAIRN.ONCE, and what clients without it see of a failover. `tests/rigs/once` has many more faults.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use cairn_needs::needs;
+use cairn_tests::cluster::{Cluster, await_spread, insist, open};
+use cairn_tests::mount::Mounted;
+use cairn_tests::node::{NodeOptions, lone_node};
+use cairn_tests::process::{self, eventually};
+use cairn_tests::resp::{Conn, Reply};
+use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::wall_clock;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const SECOND_US: i64 = 1_000_000;
+
+/// Requests, and their replies the first time and ever after. `!` is the prefix, and `LONG` a value of 2 MB.
+const REQUESTS: [(&str, &str); 17] = [
+    ("! INCR n", "1"),
+    ("! SET p a; ! GET p; ! APPEND p b", "OK a 2"),
+    ("MULTI; INCR t; GET t; ! EXEC", "OK QUEUED QUEUED [1 1]"),
+    ("WATCH w; MULTI; INCR w; ! EXEC", "OK OK QUEUED [1]"),
+    ("WATCH b; SET b 1; MULTI; INCR b; ! EXEC", "OK OK OK QUEUED nil"),
+    ("! EVAL return{redis.call('incr',KEYS[1])} 1 s", "[1]"),
+    ("! EVAL return(redis.call('get',KEYS[1])) 1 r; ! INCR r", "nil 1"),
+    ("! EVAL redis.call('incr',KEYS[1])return{err='TRYAGAIN'} 1 e; GET e", "TRYAGAIN 1"),
+    ("WATCH v; MULTI; EVAL return(redis.call('incr',KEYS[1])) 1 v; ! EXEC", "OK OK QUEUED [1]"),
+    ("! RPUSH l LONG", "1"),
+    ("MULTI; RPUSH m LONG; LLEN m; ! EXEC", "OK QUEUED QUEUED [1 1]"),
+    ("! EVAL return(redis.call('incr',KEYS[1])) 1 x LONG LONG LONG", "1"),
+    ("! SETRANGE g 299999 x; ! GET g; ! DEL g", "300000 (300000) 1"),
+    ("! CAIRN.IN 77 INCR n; ! CAIRN.IN 77 CAIRN.DB SNAPSHOT s", "1 *"),
+    ("! CAIRN.IN 77 AT s GET n", "1"),
+    ("! LPUSH n x", "WRONGTYPE"),
+    ("MULTI; INCR d; ! DISCARD", "OK QUEUED nil"),
+];
+
+fn shown(reply: &Reply) -> String {
+    match reply {
+        _ if reply.is_null() => "nil".to_owned(),
+        Reply::List(..) => {
+            format!("[{}]", reply.items().iter().map(shown).collect::<Vec<_>>().join(" "))
+        }
+        _ if reply.is_error() => reply.text().split(' ').next().unwrap().to_owned(),
+        _ if reply.text().len() > 100 => format!("({})", reply.text().len()),
+        _ => reply.text(),
+    }
+}
+
+/// Sends a pipeline whose prefixes have this id and time.
+fn send(conn: &mut Conn, (id, time_us): (&str, i64), pipeline: &str) -> String {
+    let (mut requests, mut steps) = (Vec::new(), 0..);
+    for command in pipeline.split("; ") {
+        let words = command.split(' ').flat_map(|word| match word {
+            "!" => {
+                vec!["CAIRN.ONCE".into(), id.into(), format!("{time_us}-{}", steps.next().unwrap())]
+            }
+            "LONG" => vec!["x".repeat(2_000_000)],
+            _ => vec![word.to_owned()],
+        });
+        requests.push(words.collect::<Vec<String>>());
+    }
+    conn.call_all(&requests).expect("answered").iter().map(shown).collect::<Vec<_>>().join(" ")
+}
+
+fn now_us(address: SocketAddr) -> i64 {
+    let ask = || open(address, PATIENCE).unwrap().call(&["CAIRN.ONCE"]).unwrap().int();
+    assert!(eventually(PATIENCE, || ask().is_some()));
+    ask().unwrap()
+}
+
+#[track_caller]
+fn check_all(address: SocketAddr, time_us: i64) {
+    let conn = &mut open(address, PATIENCE).unwrap();
+    for (id, (pipeline, wanted)) in REQUESTS.iter().enumerate() {
+        let got = send(conn, (&id.to_string(), time_us), pipeline);
+        let is_number = |start| got.strip_prefix(start).is_some_and(|it| it.parse::<u64>().is_ok());
+        assert!(
+            got == *wanted || wanted.strip_suffix('*').is_some_and(is_number),
+            "{pipeline}: {got}"
+        );
+    }
+    let state = send(conn, ("", 0), "MGET n p t w s r v x d; LLEN l; LLEN m; CAIRN.IN 77 GET n");
+    assert_eq!(state, "[1 ab 1 1 1 1 1 1 nil] 1 1 1");
+}
+
+// Promise: consistency.md#each-command-once
+#[test]
+fn a_repetition_gets_the_first_reply_also_after_a_kill() {
+    for medium in [Medium::Memory, Medium::File] {
+        let scratch = Scratch::new(medium);
+        let node = NodeOptions::new(scratch.path()).start();
+        let time_us = now_us(node.address());
+        check_all(node.address(), time_us);
+        check_all(node.address(), time_us);
+        let node = node.kill9().start();
+        check_all(node.address(), time_us);
+    }
+}
+
+#[test]
+fn no_repetition_is_executed_whatever_its_reply() {
+    let (_scratch, node) = lone_node();
+    let (conn, now) = (&mut node.connect(), now_us(node.address()));
+    let rows = [
+        ("a", now, "CAIRN.SNAPSHOT CREATE s; ! INCR n; CAIRN.SNAPSHOT ROLLBACK s", "OK 1 OK"),
+        ("a", now, "! INCR n; GET n", "1 nil"),
+        ("a", now + 1, "! INCR n", "1"),
+        ("a", now, "! INCR n", "TOOLATE"),
+        ("b", now - 61 * SECOND_US, "! INCR n", "TOOLATE"),
+        ("b", now + 120 * SECOND_US, "! INCR n", "NOONCE"),
+        ("", now, "! INCR n", "ERR"),
+        ("b", -1, "MULTI; INCR n; ! EXEC; GET n", "OK QUEUED ERR 1"),
+        ("b", now, "! MULTI; ! EXEC; MULTI; ! INCR n; EXEC", "ERR ERR OK ERR EXECABORT"),
+        ("c", now, "RPUSH q a b; ! BLPOP q 0; ! PUBLISH c m", "2 [q a] 0"),
+        ("c", now, "! BLPOP q 0; ! PUBLISH c m; LLEN q", "NOREPLY NOREPLY 1"),
+        ("d", now, "MULTI; INCR d; PUBLISH c m; ! EXEC", "OK QUEUED QUEUED [1 0]"),
+        ("d", now, "MULTI; INCR d; PUBLISH c m; ! EXEC; GET d", "OK QUEUED QUEUED NOREPLY 1"),
+        ("e", now, "MULTI; INCR e; ! EXEC", "OK QUEUED [1]"),
+        ("e", now, "MULTI; INCR e; ! DISCARD", "OK QUEUED [1]"),
+        ("e", now, "WATCH e; INCR e; MULTI; INCR e; ! EXEC", "OK 2 OK QUEUED [1]"),
+        ("f", now, "MULTI; INCR f; ! DISCARD", "OK QUEUED nil"),
+        ("f", now, "MULTI; INCR f; ! EXEC; GET f", "OK QUEUED nil nil"),
+        (
+            "a",
+            now + 1,
+            "ACL SETUSER u on nopass ~n +incr +cairn.once +acl; AUTH u x; ! INCR n; ! DEL n",
+            "OK OK 2 NOPERM",
+        ),
+        ("g", now, "ACL SETUSER u -cairn.once", "OK"),
+        ("g", now, "! INCR n", "NOPERM"),
+    ];
+    for (id, time_us, pipeline, wanted) in rows {
+        assert_eq!(send(conn, (id, time_us), pipeline), wanted, "{pipeline}");
+    }
+    let resp3 = &mut Conn::open_with(node.address(), 3).unwrap();
+    assert_eq!(send(resp3, ("a", now + 1), "! INCR n; GET n"), "NOREPLY 2");
+}
+
+#[needs(mount)]
+#[test]
+fn receipts_of_reads_do_not_take_the_last_room_of_a_disk() {
+    let disk = Mounted::tmpfs(Scratch::new(Medium::Memory), 96).unwrap();
+    let node = NodeOptions::new(disk.at()).set("memory", "2gb").start();
+    let (conn, value) = (&mut node.connect(), "v".repeat(100_000));
+    assert_eq!(send(conn, ("", 0), "SETRANGE v 110 x"), "111");
+    assert!((0..2000).any(|key| conn.call(&["SET", &key.to_string(), &value]).unwrap().is_error()));
+    let (now, reads) = (now_us(node.address()), vec!["! GET v"; 200].join("; "));
+    (0..300).for_each(|id| drop(send(conn, (&id.to_string(), now), &reads)));
+    assert!(eventually(PATIENCE, || send(conn, ("", 0), "DEL 0") == "1"));
+}
+
+#[needs(faketime)]
+#[test]
+fn receipts_stay_within_their_budget_and_are_forgotten() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = wall_clock::faked(NodeOptions::new(scratch.path()).set("memory", "32mb")).start();
+    let (conn, now) = (&mut node.connect(), now_us(node.address()));
+    assert_eq!(send(conn, ("long", now), "SET l LONG; ! GETDEL l"), "OK (2000000)");
+    assert_eq!(send(conn, ("long", now), "SET l x; ! GETDEL l; GET l"), "OK NOREPLY x");
+    let (reads, mut ids) = (vec!["! GET v"; 500].join("; "), 0..1000);
+    assert_eq!(send(conn, ("a", now), "! INCR n; SETRANGE v 110 x"), "1 111");
+    assert!(ids.any(|id| send(conn, (&id.to_string(), now), &reads).contains("NOONCE")));
+    assert_eq!(send(conn, ("a", now), "! INCR n"), "1");
+
+    wall_clock::set(node.dir(), "+3600");
+    assert!(eventually(PATIENCE, || node.number("receipts_bytes") < 100));
+    assert_eq!(send(conn, ("a", now), "! INCR n"), "TOOLATE");
+    let later = now_us(node.address());
+    assert!(eventually(PATIENCE, || send(conn, ("b", later), "! INCR n") == "2"));
+}
+
+// Promise: consistency.md#each-command-once
+#[test]
+fn receipts_outlive_their_leader_and_follow_keys_that_move() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start(scratch.path());
+    let leader = cluster.leader();
+    let [one, other] = [1, 2].map(|next| cluster.node((leader + next) % 3).address());
+    let time_us = now_us(one).max(now_us(other)) + 50 * SECOND_US;
+    check_all(one, time_us);
+    cluster.kill9(leader);
+    check_all(other, time_us);
+    cluster.up(leader);
+    let divided = |id| {
+        send(
+            &mut open(one, PATIENCE).unwrap(),
+            (id, time_us),
+            "MSET 1 x 2 x 3 x 4 x; ! DEL 1 2 3 4 5; EXISTS 1 2 3 4",
+        )
+    };
+    assert_eq!(divided("whole"), "OK 4 0");
+    for (shards, wanted) in [(2, "OK 4 0"), (3, "OK 4 4")] {
+        insist(one, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
+        await_spread(one, shards, PATIENCE);
+        assert_eq!(divided("parts"), wanted);
+    }
+    assert_eq!(divided("whole"), "OK 4 4");
+    check_all(one, time_us);
+}
+
+// Promise: consistency.md#each-command-once
+#[test]
+fn clients_of_nodes_that_survive_see_only_a_pause() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start(scratch.path());
+    let script = "EVAL return(redis.call('incr',KEYS[1])) 1 k";
+    let pipeline = format!("INCR k; GET k; {script}; MULTI; INCR k; EXEC; GET k");
+    for kills in [false, true] {
+        let (leader, ends, rounds) = (cluster.leader(), AtomicBool::new(false), AtomicU64::new(0));
+        let count = |client: usize, address| {
+            let conn = &mut open(address, PATIENCE).unwrap();
+            let pipeline = pipeline.replace(" k", &format!(" {kills}{client}"));
+            for a in (1..).step_by(3).take_while(|_| !ends.load(Ordering::Relaxed)) {
+                let (b, c) = (a + 1, a + 2);
+                assert_eq!(
+                    send(conn, ("", 0), &pipeline),
+                    format!("{a} {a} {b} OK QUEUED [{c}] {c}")
+                );
+                rounds.fetch_add(1, Ordering::Relaxed);
+            }
+        };
+        let goes_on = || {
+            let before = rounds.load(Ordering::Relaxed);
+            eventually(PATIENCE, || rounds.load(Ordering::Relaxed) > before + 100)
+        };
+        std::thread::scope(|scope| {
+            for client in (0..12).filter(|client| !kills || client % 3 != leader) {
+                let (address, count) = (cluster.node(client % 3).address(), &count);
+                now_us(address);
+                scope.spawn(move || count(client, address));
+            }
+            let (pid, mut went_on) = (cluster.node(leader).pid(), goes_on());
+            if kills {
+                cluster.kill9(leader);
+            } else {
+                process::pause(pid);
+                went_on &= goes_on();
+                process::signal(pid, "CONT");
+            }
+            went_on &= goes_on();
+            ends.store(true, Ordering::Relaxed);
+            assert!(went_on);
+        });
+        let repeated = |next| cluster.node((leader + next) % 3).number("repeated_batches");
+        assert!(repeated(1) + repeated(2) > 0);
+    }
+}

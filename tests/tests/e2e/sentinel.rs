@@ -1,0 +1,216 @@
+//! The Sentinel port, notices of a stop, and zones. `tests/rigs/sentinel` has real libraries, and Redis's replies.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use cairn_tests::cluster::{Cluster, await_spread, insist};
+use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::process::{self, eventually};
+use cairn_tests::resp::{Conn, Reply, ask};
+use cairn_tests::scratch::{Medium, Scratch};
+
+const PATIENCE: Duration = Duration::from_secs(20);
+const ADDRESS: [&str; 3] = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"];
+
+fn at_port(port: u64) -> Conn {
+    Conn::open(SocketAddr::from(([127, 0, 0, 1], port as u16))).expect("it listens")
+}
+
+fn sentinel(node: &Node) -> Conn {
+    at_port(node.number("sentinel_port"))
+}
+
+fn say(conn: &mut Conn, request: &str) -> Reply {
+    conn.call(&request.split(' ').collect::<Vec<_>>()).expect("answered")
+}
+
+fn words(reply: &Reply) -> String {
+    reply.items().iter().map(Reply::text).collect::<Vec<_>>().join(" ")
+}
+
+/// One field of each entry.
+fn column(entries: &Reply, name: &str) -> Vec<String> {
+    entries.items().iter().map(|entry| entry.field(name).expect(name).text()).collect()
+}
+
+fn host_and_port(node: &Node) -> String {
+    format!("127.0.0.1 {}", node.address().port())
+}
+
+fn three(scratch: &Scratch, shards: usize) -> Cluster {
+    let mut cluster = Cluster::plan(scratch.path());
+    cluster.set("sentinel-port", "0");
+    cluster.set("shards", &shards.to_string());
+    let cluster = cluster.started();
+    if shards > 1 {
+        await_spread(cluster.node(0).address(), shards, PATIENCE * 3);
+    }
+    cluster
+}
+
+/// The leader, once all nodes that are up name it.
+fn agreed_master(cluster: &Cluster) -> usize {
+    let mut leader = 0;
+    assert!(eventually(PATIENCE, || {
+        leader = cluster.leader();
+        let mut named = cluster.nodes.iter().flatten().map(|it| ask(&mut sentinel(it), &ADDRESS));
+        named.all(|named| words(&named) == host_and_port(cluster.node(leader)))
+    }));
+    leader
+}
+
+// Promise: sentinel.md#the-sentinel-port
+#[test]
+fn the_port_has_its_own_password_and_reaches_no_data() {
+    let scratch = Scratch::new(Medium::Memory);
+    let file = scratch.path().join("password");
+    std::fs::write(&file, "own\n").expect("written");
+    let options = NodeOptions::new(&scratch.path().join("data"))
+        .set("sentinel-port", "0")
+        .set("sentinel-master-name", "gitlab");
+    let node = options.clone().set("sentinel-password-file", &file.to_string_lossy()).start();
+    let (mut conn, mut data) = (sentinel(&node), node.connect());
+    ask(&mut data, &["CONFIG", "SET", "requirepass", "data"]);
+    assert!(say(&mut data, "SENTINEL MASTERS").text().starts_with("ERR unknown command"));
+    for (request, reply) in [
+        ("SENTINEL MASTERS", "NOAUTH"),
+        ("SUBSCRIBE +switch-master", "NOAUTH"),
+        ("HELLO 3", "NOAUTH"),
+        ("AUTH data", "WRONGPASS"),
+        ("AUTH other own", "WRONGPASS"),
+        ("AUTH own", "OK"),
+        ("GET key", "ERR unknown command"),
+        ("SHUTDOWN", "ERR 'shutdown' is not supported"),
+        ("SENTINEL MASTER", "ERR wrong number"),
+        ("SENTINEL MASTER mymaster", "ERR No such master"),
+        ("SENTINEL SET gitlab quorum 1", "ERR Cairn does not support"),
+        ("SENTINEL CKQUORUM gitlab", "OK 1 usable"),
+        ("SENTINEL FAILOVER gitlab", "NOGOODSLAVE"),
+        (&format!("SUBSCRIBE {}", "x".repeat(129)), "ERR the Sentinel port takes"),
+    ] {
+        let text = say(&mut conn, request).text();
+        assert!(text.starts_with(reply), "{request}: {text}");
+    }
+    assert!(ask(&mut conn, &ADDRESS).is_null());
+    assert_eq!(say(&mut conn, "HELLO 3").field("mode").expect("a mode").text(), "sentinel");
+    assert!(matches!(say(&mut conn, "SENTINEL MASTER gitlab"), Reply::List(b'%', _)));
+    conn.send_raw(b"*1\r\n$99999\r\n").expect("sent");
+    assert!(conn.drain().expect("closed").starts_with(b"-ERR Protocol error"));
+    node.stop();
+
+    let node = options.start();
+    let mut conn = sentinel(&node);
+    ask(&mut node.connect(), &["CONFIG", "SET", "requirepass", "data"]);
+    let named = say(&mut conn, "SENTINEL GET-MASTER-ADDR-BY-NAME gitlab");
+    assert_eq!(words(&named), host_and_port(&node));
+    assert!(say(&mut conn, "SENTINEL FAILOVER gitlab").text().starts_with("NOPERM"));
+}
+
+// Promise: sentinel.md#the-sentinel-port
+#[test]
+fn a_failover_at_a_follower_is_published_with_several_shards() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = three(&scratch, 2);
+    let old = agreed_master(&cluster);
+    let [mut conn, mut events] = [(); 2].map(|()| sentinel(cluster.node((old + 1) % 3)));
+    let mut lists = |request, flags| column(&say(&mut conn, request), "flags") == [flags; 2];
+    assert!(eventually(PATIENCE, || lists("SENTINEL SENTINELS mymaster", "sentinel")));
+    assert!(eventually(PATIENCE, || lists("SENTINEL REPLICAS mymaster", "slave")));
+    for port in column(&say(&mut conn, "SENTINEL SENTINELS mymaster"), "port") {
+        let id = say(&mut at_port(port.parse().expect("a port")), "SENTINEL MYID").text();
+        assert!(id.len() == 40 && id != say(&mut conn, "SENTINEL MYID").text());
+    }
+    say(&mut events, "SUBSCRIBE +switch-master");
+    assert_eq!(say(&mut conn, "SENTINEL FAILOVER mymaster").text(), "OK");
+    let event = words(&events.receive().expect("an event"));
+    let [old, new] = [old, agreed_master(&cluster)].map(|at| host_and_port(cluster.node(at)));
+    assert_eq!(event, format!("message +switch-master mymaster {old} {new}"));
+}
+
+// Promise: sentinel.md#when-a-node-fails
+#[test]
+fn a_node_that_is_cut_off_names_no_master_and_closes_its_clients() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = three(&scratch, 1);
+    cluster.kill9(agreed_master(&cluster));
+    let leader = agreed_master(&cluster);
+    let (mut conn, mut data) = (sentinel(cluster.node(leader)), cluster.node(leader).connect());
+    ask(&mut data, &["SET", "key", "value"]);
+    let other =
+        (0..3).find(|at| *at != leader && cluster.nodes[*at].is_some()).expect("two are up");
+    let mut waiting = cluster.node(leader).connect();
+    process::pause(cluster.node(other).pid());
+    assert!(eventually(PATIENCE, || say(&mut conn, "INFO").text().contains("status=sdown")));
+    waiting.send_raw(b"GET key\r\n").expect("sent");
+    assert!(eventually(PATIENCE, || data.is_closed()));
+    assert_eq!(say(&mut cluster.node(leader).connect(), "ROLE").items()[0].text(), "slave");
+    assert!(ask(&mut conn, &ADDRESS).is_null());
+    assert_eq!(
+        column(&say(&mut conn, "SENTINEL MASTERS"), "flags"),
+        ["s_down,master,disconnected"]
+    );
+    assert!(say(&mut conn, "SENTINEL CKQUORUM mymaster").text().starts_with("NOQUORUM"));
+    process::signal(cluster.node(other).pid(), "CONT");
+    assert_eq!(waiting.drain().expect("closed"), b"");
+    agreed_master(&cluster);
+}
+
+// Promise: sentinel.md#planned-stops
+#[test]
+fn a_node_that_stops_names_the_leader_and_serves_until_its_clients_have_moved() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = three(&scratch, 1);
+    let leader = agreed_master(&cluster);
+    let node = cluster.nodes[leader].take().expect("it is up");
+    insist(node.address(), &["SET", "key", "value"]);
+    assert!(say(&mut node.connect(), "CLIENT MAINT_NOTIFICATIONS ON").text().contains("RESP3"));
+    let wishes = [
+        ("ON", "internal"),
+        ("ON", "external"),
+        ("OFF", "internal"),
+        ("ON", "internal"),
+        ("ON", "internal"),
+    ];
+    let [mut inside, mut outside, mut untold, mut idle, mut subscriber] =
+        wishes.map(|(on, kind)| {
+            let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
+            let request = format!("CLIENT MAINT_NOTIFICATIONS {on} moving-endpoint-type {kind}-ip");
+            assert_eq!(say(&mut conn, &request).text(), "OK");
+            conn
+        });
+    say(&mut subscriber, "SUBSCRIBE news");
+    let mut celery = Conn::open_with(node.address(), 3).expect("it listens");
+    for request in
+        ["CLIENT SETINFO LIB-NAME redis-py", "CLIENT MAINT_NOTIFICATIONS ON", "SUBSCRIBE a"]
+    {
+        assert!(!say(&mut celery, request).is_error());
+    }
+    process::terminate(node.pid());
+    let notice = subscriber.receive().expect("a notice");
+    assert!(matches!(notice, Reply::List(b'>', _)) && words(&notice).starts_with("MOVING "));
+    assert!(say(&mut outside, "PING").items()[3].is_null());
+    assert_eq!(say(&mut untold, "PING").text(), "PONG");
+    assert_eq!(say(&mut inside, "INCR moved"), notice);
+    assert_eq!(inside.receive().expect("the reply").int(), Some(1));
+    assert!(Conn::open(node.address()).is_err(), "no client comes back here");
+    assert_eq!(notice.items()[3].text(), cluster.node(cluster.leader()).address().to_string());
+    assert_eq!(idle.drain().expect("closed"), b"", "an unread notice would hide the end");
+    assert_eq!(celery.drain().expect("closed"), b"");
+    assert!(node.wait().1.success());
+}
+
+// Promise: sentinel.md#zones
+#[test]
+fn a_node_tells_its_zone_where_valkey_does() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).set("zone", "west").set("direct-port", "0").start();
+    let mut conn = at_port(node.number("direct_port"));
+    let zone = |of: &Reply, name| of.field(name).expect(name).text();
+    assert_eq!(node.info("availability_zone"), "west");
+    assert_eq!(zone(&say(&mut conn, "HELLO 3"), "availability_zone"), "west");
+    assert_eq!(words(&say(&mut conn, "CONFIG GET availability-zone")), "availability-zone west");
+    let (slots, shards) = (say(&mut conn, "CLUSTER SLOTS"), say(&mut conn, "CLUSTER SHARDS"));
+    assert_eq!(zone(&slots.items()[0].items()[2].items()[3], "availability-zone"), "west");
+    let nodes = shards.items()[0].field("nodes").expect("nodes");
+    assert_eq!(column(nodes, "availability-zone"), ["west"]);
+}
