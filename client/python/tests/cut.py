@@ -29,7 +29,11 @@ class Proxy:
 
     def cut_next_script(self, meanwhile: Callable[[], object] = lambda: None) -> None:
         """Lose the reply to the next script, and do `meanwhile` before the client knows."""
-        self._meanwhile = meanwhile
+        self.cut_next(b"EVALSHA", meanwhile)
+
+    def cut_next(self, word: bytes, meanwhile: Callable[[], object]) -> None:
+        """The same for the next request that has this word."""
+        self._word, self._meanwhile = word, meanwhile
 
     def _accept(self) -> None:
         while True:
@@ -48,7 +52,7 @@ class Proxy:
                     request = client.recv(1 << 20)
                     if not request:
                         return
-                    if b"EVALSHA" in request and self._meanwhile is not None:
+                    if self._meanwhile is not None and self._word in request:
                         cutting, self._meanwhile = self._meanwhile, None
                     server.sendall(request)
                 if server in ready:

@@ -27,7 +27,7 @@ from .conftest import free_port
         "redis://:123#s3cret@localhost",
         "redis://:s3cret@localhost:port",
         "redis://:s3cret@[::1",
-        "redis://:s3cret@localhost?db=s3cret",
+        "redis://:s3cret@localhost?db=s3cret!",
         "http://:s3cret@localhost",
         "s3cret",
         "redis://:s3cret@localhost,",
@@ -73,18 +73,33 @@ async def test_a_blocking_call_is_refused_where_it_would_hang(url: str, prefix: 
 
 
 @pytest.mark.parametrize(
-    "end", ["/ada", "/1/2", "/-1", "/1_0", "/1.5", "/%20", "/#5", "?db=", "/1?db=2", "?db=1&db=2"]
+    "end",
+    [
+        "/a%20b",
+        "/1/2/3",
+        "/ada?db=bob",
+        "/-1",
+        "/1_0",
+        "/1.5",
+        "/%20",
+        "/#5",
+        "?db=",
+        "/1?db=2",
+        "?db=1&db=2",
+    ],
 )
 @pytest.mark.parametrize("open", [connect, aconnect])
-def test_a_database_that_is_no_number_is_refused(url: str, end: str, open: object) -> None:
-    with pytest.raises(ValueError, match="names no database by a number"):
+def test_a_database_that_is_neither_number_nor_name_is_refused(
+    url: str, end: str, open: object
+) -> None:
+    with pytest.raises(ValueError, match="names no database"):
         open(url + end)  # type: ignore[operator]
 
 
 def test_a_database_is_the_one_that_was_named(url: str) -> None:
     ends = {"": 0, "/": 0, "/7": 7, "/7/": 7, "?db=7": 7, "/7?db=7": 7, "/68719481447": 68719481447}
     assert {end: connect(url + end).number for end in ends} == ends
-    for number in (None, "", "ada", -1, 1.5):
+    for number in (None, "", "/run", True, -1, 1.5):
         with pytest.raises(ValueError, match="has a number"):
             connect(url).database(number)  # type: ignore[arg-type]
 

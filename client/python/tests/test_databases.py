@@ -40,6 +40,23 @@ def memory(node: str, request: pytest.FixtureRequest) -> Iterator[cairn_kv.Clien
         yield client
 
 
+def test_a_branch_is_merged_or_its_conflicts_are_named(memory: cairn_kv.Client) -> None:
+    with memory.branch() as run:
+        run.hset("cart", mapping={"tea": 2, "milk": 1})
+        memory.hset("cart", "tea", "3")
+        assert run.diff() == Difference(added={b"cart"})
+        assert run.changes("cart", memory, count=1).changes == [(b"tea", b"3", b"2")]
+        with pytest.raises(cairn_kv.ConflictError):
+            memory.adopt(run, if_unchanged=True)
+        with pytest.raises(cairn_kv.ConflictError, match="'cart' field 'tea'"):
+            memory.merge(run)
+        assert memory.merge(run, dry_run=True).conflicts == [(b"cart", "field", b"tea")]
+        assert memory.merge(run, prefer="ours", forget=True).changed == 1
+    assert [int(count) for count in memory.hvals("cart")] == [3, 1]
+    memory.schedule_snapshots(3600, keep=24)
+    assert (memory.describe()["schedule_keep"], memory.describe()["branches"]) == (24, [])
+
+
 def test_a_database_goes_back_and_says_what_differs(memory: cairn_kv.Client) -> None:
     memory.mset({f"key:{n}": n for n in range(3000)})
     memory.snapshot("before")
@@ -111,3 +128,23 @@ def test_the_example_leaves_database_0_alone(node: str) -> None:
         other.set("precious", 1)
         assert b"one of its own" in subprocess.run(words, capture_output=True).stderr
         assert other.exists("precious")
+
+
+def test_databases_and_branches_have_names(memory: cairn_kv.Client) -> None:
+    name = f"user:{memory.number}"
+    with memory.database(name) as own, own.branch(name="run") as branch:
+        branch.set("k", "v")
+        with memory.database(f"{name}/run") as same:
+            assert same.diff(own).added == {b"k"}
+            own.adopt(same)
+        assert (own.name, own.dbsize(), memory.dbsize()) == (name, 1, 0)
+        assert own.describe()["branch_names"] == ["run"]
+    assert [one["name"] for one in memory.databases(name)] == [name, f"{name}/run"]
+
+
+async def test_a_url_names_a_database(node: str) -> None:
+    with cairn_kv.connect(f"{node}/ada%40example.com") as own:
+        own.set("k", "v")
+        async with cairn_kv.aconnect(f"{node}?db=ada%40example.com&protocol=3") as same:
+            assert (await same.describe())["name"] == "ada@example.com"
+            assert await same.getdel("k") == b"v"

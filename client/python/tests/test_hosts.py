@@ -10,11 +10,10 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-import redis
 
 import cairn_kv
 from cairn_kv import OutcomeUnknownError
-from cairn_kv._repeats import _HARMLESS, Idempotent, Repeat
+from cairn_kv._commands import Batch, Idempotent
 from cairn_kv.langgraph import AsyncCairnStore, CairnStore
 
 from .cut import Proxy
@@ -84,29 +83,21 @@ def test_a_url_names_its_hosts() -> None:
 
 
 @pytest.mark.parametrize(
-    ("commands", "repeat"),
+    ("commands", "is_harmless", "is_refused_whole"),
     [
-        ([(b"get", "k")], Repeat.ALWAYS),
-        ([("CONFIG GET", "k")], Repeat.ALWAYS),
-        ([("CAIRN.DB", "INFO")], Repeat.ALWAYS),
-        ([(Idempotent("EVAL"), "")], Repeat.ALWAYS),
-        ([("MULTI",), ("GET", "k"), ("EXEC",)], Repeat.ALWAYS),
-        ([("EVAL", "")], Repeat.NEVER),
-        ([("SET", "GET", "v")], Repeat.IF_REFUSED),
-        ([("CAIRN.DB", "BRANCH")], Repeat.IF_REFUSED),
-        ([("DEL", "a", "b")], Repeat.NEVER),
-        ([("INCR", "k"), ("GET", "k")], Repeat.NEVER),
+        ([(b"get", "k")], True, True),
+        ([("CONFIG GET", "k")], True, True),
+        ([(Idempotent("EVAL"), "")], True, False),
+        ([("MULTI",), ("GET", "k"), ("EXEC",)], True, False),
+        ([("EVAL", "")], False, False),
+        ([("CAIRN.DB", "BRANCH")], False, True),
+        ([("DEL", "a", "b")], False, False),
+        ([("INCR", "k"), ("GET", "k")], False, False),
     ],
 )
-def test_the_rule_for_repeats(commands: list[Any], repeat: Repeat) -> None:
-    assert Repeat.of(commands) is repeat
-
-
-def test_no_harmless_command_is_a_write(far_url: str) -> None:
-    with redis.Redis.from_url(far_url, decode_responses=True) as client:
-        writes = client.command_list(category="write")
-    assert "incr" in writes
-    assert not _HARMLESS & {name.upper() for name in writes}
+def test_the_kinds_of_batch(commands: list[Any], is_harmless: bool, is_refused_whole: bool) -> None:
+    batch = Batch(commands)
+    assert (batch.is_harmless, batch.is_refused_whole) == (is_harmless, is_refused_whole)
 
 
 @pytest.mark.parametrize(("word", "fault"), [(b"SETINFO", "dies"), (b"INCR", "refuses")])
@@ -118,7 +109,7 @@ async def test_an_unexecuted_write_goes_to_the_next_host(
 
 
 @pytest.mark.parametrize("way", ["alone", "pipeline", "transaction", "watched"])
-async def test_a_write_without_a_reply_is_not_sent_again(
+async def test_the_next_host_has_the_reply(
     cairn: Any, first: Faulty, prefix: str, way: str
 ) -> None:
     def write() -> Any:
@@ -129,8 +120,7 @@ async def test_a_write_without_a_reply_is_not_sent_again(
         return cairn.pipeline(way == "transaction").incr(prefix).execute()
 
     first.fail(b"INCR", "executes and dies")
-    with pytest.raises(OutcomeUnknownError):
-        await done(write())
+    assert await done(write()) == (1 if way == "alone" else [1])
     assert await done(cairn.get(prefix)) == b"1"
 
 

@@ -12,7 +12,7 @@ from langgraph.store.base import BaseStore, IndexConfig
 from langgraph.store.memory import InMemoryStore
 
 from cairn_kv._steps import Local
-from cairn_kv.langgraph import AsyncCairnStore, CairnStore
+from cairn_kv.langgraph import AsyncCairnStore, CairnIndexConfig, CairnStore
 from cairn_kv.langgraph._vectors import Vectors
 
 from .conftest import until
@@ -102,6 +102,16 @@ def test_an_index_that_was_dropped_comes_back(store: CairnStore, url: str, prefi
     with redis.Redis.from_url(url) as client:
         client.execute_command("FT.DROPINDEX", f"{prefix}:vectors:8")
     assert store.search(("a",), query="tea")[0].score == pytest.approx(1)
+
+
+def test_an_approximate_store_finds_older_items(store: CairnStore, url: str, prefix: str) -> None:
+    store.put(("a",), "old", {"text": "tea"})
+    index: CairnIndexConfig = {**INDEX, "approximate": True}
+    with CairnStore.from_conn_string(url, prefix=prefix, index=index) as other:
+        other.put(("a",), "new", {"text": "coffee"})
+        assert [item.key for item in other.search(("a",), query="tea")] == ["old", "new"]
+    with redis.Redis.from_url(url) as client:
+        assert "YES" in str(client.execute_command("FT.INFO", f"{prefix}:vectors:8:approximate"))
 
 
 def test_a_model_with_other_dimensions_is_named(url: str, prefix: str) -> None:

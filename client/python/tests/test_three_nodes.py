@@ -19,6 +19,7 @@ from cairn_kv.langgraph import AsyncCairnSaver, AsyncCairnStore, CairnStore
 from .conftest import until
 from .test_conformance import passed
 from .test_models import published, read
+from .test_once import LOSE_REPLY, Lossy
 
 
 @pytest.fixture
@@ -78,6 +79,18 @@ def test_a_model_from_one_node_is_read_on_all(nodes: list[str]) -> None:
         assert [read(other.model(model.name)) for other in clients] == [2, 2, 2]
         model.rollback()
         assert [read(other.model(model.name)) for other in clients] == [1, 1, 1]
+
+
+def test_a_write_outlives_the_leader_that_executed_it(nodes: list[str]) -> None:
+    told = {url: cairn_kv.connect(url).info() for url in nodes}
+    leader = next(url for url in nodes if told[url]["raft_role"] == "leader")
+    others = ",".join(url.removeprefix("redis://") for url in nodes if url != leader)
+    with Lossy(leader) as proxy, cairn_kv.connect(f"{proxy.url},{others}/100") as cairn:
+        pid = told[leader]["process_id"]
+        proxy.plan(b"BRANCH", LOSE_REPLY, then=lambda: os.kill(pid, signal.SIGKILL))
+        pipeline = cairn.pipeline(False).get("n").incr("n").execute_command("CAIRN.DB", "BRANCH")
+        assert pipeline.execute() == [None, 1, *cairn.describe()["branches"]]
+        assert cairn.info()["process_id"] != pid
 
 
 async def test_stores_outlive_their_own_node(nodes: list[str]) -> None:

@@ -6,6 +6,7 @@ from ._connect import aconnect, connect
 from ._databases import Difference
 from ._drafts import Draft
 from ._mapping import Artifact, directory
+from ._merges import Change, Conflict, ConflictError, KeyChanges, Merged
 from ._models import Model, Version, VersionInfo
 from ._repeats import OutcomeUnknownError
 from ._safetensors import Place
@@ -15,9 +16,14 @@ __all__ = [
     "Artifact",
     "AsyncClient",
     "AsyncModel",
+    "Change",
     "Client",
+    "Conflict",
+    "ConflictError",
     "Difference",
     "Draft",
+    "KeyChanges",
+    "Merged",
     "Model",
     "OutcomeUnknownError",
     "Place",

@@ -121,6 +121,7 @@ class Artifacts(Databases):
     def _get(self, key: Key, node: Node) -> Artifact | bytes | None:
         if node.local is not None:
             return node.local.run(partial(_map, node.local, key))
+        node.warn_of_copies()
         try:
             value: bytes | None = self.execute_command("GET", key, NEVER_DECODE=True)  # type: ignore[no-untyped-call]
         except redis.ResponseError as error:

@@ -12,6 +12,7 @@ import redis.asyncio
 
 from ._async_client import AsyncClient
 from ._client import Client
+from ._databases import NAMING, number_or_name
 from ._hosts import Hosts
 from ._pools import asyncio_pool, blocking_pool
 
@@ -19,6 +20,7 @@ T = TypeVar("T")
 
 _FORM = "redis://[user:password@]host[:port][,host[:port]...][/database]"
 _AROUND_HOSTS = re.compile(r"(rediss?://(?:[^/?#]*@)?)([^/?#]*)(.*)", re.DOTALL)
+_DB_OPTION = re.compile(r"(?<=[?&])db=[^&#@]*(?=[^@]*$)")
 _PORT = 6379
 
 
@@ -39,8 +41,9 @@ def _pool(
     urls = _one_for_each_host(url)
     for one in urls:
         _check(one)
+    database = _database(urlsplit(urls[0]))
     try:
-        each = [dict(parse(one)) for one in urls]
+        each = [{**parse(_DB_OPTION.sub("", one)), "db": database} for one in urls]
         if len(each) > 1:
             each[0]["hosts"] = Hosts([(one["host"], int(one.get("port", _PORT))) for one in each])
         return make(each[0])
@@ -68,22 +71,20 @@ def _check(url: str) -> None:
         raise _refusal()
     if parts.scheme != "unix" and "@" in parts.path + parts.query + parts.fragment:
         raise _refusal()
-    if not _names_one_database(parts):
-        raise _refusal(
-            "The server's URL names no database by a number, or names two. Databases have "
-            "numbers, not names: give each agent one, as in redis://host/100."
-        )
 
 
-def _names_one_database(parts: SplitResult) -> bool:
-    """Whether it is clear which database is meant. redis-py takes 0 for what it cannot read."""
+def _database(parts: SplitResult) -> int | str:
+    """The database that a URL means. redis-py takes 0 for what it cannot read."""
     named = parse_qs(parts.query, keep_blank_values=True).get("db", [])
     if parts.scheme != "unix" and (path := unquote(parts.path).strip("/")):
         named.append(path)
-    if not named:
-        return not parts.fragment
-    are_numbers = all(re.fullmatch("[0-9]{1,20}", one) for one in named)
-    return are_numbers and len(set(map(int, named))) == 1
+    if not named and not parts.fragment:
+        return 0
+    try:
+        (only,) = set(map(number_or_name, named))
+    except ValueError:
+        raise _refusal(f"The server's URL names no database, or names two. {NAMING}") from None
+    return only
 
 
 def _refusal(reason: str = "The server's URL cannot be read.") -> ValueError:

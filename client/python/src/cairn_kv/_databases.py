@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Literal, Self
@@ -9,11 +10,28 @@ from typing import Any, Literal, Self
 import redis
 import redis.asyncio
 
+from ._merges import Change, Conflict, ConflictError, KeyChanges, Merged
 from ._steps import Call, Steps, arun, awaited, blocking, run
 
 Policy = Literal[
     "noeviction", "allkeys-lru", "allkeys-random", "volatile-lru", "volatile-random", "volatile-ttl"
 ]
+
+
+NAMING = (
+    "A database has a number from 0 on, or a name of letters, digits and _-.:@+= with a letter. "
+    "A branch is written database/branch."
+)
+_PART = "[A-Za-z0-9_.:@+=-]{1,128}"
+_NAME = re.compile(f"([0-9]{{1,20}}|(?=[^/]*[A-Za-z]){_PART})(/{_PART})?")
+
+
+def number_or_name(given: object) -> int | str:
+    """A database as SELECT takes it. redis-py would take None or "" for database 0."""
+    text = str(given)
+    if not _NAME.fullmatch(text) or not (text.isdigit() or isinstance(given, str)):
+        raise ValueError(f"{NAMING} Got {given!r}.")
+    return int(text) if text.isdigit() else text
 
 
 @dataclass
@@ -35,17 +53,25 @@ class _Selected:
     connection_pool: Any
 
     @property
+    def _selected(self) -> int | str:
+        return number_or_name(self.connection_pool.connection_kwargs.get("db") or 0)
+
+    @property
     def number(self) -> int:
         """The number by which this client has selected its database."""
-        return int(self.connection_pool.connection_kwargs.get("db") or 0)
+        if isinstance(selected := self._selected, str):
+            raise AttributeError("This client has selected its database by its `name`.")
+        return selected
 
-    def database(self, number: int) -> Self:
-        """A client for another database of the same server, with connections of its own."""
-        # redis-py would take None or "" for database 0.
-        if not (str(number).isascii() and str(number).isdigit()):
-            raise ValueError(f"A database has a number from 0 on, got {number!r}.")
+    @property
+    def name(self) -> str | None:
+        """The name by which it has; None for a number."""
+        return selected if isinstance(selected := self._selected, str) else None
+
+    def database(self, number: int | str) -> Self:
+        """A client with connections of its own for a database such as 7, "ada" or "ada/run1"."""
         pool = self.connection_pool
-        options = {**pool.connection_kwargs, "db": int(number)}
+        options = {**pool.connection_kwargs, "db": number_or_name(number)}
         options |= {"connection_class": pool.connection_class}
         kind: Any = type(self)
         other: Self = kind.from_pool(type(pool)(max_connections=pool.max_connections, **options))
@@ -71,13 +97,57 @@ class _Operations:
         """Give the database the keys of a snapshot again. All snapshots stay."""
         yield _call("ROLLBACK", name)
 
-    def adopt(self, branch: _Selected) -> Steps[None]:
-        """Give the database the keys of a branch, which stays."""
-        yield _call("ADOPT", branch.number)
+    def adopt(self, branch: _Selected, *, if_unchanged: bool = False) -> Steps[None]:
+        """Give the database the keys of a branch, which stays.
 
-    def diff(self, other: str | _Selected) -> Steps[Difference]:
-        """The keys in which this database differs from a snapshot or another database."""
-        which = ["SNAPSHOT", other] if isinstance(other, str) else ["DB", other.number]
+        With `if_unchanged`, raise `ConflictError` if that would lose changes of its own.
+        """
+        yield from _unless_conflict("ADOPT", branch._selected, *_flags(IFUNCHANGED=if_unchanged))
+
+    def merge(
+        self,
+        branch: _Selected,
+        *,
+        prefer: Literal["ours", "theirs"] | None = None,
+        allow_equal: bool = False,
+        dry_run: bool = False,
+        forget: bool = False,
+    ) -> Steps[Merged]:
+        """Bring all changes of a branch into this database, its origin, or raise `ConflictError`.
+
+        `prefer` lets this database or the branch win conflicts. With `allow_equal`, equal results
+        are no conflict, which is wrong for counters. A `dry_run` changes nothing, and lists the
+        conflicts. With `forget` the branch goes with the merge.
+        """
+        if prefer not in (None, "ours", "theirs"):
+            raise ValueError(f"prefer is 'ours', 'theirs' or None, got {prefer!r}.")
+        flags = _flags(OURS=prefer == "ours", THEIRS=prefer == "theirs", ALLOWEQUAL=allow_equal)
+        flags += _flags(DRYRUN=dry_run, FORGET=forget)
+        told = fields((yield from _unless_conflict("MERGE", branch._selected, *flags)))
+        told["conflicts"] = [Conflict(key, _text(kind), at) for key, kind, at in told["conflicts"]]
+        return Merged(*(told[name] for name in Merged.__match_args__))
+
+    def changes(
+        self,
+        key: str | bytes,
+        other: str | _Selected | None = None,
+        *,
+        offset: int = 0,
+        count: int = 1000,
+        max_bytes: int | None = None,
+    ) -> Steps[KeyChanges]:
+        """The old and new values of a key, by field and member. `other` is as in `diff`."""
+        page = ["LIMIT", offset, count, *_options(MAXLEN=max_bytes)]
+        told = fields((yield _call("CHANGES", key, *_state(other), *page)))
+        told["changes"] = [Change(*one) for one in told["changes"]]
+        return KeyChanges(*(told[name] for name in KeyChanges.__match_args__))
+
+    def diff(self, other: str | _Selected | None = None) -> Steps[Difference]:
+        """The keys in which this database differs from a snapshot or another database.
+
+        Without `other`, the keys that this branch has changed since its fork or its last merge.
+        """
+        which = _state(other)
         found, cursor = Difference(), b"0"
         while True:
             cursor, added, changed, removed = yield _call("DIFF", cursor, *which, "COUNT", 1000)
@@ -107,6 +177,10 @@ class _Operations:
         if rules:
             yield _call("SET", *rules)
 
+    def schedule_snapshots(self, seconds: int, keep: int) -> Steps[None]:
+        """Take a snapshot this often if it has changed, and keep so many. Two zeros end that."""
+        yield _call("SET", "SCHEDULE", seconds, keep)
+
     def describe(self) -> Steps[dict[str, Any]]:
         """Its size, last use and rules, and the numbers of its branches."""
         return fields((yield _call("INFO")))
@@ -120,27 +194,33 @@ class Databases(_Selected, redis.Redis):
     drop_snapshot = blocking(_Operations.drop_snapshot)
     rollback = blocking(_Operations.rollback)
     adopt = blocking(_Operations.adopt)
+    merge = blocking(_Operations.merge)
+    changes = blocking(_Operations.changes)
     diff = blocking(_Operations.diff)
     forget = blocking(_Operations.forget)
     set_rules = blocking(_Operations.set_rules)
+    schedule_snapshots = blocking(_Operations.schedule_snapshots)
     describe = blocking(_Operations.describe)
 
     def at(self, name: str) -> Self:
         """A client that reads a snapshot."""
         return self.database(run(self, _number(name)))
 
-    def branch(self, snapshot: str | None = None, *, ttl_ms: int | None = None) -> Self:
+    def branch(
+        self, snapshot: str | None = None, *, name: str | None = None, ttl_ms: int | None = None
+    ) -> Self:
         """A client for a new database that begins with the keys of this one, or of a snapshot.
 
-        With `ttl_ms` the branch goes by itself once nobody has used it for so long.
+        With `ttl_ms` the branch goes by itself once nobody has used it for so long. With a
+        `name` others find it as `database/name`.
         """
-        return self.database(run(self, _branch(snapshot, ttl_ms)))
+        return self.database(run(self, _branch(snapshot, name, ttl_ms)))
 
-    def databases(self) -> Iterator[dict[str, Any]]:
-        """All databases from 16 on and all branches, with size and last use, in no order."""
+    def databases(self, prefix: str | None = None) -> Iterator[dict[str, Any]]:
+        """All databases but 0 to 15 and all branches, or those whose names have the `prefix`."""
         cursor: bytes | None = b"0"
         while cursor is not None:
-            cursor, page = run(self, _page(cursor))
+            cursor, page = run(self, _page(cursor, prefix))
             yield from page
 
 
@@ -152,27 +232,33 @@ class AsyncDatabases(_Selected, redis.asyncio.Redis):  # type: ignore[misc]
     drop_snapshot = awaited(_Operations.drop_snapshot)
     rollback = awaited(_Operations.rollback)
     adopt = awaited(_Operations.adopt)
+    merge = awaited(_Operations.merge)
+    changes = awaited(_Operations.changes)
     diff = awaited(_Operations.diff)
     forget = awaited(_Operations.forget)
     set_rules = awaited(_Operations.set_rules)
+    schedule_snapshots = awaited(_Operations.schedule_snapshots)
     describe = awaited(_Operations.describe)
 
     async def at(self, name: str) -> Self:
         """A client that reads a snapshot."""
         return self.database(await arun(self, _number(name)))
 
-    async def branch(self, snapshot: str | None = None, *, ttl_ms: int | None = None) -> Self:
+    async def branch(
+        self, snapshot: str | None = None, *, name: str | None = None, ttl_ms: int | None = None
+    ) -> Self:
         """A client for a new database that begins with the keys of this one, or of a snapshot.
 
-        With `ttl_ms` the branch goes by itself once nobody has used it for so long.
+        With `ttl_ms` the branch goes by itself once nobody has used it for so long. With a
+        `name` others find it as `database/name`.
         """
-        return self.database(await arun(self, _branch(snapshot, ttl_ms)))
+        return self.database(await arun(self, _branch(snapshot, name, ttl_ms)))
 
-    async def databases(self) -> AsyncIterator[dict[str, Any]]:
-        """All databases from 16 on and all branches, with size and last use, in no order."""
+    async def databases(self, prefix: str | None = None) -> AsyncIterator[dict[str, Any]]:
+        """All databases but 0 to 15 and all branches, or those whose names have the `prefix`."""
         cursor: bytes | None = b"0"
         while cursor is not None:
-            cursor, page = await arun(self, _page(cursor))
+            cursor, page = await arun(self, _page(cursor, prefix))
             for database in page:
                 yield database
 
@@ -181,14 +267,33 @@ def _number(snapshot: str) -> Steps[int]:
     return int((yield _call("NUMBER", snapshot)))
 
 
-def _branch(snapshot: str | None, ttl_ms: int | None) -> Steps[int]:
-    return int((yield _call("BRANCH", *_options(SNAPSHOT=snapshot, TTL=ttl_ms))))
+def _branch(snapshot: str | None, name: str | None, ttl_ms: int | None) -> Steps[int]:
+    return int((yield _call("BRANCH", *_options(NAME=name, SNAPSHOT=snapshot, TTL=ttl_ms))))
 
 
-def _page(cursor: bytes) -> Steps[tuple[bytes | None, list[dict[str, Any]]]]:
+def _page(cursor: bytes, prefix: str | None) -> Steps[tuple[bytes | None, list[dict[str, Any]]]]:
     """The next cursor, which is None at the end, and some databases."""
-    cursor, page = yield _call("LIST", cursor, "COUNT", 1000)
+    cursor, page = yield _call("LIST", cursor, *_options(PREFIX=prefix, COUNT=1000))
     return None if cursor == b"0" else cursor, [fields(one) for one in page]
+
+
+def _state(other: str | _Selected | None) -> list[object]:
+    if other is None:
+        return ["BASE"]
+    return ["SNAPSHOT", other] if isinstance(other, str) else ["DB", other._selected]
+
+
+def _unless_conflict(*words: Any) -> Steps[Any]:
+    try:
+        return (yield _call(*words))
+    except redis.ResponseError as error:
+        if str(error).startswith("CONFLICT "):
+            raise ConflictError(*error.args) from None
+        raise
+
+
+def _flags(**given: bool) -> list[str]:
+    return [word for word, is_set in given.items() if is_set]
 
 
 def _call(*words: Any) -> Call:
@@ -206,4 +311,7 @@ def fields(reply: Any) -> dict[str, Any]:
 
 
 def _text(value: Any) -> Any:
+    if isinstance(value, list):
+        # Rows hold keys and values, which stay bytes.
+        return [one if isinstance(one, list) else _text(one) for one in value]
     return value.decode(errors="backslashreplace") if isinstance(value, bytes) else value

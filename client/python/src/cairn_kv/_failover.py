@@ -1,96 +1,146 @@
-"""Connections of redis-py that go on at the next host.
+"""Connections of redis-py that send each write once, and go on at the next host.
 
-redis-py passes commands, pipelines and subscriptions through their connection's `retry`. So the
-connection notes what it has sent, and its `retry` asks `_repeats` before each new attempt.
+redis-py passes commands, pipelines and subscriptions through their connection's `retry`. Each such
+call is one `Request` here. The connection tells it what is sent and heard, and obeys its decisions.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 import redis
 import redis.asyncio
 from redis.exceptions import ClusterDownError
 
+from ._commands import Batch
 from ._hosts import Hosts
-from ._repeats import BREAKS, Repeat
+from ._repeats import BREAKS, RefusedError, Request, Session
 
 if TYPE_CHECKING:
-    # The mixins stand before four classes of redis-py, which have no common type.
+    # The mixins stand before six classes of redis-py, which have no common type.
     from typing import Any as _Base
 else:
     _Base = object
 
-# A closed connection is not among these: a healthy node closes some when its leader dies.
+# A closed connection is not among these: a healthy node may close one.
 _NODE_FAILURES = (redis.TimeoutError, redis.BusyLoadingError, ClusterDownError)
+
+# A connection and its request. A subscriber's connection serves several threads or tasks at once.
+_current: ContextVar[tuple[object, Request | None]] = ContextVar("request", default=(None, None))
+
+
+class _Serving:
+    """A block in which a connection's commands belong to a request, or to none."""
+
+    def __init__(self, connection: object, request: Request | None) -> None:
+        self._inner, self._outer = (connection, request), _current.get()
+
+    def __enter__(self) -> None:
+        _current.set(self._inner)
+
+    def __exit__(self, *_: object) -> None:
+        # The collector may close an abandoned coroutine in the middle of another's request.
+        if _current.get() is self._inner:
+            _current.set(self._outer)
+
+
+class _GuardedRetry:
+    """A `Retry` of redis-py, which counts and pauses, with the connection's rules around it."""
+
+    def __init__(self, retry: Any, call_with_retry: Callable[..., Any]) -> None:
+        self._retry, self.call_with_retry = retry, call_with_retry
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._retry, name)
 
 
 class _Failover(_Base):  # type: ignore[misc]
     """The part that blocking and asyncio connections share."""
 
-    def __init__(self, *, hosts: Hosts, **options: Any) -> None:
-        self._hosts, self._epoch = hosts, hosts.epoch
-        self._packed, self._sent = Repeat.NEVER, Repeat.ALWAYS
+    def __init__(self, *, hosts: Hosts | None = None, **options: Any) -> None:
+        self._hosts, self._epoch = hosts, hosts.epoch if hosts else 0
+        self._session = Session(has_one_host=hosts is None)
         self._is_opening = False
         super().__init__(**options)
 
     @property
     def retry(self) -> Any:
-        return _GuardedRetry(self._retry, self._guard)
+        return _GuardedRetry(self._retry, self._call_with_retry)
 
     @retry.setter
     def retry(self, retry: Any) -> None:
         self._retry = retry
 
     def send_command(self, *words: Any, **options: Any) -> Any:
-        self._packed = Repeat.of([words])
-        return super().send_command(*words, **options)
+        check_health = options.get("check_health", True)
+        return self.send_packed_command(self.pack_commands([words]), check_health)
 
     def pack_commands(self, commands: Iterable[Any]) -> Any:
-        commands = list(commands)
-        self._packed = Repeat.of(commands)
-        return super().pack_commands(commands)
+        # A request's words depend on the server, so they are packed once the connection is open.
+        return Batch(list(commands)) if self._request else super().pack_commands(commands)
+
+    def _packed(self, command: Any) -> Any:
+        if isinstance(command, Batch) and (request := self._request):
+            return super().pack_commands(request.sending(command))
+        return command
+
+    def _wants_time(self, command: Any) -> bool:
+        return isinstance(command, Batch) and self._session.wants_time(command)
+
+    def _heard(self, error: Exception | None) -> None:
+        if request := self._request:
+            request.heard(error)
+
+    @property
+    def _request(self) -> Request | None:
+        connection, request = _current.get()
+        return request if connection is self else None
 
     @property
     def _is_left(self) -> bool:
-        return self._epoch != self._hosts.epoch
+        return self._hosts is not None and self._epoch != self._hosts.epoch
+
+    def _leave(self) -> None:
+        if self._hosts is not None:
+            self._hosts.leave(self._epoch)
 
     @contextmanager
     def _opening(self) -> Iterator[None]:
         """Aim at the current host, and leave it if the handshake fails."""
-        self._epoch, self._is_opening = self._hosts.epoch, True
-        self.host, self.port = self._hosts.address(self._epoch)
+        if self._hosts is not None:
+            self._epoch = self._hosts.epoch
+            self.host, self.port = self._hosts.address(self._epoch)
+        self._session.open()
+        self._is_opening = True
         try:
-            yield
+            with _Serving(self, None):
+                yield
         except BREAKS:
-            self._hosts.leave(self._epoch)
+            self._leave()
             raise
         finally:
-            self._sent, self._is_opening = Repeat.ALWAYS, False
+            self._is_opening = False
 
-    def _final_error(self, error: Exception) -> Exception | None:
-        if self._is_opening:
-            # A retry within the handshake would stay with the same host.
-            return error
-        if isinstance(error, _NODE_FAILURES):
-            self._hosts.leave(self._epoch)
-        return self._sent.final_error(error)
-
-
-class _GuardedRetry:
-    """A `Retry` of redis-py, which counts and pauses, with a guard that may end its attempts."""
-
-    def __init__(self, retry: Any, guard: Callable[..., Any]) -> None:
-        self._retry, self._guard = retry, guard
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._retry, name)
-
-    def call_with_retry(self, do: Any, fail: Any, *more: Any, **options: Any) -> Any:
-        return self._retry.call_with_retry(do, partial(self._guard, fail), *more, **options)
+    @contextmanager
+    def _failing(self, request: Request, error: Exception) -> Iterator[None]:
+        """Surround redis-py's cleanup after a failed attempt. An exception ends the attempts."""
+        if isinstance(error.refusal if isinstance(error, RefusedError) else error, _NODE_FAILURES):
+            self._leave()
+        # A retry within the handshake would stay with the same host.
+        if self._is_opening or not request.goes_on_after(error):
+            # A WatchError would make the caller run its transaction again.
+            with suppress(redis.RedisError), _Serving(self, None):
+                yield
+            raise error
+        try:
+            with _Serving(self, None):
+                yield
+        except redis.WatchError:
+            if not request.goes_on_without_watch():
+                raise
 
 
 class _Blocking(_Failover):
@@ -107,13 +157,26 @@ class _Blocking(_Failover):
                 super().connect_check_health(*args, **options)
 
     def send_packed_command(self, command: Any, check_health: bool = True) -> None:
-        # The handshake and the health check come first: their failure leaves the command unsent.
-        repeat = self._packed
+        # A failure before the last line leaves the command unsent.
         self.connect_check_health(check_health=False)
         if check_health:
             self.check_health()
-        self._packed, self._sent = Repeat.NEVER, repeat
-        super().send_packed_command(command, check_health=False)
+        if self._wants_time(command):
+            super().send_packed_command(self.pack_command("CAIRN.ONCE"), check_health=False)
+            try:
+                self._session.clock.learn(super().read_response())
+            except redis.ResponseError as error:
+                self._session.clock.learn(error)
+        super().send_packed_command(self._packed(command), check_health=False)
+
+    def read_response(self, *args: Any, **options: Any) -> Any:
+        try:
+            reply = super().read_response(*args, **options)
+        except redis.ResponseError as error:
+            self._heard(error)
+            raise
+        self._heard(None)
+        return reply
 
     def can_read(self, timeout: float = 0) -> Any:
         # A subscriber keeps its connection, so it follows the client when it polls.
@@ -121,9 +184,13 @@ class _Blocking(_Failover):
             self.connect()
         return super().can_read(timeout)
 
-    def _guard(self, fail: Callable[..., Any], error: Exception, *more: Any) -> None:
-        with _ending_with(self._final_error(error)):
-            fail(error, *more)
+    def _call_with_retry(self, do: Any, fail: Any, *more: Any, **options: Any) -> Any:
+        def guard(error: Exception, *count: int) -> None:
+            with self._failing(request, error):
+                fail(error, *count)
+
+        with Request(self._session) as request, _Serving(self, request):
+            return self._retry.call_with_retry(do, guard, *more, **options)
 
 
 class _Asyncio(_Failover):
@@ -139,51 +206,46 @@ class _Asyncio(_Failover):
                 await super().connect_check_health(*args, **options)
 
     async def send_packed_command(self, command: Any, check_health: bool = True) -> None:
-        repeat = self._packed
         await self.connect_check_health(check_health=False)
         if check_health:
             await self.check_health()
-        self._packed, self._sent = Repeat.NEVER, repeat
-        await super().send_packed_command(command, check_health=False)
+        if self._wants_time(command):
+            await super().send_packed_command(self.pack_command("CAIRN.ONCE"), check_health=False)
+            try:
+                self._session.clock.learn(await super().read_response())
+            except redis.ResponseError as error:
+                self._session.clock.learn(error)
+        await super().send_packed_command(self._packed(command), check_health=False)
 
     async def read_response(self, *args: Any, **options: Any) -> Any:
         # Only a subscriber asks for pushes. It follows the client when it polls.
         if options.get("push_request") and self._is_left:
             await self.connect()
-        return await super().read_response(*args, **options)
+        try:
+            reply = await super().read_response(*args, **options)
+        except redis.ResponseError as error:
+            self._heard(error)
+            raise
+        self._heard(None)
+        return reply
 
     async def disconnect(self, nowait: bool = False, *args: Any, **options: Any) -> None:
         # A silent node never confirms the end of TLS.
         with suppress(redis.TimeoutError):
             await super().disconnect(nowait or self._is_left, *args, **options)
 
-    async def _guard(self, fail: Callable[..., Any], error: Exception, *more: Any) -> None:
-        with _ending_with(self._final_error(error)):
-            await fail(error, *more)
+    async def _call_with_retry(self, do: Any, fail: Any, *more: Any, **options: Any) -> Any:
+        async def guard(error: Exception, *count: int) -> None:
+            with self._failing(request, error):
+                await fail(error, *count)
+
+        with Request(self._session) as request, _Serving(self, request):
+            return await self._retry.call_with_retry(do, guard, *more, **options)
 
 
-@contextmanager
-def _ending_with(error: Exception | None) -> Iterator[None]:
-    if error is None:
-        yield
-        return
-    # A WatchError would make the caller run its transaction again.
-    with suppress(redis.RedisError):
-        yield
-    raise error
-
-
-class Connection(_Blocking, redis.Connection):
-    pass
-
-
-class SSLConnection(_Blocking, redis.SSLConnection):
-    pass
-
-
-class AsyncConnection(_Asyncio, redis.asyncio.Connection):
-    pass
-
-
-class AsyncSSLConnection(_Asyncio, redis.asyncio.SSLConnection):
-    pass
+# This package's connection for each of redis-py's.
+KINDS: dict[type, type] = {
+    kind: type(kind.__name__, (mixin, kind), {"__module__": __name__})
+    for mixin, module in ((_Blocking, redis), (_Asyncio, redis.asyncio))
+    for kind in (module.Connection, module.SSLConnection, module.UnixDomainSocketConnection)
+}

@@ -33,3 +33,12 @@ def _percent(char: str) -> str:
 def glob(text: str) -> str:
     """A pattern that matches `text` alone."""
     return "".join(f"\\{char}" if char in "*?[]\\^-" else char for char in text)
+
+
+def as_bytes(text: str) -> bytes:
+    """UTF-8, also of a text with half of a surrogate pair."""
+    return text.encode("utf-8", "surrogatepass")
+
+
+def as_text(data: bytes) -> str:
+    return data.decode("utf-8", "surrogatepass")

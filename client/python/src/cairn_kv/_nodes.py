@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -12,13 +13,19 @@ from redis.retry import Retry
 
 from ._hosts import Hosts
 from ._pools import tcp_kind
-from ._repeats import BREAKS, Repeat
+from ._repeats import BREAKS, FINAL
 from ._wire import Wires
 
 T = TypeVar("T")
 
 _THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
 _SHARED_OPTIONS = ("username", "password", "socket_timeout")
+# Docker, Podman and Kubernetes leave these in a container.
+_CONTAINER_MARKS = ("/.dockerenv", "/run/.containerenv", "/var/run/secrets/kubernetes.io")
+
+
+class _NoSocketError(Exception):
+    """The reason why a node that may be on this machine cannot share its memory."""
 
 
 class Node:
@@ -27,8 +34,23 @@ class Node:
     def __init__(self, kind: Any, options: dict[str, Any], *, is_watched: bool) -> None:
         self.remote = Wires(kind, options, is_watched=is_watched)
         self.local: Wires | None = None
-        if (local := _local_options(kind, options)) is not None:
+        self._obstacle = ""
+        try:
+            local = _local_options(kind, options)
+        except _NoSocketError as error:
+            local, self._obstacle = None, str(error)
+        if local is not None:
             self.local = Wires(redis.UnixDomainSocketConnection, local, is_watched=is_watched)
+
+    def warn_of_copies(self) -> None:
+        if self._obstacle:
+            logging.getLogger("cairn_kv").warning(
+                "This process gets copies of arrays and artifacts, because %s. To "
+                "map them in place, share the node's socket and connect by a unix:// URL: see "
+                "'Other users and containers' in node/docs/arrays.md.",
+                self._obstacle,
+            )
+            self._obstacle = ""
 
     def close(self) -> None:
         self.remote.close()
@@ -57,7 +79,7 @@ class Nodes:
                 if not (isinstance(error, BREAKS) or str(error).startswith("CLUSTERDOWN")):
                     raise
                 self._hosts.leave(epoch)
-                if not retries or Repeat.ALWAYS.final_error(error):
+                if not retries or isinstance(error, FINAL):
                     raise
             retries -= 1
 
@@ -85,16 +107,22 @@ def _local_options(kind: Any, options: dict[str, Any]) -> dict[str, Any] | None:
     """The options for a node's Unix socket, if this process can reach it."""
     # Another machine must not choose the socket that the password goes to.
     if "path" not in options and options.get("host") not in _THIS_MACHINE:
+        if any(map(os.path.exists, _CONTAINER_MARKS)):
+            raise _NoSocketError("it runs in a container, and reaches the node over TCP")
         return None
     try:
         with redis.Redis.from_pool(redis.ConnectionPool(kind, **options)) as client:
             server: Any = client.info("server")
     except redis.exceptions.NoPermissionError:
         # Without INFO only a URL with the socket's path leads there.
-        server = {"unixsocket": options.get("path")}
+        if "path" not in options:
+            raise _NoSocketError("its user may not ask INFO for the node's socket") from None
+        server = {"unixsocket": options["path"]}
     path = server.get("unixsocket") and options.get("path", server["unixsocket"])
-    if not path or not os.access(path, os.W_OK):
+    if not path:
         return None
+    if not os.access(path, os.W_OK):
+        raise _NoSocketError(f"it cannot see the node's socket {path}, or may not write to it")
     # An option that the URL leaves out has redis-py's default, which None would lift.
     same = {name: options[name] for name in _SHARED_OPTIONS if name in options}
     if "path" not in options:
@@ -102,8 +130,8 @@ def _local_options(kind: Any, options: dict[str, Any]) -> dict[str, Any] | None:
         with redis.Redis(unix_socket_path=path, retry=Retry(NoBackoff(), 0), **same) as there:
             try:
                 theirs: Any = there.info("server")
-            except redis.RedisError:
-                return None
+            except redis.RedisError as error:
+                raise _NoSocketError(f"the socket {path} has failed ({error})") from None
         if theirs["run_id"] != server["run_id"]:
-            return None
+            raise _NoSocketError(f"another node listens at {path} here")
     return {"path": path, "db": options.get("db", 0), **same}

@@ -29,14 +29,13 @@ _PORTABLE = (
 
 
 def blocking_pool(options: dict[str, Any]) -> redis.ConnectionPool:
-    options = _completed(options, Retry, _failover.Connection, _failover.SSLConnection)
+    options = _completed(options, Retry, redis.Connection)
     options.setdefault("max_connections", _CONNECTIONS_MAX)
     return redis.ConnectionPool(**options)
 
 
 def asyncio_pool(options: dict[str, Any]) -> redis.asyncio.ConnectionPool:
-    kinds = _failover.AsyncConnection, _failover.AsyncSSLConnection
-    return redis.asyncio.ConnectionPool(**_completed(options, AsyncRetry, *kinds))
+    return redis.asyncio.ConnectionPool(**_completed(options, AsyncRetry, redis.asyncio.Connection))
 
 
 def blocking_pool_like(pool: redis.asyncio.ConnectionPool) -> redis.ConnectionPool:
@@ -49,21 +48,18 @@ def blocking_pool_like(pool: redis.asyncio.ConnectionPool) -> redis.ConnectionPo
 
 def tcp_kind(kind: type) -> type[redis.Connection]:
     """redis-py's own blocking connection, with TLS if `kind` has it."""
-    return redis.SSLConnection if _has_tls(kind) else redis.Connection
+    has_tls = issubclass(kind, redis.SSLConnection | redis.asyncio.SSLConnection)
+    return redis.SSLConnection if has_tls else redis.Connection
 
 
-def _has_tls(kind: type) -> bool:
-    return issubclass(kind, redis.SSLConnection | redis.asyncio.SSLConnection)
-
-
-def _completed(options: dict[str, Any], retry: type, plain: type, tls: type) -> dict[str, Any]:
+def _completed(options: dict[str, Any], retry: type, tcp: type) -> dict[str, Any]:
+    kind = options.get("connection_class", tcp)
+    options = {**options, "connection_class": _failover.KINDS[kind]}
     if "hosts" not in options:
-        # Programs with one host rely on redis-py's rule, which sends every command again.
         return {"retry": retry(_BACKOFF, _RETRIES), **options}
     return {
         "retry": retry(_BACKOFF, _RETRIES + len(options["hosts"].addresses), BREAKS + REFUSALS),
         "socket_timeout": _TIMEOUT_S,
         "socket_connect_timeout": options.get("socket_timeout", _TIMEOUT_S),
         **options,
-        "connection_class": tls if _has_tls(options.get("connection_class", plain)) else plain,
     }

@@ -1,84 +1,186 @@
-"""The rule by which a client with several hosts sends a request again. It uses no socket."""
+"""The rules by which a request is sent again. They use no socket."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
-from enum import Enum, auto
-from typing import Any
 
 import redis
-from redis.exceptions import ClusterDownError, TryAgainError
+from redis import exceptions
 
-BREAKS = (redis.ConnectionError, redis.TimeoutError)
-REFUSALS = (ClusterDownError, TryAgainError, redis.BusyLoadingError)
-
-# These commands change no data. A test holds the list against the server's own table.
-_READS = """
-    BITCOUNT BITFIELD_RO BITPOS DBSIZE DUMP EVALSHA_RO EVAL_RO EXISTS EXPIRETIME FCALL_RO GEODIST
-    GEOHASH GEOPOS GEORADIUSBYMEMBER_RO GEORADIUS_RO GEOSEARCH GET GETBIT GETRANGE HEXISTS
-    HEXPIRETIME HGET HGETALL HKEYS HLEN HMGET HPEXPIRETIME HPTTL HRANDFIELD HSCAN HSTRLEN HTTL HVALS
-    KEYS LCS LINDEX LLEN LPOS LRANGE MEMORY|USAGE MGET OBJECT PEXPIRETIME PFCOUNT PTTL RANDOMKEY
-    SCAN SCARD SDIFF SINTER SINTERCARD SISMEMBER SMEMBERS SMISMEMBER SORT_RO SRANDMEMBER SSCAN
-    STRLEN SUBSTR SUNION TOUCH TTL TYPE XINFO XLEN XPENDING XRANGE XREAD XREVRANGE ZCARD ZCOUNT
-    ZDIFF ZINTER ZINTERCARD ZLEXCOUNT ZMSCORE ZRANDMEMBER ZRANGE ZRANGEBYLEX ZRANGEBYSCORE ZRANK
-    ZREVRANGE ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION
-
-    JSON.ARRINDEX JSON.ARRLEN JSON.GET JSON.MGET JSON.OBJKEYS JSON.OBJLEN JSON.RESP JSON.STRLEN
-    JSON.TYPE FT.AGGREGATE FT.INFO FT.SEARCH FT._LIST
-
-    CAIRN.DB|DIFF CAIRN.DB|INFO CAIRN.DB|LIST CAIRN.DB|NUMBER CAIRN.DB|SNAPSHOTS CAIRN.READ
-    CAIRN.STAT
-
-    COMMAND CONFIG|GET ECHO INFO PING PUBSUB SCRIPT|EXISTS SCRIPT|LOAD TIME UNWATCH WATCH
-    PSUBSCRIBE PUNSUBSCRIBE SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE UNSUBSCRIBE
-"""
-_HARMLESS = frozenset(_READS.split())
-# One shard may refuse its part of these commands after another has executed its own.
-_OVER_SHARDS = ("DEL", "UNLINK", "MSET", "JSON.MSET", "FLUSH", "SWAPDB", "FT.", "CAIRN.")
-# A script may answer with any error after it has written.
-_SCRIPTS = ("EVAL", "FCALL")
+from ._commands import Batch, Words
+from ._once import Clock, Stamp, is_unknown_prefix
 
 
 class OutcomeUnknownError(redis.ConnectionError):
     """A write was sent, and no reply came. It may have been executed, or may still be."""
 
 
-class Idempotent(str):
-    """The name of a command that this package has made safe to execute twice."""
+class RefusedError(redis.ConnectionError):
+    """Carries a refusal past redis-py's pipelines, which would keep it as a reply."""
+
+    def __init__(self, refusal: Exception) -> None:
+        super().__init__(str(refusal))
+        self.refusal = refusal
 
 
-class Repeat(Enum):
-    """The failures after which a request may be sent again."""
+BREAKS = (redis.ConnectionError, redis.TimeoutError)
+REFUSALS = (exceptions.ClusterDownError, exceptions.TryAgainError, redis.BusyLoadingError)
+FINAL = (redis.AuthenticationError, OutcomeUnknownError)
 
-    ALWAYS = auto()
-    IF_REFUSED = auto()
-    NEVER = auto()
-
-    @staticmethod
-    def of(commands: Sequence[Sequence[Any]]) -> Repeat:
-        """The rule for commands that are sent together."""
-        is_transaction = len(commands) > 1 and (commands[0], commands[-1]) == _MULTI_EXEC
-        if all(map(_is_harmless, commands[1:-1] if is_transaction else commands)):
-            return Repeat.ALWAYS
-        if len(commands) > 1:
-            return Repeat.NEVER
-        name = _name(commands[0][0])
-        is_whole = name == "CAIRN.DB" or not name.startswith(_OVER_SHARDS + _SCRIPTS)
-        return Repeat.IF_REFUSED if is_whole else Repeat.NEVER
-
-    def final_error(self, error: Exception) -> Exception | None:
-        """The error for the caller. None if the request is to be sent again."""
-        if isinstance(error, redis.AuthenticationError | OutcomeUnknownError):
-            return error
-        if self is Repeat.ALWAYS:
-            return None
-        if isinstance(error, REFUSALS):
-            return None if self is Repeat.IF_REFUSED else error
-        return _unknown(error) if isinstance(error, BREAKS) else error
+# redis-py takes the code off the text of these errors.
+_CODES: dict[type, str] = {
+    exceptions.ClusterCrossSlotError: "CROSSSLOT",
+    exceptions.ClusterDownError: "CLUSTERDOWN",
+    exceptions.NoPermissionError: "NOPERM",
+    exceptions.OutOfMemoryError: "OOM",
+    exceptions.TryAgainError: "TRYAGAIN",
+}
+# As the answer to a repetition, none of these says what became of the first attempt.
+_PASSING = ("CLUSTERDOWN", "TRYAGAIN", "BUSY", "NOONCE")
+_LASTING = ("NOREPLY", "TOOLATE", "OOM", "MISCONF", "NOPERM", "CROSSSLOT")
 
 
-_MULTI_EXEC = (("MULTI",), ("EXEC",))
+class Session:
+    """The state of a connection that outlasts a request."""
+
+    def __init__(self, *, has_one_host: bool) -> None:
+        self.has_one_host = has_one_host
+        # The stamps that were refused in a row. A transaction under WATCH comes back as a new
+        # request, so a request cannot count them.
+        self.refused_stamps = 0
+        self.open()
+
+    def open(self) -> None:
+        self.clock = Clock()
+        self.is_queuing = False
+
+    def wants_time(self, batch: Batch) -> bool:
+        return not (batch.is_harmless or self.is_queuing) and self.clock.is_due
+
+    def stamp(self) -> Stamp | None:
+        """None if the next write has to go without the prefix."""
+        if self.refused_stamps > 1:
+            # A new time has not helped.
+            self.refused_stamps = 0
+            self.clock.learn(None)
+        now_us = self.clock.now_us()
+        return None if now_us is None or self.is_queuing else Stamp.take(now_us)
+
+    def note(self, batch: Batch) -> None:
+        """Follow a MULTI that the caller sends alone. Queued commands refuse the prefix."""
+        for command in batch.commands:
+            if command.name in ("MULTI", "EXEC", "DISCARD", "RESET"):
+                self.is_queuing = command.name == "MULTI"
+
+
+class Request:
+    """All attempts at one batch. The end of its `with` block chooses the error for the caller."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._stamp: Stamp | None = None
+        self._places: list[int] = []
+        self._is_transaction = self._has_lost_watch = False
+        # An attempt got no reply, or was refused when a part may have been executed.
+        self._is_in_doubt = self._has_begun = False
+        # The attempt under way, and the error of each reply so far.
+        self._sent: Batch | None = None
+        self._errors: list[Exception | None] = []
+
+    def __enter__(self) -> Request:
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        if not isinstance(error, redis.RedisError) or isinstance(error, OutcomeUnknownError):
+            return
+        if self._is_in_doubt:
+            raise _unknown(error) from error
+        if isinstance(error, RefusedError):
+            raise error.refusal from None
+
+    def sending(self, batch: Batch) -> list[Words]:
+        """The words of the next attempt."""
+        if self._stamp is None:
+            self._places, self._is_transaction = batch.places_of_prefix(), batch.is_transaction
+            self._stamp = self._session.stamp() if self._places else None
+        self._sent, self._errors = batch, []
+        self._session.note(batch)
+        words: list[Words] = [command.words for command in batch.commands]
+        if self._has_lost_watch:
+            # This gets the reply of the first EXEC, or else keeps that from being executed.
+            words[-1] = ("DISCARD",)
+        if self._stamp is not None:
+            for step, place in enumerate(self._places):
+                words[place] = (*self._stamp.prefix(step), *words[place])
+        return words
+
+    def heard(self, error: Exception | None) -> None:
+        """Note a reply. The last one raises if the replies are not the request's outcome."""
+        if self._stamp is None or self._sent is None:
+            return
+        self._errors.append(error)
+        if len(self._errors) < len(self._sent.commands):
+            return
+        if any(self._errors):
+            self._judge()
+        self._stamp.free()
+        self._stamp, self._is_in_doubt, self._has_begun = None, False, False
+        self._session.refused_stamps = 0
+
+    def goes_on_after(self, error: Exception) -> bool:
+        """Note that an attempt has failed, and say whether another may follow."""
+        sent, self._sent = self._sent, None
+        if isinstance(error, FINAL):
+            return False
+        if sent is None or sent.is_harmless or isinstance(error, RefusedError):
+            return True
+        if isinstance(error, REFUSALS) and sent.is_refused_whole:
+            return True
+        if self._stamp is None and self._keeps_rule_of_redis_py(sent, error):
+            return True
+        self._is_in_doubt |= isinstance(error, BREAKS)
+        return self._stamp is not None
+
+    def goes_on_without_watch(self) -> bool:
+        """Note that the connection had a WATCH, and say whether the outcome is to be asked for."""
+        self._has_lost_watch = self._is_transaction and (self._is_in_doubt or self._has_begun)
+        # A write before MULTI cannot be asked for: redis-py has given its connection away.
+        self._is_in_doubt |= self._has_begun and not self._is_transaction
+        return self._has_lost_watch
+
+    def _keeps_rule_of_redis_py(self, sent: Batch, error: Exception) -> bool:
+        """Programs with one host rely on it, to outlast a restart or to wait beyond the timeout."""
+        has_waited = sent.only_blocks and isinstance(error, redis.TimeoutError)
+        return self._session.has_one_host and (self._session.clock.is_unsupported or has_waited)
+
+    def _judge(self) -> None:
+        if self._is_in_doubt or self._has_begun:
+            for error in filter(None, self._errors[: self._places[-1] + 1]):
+                if _code(error) in _LASTING:
+                    raise _unknown(error) from error
+                if _code(error) in _PASSING:
+                    raise RefusedError(error)
+                if self._has_lost_watch:
+                    # After a refused command, DISCARD says nothing of the first EXEC.
+                    raise _unknown(error) from error
+            return
+        # A pipeline that was refused in part is not repeated: that would change its order.
+        errors = [one for place in self._places if (one := self._errors[place])]
+        if len(errors) < len(self._places):
+            return
+        codes = set(map(_code, errors))
+        # A script may answer a TOOLATE of its own, after its writes.
+        if all(
+            _code(one) == "NOONCE" or "TOOLATE the time is over a minute" in str(one)
+            for one in errors
+        ):
+            self._stamp = None
+            self._session.refused_stamps += 1
+            raise RefusedError(errors[0])
+        if codes <= {"CLUSTERDOWN", "TRYAGAIN"}:
+            self._has_begun = True
+            raise RefusedError(errors[0])
 
 
 @contextmanager
@@ -90,25 +192,14 @@ def unrepeatable() -> Iterator[None]:
         raise _unknown(error) from error
 
 
+def _code(error: Exception) -> str:
+    if is_unknown_prefix(error):
+        return "NOONCE"
+    return _CODES.get(type(error)) or str(error).partition(" ")[0]
+
+
 def _unknown(error: Exception) -> OutcomeUnknownError:
     return OutcomeUnknownError(
         f"A write got no reply ({error}). It may have been executed, or may still be. Send it "
         "again only if a second execution does no harm."
     )
-
-
-def _is_harmless(words: Sequence[Any]) -> bool:
-    # redis-py gives some subcommands in the command's own word.
-    name, _, subcommand = _name(words[0]).partition(" ")
-    if isinstance(words[0], Idempotent) or name in _HARMLESS:
-        return True
-    if not subcommand and len(words) > 1:
-        subcommand = _name(words[1])
-    return f"{name}|{subcommand}" in _HARMLESS
-
-
-def _name(word: object) -> str:
-    # The word may be a long key or script, and no name is that long.
-    if isinstance(word, bytes):
-        word = word[:32].decode("latin-1")
-    return word[:32].upper() if isinstance(word, str) else ""

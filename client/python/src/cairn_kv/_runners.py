@@ -21,6 +21,8 @@ _TURNS_MAX = 64
 
 
 class Runner(Protocol):
+    client: Any
+
     def run(self, steps: Steps[T]) -> T: ...
 
     async def arun(self, steps: Steps[T]) -> T: ...
@@ -108,6 +110,21 @@ class AsyncRunner:
         own = redis.asyncio.ConnectionPool(pool.connection_class, **pool.connection_kwargs)
         async with redis.asyncio.Redis.from_pool(own) as client:
             return await arun(client, steps)
+
+
+def runner_for(client: Any) -> Runner:
+    """The runner for a client of either kind."""
+    return (AsyncRunner if iscoroutinefunction(client.execute_command) else BlockingRunner)(client)
+
+
+def only_blocking(client: Any) -> Runner:
+    """The runner of a class that has no twin for asyncio."""
+    if iscoroutinefunction(client.execute_command):
+        raise TypeError(
+            "This class needs a blocking client, such as cairn_kv.connect(url). Its asyncio "
+            "methods use that in other threads."
+        )
+    return BlockingRunner(client)
 
 
 async def _disconnect_in_the_end(

@@ -13,11 +13,11 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import nullcontext
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast
+from typing import Any, Concatenate, NamedTuple, ParamSpec, Protocol, TypeVar, cast
 
 from redis.exceptions import MaxConnectionsError, NoScriptError
 
-from ._repeats import Idempotent
+from ._commands import Idempotent
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -34,6 +34,8 @@ class Client(Protocol):
 
     def execute_command(self, *args: Any, **options: Any) -> Any: ...
 
+    def pipeline(self, transaction: bool = True) -> Any: ...
+
     def scan_iter(self, match: Any = None, count: int | None = None) -> Any: ...
 
 
@@ -42,6 +44,21 @@ class Call:
 
     def __init__(self, *words: Word, **options: Any) -> None:
         self.words, self.options = words, options
+
+
+class Pipeline(NamedTuple):
+    """Commands that are sent together. An error stands in the place of its command's reply."""
+
+    calls: list[Call]
+    is_transaction: bool = False
+
+
+def raise_errors(replies: list[Any]) -> list[Any]:
+    """The replies of a pipeline, unless one of them is an error."""
+    for reply in replies:
+        if isinstance(reply, Exception):
+            raise reply
+    return replies
 
 
 class Keys:
@@ -59,7 +76,7 @@ class Local:
         self.ado = ado
 
 
-Request = Call | Keys | Local
+Request = Call | Pipeline | Keys | Local
 Steps = Generator[Request, Any, T]
 
 
@@ -146,7 +163,7 @@ def awaited(
     return method
 
 
-def _ask(client: Client, request: Call | Keys) -> Any:
+def _ask(client: Client, request: Call | Pipeline | Keys) -> Any:
     """Send a request. A pool without a free connection raises before anything is sent."""
     until = time.monotonic() + _POOL_WAIT_S
     while True:
@@ -159,7 +176,7 @@ def _ask(client: Client, request: Call | Keys) -> Any:
         time.sleep(_POOL_PAUSE_S)
 
 
-async def _aask(client: Client, request: Call | Keys) -> Any:
+async def _aask(client: Client, request: Call | Pipeline | Keys) -> Any:
     until = time.monotonic() + _POOL_WAIT_S
     while True:
         try:
@@ -171,7 +188,12 @@ async def _aask(client: Client, request: Call | Keys) -> Any:
         await asyncio.sleep(_POOL_PAUSE_S)
 
 
-def _send(client: Client, request: Call | Keys) -> Any:
+def _send(client: Client, request: Call | Pipeline | Keys) -> Any:
     if isinstance(request, Keys):
         return client.scan_iter(match=request.pattern, count=1000)
+    if isinstance(request, Pipeline):
+        pipeline = client.pipeline(transaction=request.is_transaction)
+        for call in request.calls:
+            pipeline.execute_command(*call.words, **call.options)
+        return pipeline.execute(raise_on_error=False)
     return client.execute_command(*request.words, **request.options)

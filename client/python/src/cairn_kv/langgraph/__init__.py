@@ -7,7 +7,23 @@ except ImportError as error:
         "cairn_kv.langgraph needs LangGraph: pip install 'cairn-kv[langgraph]'"
     ) from error
 
+from ._branch import Branch
+from ._diffs import Diff, FileChange, ItemChange, ThreadChange
+from ._merging import MergeConflictError
 from ._saver import AsyncCairnSaver, CairnSaver
 from ._store import AsyncCairnStore, CairnStore
+from ._vectors import CairnIndexConfig
 
-__all__ = ["AsyncCairnSaver", "AsyncCairnStore", "CairnSaver", "CairnStore"]
+__all__ = [
+    "AsyncCairnSaver",
+    "AsyncCairnStore",
+    "Branch",
+    "CairnIndexConfig",
+    "CairnSaver",
+    "CairnStore",
+    "Diff",
+    "FileChange",
+    "ItemChange",
+    "MergeConflictError",
+    "ThreadChange",
+]

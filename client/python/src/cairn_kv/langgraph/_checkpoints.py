@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Mapping
 from typing import NamedTuple, cast
 
@@ -16,6 +17,8 @@ from langgraph.checkpoint.serde.base import SerializerProtocol
 from langgraph.checkpoint.serde.encrypted import EncryptedSerializer
 
 from .._steps import Steps
+from .._within import Database
+from ._config import address
 from ._deadlines import Deadlines
 from ._encrypted import Ciphertexts, Steady
 from ._known import Memory, Version
@@ -41,15 +44,22 @@ class Checkpoints:
         self.deadlines = deadlines
         self.memory = Memory()
         self._ciphertexts = Ciphertexts()
+        self._database: Database | None = None
+
+    def of(self, database: Database | None) -> Checkpoints:
+        """The same for the threads of another database."""
+        other = copy.copy(self)
+        other._database = database
+        return other
 
     def serde_of(self, serde: SerializerProtocol, thread: Thread) -> SerializerProtocol:
         """The serializer for the values of one thread."""
         if isinstance(serde, EncryptedSerializer):
-            return Steady(serde, self._ciphertexts, thread.data)
+            return Steady(serde, self._ciphertexts, thread.identity)
         return serde
 
     def thread(self, thread_id: str) -> Thread:
-        return Thread(self.prefix, str(thread_id))
+        return Thread(self.prefix, str(thread_id), self._database)
 
     def place(self, config: RunnableConfig) -> Place:
         """Where `config` points. Some callers leave the namespace out: it is the root then."""
@@ -94,14 +104,14 @@ class Checkpoints:
             values |= by_version(stored.namespace, versions, stored.record.values)
             tuples.append(loaded)
         if found:
-            self.memory.learn(thread.thread_id, blobs, values)
+            self.memory.learn(thread.identity, blobs, values)
         return tuples
 
 
 def config_of(thread: Thread, namespace: str, checkpoint_id: str) -> RunnableConfig:
     return {
         "configurable": {
-            "thread_id": thread.thread_id,
+            **address(thread.thread_id, thread.database),
             "checkpoint_ns": namespace,
             "checkpoint_id": checkpoint_id,
         }

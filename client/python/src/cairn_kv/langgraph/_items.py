@@ -18,9 +18,10 @@ from dataclasses import fields, is_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from enum import Enum
 from typing import Any, NamedTuple
-from uuid import UUID, uuid4
+from uuid import UUID
 
-from .._names import glob, quote, unquote_name
+from .._names import as_bytes, as_text, glob, quote, unquote_name
+from .._scripts import write_id
 
 Namespace = tuple[str, ...]
 
@@ -39,14 +40,14 @@ class Root:
         self._vectors = f"{all_vectors(prefix)}{{{quote(label)}}}:"
 
     def item(self, name: bytes) -> str:
-        return f"{self._tag}:item:{quote(_text(name))}"
+        return f"{self._tag}:item:{quote(as_text(name))}"
 
     def keys(self, name: bytes) -> list[str]:
         """The key of an item, and that of its vectors."""
-        return [self.item(name), f"{self._vectors}{quote(_text(name))}"]
+        return [self.item(name), f"{self._vectors}{quote(as_text(name))}"]
 
     def write_id(self) -> str:
-        return f"{self._tag}:write:{uuid4().hex}"
+        return write_id(self._tag)
 
 
 def all_roots(prefix: str) -> str:
@@ -61,7 +62,7 @@ def all_vectors(prefix: str) -> str:
 
 def name_of_vectors(prefix: str, key: bytes) -> bytes:
     """The name of the item whose vectors lie at `key`."""
-    return _bytes(unquote_name(key.decode().removeprefix(all_vectors(prefix)).partition("}:")[2]))
+    return as_bytes(unquote_name(key.decode().removeprefix(all_vectors(prefix)).partition("}:")[2]))
 
 
 def label_of(index: bytes) -> str:
@@ -70,12 +71,12 @@ def label_of(index: bytes) -> str:
 
 
 def name_of(namespace: Namespace, key: str) -> bytes:
-    return _bytes(f"{'.'.join(namespace)}\0{key}")
+    return as_bytes(f"{'.'.join(namespace)}\0{key}")
 
 
 def parts_of(name: bytes) -> tuple[Namespace, str]:
     """The namespace and key that `name_of` made `name` of."""
-    namespace, _, key = _text(name).partition("\0")
+    namespace, _, key = as_text(name).partition("\0")
     return tuple(namespace.split(".")), key
 
 
@@ -83,7 +84,7 @@ def ranges(namespace: Namespace) -> list[tuple[bytes, bytes]]:
     """The ranges of the index that have a namespace, and those below it."""
     if not namespace:
         return [(b"-", b"+")]
-    path = _bytes(".".join(namespace))
+    path = as_bytes(".".join(namespace))
     return [(b"[" + path + b"\0", b"(" + path + b"\1"), (b"[" + path + b".", b"(" + path + b"/")]
 
 
@@ -98,7 +99,7 @@ class Stored(NamedTuple):
     @classmethod
     def unpack(cls, packed: bytes) -> Stored:
         created, updated, ttl_ms, value = packed.split(b" ", 3)
-        return cls(_time(created), _time(updated), int(ttl_ms), json.loads(_text(value)))
+        return cls(_time(created), _time(updated), int(ttl_ms), json.loads(as_text(value)))
 
 
 def pack_value(value: Mapping[str, Any]) -> bytes:
@@ -109,7 +110,7 @@ def pack_value(value: Mapping[str, Any]) -> bytes:
         raise TypeError(
             f"A store holds what JSON can, and dates, times, UUIDs, enums and dataclasses: {error}"
         ) from error
-    return _bytes(text)
+    return as_bytes(text)
 
 
 def as_stored(value: Any) -> Any:
@@ -145,11 +146,3 @@ def now_us() -> int:
 
 def _time(microseconds: bytes) -> datetime:
     return _EPOCH + timedelta(microseconds=int(microseconds))
-
-
-def _bytes(text: str) -> bytes:
-    return text.encode("utf-8", "surrogatepass")
-
-
-def _text(data: bytes) -> str:
-    return data.decode("utf-8", "surrogatepass")

@@ -39,23 +39,23 @@ class Memory:
         self._size = 0
         self._lock = Lock()
 
-    def of(self, thread_id: str) -> Known:
-        return self._threads.get(thread_id) or Known()
+    def of(self, identity: str) -> Known:
+        return self._threads.get(identity) or Known()
 
     def learn(
-        self, thread_id: str, blobs: Iterable[bytes], values: Mapping[Version, Description | None]
+        self, identity: str, blobs: Iterable[bytes], values: Mapping[Version, Description | None]
     ) -> None:
         """Remember what a read has shown, or a write has stored."""
         with self._lock:
-            known = self._threads.pop(thread_id, None) or Known()
+            known = self._threads.pop(identity, None) or Known()
             self._size -= len(known)
             known.blobs.update(blobs)
             known.values.update(values)
-            self._threads[thread_id] = known
+            self._threads[identity] = known
             self._size += len(known)
             while self._size > _MOST_NAMES:
                 self._size -= len(self._threads.popitem(last=False)[1])
 
-    def forget(self, thread_id: str) -> None:
+    def forget(self, identity: str) -> None:
         with self._lock:
-            self._size -= len(self._threads.pop(thread_id, ()))
+            self._size -= len(self._threads.pop(identity, ()))

@@ -19,15 +19,17 @@ from langgraph.checkpoint.base import (
 from langgraph.checkpoint.serde.base import SerializerProtocol
 from langgraph.checkpoint.serde.types import _TranscriptRef, _TranscriptWrite
 
+from .._scripts import WRITE_ID_MS
 from .._steps import Steps, Word
 from . import _transcripts as transcripts
 from ._checkpoints import Checkpoints, Place, by_version, config_of
+from ._config import KEY
 from ._known import Version
 from ._records import TRIES, Record, Write, damaged, fields, pack_writes
-from ._thread import CHECKPOINT, WRITE_ID_MS, WRITES, Thread, field, script
+from ._thread import CHECKPOINT, WRITES, Thread, field, script
 from ._values import Description, Encoder, blobs_of, named_by
 
-_WRITE = script("whole.lua", "write.lua")
+_WRITE = script("write.lua", whole=True)
 # From then on all values are sent, whatever the parent checkpoint says of them.
 _TRIES_WITH_KNOWN = 3
 
@@ -60,10 +62,9 @@ def put(
     for channel, write in writes.items():
         values[channel] = _TranscriptRef(write.transcript_id, write.head)
     rest = {key: value for key, value in checkpoint.items() if key != "channel_values"}
-    texts = (
-        serde.dumps_typed(rest),
-        serde.dumps_typed(get_checkpoint_metadata(config, metadata)),
-    )
+    # The database is left out, since a merge takes the checkpoint to another one.
+    about = {k: v for k, v in get_checkpoint_metadata(config, metadata).items() if k != KEY}
+    texts = serde.dumps_typed(rest), serde.dumps_typed(about)
     one = _Put(checkpoints, serde, parent, checkpoint, new_versions, values, writes, texts)
     for attempt in range(TRIES):
         if (yield from one.attempt(use_known=attempt < _TRIES_WITH_KNOWN)):
@@ -110,7 +111,7 @@ class _Put:
         done = yield from _write(self.checkpoints, thread, changes)
         if done:
             self.checkpoints.memory.learn(
-                thread.thread_id, (), by_version(namespace, versions, described)
+                thread.identity, (), by_version(namespace, versions, described)
             )
         return done
 
@@ -128,7 +129,7 @@ class _Put:
             for channel, version in self.checkpoint["channel_versions"].items()
             if channel not in self.new_versions
         }
-        known = self.checkpoints.memory.of(thread.thread_id).values
+        known = self.checkpoints.memory.of(thread.identity).values
         if parent_id is not None and not old <= known.keys():
             [packed] = yield from fields(thread, [field(CHECKPOINT, namespace, parent_id)])
             if packed is not None:
@@ -169,7 +170,7 @@ def _number(channel: str, at: int) -> int:
 
 def _write(checkpoints: Checkpoints, thread: Thread, changes: Changes) -> Steps[bool]:
     """Send changes, without the blobs that are there. It is `False` if that was wrong."""
-    known = checkpoints.memory.of(thread.thread_id).blobs
+    known = checkpoints.memory.of(thread.identity).blobs
     sent = {name: blob for name, blob in changes.encoder.blobs.items() if name not in known}
     named = {name for one in changes.described for name in blobs_of(one)} | named_by(sent)
     relied_on = named - sent.keys()
@@ -186,9 +187,9 @@ def _write(checkpoints: Checkpoints, thread: Thread, changes: Changes) -> Steps[
     ]
     status = yield from _WRITE.call(thread.for_write(), words)
     if status == b"missing":
-        checkpoints.memory.forget(thread.thread_id)
+        checkpoints.memory.forget(thread.identity)
     if status == b"done":
-        checkpoints.memory.learn(thread.thread_id, changes.encoder.blobs, {})
+        checkpoints.memory.learn(thread.identity, changes.encoder.blobs, {})
     return bool(status == b"done")
 
 

@@ -32,9 +32,10 @@ from ._checkpoints import Checkpoints
 from ._deadlines import Deadlines
 from ._history import delta_history
 from ._records import steadily
+from ._routed import Routed
 
 
-class _Saver(BaseCheckpointSaver[str]):
+class _Saver(Routed, BaseCheckpointSaver[str]):
     """All of LangGraph's interface, each operation once; `_runner` carries its steps out."""
 
     def __init__(
@@ -43,9 +44,10 @@ class _Saver(BaseCheckpointSaver[str]):
         serde: SerializerProtocol | None,
         ttl: TTLConfig | None,
         prefix: str,
+        require_database: bool,
     ) -> None:
-        super().__init__(serde=serde)
-        self._runner = runner
+        BaseCheckpointSaver.__init__(self, serde=serde)
+        Routed.__init__(self, runner, require_database)
         self._checkpoints = Checkpoints(prefix, Deadlines.of(ttl))
 
     def get_next_version(self, current: str | None, channel: None) -> str:
@@ -64,11 +66,11 @@ class _Saver(BaseCheckpointSaver[str]):
 
     def get_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         """The checkpoint that `config` names, or the latest one of its thread."""
-        return self._runner.run(self._get(config))
+        return self._run(self._get(config), config)
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         """The checkpoint that `config` names, or the latest one of its thread."""
-        return await self._runner.arun(self._get(config))
+        return await self._arun(self._get(config), config)
 
     def list(
         self,
@@ -80,7 +82,7 @@ class _Saver(BaseCheckpointSaver[str]):
     ) -> Iterator[CheckpointTuple]:
         """The checkpoints of a thread, newest first. Without `config` those of all threads."""
         for page in self._pages(config, filter, before, limit):
-            yield from self._runner.run(page)
+            yield from self._run(page, config)
 
     async def alist(
         self,
@@ -92,7 +94,7 @@ class _Saver(BaseCheckpointSaver[str]):
     ) -> AsyncIterator[CheckpointTuple]:
         """The checkpoints of a thread, newest first. Without `config` those of all threads."""
         for page in self._pages(config, filter, before, limit):
-            for found in await self._runner.arun(page):
+            for found in await self._arun(page, config):
                 yield found
 
     def put(
@@ -103,9 +105,8 @@ class _Saver(BaseCheckpointSaver[str]):
         new_versions: ChannelVersions,
     ) -> RunnableConfig:
         """Store a checkpoint. All of it is there, or nothing."""
-        return self._runner.run(
-            puts.put(self._checkpoints, self.serde, config, checkpoint, metadata, new_versions)
-        )
+        steps = puts.put(self._of(config), self.serde, config, checkpoint, metadata, new_versions)
+        return self._run(steps, config)
 
     async def aput(
         self,
@@ -115,9 +116,8 @@ class _Saver(BaseCheckpointSaver[str]):
         new_versions: ChannelVersions,
     ) -> RunnableConfig:
         """Store a checkpoint. All of it is there, or nothing."""
-        return await self._runner.arun(
-            puts.put(self._checkpoints, self.serde, config, checkpoint, metadata, new_versions)
-        )
+        steps = puts.put(self._of(config), self.serde, config, checkpoint, metadata, new_versions)
+        return await self._arun(steps, config)
 
     def put_writes(
         self,
@@ -127,9 +127,8 @@ class _Saver(BaseCheckpointSaver[str]):
         task_path: str = "",
     ) -> None:
         """Store what a task wrote, before the next checkpoint has it."""
-        self._runner.run(
-            puts.put_writes(self._checkpoints, self.serde, config, writes, task_id, task_path)
-        )
+        steps = puts.put_writes(self._of(config), self.serde, config, writes, task_id, task_path)
+        self._run(steps, config)
 
     async def aput_writes(
         self,
@@ -139,64 +138,67 @@ class _Saver(BaseCheckpointSaver[str]):
         task_path: str = "",
     ) -> None:
         """Store what a task wrote, before the next checkpoint has it."""
-        await self._runner.arun(
-            puts.put_writes(self._checkpoints, self.serde, config, writes, task_id, task_path)
-        )
+        steps = puts.put_writes(self._of(config), self.serde, config, writes, task_id, task_path)
+        await self._arun(steps, config)
 
     def delete_thread(self, thread_id: str) -> None:
         """Delete a thread with all its checkpoints."""
-        self._runner.run(threads.delete(self._checkpoints, thread_id))
+        self._run(threads.delete(self._of(None), thread_id))
 
     async def adelete_thread(self, thread_id: str) -> None:
         """Delete a thread with all its checkpoints."""
-        await self._runner.arun(threads.delete(self._checkpoints, thread_id))
+        await self._arun(threads.delete(self._of(None), thread_id))
 
     def delete_for_runs(self, run_ids: Sequence[str]) -> None:
         """Delete the checkpoints of some runs. This reads all threads."""
-        self._runner.run(threads.delete_for_runs(self._checkpoints, self.serde, run_ids))
+        self._run(threads.delete_for_runs(self._of(None), self.serde, run_ids))
 
     async def adelete_for_runs(self, run_ids: Sequence[str]) -> None:
         """Delete the checkpoints of some runs. This reads all threads."""
-        await self._runner.arun(threads.delete_for_runs(self._checkpoints, self.serde, run_ids))
+        await self._arun(threads.delete_for_runs(self._of(None), self.serde, run_ids))
 
     def copy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
         """Copy a thread to a new `thread_id`."""
-        self._runner.run(threads.copy(self._checkpoints, source_thread_id, target_thread_id))
+        self._run(threads.copy(self._of(None), source_thread_id, target_thread_id))
 
     async def acopy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
         """Copy a thread to a new `thread_id`."""
-        await self._runner.arun(threads.copy(self._checkpoints, source_thread_id, target_thread_id))
+        await self._arun(threads.copy(self._of(None), source_thread_id, target_thread_id))
 
     def prune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
         """Leave the latest checkpoint of each namespace, or with `"delete"` nothing."""
-        self._runner.run(threads.prune(self._checkpoints, self.serde, thread_ids, strategy))
+        self._run(threads.prune(self._of(None), self.serde, thread_ids, strategy))
 
     async def aprune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
         """Leave the latest checkpoint of each namespace, or with `"delete"` nothing."""
-        await self._runner.arun(threads.prune(self._checkpoints, self.serde, thread_ids, strategy))
+        await self._arun(threads.prune(self._of(None), self.serde, thread_ids, strategy))
 
     def get_transcript(self, *, config: RunnableConfig, ref: _TranscriptRef) -> _Transcript:
         """The entries of a transcript up to `ref.head`."""
-        return self._runner.run(self._transcript(config, ref))
+        return self._run(self._transcript(config, ref), config)
 
     async def aget_transcript(self, *, config: RunnableConfig, ref: _TranscriptRef) -> _Transcript:
         """The entries of a transcript up to `ref.head`."""
-        return await self._runner.arun(self._transcript(config, ref))
+        return await self._arun(self._transcript(config, ref), config)
 
     def get_delta_channel_history(
         self, *, config: RunnableConfig, channels: Sequence[str]
     ) -> Mapping[str, DeltaChannelHistory]:
         """The writes since the last stored value of each channel, and that value."""
-        return self._runner.run(self._history(config, channels))
+        return self._run(self._history(config, channels), config)
 
     async def aget_delta_channel_history(
         self, *, config: RunnableConfig, channels: Sequence[str]
     ) -> Mapping[str, DeltaChannelHistory]:
         """The writes since the last stored value of each channel, and that value."""
-        return await self._runner.arun(self._history(config, channels))
+        return await self._arun(self._history(config, channels), config)
+
+    def _of(self, config: RunnableConfig | None) -> Checkpoints:
+        return self._checkpoints.of(self._database(config))
 
     def _get(self, config: RunnableConfig) -> Steps[CheckpointTuple | None]:
-        return steadily(lambda: self._checkpoints.get(self.serde, config))
+        checkpoints = self._of(config)
+        return steadily(lambda: checkpoints.get(self.serde, config))
 
     def _pages(
         self,
@@ -205,18 +207,18 @@ class _Saver(BaseCheckpointSaver[str]):
         before: RunnableConfig | None,
         limit: int | None,
     ) -> Iterator[Steps[Sequence[CheckpointTuple]]]:
-        listing = threads.Listing(self._checkpoints, self.serde, config, filter, before, limit)
+        listing = threads.Listing(self._of(config), self.serde, config, filter, before, limit)
         return listing.pages()
 
     def _transcript(self, config: RunnableConfig, ref: _TranscriptRef) -> Steps[_Transcript]:
-        thread, namespace, _ = self._checkpoints.place(config)
+        thread, namespace, _ = self._of(config).place(config)
         serde = self._checkpoints.serde_of(self.serde, thread)
         return steadily(lambda: transcripts.read(thread, serde, namespace, ref))
 
     def _history(
         self, config: RunnableConfig, channels: Sequence[str]
     ) -> Steps[Mapping[str, DeltaChannelHistory]]:
-        place = self._checkpoints.place(config)
+        place = self._of(config).place(config)
         serde = self._checkpoints.serde_of(self.serde, place.thread)
         return steadily(lambda: delta_history(serde, place, channels))
 
@@ -238,6 +240,8 @@ class CairnSaver(_Saver):
         ttl: When threads expire, as `{"default_ttl": minutes, "refresh_on_read": True}`. A thread
             has one deadline for all that it has, and each write moves it.
         prefix: What the names of all keys begin with.
+        require_database: Refuse a call whose config has no `cairn_database`, instead of using the
+            client's database.
     """
 
     def __init__(
@@ -247,8 +251,9 @@ class CairnSaver(_Saver):
         serde: SerializerProtocol | None = None,
         ttl: TTLConfig | None = None,
         prefix: str = "cairn",
+        require_database: bool = False,
     ) -> None:
-        super().__init__(BlockingRunner(client), serde, ttl, prefix)
+        super().__init__(BlockingRunner(client), serde, ttl, prefix, require_database)
 
     @classmethod
     @contextmanager
@@ -259,10 +264,13 @@ class CairnSaver(_Saver):
         serde: SerializerProtocol | None = None,
         ttl: TTLConfig | None = None,
         prefix: str = "cairn",
+        require_database: bool = False,
     ) -> Iterator[CairnSaver]:
         """A checkpointer with a client of its own, which is closed in the end."""
         with connect(conn_string) as client:
-            yield cls(client, serde=serde, ttl=ttl, prefix=prefix)
+            yield cls(
+                client, serde=serde, ttl=ttl, prefix=prefix, require_database=require_database
+            )
 
 
 class AsyncCairnSaver(_Saver):
@@ -277,7 +285,7 @@ class AsyncCairnSaver(_Saver):
 
     Args:
         client: A `redis.asyncio.Redis` or `redis.asyncio.RedisCluster`.
-        serde, ttl, prefix: As for `CairnSaver`.
+        serde, ttl, prefix, require_database: As for `CairnSaver`.
     """
 
     def __init__(
@@ -287,8 +295,9 @@ class AsyncCairnSaver(_Saver):
         serde: SerializerProtocol | None = None,
         ttl: TTLConfig | None = None,
         prefix: str = "cairn",
+        require_database: bool = False,
     ) -> None:
-        super().__init__(AsyncRunner(client), serde, ttl, prefix)
+        super().__init__(AsyncRunner(client), serde, ttl, prefix, require_database)
 
     @classmethod
     @asynccontextmanager
@@ -299,7 +308,10 @@ class AsyncCairnSaver(_Saver):
         serde: SerializerProtocol | None = None,
         ttl: TTLConfig | None = None,
         prefix: str = "cairn",
+        require_database: bool = False,
     ) -> AsyncIterator[AsyncCairnSaver]:
         """A checkpointer with a client of its own, which is closed in the end."""
         async with aconnect(conn_string) as client:
-            yield cls(client, serde=serde, ttl=ttl, prefix=prefix)
+            yield cls(
+                client, serde=serde, ttl=ttl, prefix=prefix, require_database=require_database
+            )

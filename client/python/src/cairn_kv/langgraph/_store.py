@@ -11,41 +11,58 @@ from langgraph.store.base import BaseStore, IndexConfig, Op, Result, TTLConfig
 
 from .._connect import aconnect, connect
 from .._runners import AsyncRunner, BlockingRunner, Runner
-from .._steps import ping
+from .._steps import Steps, ping
 from ._deadlines import Deadlines
+from ._routed import Routed
 from ._store_steps import batch
 from ._vectors import Vectors
 
 
-class _Store(BaseStore):
+class _Store(Routed, BaseStore):
     """All of LangGraph's interface comes down to batches; `_runner` carries their steps out."""
 
     supports_ttl = True
 
     def __init__(
-        self, runner: Runner, index: IndexConfig | None, ttl: TTLConfig | None, prefix: str
+        self,
+        runner: Runner,
+        index: IndexConfig | None,
+        ttl: TTLConfig | None,
+        prefix: str,
+        require_database: bool,
     ) -> None:
         Deadlines.of(ttl)
         self.ttl_config = ttl
-        self._runner = runner
+        Routed.__init__(self, runner, require_database)
         self._prefix = prefix
         self._vectors = None if index is None else Vectors(index, prefix)
 
     def setup(self) -> None:
         """See that the server answers, and create the index. Its first use would do that too."""
-        self._runner.run(ping() if self._vectors is None else self._vectors.create())
+        self._runner.run(self._setup())
 
     async def asetup(self) -> None:
         """See that the server answers, and create the index. Its first use would do that too."""
-        await self._runner.arun(ping() if self._vectors is None else self._vectors.create())
+        await self._runner.arun(self._setup())
 
     def batch(self, ops: Iterable[Op]) -> list[Result]:
         """Carry out several operations: first what reads, then what writes."""
-        return self._runner.run(batch(self._prefix, self._vectors, ops))
+        return self._run(self._batch(ops))
 
     async def abatch(self, ops: Iterable[Op]) -> list[Result]:
         """Carry out several operations: first what reads, then what writes."""
-        return await self._runner.arun(batch(self._prefix, self._vectors, ops))
+        return await self._arun(self._batch(ops))
+
+    def _setup(self) -> Steps[None]:
+        if self._vectors is None or (self._requires_database and self._fixed is None):
+            return ping()
+        return self._routed(self._own(self._vectors).create(), None)
+
+    def _batch(self, ops: Iterable[Op]) -> Steps[list[Result]]:
+        return batch(self._prefix, self._vectors and self._own(self._vectors), ops)
+
+    def _own(self, vectors: Vectors) -> Vectors:
+        return vectors if self._database() is None else vectors.elsewhere()
 
 
 class CairnStore(_Store):
@@ -59,8 +76,11 @@ class CairnStore(_Store):
     Args:
         client: A `redis.Redis` or `redis.RedisCluster`.
         index: For a search by meaning, as `{"dims": 384, "embed": model, "fields": ["text"]}`.
+            With `"approximate": True` many items are searched faster, and a few may be missed.
         ttl: When items expire, as `{"default_ttl": minutes, "refresh_on_read": True}`.
         prefix: What the names of all keys begin with.
+        require_database: Refuse a call whose config has no `cairn_database`, instead of using the
+            client's database.
     """
 
     def __init__(
@@ -70,8 +90,9 @@ class CairnStore(_Store):
         index: IndexConfig | None = None,
         ttl: TTLConfig | None = None,
         prefix: str = "cairn",
+        require_database: bool = False,
     ) -> None:
-        super().__init__(BlockingRunner(client), index, ttl, prefix)
+        super().__init__(BlockingRunner(client), index, ttl, prefix, require_database)
 
     @classmethod
     @contextmanager
@@ -82,10 +103,13 @@ class CairnStore(_Store):
         index: IndexConfig | None = None,
         ttl: TTLConfig | None = None,
         prefix: str = "cairn",
+        require_database: bool = False,
     ) -> Iterator[CairnStore]:
         """A store with a client of its own, which is closed in the end."""
         with connect(conn_string) as client:
-            yield cls(client, index=index, ttl=ttl, prefix=prefix)
+            yield cls(
+                client, index=index, ttl=ttl, prefix=prefix, require_database=require_database
+            )
 
 
 class AsyncCairnStore(_Store):
@@ -95,7 +119,7 @@ class AsyncCairnStore(_Store):
 
     Args:
         client: A `redis.asyncio.Redis` or `redis.asyncio.RedisCluster`.
-        index, ttl, prefix: As for `CairnStore`.
+        index, ttl, prefix, require_database: As for `CairnStore`.
     """
 
     def __init__(
@@ -105,8 +129,9 @@ class AsyncCairnStore(_Store):
         index: IndexConfig | None = None,
         ttl: TTLConfig | None = None,
         prefix: str = "cairn",
+        require_database: bool = False,
     ) -> None:
-        super().__init__(AsyncRunner(client), index, ttl, prefix)
+        super().__init__(AsyncRunner(client), index, ttl, prefix, require_database)
 
     @classmethod
     @asynccontextmanager
@@ -117,7 +142,10 @@ class AsyncCairnStore(_Store):
         index: IndexConfig | None = None,
         ttl: TTLConfig | None = None,
         prefix: str = "cairn",
+        require_database: bool = False,
     ) -> AsyncIterator[AsyncCairnStore]:
         """A store with a client of its own, which is closed in the end."""
         async with aconnect(conn_string) as client:
-            yield cls(client, index=index, ttl=ttl, prefix=prefix)
+            yield cls(
+                client, index=index, ttl=ttl, prefix=prefix, require_database=require_database
+            )

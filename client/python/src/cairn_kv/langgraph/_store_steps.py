@@ -19,6 +19,7 @@ from langgraph.store.base import (
 )
 from redis.exceptions import OutOfMemoryError
 
+from .._scripts import WRITE_ID_MS
 from .._steps import Call, Keys, Steps, Word
 from ._deadlines import to_ms
 from ._filters import in_namespace, matches
@@ -35,10 +36,10 @@ from ._items import (
     parts_of,
     ranges,
 )
-from ._thread import WRITE_ID_MS, script
+from ._thread import script
 from ._vectors import Vectors
 
-_WRITE = script("whole.lua", "store.lua")
+_WRITE = script("store.lua", whole=True)
 _TOUCH = script("touch.lua")
 _NAMES = script("names.lua")
 _PAGE = 100

@@ -15,7 +15,7 @@ cluster, are deleted together and have one deadline:
 | `e` namespace, transcript, seq       | an entry                                                  |
 | `b` digest                           | a value                                                   |
 | `l` digest                           | digests of a list's elements                              |
-| `revision`                           | counts writes, from a random number on                    |
+| `revision`                           | a random number from each write; pruning adds a leading 0 |
 
 A third key is there for some minutes after each write: its id. By that a write which comes twice
 is known.
@@ -23,35 +23,31 @@ is known.
 
 from __future__ import annotations
 
-from importlib import resources
-from uuid import uuid4
-
 from .._names import glob, quote, unquote_name
+from .._scripts import load, write_id
 from .._steps import Script, Word
-
-# redis-py repeats a command up to ten times, and waits for each reply for up to five seconds.
-WRITE_ID_MS = 300_000
+from .._within import Database
 
 CHECKPOINT, WRITES, TRANSCRIPT, ENTRY = b"c", b"w", b"t", b"e"
 
 
-def script(*names: str) -> Script:
-    """The script that these files make, one behind the other."""
-    folder = resources.files(__package__) / "scripts"
-    return Script("\n".join((folder / name).read_text("utf-8") for name in names))
+def script(name: str, *, whole: bool = False) -> Script:
+    return load(f"langgraph/scripts/{name}", whole=whole)
 
 
 class Thread:
     """The keys of one thread."""
 
-    def __init__(self, prefix: str, thread_id: str) -> None:
-        self.thread_id = thread_id
+    def __init__(self, prefix: str, thread_id: str, database: Database | None = None) -> None:
+        self.thread_id, self.database = thread_id, database
         self.data = f"{prefix}:thread:{{{quote(thread_id)}}}"
         self.index = f"{self.data}:index"
+        # Threads of two databases may have one id, and a client must not take one for the other.
+        self.identity = f"{database} {self.data}"
 
     def for_write(self) -> list[str]:
         """The keys of a write, with an id of its own."""
-        return [self.data, self.index, f"{self.data}:write:{uuid4().hex}"]
+        return [self.data, self.index, write_id(self.data)]
 
 
 def all_threads(prefix: str) -> str:

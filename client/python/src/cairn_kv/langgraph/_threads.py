@@ -11,13 +11,13 @@ from langgraph.checkpoint.base import CheckpointTuple, get_checkpoint_id
 from langgraph.checkpoint.serde.base import SerializerProtocol
 from redis.exceptions import ClusterCrossSlotError, RedisClusterException
 
+from .._scripts import WRITE_ID_MS
 from .._steps import Call, Keys, Steps, Word
 from ._checkpoints import Checkpoints
 from ._records import Record, Stored, read, steadily
 from ._sweep import Id, keep_latest, sweep, with_ancestors
 from ._thread import (
     CHECKPOINT,
-    WRITE_ID_MS,
     Thread,
     all_threads,
     exactly,
@@ -30,9 +30,9 @@ from ._torn import without_torn_checkpoints
 from ._values import is_delta_snapshot
 
 _DELETE = script("delete.lua")
-_COPY = script("whole.lua", "copy.lua")
+_COPY = script("copy.lua", whole=True)
 _DUMP = script("dump.lua")
-_RESTORE = script("whole.lua", "restore.lua")
+_RESTORE = script("restore.lua", whole=True)
 _PAGE = 32
 
 
@@ -45,7 +45,7 @@ def threads(checkpoints: Checkpoints) -> Steps[list[Thread]]:
 def delete(checkpoints: Checkpoints, thread_id: str) -> Steps[None]:
     thread = checkpoints.thread(thread_id)
     yield from _DELETE.call(thread.for_write(), [WRITE_ID_MS])
-    checkpoints.memory.forget(thread.thread_id)
+    checkpoints.memory.forget(thread.identity)
 
 
 def copy(checkpoints: Checkpoints, source_id: str, target_id: str) -> Steps[None]:

@@ -9,6 +9,7 @@ the item writes that document too, and both expire together. It holds:
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import json
 import struct
@@ -18,13 +19,20 @@ from typing import Any
 from langgraph.store.base import IndexConfig, PutOp, ensure_embeddings, get_text_at_path
 from redis.exceptions import ResponseError
 
+from .._commands import Idempotent
 from .._names import glob
-from .._repeats import Idempotent
 from .._steps import Call, Keys, Local, Steps, Word, pause
 from ._items import Namespace, all_vectors, as_stored, name_of_vectors
 
 _INDEXING_PAUSE_S = 0.02
 _STALLED_S = 30
+
+
+class CairnIndexConfig(IndexConfig, total=False):
+    """LangGraph's `index` of a store, with Cairn's own option."""
+
+    approximate: bool
+    """Search many items much faster, and miss a few of the nearest."""
 
 
 class Vectors:
@@ -39,8 +47,17 @@ class Vectors:
         self._model = ensure_embeddings(config["embed"])
         self._fields = config.get("fields") or ["$"]
         self._prefix = prefix
-        self._index = f"{all_vectors(prefix)}{self._dims}"
+        self._is_approximate = bool(config.get("approximate"))
+        # Each kind has its own index, so the option also holds for items that are there already.
+        kind = ":approximate" if self._is_approximate else ""
+        self._index = f"{all_vectors(prefix)}{self._dims}{kind}"
         self._is_created = False
+
+    def elsewhere(self) -> Vectors:
+        """The same for another database, which may lack the index."""
+        other = copy.copy(self)
+        other._is_created = False
+        return other
 
     def create(self) -> Steps[None]:
         """Have the server index the vectors, and wait until it has those that were there."""
@@ -64,7 +81,8 @@ class Vectors:
         self._is_created = True
 
     def _define(self) -> Steps[None]:
-        vector = ["VECTOR", "FLAT", "6", "TYPE", "FLOAT32", "DIM", str(self._dims)]
+        kind = ["HNSW", "8", "APPROXIMATE", "YES"] if self._is_approximate else ["FLAT", "6"]
+        vector = ["VECTOR", *kind, "TYPE", "FLOAT32", "DIM", str(self._dims)]
         try:
             yield Call(
                 Idempotent("FT.CREATE"),

@@ -1,8 +1,8 @@
 -- Writes to a thread: all of it or nothing.
 --
 -- KEYS: the thread's data, its index, the id of this write.
--- ARGV: how long the id is kept, the thread's deadline (0: as it is), the first revision of a new
---       thread, two lists, a member of the index, and two lists more. Each is behind its length:
+-- ARGV: how long the id is kept, the thread's deadline (0: as it is), its new revision,
+--       two lists, a member of the index, and two lists more. Each is behind its length:
 --       blobs that the client has not sent, as they should be here; fields with the values they must
 --       have ('': absent); fields with what is appended to them; fields with their values.
 local data, index, id = KEYS[1], KEYS[2], KEYS[3]
@@ -43,7 +43,8 @@ from, to = list(2)
 for i = from, to, 2 do set(ARGV[i], (redis.call('HGET', data, ARGV[i]) or '') .. ARGV[i + 1]) end
 from, to = list(2)
 for i = from, to, 2 do set(ARGV[i], ARGV[i + 1]) end
-set('revision', string.format('%.0f', (redis.call('HGET', data, 'revision') or ARGV[3]) + 1))
+-- A count would be equal in two branches that have written equally often.
+set('revision', ARGV[3])
 if ARGV[2] ~= '0' then
     expire(data, ARGV[2])
     expire(index, ARGV[2])

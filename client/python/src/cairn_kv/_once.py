@@ -1,0 +1,78 @@
+"""The words of the prefix CAIRN.ONCE: an id, and a time by the cluster's clock."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import time
+from typing import NamedTuple
+
+# Clocks drift, and the server behind an address may be upgraded.
+_ASK_AFTER_S = 60
+_ASK_AFTER_REFUSAL_S = 1
+# Connections to one cluster differ by less than this about its time.
+_AHEAD_US_MAX = 1_000_000
+
+
+class Stamp(NamedTuple):
+    """The name of one request. A shard keeps the replies of each id's newest time."""
+
+    id: str
+    time_us: int
+
+    @staticmethod
+    def take(now_us: int) -> Stamp:
+        """Reuse the id that was freed last, so that shards keep few receipts."""
+        try:
+            last = _free.pop()
+        except IndexError:
+            last = None
+        if last is None or last.time_us > now_us + _AHEAD_US_MAX:
+            return Stamp(secrets.token_urlsafe(12), now_us)
+        return Stamp(last.id, max(now_us, last.time_us + 1))
+
+    def free(self) -> None:
+        """Give back the id of an answered request. Any other request may still be under way."""
+        _free.append(self)
+
+    def prefix(self, step: int) -> tuple[str, str, str]:
+        return "CAIRN.ONCE", self.id, f"{self.time_us}-{step}" if step else str(self.time_us)
+
+
+_free: list[Stamp] = []
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_free.clear)
+
+
+class Clock:
+    """The cluster's time, as one connection has learnt it from the bare CAIRN.ONCE."""
+
+    def __init__(self) -> None:
+        self._offset_us: int | None = None
+        self._ask_at_s = 0.0
+        # The server does not know the command: Redis, Valkey or an older Cairn.
+        self.is_unsupported = False
+
+    @property
+    def is_due(self) -> bool:
+        return time.monotonic() >= self._ask_at_s
+
+    def now_us(self) -> int | None:
+        """None while the server does not offer the prefix."""
+        return None if self._offset_us is None else _monotonic_us() + self._offset_us
+
+    def learn(self, reply: object) -> None:
+        """Take the server's time, or its error."""
+        self._offset_us = reply - _monotonic_us() if isinstance(reply, int) else None
+        self.is_unsupported = is_unknown_prefix(reply)
+        is_refused = self._offset_us is None and not self.is_unsupported
+        self._ask_at_s = time.monotonic() + (_ASK_AFTER_REFUSAL_S if is_refused else _ASK_AFTER_S)
+
+
+def is_unknown_prefix(error: object) -> bool:
+    text = str(error).lower()
+    return text.startswith("unknown command") and "cairn.once" in text[:32]
+
+
+def _monotonic_us() -> int:
+    return time.monotonic_ns() // 1000

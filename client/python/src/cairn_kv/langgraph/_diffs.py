@@ -1,0 +1,240 @@
+"""The changed keys of a database, read as items, threads and files.
+
+Keys are known by their form, whatever their prefix. So one diff covers all savers, stores and
+backends that use the database.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any, Literal, NamedTuple
+
+from .._databases import fields
+from .._files import File, Volume
+from .._merges import Change
+from .._names import as_bytes, unquote_name
+from .._steps import Call, Pipeline, Steps, Word, raise_errors
+from . import _items, _thread
+from ._items import Namespace, Root, Stored
+
+_KEYS_AT_ONCE = 500
+_PARTS_AT_ONCE = 100_000
+# The only value of a thread that is needed here is its revision.
+_THREAD_VALUE_BYTES = 128
+
+_TAG = rb"(?P<prefix>.*):%b:\{(?P<tag>[^{}]+)\}"
+_FORMS = {
+    "thread": _TAG % b"thread" + rb"(:index)?",
+    "item": _TAG % b"store" + rb":item:(?P<name>.*%00.*)",
+    "vectors": _TAG % b"vectors" + rb":(?P<name>.*%00.*)",
+    "names": _TAG % b"store" + rb":(index|deadlines)",
+    "file": _TAG % b"files" + rb":file:(?P<name>.+)",
+}
+_PATTERNS = {kind: re.compile(form, re.DOTALL) for kind, form in _FORMS.items()}
+# The ids of writes and merges, and a volume's index, say nothing that other keys do not.
+_HIDDEN = re.compile(rb".*(\}:write:[0-9a-f]{32}|:files:\{[^{}]+\}:index)", re.DOTALL)
+
+
+class ItemChange(NamedTuple):
+    """An item of a store with its two values. None stands for a missing item."""
+
+    namespace: Namespace
+    key: str
+    old: dict[str, Any] | None
+    new: dict[str, Any] | None
+
+
+class ThreadChange(NamedTuple):
+    """A thread, with the ids of the checkpoints that it has gained and lost, the oldest first."""
+
+    thread_id: str
+    kind: Literal["added", "changed", "removed"]
+    added_checkpoints: list[str]
+    removed_checkpoints: list[str]
+
+
+class FileChange(NamedTuple):
+    """A file with its two contents. None stands for a missing file."""
+
+    volume: str
+    path: str
+    old: bytes | None
+    new: bytes | None
+
+
+@dataclass
+class Diff:
+    """The changes of a database. `keys` are those that belong to no item, thread or file."""
+
+    items: list[ItemChange] = field(default_factory=list)
+    threads: list[ThreadChange] = field(default_factory=list)
+    files: list[FileChange] = field(default_factory=list)
+    keys: list[bytes] = field(default_factory=list)
+
+    def __bool__(self) -> bool:
+        """Whether anything has changed."""
+        return bool(self.items or self.threads or self.files or self.keys)
+
+    def __str__(self) -> str:
+        """A line for each change. It has no values, so it may be logged."""
+        lines = [f"{_kind(x.old, x.new)} item {x.namespace} {x.key!r}" for x in self.items]
+        lines += [f"{one.kind} thread {one.thread_id!r}" for one in self.threads]
+        lines += [f"{_kind(one.old, one.new)} file {one.path!r}" for one in self.files]
+        return "\n".join(lines + [f"changed key {key!r}" for key in self.keys])
+
+
+@dataclass
+class Unit:
+    """An item, a thread or a file: keys that make sense only together."""
+
+    kind: Literal["item", "thread", "file"]
+    keys: list[str]
+    # The sorted sets that have `name`: an index, and for an item the deadlines.
+    lists: list[str] = field(default_factory=list)
+    name: bytes = b""
+    # The string of an item or a file, or the revision of a thread, if it has changed.
+    main: Change | None = None
+    vectors: list[Change] = field(default_factory=list)
+    deadline: Change | None = None
+    shown: ItemChange | ThreadChange | FileChange | None = None
+
+
+class Changes:
+    """The units that have changed in any way, by their first keys, and all other changed keys."""
+
+    def __init__(self) -> None:
+        self.units: dict[str, Unit] = {}
+        self.others: set[bytes] = set()
+
+    def diff(self) -> Diff:
+        return _diff(self.units.values(), self.others)
+
+    def diff_of(self, keys: set[bytes]) -> Diff:
+        """The part that these keys belong to."""
+        units = [unit for unit in self.units.values() if keys & {*map(as_bytes, unit.keys)}]
+        shown = {as_bytes(key) for unit in units if unit.shown for key in unit.keys}
+        return _diff(units, keys - shown)
+
+    def read(self, kind: str, key: re.Match[bytes], parts: list[Change]) -> None:
+        """Note the changes of a key. A `ValueError` says that it only looks like one of ours."""
+        prefix, tag = key["prefix"].decode(), unquote_name(key["tag"].decode())
+        name = unquote_name((key.groupdict().get("name") or b"").decode())
+        if kind == "thread":
+            self._read_thread(_thread.Thread(prefix, tag), key[0].decode(), parts)
+        elif kind == "file":
+            self._read_file(prefix, tag, name, key[0].decode(), parts)
+        elif kind == "item":
+            self._read_item(Root(prefix, tag), as_bytes(name), parts)
+        elif kind == "vectors":
+            self._item(Root(prefix, tag), as_bytes(name)).vectors = parts
+        else:
+            self._read_names(Root(prefix, tag), key[0].decode(), parts)
+
+    def _item(self, root: Root, name: bytes) -> Unit:
+        unit = Unit("item", root.keys(name), [root.index, root.deadlines], name)
+        return self.units.setdefault(unit.keys[0], unit)
+
+    def _read_item(self, root: Root, name: bytes, parts: list[Change]) -> None:
+        for part in parts:
+            old, new = (None if one is None else Stored.unpack(one) for one in part[1:])
+            unit = self._item(root, name)
+            unit.main = part
+            if _without_times(part.old) != _without_times(part.new):
+                values = (None if one is None else one.value for one in (old, new))
+                unit.shown = ItemChange(*_items.parts_of(name), *values)
+
+    def _read_names(self, root: Root, key: str, parts: list[Change]) -> None:
+        for part in parts:
+            if part.part is None or b"\0" not in part.part:
+                raise ValueError(key)
+            unit = self._item(root, part.part)
+            if key == root.deadlines:
+                unit.deadline = part
+
+    def _read_file(
+        self, prefix: str, volume: str, path: str, key: str, parts: list[Change]
+    ) -> None:
+        for part in parts:
+            old, new = (None if one is None else File.unpack(one).content for one in part[1:])
+            shown = FileChange(volume, path, old, new) if old != new else None
+            lists = [Volume(prefix, volume).index]
+            self.units[key] = Unit("file", [key], lists, as_bytes(path), part, shown=shown)
+
+    def _read_thread(self, thread: _thread.Thread, key: str, parts: list[Change]) -> None:
+        # The data come before the index, and say all.
+        if not parts or thread.data in self.units:
+            return
+        [revision] = (part for part in parts if part.part == b"revision" and key == thread.data)
+        added = _checkpoints(part for part in parts if part.old is None)
+        removed = _checkpoints(part for part in parts if part.new is None)
+        shown = ThreadChange(thread.thread_id, _kind(*revision[1:]), added, removed)
+        self.units[key] = Unit("thread", [thread.data, thread.index], main=revision, shown=shown)
+
+
+def diff(snapshot: str | None) -> Steps[Diff]:
+    return (yield from changes(snapshot)).diff()
+
+
+def changes(snapshot: str | None) -> Steps[Changes]:
+    """The changes of the database since a snapshot, or else since its fork."""
+    since: list[Word] = ["BASE"] if snapshot is None else ["SNAPSHOT", snapshot]
+    found, ours = Changes(), []
+    for key in sorted((yield from _changed_keys(since))):
+        forms = [(kind, at) for kind, one in _PATTERNS.items() if (at := one.fullmatch(key))]
+        ours += forms[:1]
+        if not forms and not _HIDDEN.fullmatch(key):
+            found.others.add(key)
+    for start in range(0, len(ours), _KEYS_AT_ONCE):
+        some = ours[start : start + _KEYS_AT_ONCE]
+        replies = yield Pipeline([_values(kind, match[0], since) for kind, match in some])
+        for (kind, match), reply in zip(some, raise_errors(replies), strict=True):
+            page = fields(reply)
+            parts = [*page["changes"]]
+            # The server also ends a page by its size.
+            while len(parts) < page["count"]:
+                page = fields((yield _values(kind, match[0], since, len(parts))))
+                parts += page["changes"]
+            try:
+                found.read(kind, match, [Change(*one) for one in parts])
+            except ValueError:
+                found.others.add(match[0])
+    return found
+
+
+def _changed_keys(since: list[Word]) -> Steps[set[bytes]]:
+    cursor, found = b"0", set[bytes]()
+    while True:
+        cursor, *lists = yield Call("CAIRN.DB", "DIFF", cursor, *since, "COUNT", 1000)
+        found.update(*lists)
+        if cursor == b"0":
+            return found
+
+
+def _values(kind: str, key: bytes, since: list[Word], offset: int = 0) -> Call:
+    cut: list[Word] = ["MAXLEN", _THREAD_VALUE_BYTES] if kind == "thread" else []
+    return Call("CAIRN.DB", "CHANGES", key, *since, "LIMIT", offset, _PARTS_AT_ONCE, *cut)
+
+
+def _diff(units: Iterable[Unit], others: Iterable[bytes]) -> Diff:
+    shown = [unit.shown for unit in sorted(units, key=lambda unit: unit.keys)]
+    return Diff(
+        [one for one in shown if isinstance(one, ItemChange)],
+        [one for one in shown if isinstance(one, ThreadChange)],
+        [one for one in shown if isinstance(one, FileChange)],
+        sorted(others),
+    )
+
+
+def _checkpoints(parts: Iterable[Change]) -> list[str]:
+    names = (part.part or b"" for part in parts)
+    return sorted(_thread.parts_of(one)[-1] for one in names if one.startswith(_thread.CHECKPOINT))
+
+
+def _without_times(packed: bytes | None) -> bytes | None:
+    return packed and packed.split(b" ", 2)[2]
+
+
+def _kind(old: object, new: object) -> Literal["added", "changed", "removed"]:
+    return "added" if old is None else "removed" if new is None else "changed"
