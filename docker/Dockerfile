@@ -8,4 +8,4 @@ ENV CAIRN_DIR=/data CAIRN_BIND=0.0.0.0 CAIRN_HTTP_BIND=0.0.0.0 CAIRN_PROTECTED_M
 VOLUME /data
 EXPOSE 6379/tcp 7379/tcp 8379/tcp 16379/udp
 HEALTHCHECK --interval=5s --timeout=3s --start-period=30s CMD ["/cairn", "health"]
-ENTRYPOINT ["/cairn"]
+ENTRYPOINT ["/entrypoint"]

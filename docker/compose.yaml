@@ -13,27 +13,38 @@ x-environment: &environment
   CAIRN_CLUSTER_SECRET_FILE: /secret/cluster # made by the first node that starts, and kept
   CAIRN_MEMORY: ${CAIRN_MEMORY:-1gb}
   CAIRN_REQUIREPASS: ${CAIRN_REQUIREPASS:-} # without one, all in the network may connect
+  CAIRN_SENTINEL_PORT: 26379
+  CAIRN_SENTINEL_MASTER_NAME: ${CAIRN_SENTINEL_MASTER_NAME:-mymaster}
+  CAIRN_SENTINEL_PASSWORD: ${CAIRN_SENTINEL_PASSWORD:-}
 services:
   node-1:
     <<: *node
-    environment: { <<: *environment, CAIRN_ADVERTISE: node-1, CAIRN_CLIENT_ADVERTISE: "${CAIRN_HOST:-localhost}:6379" }
+    environment: { <<: *environment, CAIRN_ADVERTISE: node-1, CAIRN_CLIENT_ADVERTISE: "${CAIRN_HOST:-localhost}:6379",
+      CAIRN_SENTINEL_ADVERTISE: "${CAIRN_HOST:-localhost}:26379" }
     volumes: ["node-1:/data", "secret:/secret"]
-    ports: ["${CAIRN_HOST:-127.0.0.1}:6379:6379", "${CAIRN_HOST:-127.0.0.1}:7379:7379", "${CAIRN_HOST:-127.0.0.1}:8379:8379"]
+    ports: ["${CAIRN_HOST:-127.0.0.1}:6379:6379", "${CAIRN_HOST:-127.0.0.1}:7379:7379", "${CAIRN_HOST:-127.0.0.1}:8379:8379",
+      "${CAIRN_HOST:-127.0.0.1}:26379:26379"]
   node-2:
     <<: *node
-    environment: { <<: *environment, CAIRN_ADVERTISE: node-2, CAIRN_CLIENT_ADVERTISE: "${CAIRN_HOST:-localhost}:6380" }
+    environment: { <<: *environment, CAIRN_ADVERTISE: node-2, CAIRN_CLIENT_ADVERTISE: "${CAIRN_HOST:-localhost}:6380",
+      CAIRN_SENTINEL_ADVERTISE: "${CAIRN_HOST:-localhost}:26380" }
     volumes: ["node-2:/data", "secret:/secret"]
-    ports: ["${CAIRN_HOST:-127.0.0.1}:6380:6379", "${CAIRN_HOST:-127.0.0.1}:7380:7379", "${CAIRN_HOST:-127.0.0.1}:8380:8379"]
+    ports: ["${CAIRN_HOST:-127.0.0.1}:6380:6379", "${CAIRN_HOST:-127.0.0.1}:7380:7379", "${CAIRN_HOST:-127.0.0.1}:8380:8379",
+      "${CAIRN_HOST:-127.0.0.1}:26380:26379"]
   node-3:
     <<: *node
-    environment: { <<: *environment, CAIRN_ADVERTISE: node-3, CAIRN_CLIENT_ADVERTISE: "${CAIRN_HOST:-localhost}:6381" }
+    environment: { <<: *environment, CAIRN_ADVERTISE: node-3, CAIRN_CLIENT_ADVERTISE: "${CAIRN_HOST:-localhost}:6381",
+      CAIRN_SENTINEL_ADVERTISE: "${CAIRN_HOST:-localhost}:26381" }
     volumes: ["node-3:/data", "secret:/secret"]
-    ports: ["${CAIRN_HOST:-127.0.0.1}:6381:6379", "${CAIRN_HOST:-127.0.0.1}:7381:7379", "${CAIRN_HOST:-127.0.0.1}:8381:8379"]
+    ports: ["${CAIRN_HOST:-127.0.0.1}:6381:6379", "${CAIRN_HOST:-127.0.0.1}:7381:7379", "${CAIRN_HOST:-127.0.0.1}:8381:8379",
+      "${CAIRN_HOST:-127.0.0.1}:26381:26379"]
   node-4:
     <<: *node
-    environment: { <<: *environment, CAIRN_ADVERTISE: node-4, CAIRN_CLIENT_ADVERTISE: "${CAIRN_HOST:-localhost}:6382" }
+    environment: { <<: *environment, CAIRN_ADVERTISE: node-4, CAIRN_CLIENT_ADVERTISE: "${CAIRN_HOST:-localhost}:6382",
+      CAIRN_SENTINEL_ADVERTISE: "${CAIRN_HOST:-localhost}:26382" }
     volumes: ["node-4:/data", "secret:/secret"]
-    ports: ["${CAIRN_HOST:-127.0.0.1}:6382:6379", "${CAIRN_HOST:-127.0.0.1}:7382:7379", "${CAIRN_HOST:-127.0.0.1}:8382:8379"]
+    ports: ["${CAIRN_HOST:-127.0.0.1}:6382:6379", "${CAIRN_HOST:-127.0.0.1}:7382:7379", "${CAIRN_HOST:-127.0.0.1}:8382:8379",
+      "${CAIRN_HOST:-127.0.0.1}:26382:26379"]
     profiles: [four]
 networks: { default: { name: "${CAIRN_PROJECT:-cairn}" } }
 volumes: { node-1: , node-2: , node-3: , node-4: , secret: }

@@ -80,6 +80,13 @@ printf 'FROM scratch\nADD rootfs.tar /\n' >"$context/Dockerfile"
 docker build --quiet --tag cairn-smoke-client "$context" >/dev/null 2>&1
 rm -r "$context"
 
+docker run --detach --name "$CAIRN_PROJECT-other" --network none cairn-smoke \
+    redis-server --maxmemory 64mb --save 60 1 --dir ./ --port 7000 --requirepass secret >/dev/null
+timeout 30 sh -c "until docker exec $CAIRN_PROJECT-other /cairn health --ready 2>/dev/null; do sleep 0.2; done"
+docker exec "$CAIRN_PROJECT-other" sh -c 'redis-cli -p 7000 -a secret ping | grep -q PONG'
+docker rm --force --volumes "$CAIRN_PROJECT-other" >/dev/null
+say "the image takes the command and the health check of Redis's"
+
 cluster up
 docker run --detach --name "$CAIRN_PROJECT-client" --network "$network" cairn-smoke-client /sleep 900 >/dev/null
 write ask 6379
@@ -96,8 +103,9 @@ say "a second up starts no more"
 
 # As the runbook says. Only its owner may read a backup.
 backups=$(mktemp -d)
-(umask 077 && docker exec "$(container node-1)" /cairn backup --quiet --to - >"$backups/cairn.backup")
-docker run --rm -i -v "$CAIRN_PROJECT-restored:/data" cairn-smoke restore --from - --dir /data <"$backups/cairn.backup"
+backup=$(cluster backup "$backups")
+[ "$(stat --format %a "$backup")" = 600 ]
+docker run --rm -i -v "$CAIRN_PROJECT-restored:/data" cairn-smoke restore --from - --dir /data <"$backup"
 docker run --rm -v "$CAIRN_PROJECT-restored:/data" cairn-smoke check --dir /data >/dev/null
 say "a backup was restored into a volume"
 
@@ -146,3 +154,25 @@ CAIRN_IMAGE=cairn-smoke-next cluster up
 [ "$(cluster ps --quiet | wc -l)" = 3 ]
 check 6379
 say "the fourth was taken out, and is stopped"
+
+refused() { # TEXT ARGUMENT...
+    local said
+    if said=$(cluster "${@:2}" 2>&1); then return 1; fi
+    grep --quiet "$1" <<<"$said"
+}
+docker rm --force "$CAIRN_PROJECT-client" "$CAIRN_PROJECT-other" >/dev/null
+cluster stop node-1
+backup=$(cluster backup "$backups")
+[ "$(ask 6380 set later 1)" = OK ]
+head --bytes -1 "$backup" >"$backups/short"
+refused "cannot be restored" restore "$backups/short"
+refused "has data" restore "$backup"
+cluster down
+refused "has data" restore "$backup"
+refused "no node is ready" backup "$backups"
+cluster down --volumes
+cluster restore "$backup"
+[ "$(ask 6380 exists later)" = 0 ]
+write ask 6381
+for port in 6379 6380 6381; do check $port; done
+say "a backup was taken with one node down, and a new cluster has its keys"

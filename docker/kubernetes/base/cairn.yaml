@@ -1,10 +1,36 @@
-# Clients ask the service `cairn`: any pod takes any command.
+# docker/kubernetes/render makes this file from the chart.
+---
+# Every write needs two of a shard's three replicas.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: cairn
+  labels: { app: cairn, app.kubernetes.io/name: cairn, app.kubernetes.io/instance: "cairn" }
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app: cairn }
+---
+# Only a new node needs these. They stand outside the pods' template, so a change restarts nobody.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: cairn-members
+  labels: { app: cairn, app.kubernetes.io/name: cairn, app.kubernetes.io/instance: "cairn" }
+data:
+  CAIRN_JOIN: cairn-0.cairn-peers:16379,cairn-1.cairn-peers:16379,cairn-2.cairn-peers:16379
+  CAIRN_EXPECT: "3"
+  CAIRN_SHARDS: "1"
+  CAIRN_REPLICAS: "3"
+---
+# Clients ask this service: any pod takes any command.
 apiVersion: v1
 kind: Service
 metadata:
   name: cairn
-  labels: { app: cairn }
+  labels: { app: cairn, app.kubernetes.io/name: cairn, app.kubernetes.io/instance: "cairn" }
 spec:
+  type: ClusterIP
   selector: { app: cairn }
   ports:
     - { name: redis, port: 6379, targetPort: redis }
@@ -15,7 +41,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: cairn-peers
-  labels: { app: cairn }
+  labels: { app: cairn, app.kubernetes.io/name: cairn, app.kubernetes.io/instance: "cairn" }
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -24,21 +50,16 @@ spec:
     - { name: peers, port: 16379, protocol: UDP }
     - { name: http, port: 8379 }
 ---
-# Two of three must be there for every write.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: cairn
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: { app: cairn }
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: cairn
-  labels: { app: cairn }
+  labels: { app: cairn, app.kubernetes.io/name: cairn, app.kubernetes.io/instance: "cairn" }
+  # The chart judges an upgrade by these.
+  annotations:
+    cairn/replicas: "3"
+    cairn/shards: "1"
+    cairn/persistence: '{"enabled":true,"size":"10Gi","storageClass":""}'
 spec:
   serviceName: cairn-peers
   replicas: 3
@@ -48,20 +69,39 @@ spec:
     matchLabels: { app: cairn }
   template:
     metadata:
-      labels: { app: cairn }
+      labels:
+        app: cairn
+        app.kubernetes.io/instance: cairn
+        app.kubernetes.io/name: cairn
     spec:
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 60
+      automountServiceAccountToken: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      terminationGracePeriodSeconds: 60
+      # The scheduler ignores the preferences below on machines without a zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: { app: cairn }
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: { app: cairn }
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: { app: cairn }
@@ -69,6 +109,9 @@ spec:
         - name: cairn
           image: cairn
           imagePullPolicy: IfNotPresent
+          command: [/cairn]
+          envFrom:
+            - configMapRef: { name: cairn-members }
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
@@ -77,9 +120,8 @@ spec:
             - { name: CAIRN_ADVERTISE, value: $(POD_NAME).cairn-peers }
             # Clients may be in another namespace.
             - { name: CAIRN_CLIENT_ADVERTISE, value: $(POD_NAME).cairn-peers.$(POD_NAMESPACE).svc }
-            - name: CAIRN_JOIN
-              value: cairn-0.cairn-peers:16379,cairn-1.cairn-peers:16379,cairn-2.cairn-peers:16379
-            - { name: CAIRN_EXPECT, value: "3" }
+            - name: CAIRN_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             - { name: CAIRN_MEMORY, value: 1gb }
             - name: CAIRN_CLUSTER_SECRET
               valueFrom: { secretKeyRef: { name: cairn, key: cluster-secret } }
@@ -106,12 +148,18 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
           resources:
-            requests: { cpu: 500m, memory: 1536Mi }
-            limits: { memory: 2Gi }
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 500m
+              memory: 1536Mi
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+          terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - { name: data, mountPath: /data }
   volumeClaimTemplates:

@@ -1,0 +1,81 @@
+# shellcheck shell=sh
+# The chart's hook. It does what no restart does, since the cluster keeps these facts itself.
+#   pre    takes the nodes out whose pods are about to go: else they would count in the majority for good
+#   post   sets the shards, their replicas and the memory limit
+# Each round looks at the cluster anew, so a hook that was interrupted may run again.
+# Further arguments are redis-cli's.
+set -u
+phase=$1
+shift
+flags=$*
+[ -z "${CAIRN_REQUIREPASS:-}" ] || export REDISCLI_AUTH="$CAIRN_REQUIREPASS"
+
+# shellcheck disable=SC2086 # One word a flag.
+ask() { timeout 30 redis-cli -e $flags -h "$host" "$@"; }
+order() { echo "$*" && ask "$@"; }
+
+# Sets `status`, with a line for each node and shard, from a node that stays and reaches the leader.
+look() {
+    for ordinal in $(seq 0 $((NODES - 1))); do
+        host=$NAME-$ordinal.$NAME-peers
+        if ask cairn.raft status | grep -A1 -x leader | grep -q '^[0-9]' && status=$(ask cairn.cluster status); then
+            status=$(echo "$status" | tr '{}' '\n')
+            shards=$(echo "$status" | grep -c '"shard":[1-9]')
+            return 0
+        fi
+    done
+    return 1
+}
+
+leaving() {
+    echo "$status" | grep '"address"' | while read -r line; do
+        ordinal=$(echo "$line" | sed -n "s/.*\"address\":\"$NAME-\([0-9]*\)\.$NAME-peers.*/\1/p")
+        [ "${ordinal:-0}" -lt "$NODES" ] || echo "$line" | sed 's/.*"node":"\([0-9]*\)".*/\1/'
+    done
+}
+
+# The steps return 0 when they are done, 1 after an error, and 2 while data move.
+take_out() {
+    nodes=$(leaving)
+    if [ -n "$nodes" ] && [ "$shards" -gt 0 ]; then
+        for node in $nodes; do
+            echo "$status" | grep "\"node\":\"$node\"" | grep -q '"is_draining":true' && continue
+            order cairn.cluster replicas "$REPLICAS_PER_SHARD" && order cairn.cluster drain "$node" || return 1
+            return 2
+        done
+        left=$(echo "$status" | grep '"shard":[1-9]' | grep -cE "\"(leader\":null|($(echo "$nodes" | xargs | tr ' ' '|'))\")")
+        [ "$left" = 0 ] || { echo "$left shards have no leader, or a replica on a node that leaves"; return 2; }
+    fi
+    for node in $nodes; do order cairn.raft remove "$node" || return 1; done
+}
+
+configure() {
+    if [ "$SHARDS" -gt 1 ] && [ "$SHARDS" -gt "$shards" ]; then
+        order cairn.cluster shards "$SHARDS" || return 1
+        return 2
+    elif [ "$shards" = 0 ]; then
+        order config set maxmemory "$MEMORY" || return 1
+    elif echo "$status" | grep -q '"is_moving":true'; then
+        return 2
+    else
+        order cairn.cluster replicas "$REPLICAS_PER_SHARD" || return 1
+    fi
+}
+
+errors=0
+while [ $errors -lt 60 ]; do
+    if look; then
+        take_out && { [ "$phase" = pre ] || configure; }
+    elif [ "$phase" = pre ] && ! getent hosts "$NAME-$NODES.$NAME-peers" >/dev/null; then
+        echo "The cluster does not answer, and no pod is to go. The upgrade goes on: it may be the remedy."
+    else
+        false
+    fi
+    case $? in
+    0) exit 0 ;;
+    1) errors=$((errors + 1)) ;;
+    esac
+    sleep 2
+done
+echo "Given up: mend what the errors above name, and upgrade again. Change TLS or Secrets apart from replicas." >&2
+exit 1

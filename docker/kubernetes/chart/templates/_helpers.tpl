@@ -1,0 +1,92 @@
+{{- define "cairn.name" -}}
+{{ .Values.fullnameOverride | default (contains "cairn" .Release.Name | ternary .Release.Name (print .Release.Name "-cairn")) }}
+{{- end }}
+
+{{- define "cairn.secret" -}}
+{{ .Values.auth.existingSecret | default (include "cairn.name" .) }}
+{{- end }}
+
+{{/* Selectors use `app` alone, so the pods of jobs must not have these labels. */}}
+{{- define "cairn.labels" -}}
+app: {{ include "cairn.name" . }}, app.kubernetes.io/name: cairn, app.kubernetes.io/instance: {{ quote .Release.Name }}
+{{- end }}
+
+{{- define "cairn.image" -}}
+image: {{ .Values.image.repository }}{{ with .Values.image.tag }}:{{ toJson . | trimAll "\"" }}{{ end }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+command: [/cairn]
+{{- end }}
+
+{{/* The fields that all pods share. */}}
+{{- define "cairn.pod" -}}
+enableServiceLinks: false
+automountServiceAccountToken: false
+securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- range $field, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" }}
+{{- if $value }}
+{{ $field }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The fields that all containers of jobs share. */}}
+{{- define "cairn.jobContainer" -}}
+resources: {{ toJson .Values.jobResources }}
+securityContext: {{ toJson .Values.securityContext }}
+terminationMessagePolicy: FallbackToLogsOnError
+{{- end }}
+
+{{/* A job logs in with the next four. Its Secrets are optional, since a hook may run before they are made. */}}
+{{- define "cairn.clientEnv" -}}
+{{- if .Values.auth.enabled -}}
+{ name: CAIRN_REQUIREPASS, valueFrom: { secretKeyRef: { name: {{ include "cairn.secret" . }}, key: password, optional: true } } }
+{{- end }}
+{{- end }}
+
+{{- define "cairn.clientFlags" -}}
+{{- if .Values.tls.existingSecret -}}
+--tls, --cacert, /tls/ca.crt{{ if .Values.tls.authClients }}, --cert, /tls/tls.crt, --key, /tls/tls.key{{ end }}
+{{- end }}
+{{- end }}
+
+{{- define "cairn.clientMount" -}}
+{{ if .Values.tls.existingSecret }}{ name: tls, mountPath: /tls }{{ end }}
+{{- end }}
+
+{{- define "cairn.clientVolume" -}}
+{{ with .Values.tls.existingSecret }}{ name: tls, secret: { secretName: {{ . }}, optional: true } }{{ end }}
+{{- end }}
+
+{{- define "cairn.memoryMi" -}}
+{{ mul (regexFind "[0-9]+" .Values.memory) (hasSuffix "gb" .Values.memory | ternary 1024 1) }}
+{{- end }}
+
+{{/* Room for the pool and the log: node/docs/sizing.md. */}}
+{{- define "cairn.roomMi" -}}
+{{ add (div (mul (include "cairn.memoryMi" .) 3) 2) 512 }}
+{{- end }}
+
+{{- define "cairn.quantity" -}}
+{{ if mod . 1024 }}{{ . }}Mi{{ else }}{{ div . 1024 }}Gi{{ end }}
+{{- end }}
+
+{{- define "cairn.resources" -}}
+{{- $resources := deepCopy (.Values.resources | default dict) }}
+{{- if not (or ($resources.requests).memory ($resources.limits).memory) }}
+{{- $limit := include "cairn.roomMi" . }}
+{{- $request := add (div (mul (include "cairn.memoryMi" .) 5) 4) 256 }}
+{{- if not .Values.persistence.enabled }}
+{{- $request = add $limit 512 }}
+{{- $limit = add $limit 1024 }}
+{{- end }}
+{{- range $kind, $mi := dict "requests" $request "limits" $limit }}
+{{- $resources = merge $resources (dict $kind (dict "memory" (include "cairn.quantity" $mi))) }}
+{{- end }}
+{{- end }}
+{{- toYaml $resources }}
+{{- end }}
+
+{{/* The annotations of the StatefulSet that runs, as JSON. Unlike its spec, `kubectl scale` leaves them alone. */}}
+{{- define "cairn.installed" -}}
+{{ lookup "apps/v1" "StatefulSet" .Release.Namespace (include "cairn.name" .) | dig "metadata" "annotations" dict | toJson }}
+{{- end }}

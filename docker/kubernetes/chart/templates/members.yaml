@@ -1,0 +1,12 @@
+{{- $name := include "cairn.name" . -}}
+# Only a new node needs these. They stand outside the pods' template, so a change restarts nobody.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-members
+  labels: { {{ include "cairn.labels" . }} }
+data:
+  CAIRN_JOIN: {{ range until (int .Values.replicas) }}{{ if . }},{{ end }}{{ $name }}-{{ . }}.{{ $name }}-peers:16379{{ end }}
+  CAIRN_EXPECT: {{ quote .Values.replicas }}
+  CAIRN_SHARDS: {{ quote .Values.shards }}
+  CAIRN_REPLICAS: {{ quote .Values.replicasPerShard }}

@@ -1,0 +1,53 @@
+{{- $name := include "cairn.name" . }}
+{{- $labels := merge (deepCopy .Values.monitoring.labels) (printf "{%s}" (include "cairn.labels" .) | fromYaml) }}
+{{- if .Values.monitoring.podMonitor }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ $name }}
+  labels: {{ toJson $labels }}
+spec:
+  selector:
+    matchLabels: { app: {{ $name }} }
+  podMetricsEndpoints:
+    - port: http
+      relabelings:
+        # The alerts and the dashboard expect this job.
+        - { action: replace, targetLabel: job, replacement: cairn }
+        # A pod's address changes with each restart.
+        - { action: replace, targetLabel: instance, sourceLabels: [namespace, pod], separator: / }
+      {{- if .Values.auth.enabled }}
+      basicAuth:
+        username: { name: {{ $name }}-monitor, key: username }
+        password: { name: {{ include "cairn.secret" . }}, key: password }
+---
+# The operator takes a user's name only from a Secret.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}-monitor
+  labels: {{ toJson $labels }}
+data:
+  username: {{ b64enc "default" }}
+      {{- end }}
+{{- end }}
+{{- if .Values.monitoring.alerts }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ $name }}
+  labels: {{ toJson $labels }}
+spec: {{- .Files.Get "files/monitoring/alerts.yml" | trim | nindent 2 }}
+{{- end }}
+{{- if .Values.monitoring.dashboard }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-dashboard
+  labels: {{ merge (dict "grafana_dashboard" "1") $labels | toJson }}
+data:
+  cairn.json: {{ .Files.Get "files/monitoring/grafana.json" | toJson }}
+{{- end }}

@@ -1,0 +1,71 @@
+{{- /* Values that pass the schema and cannot work. This file renders nothing. */}}
+{{- $name := include "cairn.name" . }}
+{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,43}[a-z0-9])?$" $name) }}
+{{- fail (printf "%s cannot name services and jobs: set fullnameOverride to at most 45 small letters, digits and dashes, a letter first" $name) }}
+{{- end }}
+
+{{- with .Values }}
+{{- if eq (int .replicas) 2 }}
+{{- fail "two nodes stop when either does: set replicas to 1, or to 3 or more" }}
+{{- end }}
+{{- if lt (int (include "cairn.memoryMi" $)) 16 }}
+{{- fail "memory is too small: give 16mb or more" }}
+{{- end }}
+{{- if and .auth.existingSecret (or .auth.password .sentinel.password) }}
+{{- fail "auth.existingSecret holds the passwords: leave auth.password and sentinel.password out" }}
+{{- end }}
+{{- if and .auth.password (not .auth.enabled) }}
+{{- fail "auth.password needs auth.enabled" }}
+{{- end }}
+{{- if and (or .sentinel.password .sentinel.passwordKey) (not .sentinel.auth) }}
+{{- fail "a password for the Sentinel port needs sentinel.auth" }}
+{{- end }}
+{{- if and .sentinel.passwordKey (not .auth.existingSecret) }}
+{{- fail "sentinel.passwordKey needs auth.existingSecret" }}
+{{- end }}
+{{- if and .tls.authClients (not .tls.existingSecret) }}
+{{- fail "tls.authClients needs tls.existingSecret" }}
+{{- end }}
+{{- if and .backup.schedule (not .backup.existingClaim) }}
+{{- fail "backup.schedule needs backup.existingClaim, the volume that gets the files" }}
+{{- end }}
+{{- if ne (empty .restore.file) (empty .restore.existingClaim) }}
+{{- fail "give both restore.file and restore.existingClaim, or neither" }}
+{{- end }}
+{{- if and .restore.file (gt (int .replicas) 1) }}
+{{- fail "each pod would restore a cluster of its own: install with replicas=1, then upgrade to more without restore" }}
+{{- end }}
+{{- if and (not .persistence.enabled) (gt (int .replicas) 1) (gt (int .shards) 1) (lt (int .replicasPerShard) 3) }}
+{{- fail "without persistence each restart of a pod would lose shards: set replicasPerShard to 3 or more" }}
+{{- end }}
+{{- range $option, $_ := .options }}
+{{- if regexMatch "^(dir|join|expect|(max)?memory|shards|replicas|(.*-)?port|(client-)?advertise|(requirepass|cluster-secret|sentinel-password)(-file)?|sentinel-master-name|tls-(cert-file|key-file|auth-clients))$" $option }}
+{{- fail (printf "the chart sets options.%s itself: leave it out, and see values.yaml" $option) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- $installed := include "cairn.installed" . | fromJson }}
+{{- with get $installed "cairn/replicas" }}
+{{- if ne (get $installed "cairn/persistence") (toJson $.Values.persistence) }}
+{{- /* Kubernetes would refuse it too, but only after the hook has taken nodes out. */}}
+{{- fail (printf "persistence cannot change: keep %s, or restore a backup into a new release" (get $installed "cairn/persistence")) }}
+{{- end }}
+{{- if lt (int $.Values.shards) (int (get $installed "cairn/shards")) }}
+{{- fail (printf "there can never be fewer shards: set shards to %s or more" (get $installed "cairn/shards")) }}
+{{- end }}
+{{- if and $.Values.restore.file (ne $.Values.restore.file (get $installed "cairn/restored")) }}
+{{- fail "this release has data already: restore into a new one" }}
+{{- end }}
+{{- $stale := list }}
+{{- /* The claims of pods that `kubectl scale` has added hold data. */}}
+{{- $running := lookup "apps/v1" "StatefulSet" $.Release.Namespace $name | dig "spec" "replicas" 0 }}
+{{- range untilStep (max (int .) $running | int) (int $.Values.replicas) 1 }}
+{{- with lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .) }}
+{{- $stale = append $stale .metadata.name }}
+{{- end }}
+{{- end }}
+{{- if $stale }}
+{{- fail (printf "a node that was taken out joins again only with an empty volume. First: kubectl --namespace %s delete pvc %s" $.Release.Namespace (join " " $stale)) }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,33 @@
+{{- $name := include "cairn.name" . -}}
+# Clients ask this service: any pod takes any command.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  labels: { {{ include "cairn.labels" . }} }
+  {{- with .Values.service.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
+spec:
+  type: {{ .Values.service.type }}
+  selector: { app: {{ $name }} }
+  ports:
+    - { name: redis, port: 6379, targetPort: redis }
+    - { name: direct, port: 7379, targetPort: direct }
+    {{- if .Values.sentinel.enabled }}
+    - { name: sentinel, port: 26379, targetPort: sentinel }
+    {{- end }}
+---
+# Names for the pods, also before they are ready: they find each other by them.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-peers
+  labels: { {{ include "cairn.labels" . }} }
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { app: {{ $name }} }
+  ports:
+    - { name: peers, port: 16379, protocol: UDP }
+    - { name: http, port: 8379 }
