@@ -72,8 +72,28 @@ class Nodes:
     def crash(self) -> None:
         """Kill the node that leads, and start it again once any other has taken over."""
         leader = next(filter(_leads, self._ports), self._ports[0])
-        self._processes[leader].kill()
-        self._processes[leader].wait()
+        self.kill(leader)
+        self.revive(leader)
+
+    def leader_of(self, database: str) -> int:
+        """The port of the node that leads a database. A user with that home is told."""
+        if len(self._ports) == 1:
+            return self._ports[0]
+        with redis.Redis.from_url(self.url) as client:
+            client.execute_command("ACL SETUSER asker on >secret +@all", f"home={database}")
+        with redis.Redis(port=self.direct_port, username="asker", password="secret") as client:
+            [[_, _, [_, direct_port, *_], *_]] = client.execute_command("CLUSTER", "SLOTS")
+        return int(direct_port) - 1000
+
+    def url_of_all(self, first: int) -> str:
+        ports = sorted(self._ports, key=lambda port: port != first)
+        return "redis://" + ",".join(f"127.0.0.1:{port}" for port in ports)
+
+    def kill(self, port: int) -> None:
+        self._processes[port].kill()
+        self._processes[port].wait()
+
+    def revive(self, leader: int) -> None:
         others = [port for port in self._ports if port != leader]
         until(lambda: not others or any(map(_leads, others)))
         self._processes[leader] = self._start(leader)
