@@ -228,6 +228,12 @@ impl Mem {
         }
     }
 
+    /// The same for so many bytes.
+    #[inline]
+    pub(crate) fn prefetch_bytes(&self, offset: u64, len: usize) {
+        (0..len as u64).step_by(64).for_each(|line| self.prefetch(offset + line));
+    }
+
     /// Fills in a block's CRC: by the writer for a block it has just made, by the committer for
     /// the rest of a sealed epoch.
     ///

@@ -5,7 +5,6 @@ use std::ops::Range;
 
 use crate::collection::Tree;
 use crate::error::{Result, StoreError};
-use crate::layout::pool::{OFFSET_MASK, list as layout};
 use crate::list::{Chunk, Item, Sequence, value};
 use crate::persist::Mem;
 
@@ -16,12 +15,6 @@ const LINE_BYTES: usize = 64;
 pub struct Placed<'a, const N: usize> {
     mem: &'a Mem,
     items: [Item<'a>; N],
-}
-
-#[inline]
-fn prefetch(mem: &Mem, offset: u64, len_bytes: usize) {
-    (0..len_bytes.div_ceil(LINE_BYTES))
-        .for_each(|line| mem.prefetch(offset + (line * LINE_BYTES) as u64));
 }
 
 impl<'a> Tree<'a> {
@@ -35,7 +28,7 @@ impl<'a> Tree<'a> {
         while let Some(&(place, _)) = wanted.peek() {
             let (_, [pointer], within) = Sequence::select(mem, root, place)?
                 .ok_or_else(|| StoreError::corrupt("a list that ends too early", root))?;
-            prefetch(mem, pointer & OFFSET_MASK, layout::LEN);
+            Chunk::prefetch(mem, pointer);
             let chunk = Chunk::read(mem, pointer)?;
             let (bytes, mut at) = (chunk.bytes(mem)?, chunk.position(mem, within)?);
             for (_, item) in wanted.by_ref() {
@@ -65,7 +58,7 @@ impl<'a, const N: usize> Placed<'a, N> {
     #[inline]
     pub fn prefetch(&self, at: usize, len_bytes: usize) {
         if let Item::Long(blob) = self.items[at] {
-            prefetch(self.mem, blob, LINE_BYTES + len_bytes);
+            self.mem.prefetch_bytes(blob, LINE_BYTES + len_bytes);
         }
     }
 

@@ -187,6 +187,10 @@ impl<const K: usize, const V: usize> Btree<K, V> {
             let (mut low, mut high) = (usize::from(!node.leaf), node.count);
             while low < high {
                 let middle = (low + high) / 2;
+                // Each step would wait for memory, so both that may follow are fetched meanwhile.
+                for next in [(low + middle) / 2, (middle + 1 + high) / 2] {
+                    Self::fetch(mem, &node, next, 0, false);
+                }
                 match reaches(&Self::first_below(mem, &node, middle)?)? {
                     true => low = middle + 1,
                     false => high = middle,

@@ -141,6 +141,25 @@ impl<'a> Tree<'a> {
         };
         if reverse { spot.walk_back(mem, root, &mut show) } else { spot.walk(mem, root, &mut show) }
     }
+
+    /// The same forwards, from the last name before `name` on.
+    ///
+    /// # Errors
+    /// As [`Tree::named_from`].
+    pub fn named_from_before(
+        &self,
+        name: &[u8],
+        visit: &mut dyn FnMut(&'a [u8], &'a [u8]) -> Result<bool>,
+    ) -> Result<()> {
+        let (mem, root, mut goes_on) = (self.mem(), self.roots.order, true);
+        let spot = seek_name(mem, root, name)?;
+        let mut show = |element| named(element, root).and_then(|(name, value)| visit(name, value));
+        spot.walk_back(mem, root, &mut |element| {
+            goes_on = show(element)?;
+            Ok(false)
+        })?;
+        if goes_on { spot.walk(mem, root, &mut show) } else { Ok(()) }
+    }
 }
 
 impl Edit<'_> {

@@ -248,6 +248,24 @@ impl Chunk {
         Ok(bytes.len())
     }
 
+    /// Asks the processor for all of a chunk. Its elements are reached one by one, and each would wait for memory.
+    #[inline]
+    pub fn prefetch(mem: &Mem, pointer: u64) {
+        mem.prefetch_bytes(pointer & OFFSET_MASK, layout::LEN);
+    }
+
+    /// The first element, for a search that only compares it. The far end of a long one is not looked at.
+    #[inline]
+    pub fn first<'a>(&self, mem: &'a Mem) -> Result<Item<'a>> {
+        match self.bytes(mem)? {
+            [layout::MIDDLE, low, high, rest @ ..] => {
+                let body = rest.get(..u16::from_le_bytes([*low, *high]).into());
+                body.map(Item::Inline).ok_or_else(|| self.broken())
+            }
+            bytes => Ok(self.after(bytes, 0)?.0),
+        }
+    }
+
     /// The element that begins at `from`, and where it ends.
     #[inline]
     pub fn after<'a>(&self, bytes: &'a [u8], from: usize) -> Result<(Item<'a>, usize)> {

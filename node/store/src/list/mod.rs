@@ -186,12 +186,9 @@ pub(crate) fn walk_far<'a>(
     from: u64,
     visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
 ) -> Result<()> {
-    const LINE_BYTES: usize = 64;
     let mut waiting = None;
     Sequence::walk(mem, root, from, false, &mut |_, &[pointer], rank| {
-        for line in (0..layout::LEN as u64).step_by(LINE_BYTES) {
-            mem.prefetch((pointer & OFFSET_MASK) + line);
-        }
+        Chunk::prefetch(mem, pointer);
         let go_on = match waiting {
             Some((pointer, skipped)) => walk_chunk(mem, pointer, skipped, visit)?,
             None => true,

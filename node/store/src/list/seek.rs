@@ -1,6 +1,6 @@
 //! Finding an element in a list whose elements stand in some order.
 
-use super::{Chunk, Item, Sequence, chunk_of, len, listpack_len, value, walk};
+use super::{Chunk, Item, Sequence, chunk_of, len, listpack_len, value, walk, walk_far};
 use crate::blob::{Record, Value};
 use crate::error::Result;
 use crate::heap::{Heap, Offset};
@@ -56,7 +56,7 @@ impl Spot {
                 (from, place) = (end, place + 1);
             }
         }
-        walk(mem, root, place, false, visit)
+        walk_far(mem, root, place, visit)
     }
 
     /// The same for the elements before it, backwards.
@@ -88,7 +88,7 @@ fn head<'a>(mem: &'a Mem, item: Item<'a>) -> Result<&'a [u8]> {
 
 #[inline]
 fn first_of<'a>(mem: &'a Mem, chunk: &Chunk) -> Result<&'a [u8]> {
-    head(mem, chunk.after(chunk.bytes(mem)?, 0)?.0)
+    head(mem, chunk.first(mem)?)
 }
 
 /// Where an element stands. `judge` says how one of the list's stands to it. Nearly all entries of a stream are sought
@@ -136,7 +136,10 @@ fn seek_by_halves<'a>(
     let reaches =
         |&[pointer]: &[u64; 1]| Ok(judge(first_of(mem, &Chunk::read(mem, pointer)?)?)?.is_le());
     match Sequence::last_where(mem, root, reaches)? {
-        Some(([pointer], place)) => seek_in(mem, Chunk::read(mem, pointer)?, place, judge),
+        Some(([pointer], place)) => {
+            Chunk::prefetch(mem, pointer);
+            seek_in(mem, Chunk::read(mem, pointer)?, place, judge)
+        }
         None => Ok(Spot::FIRST),
     }
 }

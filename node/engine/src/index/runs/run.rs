@@ -76,8 +76,13 @@ impl Run {
         from: &[u8],
         visit: &mut dyn FnMut(&[u8], Block<'a>) -> bool,
     ) -> Result<()> {
-        let (name, mut list) = (self.name(from, &[]), Vec::with_capacity(32));
-        let mut show = |mut page: Page<'a>| {
+        let (sought, mut list) = (self.name(from, &[]), Vec::with_capacity(32));
+        tree.named_from_before(&sought, &mut |name, bytes| {
+            if name.first_chunk() != Some(&self.prefix()) {
+                return Ok(*name < *sought);
+            }
+            let mut page = Page { name, bytes };
+            page.skip_to(from)?;
             while let Some(next) = page.take()? {
                 let block = next.read(&mut list)?;
                 if !visit(&list, block) {
@@ -85,10 +90,7 @@ impl Run {
                 }
             }
             Ok(true)
-        };
-        let mut first = self.page(tree, (&name, true))?.unwrap_or_default();
-        first.skip_to(from)?;
-        if show(first)? { self.pages(tree, (&name, false), show) } else { Ok(()) }
+        })
     }
 
     /// The same for the lists before a name, backwards.
