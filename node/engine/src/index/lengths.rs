@@ -31,6 +31,7 @@ pub(crate) fn set(edit: &mut Edit<'_>, number: Number, words: Option<u32>) -> Re
 }
 
 /// The lengths of one element.
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Row<'a> {
     pub(crate) first: Number,
     lengths: &'a [[u8; 2]],
@@ -51,10 +52,10 @@ impl Row<'_> {
 }
 
 /// Shows `visit` the rows from that of a document on, until it says `false`.
-pub(crate) fn walk(
-    tree: &Tree<'_>,
+pub(crate) fn walk<'a>(
+    tree: &Tree<'a>,
     from: Number,
-    mut visit: impl FnMut(Row<'_>) -> bool,
+    mut visit: impl FnMut(Row<'a>) -> bool,
 ) -> Result<()> {
     tree.named_from(&name(from), false, &mut |name, value| {
         let &[LENGTHS, a, b, c] = name else { return Ok(false) };

@@ -79,6 +79,11 @@ impl Budget {
         self.charge((allowed - work.left()) / LOOKS_AN_ELEMENT).map(|()| matches)
     }
 
+    /// Refuses work before it is begun, if it could not be ended.
+    pub(crate) fn may_charge(mut self, elements: u64) -> Outcome {
+        self.charge(elements)
+    }
+
     /// Refuses bytes before they are made, if they could not be kept.
     pub(crate) fn may_hold(mut self, bytes: u64) -> Outcome {
         self.hold(bytes)

@@ -49,6 +49,8 @@ pub(crate) struct Evaluation<'a> {
     pub(crate) tree: Tree<'a>,
     pub(crate) lists: Lists,
     known_blocks: BTreeMap<Vec<u8>, Blocks<'a>>,
+    /// The documents that have a term, for terms that stand in several fields.
+    pub(super) known_counts: BTreeMap<Vec<u8>, u64>,
     pub(crate) definition: &'a Definition,
     pub(crate) budget: Budget,
     /// The SLOP and the INORDER of the command.
@@ -71,6 +73,7 @@ impl<'a> Evaluation<'a> {
             tree,
             lists: Lists::of(&tree)?,
             known_blocks: BTreeMap::new(),
+            known_counts: BTreeMap::new(),
             definition,
             budget: Budget::new(cx.hold == Hold::Lock),
             slop: None,
@@ -169,8 +172,17 @@ impl<'a> Evaluation<'a> {
             Kind::Phrase(words) => self.phrase(node, words),
             Kind::And(parts) => self.all_of(node, parts),
             Kind::Or(parts) => {
-                let mut found = RoaringBitmap::new();
-                for part in parts {
+                // One set for all words costs less than joining a set of each.
+                let is_word = |part: &&Node| {
+                    matches!(part.kind, Kind::Word { .. }) && part.fields == parts[0].fields
+                };
+                let (mut terms, fields) =
+                    (Vec::new(), parts.first().and_then(|it| self.fields_of(it)));
+                for word in parts.iter().filter(is_word) {
+                    terms.extend(self.terms_in(word)?);
+                }
+                let mut found = self.with_terms(&terms, fields.as_deref())?;
+                for part in parts.iter().filter(|part| !is_word(part)) {
                     found |= self.matches(part)?;
                 }
                 Ok(found)
@@ -224,7 +236,7 @@ impl<'a> Evaluation<'a> {
             found.insert_range(1..=state.last as Number);
             return Ok(found);
         }
-        let mut found = Union::new();
+        let mut found = Union::default();
         if self.lists.are_packed() {
             self.charge(state.documents / POSTINGS_AN_ELEMENT)?;
             lengths::walk(&self.tree, 0, |row| {

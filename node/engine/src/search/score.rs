@@ -1,5 +1,7 @@
 //! How well documents match, as RediSearch 8 counts it. Scores are each node's own, and no part of the data.
 
+mod contenders;
+
 use std::collections::BTreeMap;
 
 use roaring::RoaringBitmap;
@@ -160,12 +162,16 @@ pub(crate) fn has_words(node: &Node) -> bool {
     }
 }
 
+/// Whether a document matches a part of a query only with all that is in it.
+fn needs_all(node: &Node) -> bool {
+    matches!(node.kind, Kind::And(_) | Kind::Phrase(_))
+}
+
 /// All that the parts of one query are scored with.
 struct Scoring<'s> {
     scorer: Scorer,
     /// The counts of all shards, if there are several.
     shared: Option<&'s Counts>,
-    documents: f64,
     average: f64,
     ranked: &'s Ranked,
     /// The words of each of these documents.
@@ -192,30 +198,53 @@ impl Evaluation<'_> {
         Ok(Counts { documents, words, with_term })
     }
 
-    /// The scores of the documents that a query has found.
+    /// The documents of all shards, and the words that each has on average.
+    fn totals(&self, shared: Option<&Counts>) -> Outcome<(f64, f64)> {
+        let state = State::of(&self.tree)?;
+        let (documents, words) =
+            shared.map_or((state.documents, state.words), |all| (all.documents, all.words));
+        Ok((documents as f64, words as f64 / documents.max(1) as f64))
+    }
+
+    /// The weight of a term.
+    fn rarity(
+        &mut self,
+        (term, blocks): (&[u8], &Blocks<'_>),
+        (scorer, shared): (Scorer, Option<&Counts>),
+    ) -> Outcome<f64> {
+        let with_term = match shared.and_then(|all| all.with_term.get(term)) {
+            Some(shared) => *shared,
+            None => self.documents_with(term, blocks)?,
+        };
+        Ok(scorer.rarity(self.totals(shared)?.0, with_term as f64))
+    }
+
+    /// The scores of the documents that a query has found: at least those of the `most` best.
     pub(crate) fn scores(
         &mut self,
-        root: &Node,
-        found: &RoaringBitmap,
+        (root, found): (&Node, &RoaringBitmap),
+        most: usize,
         (scorer, shared): (Scorer, Option<&Counts>),
     ) -> Outcome<Scores> {
+        let is_plain_sum = matches!(scorer, Scorer::Bm25Std | Scorer::Bm25StdNorm)
+            && self.definition.score == 1.0
+            && self.definition.score_field.is_none();
+        let contenders =
+            if is_plain_sum { self.contenders((root, found), most, shared)? } else { None };
+        let found = contenders.as_ref().unwrap_or(found);
         self.charge(2 * found.len() / POSTINGS_AN_ELEMENT)?;
         let ranked = Ranked::of(found);
         if scorer == Scorer::DocScore {
             let values = found.iter().map(|it| self.own_score(it)).collect::<Outcome<_>>()?;
             return Ok(Scores { numbers: ranked.numbers, values });
         }
-        let state = State::of(&self.tree)?;
-        let (documents, words) =
-            shared.map_or((state.documents, state.words), |all| (all.documents, all.words));
-        let (documents, lens) = (documents as f64, self.lens(&ranked.numbers, state.documents)?);
-        let average = words as f64 / documents.max(1.0);
-        let scoring = Scoring { scorer, shared, documents, average, ranked: &ranked, lens };
+        let lens = self.lens(&ranked.numbers, State::of(&self.tree)?.documents)?;
+        let scoring =
+            Scoring { scorer, shared, average: self.totals(shared)?.1, ranked: &ranked, lens };
         let mut values = vec![0.0; ranked.numbers.len()];
         self.add_scores(&scoring, (root, root.weight), found, &mut values)?;
-        let (numbers, definition) = (ranked.numbers, self.definition);
-        if scorer == Scorer::Bm25Std && definition.score == 1.0 && definition.score_field.is_none()
-        {
+        let numbers = ranked.numbers;
+        if is_plain_sum {
             return Ok(Scores { numbers, values });
         }
         for (value, number) in values.iter_mut().zip(&numbers) {
@@ -281,7 +310,7 @@ impl Evaluation<'_> {
         found: &RoaringBitmap,
         values: &mut [f64],
     ) -> Outcome {
-        let is_union = !matches!(node.kind, Kind::And(_) | Kind::Phrase(_));
+        let is_union = !needs_all(node);
         // DISMAX counts only the best of alternatives.
         let copied = if scoring.scorer == Scorer::DisMax { size_of_val(values) as u64 } else { 0 };
         self.budget.read(copied)?;
@@ -311,27 +340,11 @@ impl Evaluation<'_> {
                 let has_all = found.len() == numbers.len() as u64;
                 for term in self.terms_in(node)? {
                     let blocks = self.blocks(&term)?;
-                    let with_term = match scoring.shared.and_then(|all| all.with_term.get(&term)) {
-                        Some(shared) => *shared,
-                        None => self.documents_with(&term, &blocks)?,
-                    };
                     let weight =
-                        weight * scoring.scorer.rarity(scoring.documents, with_term as f64);
+                        weight * self.rarity((&term, &blocks), (scoring.scorer, scoring.shared))?;
                     // A pattern may have many terms, so each touches only its own documents.
                     let add = |places: &[u32], frequencies: &[u32]| {
                         let all = places.iter().map(|at| *at as usize).zip(frequencies);
-                        if has_all && scoring.scorer == Scorer::Bm25Std {
-                            // The usual search spends most of its time here, so this loop has no choices.
-                            let (lens, average) = (&scoring.lens[..], scoring.average);
-                            return all.for_each(|(at, &frequency)| {
-                                values[at] += weight
-                                    * Scorer::Bm25Std.share(
-                                        frequency.into(),
-                                        lens[at].into(),
-                                        average,
-                                    );
-                            });
-                        }
                         for (at, &frequency) in
                             all.filter(|(at, _)| has_all || found.contains(numbers[*at]))
                         {
@@ -349,7 +362,7 @@ impl Evaluation<'_> {
         };
         for part in parts.iter().filter(|part| has_words(part) || part.kind == Kind::All) {
             // Words that belong together count only where the document has them all.
-            let is_whole = is_union && matches!(part.kind, Kind::And(_) | Kind::Phrase(_));
+            let is_whole = is_union && needs_all(part);
             let narrowed = if is_whole { Some(self.narrow(found, part)?) } else { None };
             let (found, weight) = (narrowed.as_ref().unwrap_or(found), weight * part.weight);
             alternative(values, &mut |values| {
@@ -361,10 +374,14 @@ impl Evaluation<'_> {
 
     /// The number of documents with a term.
     fn documents_with(&mut self, term: &[u8], blocks: &Blocks<'_>) -> Outcome<u64> {
-        match is_in_one_field(blocks) {
-            true => Ok(blocks.iter().map(|(_, block)| block.len() as u64).sum()),
-            false => Ok(self.with_terms(&[term], None)?.len()),
+        if is_in_one_field(blocks) {
+            return Ok(blocks.iter().map(|(_, block)| block.len() as u64).sum());
         }
+        if !self.known_counts.contains_key(term) {
+            let count = self.with_terms(&[term], None)?.len();
+            self.known_counts.insert(term.to_vec(), count);
+        }
+        Ok(self.known_counts[term])
     }
 
     /// Shows `visit` the documents that have a term in one of the fields, some at a time: each as its place, and the

@@ -30,7 +30,7 @@ pub(crate) struct Block<'a> {
 }
 
 impl<'a> Block<'a> {
-    pub(super) fn of_one(number: Number, positions: &'a [u8]) -> Block<'a> {
+    pub(crate) fn of_one(number: Number, positions: &'a [u8]) -> Block<'a> {
         Block { first: number, last: number, count: 1, widths: [0; 3], bytes: positions }
     }
 
@@ -77,6 +77,19 @@ impl<'a> Block<'a> {
         numbers
     }
 
+    /// Shows `visit` the same.
+    #[inline]
+    pub(crate) fn each_number(&self, mut visit: impl FnMut(Number)) {
+        if self.count == 1 {
+            return visit(self.first);
+        }
+        let mut number = self.first;
+        unpack(self.bytes, 0, self.widths[0], &mut [(); POSTINGS_MAX][..self.len()], |gap| {
+            number = number.wrapping_add(gap);
+            visit(number);
+        });
+    }
+
     /// How many positions it has of each document. A word without any has them [apart](super::Lists::positions_apart).
     #[inline]
     pub(crate) fn frequencies<'c>(&self, column: &'c mut Column) -> &'c [u32] {
@@ -113,12 +126,12 @@ fn bits_at(bytes: &[u8], bit: usize) -> u64 {
 }
 
 #[inline]
-fn unpack(
+fn unpack<T>(
     bytes: &[u8],
     mut bit: usize,
     width: u8,
-    out: &mut [u32],
-    mut map: impl FnMut(u32) -> u32,
+    out: &mut [T],
+    mut map: impl FnMut(u32) -> T,
 ) {
     let (width, mask) = (usize::from(width), (1u64 << width) - 1);
     // One load has four narrow values.

@@ -3,7 +3,7 @@
 use super::language::Language;
 use super::stems::Stems;
 use super::stop_words::StopWords;
-use super::words::{TextVersion, head_of, spans, word_at};
+use super::words::{TextVersion, head_of, read_word_at, spans, word_at};
 
 /// The first byte of a stem among the terms of an index. No word begins with it, since control
 /// characters separate words.
@@ -62,7 +62,12 @@ impl Terms {
         }
         let (language, mut stem) = (self.language.unwrap_or(analysis.language), vec![STEM_MARK]);
         Stems::with(|stems| {
-            for word in analysis.words(text) {
+            let mut word = Vec::new();
+            for span in spans(text, analysis.version) {
+                read_word_at(text, span, &mut word);
+                if analysis.stop_words.contains(&word) {
+                    continue;
+                }
                 if stemmed {
                     stem.truncate(1);
                     stems.push(&word, (language, analysis.version), &mut stem);

@@ -84,6 +84,20 @@ pub(crate) fn word_at(text: &[u8], span: Range<usize>) -> Vec<u8> {
     if written.contains(&b'\\') { normal_form(&take_word(written).0) } else { normal_form(written) }
 }
 
+/// The same into a buffer, which spares most words an allocation.
+#[inline]
+pub(crate) fn read_word_at(text: &[u8], span: Range<usize>, word: &mut Vec<u8>) {
+    let mut is_plain = span.len() <= MAX_WORD;
+    word.clear();
+    word.extend(text[span.clone()].iter().map(|byte| {
+        is_plain &= byte.is_ascii() && *byte != b'\\';
+        byte.to_ascii_lowercase()
+    }));
+    if !is_plain {
+        *word = word_at(text, span);
+    }
+}
+
 /// The word at the beginning of `text`, and how many bytes it takes there. None if the text begins
 /// with a separator: then both are empty.
 pub(crate) fn take_word(text: &[u8]) -> (Vec<u8>, usize) {

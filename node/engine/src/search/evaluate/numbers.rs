@@ -5,51 +5,56 @@ use roaring::RoaringBitmap;
 use crate::index::postings::Number;
 use crate::index::runs::{Block, Column, POSTINGS_MAX};
 
-/// Numbers that wait to be put into a set.
-const WAITING_MAX: usize = 1 << 14;
+/// Blocks that wait to be put into a set.
+const WAITING_MAX: usize = 1 << 13;
 /// A bit for each number of a range costs less than sorting or searching, if there is a document among so many.
 const SPREAD_MAX: usize = 256;
 
 /// Gathers documents that come in any order.
-pub(crate) struct Union {
+#[derive(Default)]
+pub(crate) struct Union<'a> {
     all: RoaringBitmap,
-    waiting: Vec<Number>,
-    column: Column,
+    waiting: Vec<Block<'a>>,
 }
 
-impl Union {
-    pub(crate) fn new() -> Union {
-        Union { all: RoaringBitmap::new(), waiting: Vec::new(), column: [0; POSTINGS_MAX] }
-    }
-
+impl<'a> Union<'a> {
     #[inline]
-    pub(crate) fn add(&mut self, block: &Block<'_>) {
-        self.waiting.extend_from_slice(block.numbers(&mut self.column));
-        self.extend([]);
-    }
-
-    #[inline]
-    pub(crate) fn extend(&mut self, numbers: impl IntoIterator<Item = Number>) {
-        self.waiting.extend(numbers);
+    pub(crate) fn add(&mut self, block: &Block<'a>) {
+        self.waiting.push(*block);
         if self.waiting.len() >= WAITING_MAX {
             self.flush();
         }
     }
 
+    #[inline]
+    pub(crate) fn extend(&mut self, numbers: impl IntoIterator<Item = Number>) {
+        numbers.into_iter().for_each(|number| self.add(&Block::of_one(number, &[])));
+    }
+
     fn flush(&mut self) {
-        let bounds = |(least, most): (Number, Number), it: &Number| (least.min(*it), most.max(*it));
-        let (least, most) = self.waiting.iter().fold((Number::MAX, 0), bounds);
-        let first = least & !7;
-        let new = match most.checked_sub(first) {
+        let (mut first, mut last, mut count) = (Number::MAX, 0, 0);
+        for block in &self.waiting {
+            (first, last, count) =
+                (first.min(block.first) & !7, last.max(block.last), count + block.len());
+        }
+        let new = match last.checked_sub(first) {
             None => return,
-            Some(span) if span as usize / SPREAD_MAX < self.waiting.len() => {
+            Some(span) if span as usize / SPREAD_MAX < count => {
                 let mut bits = vec![0u8; span as usize / 8 + 1];
-                self.waiting.iter().for_each(|it| bits[(it - first) as usize / 8] |= 1 << (it % 8));
+                for block in &self.waiting {
+                    block.each_number(|number| {
+                        if let Some(byte) = bits.get_mut(number.wrapping_sub(first) as usize / 8) {
+                            *byte |= 1 << (number % 8);
+                        }
+                    });
+                }
                 RoaringBitmap::from_lsb0_bytes(first, &bits)
             }
             Some(_) => {
-                self.waiting.sort_unstable();
-                self.waiting.iter().collect()
+                let mut numbers = Vec::with_capacity(count);
+                self.waiting.iter().for_each(|block| block.each_number(|it| numbers.push(it)));
+                numbers.sort_unstable();
+                numbers.iter().collect()
             }
         };
         self.all |= new;

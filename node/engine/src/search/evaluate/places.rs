@@ -99,7 +99,7 @@ impl Evaluation<'_> {
         order: &[usize],
         (slop, in_order): (Option<u32>, bool),
     ) -> Outcome<RoaringBitmap> {
-        let (mut places, mut kept) = (vec![Vec::new(); readers.len()], Union::new());
+        let (mut places, mut kept) = (vec![Vec::new(); readers.len()], Union::default());
         let before = self.budget.held_bytes();
         'documents: for number in found {
             for (own, readers) in places.iter_mut().zip(&mut *readers) {

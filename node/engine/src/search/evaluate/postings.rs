@@ -49,7 +49,7 @@ impl<'a> Evaluation<'a> {
         [from, to]: [&[u8]; 2],
         takes: &dyn Fn(&[u8]) -> bool,
     ) -> Outcome<RoaringBitmap> {
-        let mut found = Union::new();
+        let mut found = Union::default();
         for source in self.lists.sources(from) {
             self.walk_in(source, from, |list, block, budget| {
                 let is_within = list < to;
@@ -68,7 +68,10 @@ impl<'a> Evaluation<'a> {
             return self.charge(1).map(|()| known);
         }
         let (name, mut all) = (term_name(term), Vec::new());
-        for source in self.lists.sources(&name) {
+        let sources = self.lists.sources(&name);
+        // Its stem and the documents are sought, too. A query that will be put off should not begin under the lock.
+        self.budget.may_charge(4 * LOOK_UP * sources.len() as u64)?;
+        for source in sources {
             self.walk_in(source, &name, |list, block, budget| {
                 let Some((_, field)) = word_of(list).filter(|_| list.starts_with(&name)) else {
                     return Ok(false);
@@ -100,7 +103,7 @@ impl<'a> Evaluation<'a> {
         terms: &[impl AsRef<[u8]>],
         fields: Option<&[u8]>,
     ) -> Outcome<RoaringBitmap> {
-        let mut found = Union::new();
+        let mut found = Union::default();
         for term in terms {
             for (field, block) in self.blocks(term.as_ref())?.iter() {
                 self.charge(work_of(block))?;

@@ -22,7 +22,7 @@ impl Gathering<'_> {
             Reach::new(fusion.neighbours.min(fusion.window as u64), fusion.radius, &fusion.effort);
         let nearest = self.nearest(&filter, (&fusion.field, fusion.blob(self.matching)?), reach)?;
         let matches = self.matches()?;
-        let scores = self.scores(&matches.all)?;
+        let scores = self.scores(&matches.all, fusion.window)?;
         let mut found = self.found(&matches, &scores);
         let yielded = [fusion.text_score_as, fusion.vector_score_as, fusion.score_as];
         let yielded: Vec<&[u8]> = yielded.into_iter().flatten().collect();

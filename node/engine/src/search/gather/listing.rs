@@ -28,7 +28,9 @@ impl Gathering<'_> {
         let sorted_by =
             listing.sort_by.map(|(name, _)| self.sorted_by(name, listing)).transpose()?;
         let is_scored = is_scored(listing, self.query, self.evaluation.definition);
-        let scores = if is_scored { self.scores(&matches.all)? } else { Scores::default() };
+        let is_by_score = sorted_by.is_none() && self.query.knn.is_none();
+        let most = if is_by_score { listing.end() } else { usize::MAX };
+        let scores = if is_scored { self.scores(&matches.all, most)? } else { Scores::default() };
         let (mut found, end) = (self.found(&matches, &scores), listing.end());
         let is_descending = listing.sort_by.is_some_and(|(_, is_descending)| is_descending);
         let by_number =

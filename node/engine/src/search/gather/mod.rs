@@ -176,8 +176,9 @@ impl Gathering<'_> {
         self.evaluation.nearest(vector, Among::These(&found), reach)
     }
 
-    fn scores(&mut self, found: &RoaringBitmap) -> Outcome<Scores> {
-        self.evaluation.scores(&self.query.root, found, (self.matching.scorer, self.counts))
+    /// The scores of at least the `most` best.
+    fn scores(&mut self, found: &RoaringBitmap, most: usize) -> Outcome<Scores> {
+        self.evaluation.scores((&self.query.root, found), most, (self.matching.scorer, self.counts))
     }
 
     /// A part without its documents.

@@ -182,7 +182,11 @@ impl Gathering<'_> {
     /// FT.AGGREGATE: all documents that match.
     pub(super) fn rows(&mut self, asked: &Aggregation) -> Outcome<Found> {
         let matches = self.matches()?;
-        let scores = if asked.adds_scores { self.scores(&matches.all)? } else { Scores::default() };
+        let scores = if asked.adds_scores {
+            self.scores(&matches.all, usize::MAX)?
+        } else {
+            Scores::default()
+        };
         let mut found = self.found(&matches, &scores);
         let columns = self.aggregated(asked, &[], &mut found)?;
         for (number, distance) in matches.in_order() {

@@ -54,7 +54,7 @@ fn field(draws: &mut Draws, which: u64) -> String {
 
 fn query(draws: &mut Draws) -> String {
     let ([a, b, c], n) = ([(); 3].map(|()| word(draws)), draws.below(1500));
-    let query = match draws.below(14) {
+    let query = match draws.below(18) {
         0 => a,
         1 => format!("{a} {b}"),
         2 => format!("{a} | ({b} {c})"),
@@ -68,6 +68,10 @@ fn query(draws: &mut Draws) -> String {
         10 => format!("@n:[{n} {}] @tags:{{wob}} wob", n + 2),
         11 => format!("@at:[13.4 52.4 {} km]", 1 + n / 50),
         12 => "ismissing(@tags)".to_owned(),
+        13 => format!("{a} | {b} | {c} | wob"),
+        14 => format!("(@title:{a})=>{{$weight: 0.{n}}} | @text:{b} | {c}"),
+        15 => format!("({a} | wob) ({b} | woc) -{c}"),
+        16 => format!("{a} | @n:[{n} inf]"),
         _ => "*".to_owned(),
     };
     let orders = [

@@ -1,0 +1,271 @@
+//! The few of many matches that may have the best scores by BM25STD.
+//!
+//! Scores are estimated for a window of documents at a time, the weightiest term first. A block stays packed if its term
+//! and all later ones cannot lift any of its documents among the best (MaxScore). Only the contenders are scored exactly,
+//! so no reply depends on an estimate.
+
+use roaring::RoaringBitmap;
+
+use super::{Counts, K1, Scorer, count_of, has_words, is_in_one_field, needs_all};
+use crate::base::failure::Outcome;
+use crate::index::lengths::{self, LONG, ROW, Row};
+use crate::index::postings::Number;
+use crate::index::runs::{Block, POSTINGS_MAX};
+use crate::query::syntax::ast::{Kind, Node};
+use crate::search::evaluate::Evaluation;
+use crate::search::evaluate::numbers::Union;
+use crate::search::evaluate::postings::{Blocks, work_of};
+
+/// The documents whose estimates are added up together. They fit the processor's first cache.
+const WINDOW: usize = if cfg!(test) { 256 } else { 4096 };
+/// Estimates pay with so many matches for each that is wanted, and with a match among so many numbers.
+const MATCHES_MIN: u64 = if cfg!(test) { 2 } else { 64 };
+const SPREAD_MAX: u64 = 64;
+/// Each term costs a look in each window.
+const TERMS_MAX: usize = 64;
+/// The share of a score below which no estimate of it lies.
+const ROUNDING: f32 = 0.9999;
+/// Estimates that are compared at once.
+const LANES: usize = 32;
+
+struct Term<'a> {
+    /// No document gets a higher score for it.
+    weight: f32,
+    blocks: Blocks<'a>,
+    lists: Vec<List>,
+}
+
+/// The postings of a term in one field.
+struct List {
+    /// The places of the blocks that are left.
+    left: std::ops::Range<usize>,
+    /// The count of each occurrence.
+    count: f32,
+    is_meant: bool,
+}
+
+/// The estimates of one window. A document gets NaN if its length or a frequency lies apart, and always contends then.
+struct Window<'a> {
+    first: Number,
+    rows: [Row<'a>; WINDOW / ROW as usize],
+    /// The damping that each word of a document adds to its frequencies.
+    damping: f32,
+    sums: [f32; WINDOW],
+    /// For a term in several fields: its frequency in each document, and the documents that have it where it is meant.
+    frequencies: Vec<f32>,
+    meant: Vec<usize>,
+}
+
+impl<'a> Evaluation<'a> {
+    /// Documents among which the `most` best of those found are. `None` if all have to be scored.
+    pub(super) fn contenders(
+        &mut self,
+        (root, found): (&Node, &RoaringBitmap),
+        most: usize,
+        shared: Option<&Counts>,
+    ) -> Outcome<Option<RoaringBitmap>> {
+        let (Some(first), Some(last)) = (found.min(), found.max()) else { return Ok(None) };
+        let pays = self.lists.are_packed()
+            && (1..=found.len() / MATCHES_MIN).contains(&(most as u64))
+            && u64::from(last - first) / SPREAD_MAX < found.len();
+        let (average, mut terms) = (self.totals(shared)?.1, Vec::new());
+        if !pays || average <= 0.0 || !self.add_terms((root, root.weight), shared, &mut terms)? {
+            return Ok(None);
+        }
+        terms.sort_by(|one, other| other.weight.total_cmp(&one.weight));
+        let first = first - first % WINDOW as Number;
+        self.charge(u64::from(last - first) / SPREAD_MAX)?;
+        let mut rows = vec![Row::default(); ((last - first) / ROW) as usize + 1];
+        lengths::walk(&self.tree, first, |row| {
+            rows.get_mut((row.first.wrapping_sub(first) / ROW) as usize)
+                .map(|it| *it = row)
+                .is_some()
+        })?;
+        let mut window = Window {
+            first,
+            rows: Default::default(),
+            damping: (0.75 * K1 / average) as f32,
+            sums: [0.0; WINDOW],
+            frequencies: Vec::new(),
+            meant: Vec::new(),
+        };
+        let mut best = Best { most, ..Best::default() };
+        for rows in rows.chunks(window.rows.len()) {
+            window.rows[..rows.len()].copy_from_slice(rows);
+            for at in 0..terms.len() {
+                let to_come: f32 = terms[at..].iter().map(|term| term.weight).sum();
+                self.charge(window.add(&mut terms[at], best.least - to_come))?;
+            }
+            best.take(&mut window, found);
+            window.first = window.first.wrapping_add(WINDOW as Number);
+        }
+        best.thin_out();
+        let mut all = Union::default();
+        all.extend(best.known.into_iter().map(|(number, _)| number).chain(best.unknown));
+        Ok(Some(all.finish()))
+    }
+
+    /// Appends the terms of a part, and says whether their scores simply add up to its own.
+    fn add_terms(
+        &mut self,
+        (node, weight): (&Node, f64),
+        shared: Option<&Counts>,
+        terms: &mut Vec<Term<'a>>,
+    ) -> Outcome<bool> {
+        let parts = match &node.kind {
+            Kind::And(parts) | Kind::Or(parts) => &parts[..],
+            Kind::Optional(part) => std::slice::from_ref(&**part),
+            // An f32 loses the digits of extreme weights.
+            Kind::Word { .. } | Kind::Phrase(_) if (1e-9..1e9).contains(&weight) => {
+                for name in self.terms_in(node)? {
+                    terms.push(self.term(&name, (node, weight), shared)?);
+                }
+                return Ok(terms.len() <= TERMS_MAX);
+            }
+            _ => return Ok(false),
+        };
+        for part in parts.iter().filter(|part| has_words(part) || part.kind == Kind::All) {
+            let counts_only_whole = !needs_all(node) && needs_all(part);
+            if counts_only_whole || !self.add_terms((part, weight * part.weight), shared, terms)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn term(
+        &mut self,
+        name: &[u8],
+        (node, weight): (&Node, f64),
+        shared: Option<&Counts>,
+    ) -> Outcome<Term<'a>> {
+        let (blocks, fields) = (self.blocks(name)?, self.fields_of(node));
+        let rarity = self.rarity((name, &blocks), (Scorer::Bm25Std, shared))?;
+        let (mut lists, mut end) = (Vec::new(), 0);
+        for own in blocks.chunk_by(|one, other| one.0 == other.0) {
+            end += own.len();
+            lists.extend(self.definition.fields.get(usize::from(own[0].0)).map(|field| List {
+                left: end - own.len()..end,
+                count: count_of(field.kind, name) as f32,
+                is_meant: fields.as_ref().is_none_or(|fields| fields.contains(&own[0].0)),
+            }));
+        }
+        if !lists.iter().any(|list| list.is_meant) {
+            lists.clear();
+        }
+        let weight = if lists.is_empty() { 0.0 } else { weight * rarity * (K1 + 1.0) } as f32;
+        Ok(Term { weight, blocks, lists })
+    }
+}
+
+impl Window<'_> {
+    /// Adds the scores of a term, at least for the documents that have `needed` so far. Returns the work.
+    fn add(&mut self, term: &mut Term<'_>, needed: f32) -> u64 {
+        let (first, last) = (self.first, self.first + (WINDOW as Number - 1));
+        let (is_whole, mut work) = (is_in_one_field(&term.blocks), term.lists.len() as u64);
+        if !is_whole {
+            self.frequencies.clear();
+            self.frequencies.resize(WINDOW, 0.0);
+        }
+        for List { left, count, is_meant } in &mut term.lists {
+            left.start +=
+                term.blocks[left.clone()].iter().take_while(|it| it.1.last < first).count();
+            for (_, block) in term.blocks[left.clone()].iter().take_while(|it| it.1.first <= last) {
+                let [from, to] =
+                    [block.first, block.last].map(|it| (it.clamp(first, last) - first) as usize);
+                if self.sums[from..=to].chunks(LANES).all(|sums| are_below(sums, needed)) {
+                    continue;
+                }
+                work += work_of(block);
+                if is_whole {
+                    each_posting(block, first, |at, frequency| {
+                        self.score(at, term.weight, frequency * *count)
+                    });
+                } else {
+                    each_posting(block, first, |at, frequency| {
+                        self.frequencies[at] += frequency * *count;
+                        self.meant.extend(is_meant.then_some(at));
+                    });
+                }
+            }
+        }
+        while let Some(at) = self.meant.pop() {
+            let frequency = std::mem::take(&mut self.frequencies[at]);
+            self.score(at, term.weight, frequency);
+        }
+        work
+    }
+
+    #[inline]
+    fn score(&mut self, at: usize, weight: f32, frequency: f32) {
+        let len = match self.rows[at / ROW as usize].of(self.first + at as Number) {
+            Some(len @ ..LONG) => len as f32,
+            _ => f32::NAN,
+        };
+        self.sums[at] += weight * frequency / (frequency + (0.25 * K1) as f32 + self.damping * len);
+    }
+}
+
+/// Shows `visit` the postings of a block that lie in a window: the place there, and the frequency.
+#[inline]
+fn each_posting(block: &Block<'_>, first: Number, mut visit: impl FnMut(usize, f32)) {
+    let [numbers, frequencies] = &mut [[0; POSTINGS_MAX]; 2];
+    for (number, &frequency) in block.numbers(numbers).iter().zip(block.frequencies(frequencies)) {
+        let at = number.wrapping_sub(first) as usize;
+        if at < WINDOW {
+            visit(at, if frequency == 0 { f32::NAN } else { frequency as f32 });
+        }
+    }
+}
+
+/// A loop without an early end compares several at once.
+#[inline]
+fn are_below(sums: &[f32], bound: f32) -> bool {
+    sums.iter().fold(true, |are, sum| are & (*sum < bound))
+}
+
+/// The contenders so far.
+#[derive(Default)]
+struct Best {
+    most: usize,
+    /// A document with a lower estimate is out.
+    least: f32,
+    known: Vec<(Number, f32)>,
+    /// Those that were left last time: more than `most` if some are equal.
+    kept: usize,
+    unknown: Vec<Number>,
+}
+
+impl Best {
+    /// Takes the contenders of a window, and empties it.
+    fn take(&mut self, window: &mut Window<'_>, found: &RoaringBitmap) {
+        let firsts = (window.first..=Number::MAX).step_by(LANES);
+        for (sums, first) in window.sums.as_chunks::<LANES>().0.iter().zip(firsts) {
+            if are_below(sums, self.least) {
+                continue;
+            }
+            for (&sum, number) in sums.iter().zip(first..=Number::MAX) {
+                match sum.is_nan() {
+                    _ if sum < self.least || !found.contains(number) => {}
+                    true => self.unknown.push(number),
+                    false => self.known.push((number, sum)),
+                }
+            }
+            if self.known.len() > 2 * self.kept {
+                self.thin_out();
+            }
+        }
+        window.sums.fill(0.0);
+    }
+
+    fn thin_out(&mut self) {
+        if self.known.len() >= self.most {
+            let (_, last, _) = self
+                .known
+                .select_nth_unstable_by(self.most - 1, |one, other| other.1.total_cmp(&one.1));
+            self.least = last.1 * ROUNDING;
+            self.known.retain(|(_, sum)| *sum >= self.least);
+        }
+        self.kept = self.known.len();
+    }
+}
