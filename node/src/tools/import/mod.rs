@@ -253,7 +253,13 @@ impl Load {
 
 impl Loaded {
     fn keys(&self) -> String {
-        counted(self.tally.imported.load(Ordering::Relaxed), "key", "keys")
+        let keys = counted(self.tally.imported.load(Ordering::Relaxed), "key", "keys");
+        // Only whole batches are counted.
+        keys + if self.failed.is_some() {
+            ", and perhaps some of the batch that failed"
+        } else {
+            ""
+        }
     }
 
     /// Says what has become of all keys.
