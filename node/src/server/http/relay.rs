@@ -37,6 +37,7 @@ const READS: &[Id] = &[
     Id::Scan, Id::Type, Id::PTtl, Id::MemoryUsage, Id::Get, Id::GetRange, Id::StrLen,
     Id::HLen, Id::HScan, Id::HStrLen, Id::HGet, Id::SCard, Id::SScan, Id::ZCard, Id::ZRange,
     Id::LLen, Id::LRange, Id::XLen, Id::XRevRange,
+    Id::VCard, Id::VRange, Id::VGetAttr, Id::FtSugLen, Id::FtSugGet,
     Id::JsonGet, Id::JsonType, Id::JsonObjKeys, Id::JsonArrLen,
     Id::ArtifactStat, Id::FtList, Id::FtInfo, Id::FtSearch,
 ];

@@ -12,7 +12,7 @@ const SHORT_BINARY_BYTES = 24;
 /// A string is read in pieces of this size, and a longer field only when it is opened.
 const PIECE_BYTES = 32 << 10;
 
-export const typeName = (type) => ({ 'ReJSON-RL': 'JSON', zset: 'sorted set' })[type] ?? type;
+export const typeName = (type) => ({ 'ReJSON-RL': 'JSON', zset: 'sorted set', vectorset: 'vector set', trietype0: 'suggestions' })[type] ?? type;
 export const pair = (name, value) => el('div', { class: 'pair' }, code(readable(String(name))), el('div', {}, value));
 
 const asText = (raw) => el('pre', { tabindex: 0 }, readable(raw, Infinity));
@@ -85,6 +85,17 @@ const stream = (db, key) => rows({
     el('div', {}, el('code', { class: 'member' }, `${readable(field)}: `), element(words[2 * at + 1]))))),
 });
 
+const vectorSet = (db, key) => rows({
+  first: '-',
+  read: (after) => fitting(ELEMENTS, async (most) => {
+    const names = await call(db, 'VRANGE', key, after, '+', most);
+    const attributes = (await batch(names.map((name) => [db, 'VGETATTR', key, name]))).map(valueOf);
+    return [names.length < most ? null : `(${names.at(-1)}`, names.map((name, at) => pair(name, element(attributes[at] ?? '')))];
+  }),
+});
+
+const suggestions = (db, key, length) => ranked(length, async (from, to) => (await call(db, 'FT.SUGGET', key, '', 'MAX', to + 1)).slice(from), (raw, at) => pair(at + 1, element(raw)));
+
 async function artifact(db, key) {
   const stat = await call(db, 'CAIRN.STAT', key);
   return el('div', { class: 'rows' }, Object.entries(stat ?? {}).map(([name, value]) => pair(name, code(String(value)))));
@@ -98,6 +109,8 @@ const TYPES = {
   zset: [zset, 'ZCARD', 'member', 'members, by score'],
   list: [list, 'LLEN', 'element', 'elements'],
   stream: [stream, 'XLEN', 'entry', 'entries, the newest first'],
+  vectorset: [vectorSet, 'VCARD', 'element', 'elements, with their attributes'],
+  trietype0: [suggestions, 'FT.SUGLEN', 'string', 'strings, the best first'],
   'ReJSON-RL': [documentTree],
   artifact: [artifact],
 };
