@@ -117,7 +117,7 @@ fn truth(value: &[u8]) -> Result<bool, String> {
 impl Effort {
     /// Sets an option of a search for vectors, whose name is in capital letters, or says why that is
     /// not possible.
-    pub(super) fn set(&mut self, name: &[u8], value: &[u8]) -> Result<(), String> {
+    pub(crate) fn set(&mut self, name: &[u8], value: &[u8]) -> Result<(), String> {
         let count = || {
             let count = parse_count(value).filter(|&count| count > 0);
             count.ok_or_else(|| format!("{} must be a whole number above 0", quote(name)))

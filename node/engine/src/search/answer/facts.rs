@@ -33,7 +33,7 @@ pub(super) fn write(definition: &Definition, facts: &Facts, w: &mut Writer<'_>) 
     let Facts { state, aliases, .. } = facts;
     let stop_words = definition.analysis.stop_words.named();
     let is_indexing = state.looked_at > 0;
-    let advice = advice(definition, facts.vectors);
+    let advice = advice(definition, facts);
     w.map(14 + usize::from(stop_words.is_some()) + usize::from(advice.is_some()));
     w.simple("index_name");
     w.bulk(&facts.name);
@@ -100,14 +100,18 @@ pub(super) fn write(definition: &Definition, facts: &Facts, w: &mut Writer<'_>) 
     w.bulk(left_out.map_or(b"N/A", |(_, key)| key));
 }
 
-/// Names a field whose searches would be several times as fast if they were approximate, unless its author has chosen.
-fn advice(definition: &Definition, vectors: u64) -> Option<String> {
+/// Names the fields whose searches would be several times as fast if they were approximate, unless their author has chosen.
+fn advice(definition: &Definition, facts: &Facts) -> Option<String> {
     const VECTORS_MIN: u64 = 20_000;
     let fields = || {
         definition.fields.iter().filter(|it| matches!(it.kind, Kind::Vector(_)) && !it.unindexed)
     };
-    let name = fields().find(|field| field.described.is_approximate.is_none())?.name.escape_ascii();
-    (vectors / fields().count() as u64 >= VECTORS_MIN).then(|| {
+    let open = fields().filter(|field| field.described.is_approximate.is_none());
+    let names = Vec::from_iter(open.map(|field| String::from_utf8_lossy(&field.name)));
+    // Shards count the vectors of all fields together. A field that has chosen is taken to have one in each document.
+    let chosen = (fields().count() - names.len()) as u64 * facts.state.documents;
+    (!names.is_empty() && facts.vectors >= chosen + VECTORS_MIN).then(|| {
+        let name = names.join("' or '");
         format!(
             "A search in '{name}' goes through all vectors that its filter leaves. If these are many, make the index \
              anew with HNSW and the attribute APPROXIMATE YES: searches are then much faster, and may miss a few neighbours."

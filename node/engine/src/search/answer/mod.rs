@@ -118,7 +118,8 @@ fn joined(parts: &mut [Found], scorer: Scorer) -> Found {
         all.highest_score = all.hits.iter().map(|hit| hit.score).fold(0.0, f64::max);
     }
     if scorer == Scorer::Bm25StdNorm && all.highest_score > 0.0 {
-        all.hits.iter_mut().for_each(|hit| hit.score /= all.highest_score);
+        // An infinite score gives NaN here, and `min` makes that 1.
+        all.hits.iter_mut().for_each(|hit| hit.score = (hit.score / all.highest_score).min(1.0));
     }
     all
 }

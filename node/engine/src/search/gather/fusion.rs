@@ -3,7 +3,7 @@
 use super::Gathering;
 use crate::base::failure::{Failure, Outcome};
 use crate::index::definition::Kind as FieldKind;
-use crate::query::syntax::ast::{Kind, Node};
+use crate::query::syntax::ast::{Effort, Kind, Node};
 use crate::search::evaluate::{Near, Reach};
 use crate::search::part::{Found, Hit};
 use crate::search::request::{Aggregation, Fusion};
@@ -18,8 +18,12 @@ impl Gathering<'_> {
             ));
         }
         let filter = filter.map_or(Node::new(Kind::All), |filter| filter.root);
-        let reach =
-            Reach::new(fusion.neighbours.min(fusion.window as u64), fusion.radius, &fusion.effort);
+        // An exact field takes any such options, as released builds do.
+        let is_approximate = definition
+            .field(&fusion.field)
+            .is_some_and(|(_, it)| it.described.is_approximate == Some(true));
+        let effort = if is_approximate { fusion.effort(self.matching)? } else { Effort::default() };
+        let reach = Reach::new(fusion.neighbours.min(fusion.window as u64), fusion.radius, &effort);
         let nearest = self.nearest(&filter, (&fusion.field, fusion.blob(self.matching)?), reach)?;
         let matches = self.matches()?;
         let scores = self.scores(&matches.all, fusion.window)?;

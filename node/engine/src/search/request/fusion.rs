@@ -26,7 +26,8 @@ pub(crate) struct Fusion<'a> {
     pub(crate) filter: Option<&'a [u8]>,
     pub(crate) neighbours: u64,
     pub(crate) radius: Option<f64>,
-    pub(crate) effort: Effort,
+    /// Options with their values, which may be parameters.
+    efforts: Vec<[&'a [u8]; 2]>,
     pub(crate) method: Method,
     /// The first so many documents of each search are fused.
     pub(crate) window: usize,
@@ -66,7 +67,7 @@ impl<'a> Fusion<'a> {
             filter: None,
             neighbours: NEIGHBOURS,
             radius: None,
-            effort: Effort::default(),
+            efforts: Vec::new(),
             method: Method::Ranks { constant: 60.0 },
             window: 20,
             text_score_as,
@@ -82,15 +83,24 @@ impl<'a> Fusion<'a> {
 
     /// The vector as the client sent it.
     pub(crate) fn blob<'m>(&'m self, matching: &'m Matching<'_>) -> Outcome<&'m [u8]> {
-        let name = self.vector.strip_prefix(b"$").unwrap_or_default();
-        let is_name = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
-        match matching.params.get(name) {
-            Some(blob) => Ok(blob),
-            None if !name.is_empty() && name.iter().all(is_name) => {
-                Err(Failure::text(format!("ERR No such parameter `{}`", name.escape_ascii())))
+        resolved(self.vector, matching)
+    }
+
+    /// The options of an approximate search.
+    pub(crate) fn effort(&self, matching: &Matching<'_>) -> Outcome<Effort> {
+        let mut effort = Effort::default();
+        for [name, value] in &self.efforts {
+            let value = resolved(value, matching)?;
+            match &name.to_ascii_uppercase()[..] {
+                b"POLICY" if value.eq_ignore_ascii_case(b"ADHOC") => {
+                    effort.set(b"HYBRID_POLICY", b"ADHOC_BF")
+                }
+                b"POLICY" => effort.set(b"HYBRID_POLICY", value),
+                name => effort.set(name, value),
             }
-            None => Ok(self.vector),
+            .map_err(|why| Failure::text(format!("ERR {why}")))?;
         }
+        Ok(effort)
     }
 
     fn take_of_vectors(&mut self, args: &mut Args<'a>) -> Outcome<bool> {
@@ -102,7 +112,7 @@ impl<'a> Fusion<'a> {
                         (self.neighbours, self.radius) = (u64::MAX, Some(number(name, value)?));
                     }
                     (_, b"YIELD_SCORE_AS") => self.vector_score_as = Some(value),
-                    _ if is_effort(name) => self.take_effort(name, value),
+                    _ if is_effort(name) => self.efforts.push([name, value]),
                     _ => return Err(unknown(clause, name, &[])),
                 }
             }
@@ -111,20 +121,15 @@ impl<'a> Fusion<'a> {
             let is_counted = args.peek().and_then(parse_u64).is_some();
             let words = if is_counted { counted(args, "FILTER")? } else { vec![args.take()?] };
             self.filter = words.first().copied();
+            self.efforts.extend(words.get(1..).unwrap_or_default().as_chunks().0);
         } else if args.keyword("YIELD_SCORE_AS") {
             self.vector_score_as = Some(args.take()?);
         } else if args.peek().is_some_and(is_effort) {
-            self.take_effort(args.take()?, args.take()?);
+            self.efforts.push([args.take()?, args.take()?]);
         } else {
             return Ok(false);
         }
         Ok(true)
-    }
-
-    fn take_effort(&mut self, name: &[u8], value: &[u8]) {
-        if let b"EF_RUNTIME" | b"SEARCH_WINDOW_SIZE" = &name.to_ascii_uppercase()[..] {
-            self.effort.ef_runtime = parse_u64(value).filter(|ef| *ef > 0);
-        }
     }
 
     fn take_method(&mut self, args: &mut Args<'a>) -> Outcome {
@@ -147,6 +152,19 @@ impl<'a> Fusion<'a> {
             self.score_as = Some(args.take()?);
         }
         Ok(())
+    }
+}
+
+/// The parameter that a word names behind `$`, or else the word itself.
+fn resolved<'m>(word: &'m [u8], matching: &'m Matching<'_>) -> Outcome<&'m [u8]> {
+    let name = word.strip_prefix(b"$").unwrap_or_default();
+    let is_name = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
+    match matching.params.get(name) {
+        Some(blob) => Ok(blob),
+        None if !name.is_empty() && name.iter().all(is_name) => {
+            Err(Failure::text(format!("ERR No such parameter `{}`", name.escape_ascii())))
+        }
+        None => Ok(word),
     }
 }
 

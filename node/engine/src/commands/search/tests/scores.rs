@@ -102,3 +102,15 @@ fn a_word_and_its_stem_stand_at_the_same_place() {
     let reply = run(&mut bench, "FT.SEARCH~m~running tea~SCORER~TFIDF~WITHSCORES~NOCONTENT");
     assert_eq!(reply, "*3|:1|$1|k|$5|0.125|");
 }
+
+#[test]
+fn a_score_that_overflows_is_the_best() {
+    let mut bench = Bench::new();
+    run(&mut bench, "FT.CREATE~m~SCHEMA~t~TEXT");
+    run(&mut bench, "HSET~k~t~rare");
+    (0..9).for_each(|n| drop(run(&mut bench, &format!("HSET~{n}~t~common"))));
+    let query =
+        "((rare)=>{$weight:1e308})|common~SCORER~BM25STD.NORM~WITHSCORES~NOCONTENT~DIALECT~2";
+    let reply = run(&mut bench, &format!("FT.SEARCH~m~{query}"));
+    assert!(reply.starts_with("*21|:10|$1|k|$1|1|"), "{reply}");
+}

@@ -22,10 +22,17 @@ fn put(bench: &mut Bench, n: u64, vectors: &[Vec<f32>]) {
 }
 
 fn keys(bench: &mut Bench, query: &str, vector: &[f32]) -> Vec<String> {
-    let command = format!("FT.SEARCH~i~{query}~NOCONTENT~LIMIT~0~999~DIALECT~2~PARAMS~2~v");
+    keys_by(
+        bench,
+        &format!("FT.SEARCH~i~{query}~NOCONTENT~LIMIT~0~999~DIALECT~2~PARAMS~2~v"),
+        vector,
+    )
+}
+
+fn keys_by(bench: &mut Bench, command: &str, vector: &[f32]) -> Vec<String> {
     let blob: Vec<u8> = vector.iter().flat_map(|number| number.to_le_bytes()).collect();
     let reply =
-        String::from_utf8(bench.run(&[&words(&command)[..], &[&blob[..]]].concat())).unwrap();
+        String::from_utf8(bench.run(&[&words(command)[..], &[&blob[..]]].concat())).unwrap();
     assert!(reply.starts_with('*'), "{reply}");
     reply.lines().filter(|line| line.starts_with('k')).map(str::to_owned).collect()
 }
@@ -77,6 +84,19 @@ fn most_neighbours_are_found_whatever_happens_to_the_keys() {
         let recall = recall(bench, query, 0.0);
         assert!(wanted.contains(&recall), "{query}: {recall}");
     }
+    for (options, attributes) in
+        [("$e", "EF_RUNTIME 1"), ("1~FILTER~3~*~POLICY~ADHOC", "HYBRID_POLICY ADHOC_BF")]
+    {
+        for seed in 100..112 {
+            let vector = any(&mut Draws::new(seed), 0.0);
+            let hybrid = format!(
+                "FT.HYBRID~i~SEARCH~none~VSIM~@v~$v~KNN~4~K~40~EF_RUNTIME~{options}~COMBINE~RRF~2~WINDOW~40~\
+                 LIMIT~0~40~PARAMS~4~e~1~v"
+            );
+            let wanted = keys(bench, &format!("*=>[KNN 40 @v $v {attributes}]"), &vector);
+            assert_eq!(keys_by(bench, &hybrid, &vector), wanted, "{options}");
+        }
+    }
     assert_eq!(wrong(bench), [""; 0]);
     say(bench, "CAIRN.DB ROLLBACK s");
     assert_eq!(keys(bench, knn, &probe), before);
@@ -99,6 +119,17 @@ fn the_check_finds_partitions_that_differ_from_the_codes() {
         let (index, _) = catalogue::find(&bench.engine.store().view(), Db(0), b"i").unwrap();
         index.edit(bench.engine.store_mut(), |edit| edit.remove_named_between(from, b"w")).unwrap();
         assert!(wrong(bench).concat().contains(wanted), "{:?}", wrong(bench));
+    }
+}
+
+#[test]
+fn many_vectors_bring_advice_also_beside_an_empty_field() {
+    let (bench, field) = (&mut Bench::new(), "VECTOR HNSW 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2");
+    say(bench, &format!("FT.CREATE i ON JSON SCHEMA $.v[*] AS größe {field} $.w AS w {field}"));
+    for n in 1..=20 {
+        (0..1000).for_each(|at| put(bench, 1000 * n + at, &[vec![1.0]]));
+        let facts = String::from_utf8(bench.run(&words("FT.INFO~i"))).unwrap();
+        assert_eq!(facts.contains("A search in 'größe' or 'w'"), n == 20, "{facts}");
     }
 }
 
