@@ -93,7 +93,7 @@ pub async fn ensure_index(db: &Client) -> Result<(), Error> {
     }
 }
 
-/// A text as words between blanks, so that a query has no operators. The index itself knows only ASCII's punctuation.
+/// A text as words between blanks, so that a query has no operators.
 fn words(text: &str) -> String {
     let (mut words, mut previous) = (String::new(), ' ');
     // Thai and Lao have no blanks, and too few letters for one to tell anything.
@@ -101,8 +101,8 @@ fn words(text: &str) -> String {
     for letter in text.chars() {
         let category = get_general_category(letter).abbreviation();
         match letter {
-            // Emoji are words. The marks that choose their style are not.
-            _ if category == "So" => words.extend([' ', letter, ' ']),
+            // An index drops emoji, so their numbers are the words. Marks of their style are none.
+            _ if category == "So" => words += &format!(" _{} ", u32::from(letter)),
             '\u{fe00}'..='\u{fe0f}' => {}
             _ if !category.starts_with(['L', 'M', 'N']) => words.push(' '),
             // Chinese and Japanese have no blanks, and Korean has none before its particles.
