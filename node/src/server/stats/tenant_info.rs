@@ -49,9 +49,11 @@ pub fn render(shared: &Shared, tenant: &Tenant, is_direct: bool, sections: &[Str
         }),
         ("Stats", stats),
         // Every node takes its writes.
-        ("Replication", |_, lines| {
+        ("Replication", |s, lines| {
             lines.field("role", "master");
             lines.field("connected_slaves", 0);
+            // A client that routes to leaders finds this node in CLUSTER SLOTS by it.
+            lines.field("raft_node", s.shared.first_replica().status().node);
         }),
         ("CPU", |s, lines| {
             lines.field(
