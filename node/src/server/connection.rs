@@ -40,10 +40,8 @@ mod snapshots;
 mod socket;
 mod spread;
 mod tally;
-mod tenants;
 pub mod thread;
 mod transaction;
-mod turns;
 mod uses;
 mod waiting;
 mod whole;
@@ -155,7 +153,6 @@ pub(super) struct Connection {
     session: Session,
     decoder: RequestDecoder,
     last_command: CommandId,
-    spent: turns::Spent,
     /// What it is to wait for before anything else that it has sent is answered.
     blocked: Option<Blocked>,
     /// That command as its client sent it, and its database.
@@ -204,7 +201,6 @@ impl Connection {
             client,
             session,
             last_command: CommandId::Command,
-            spent: turns::Spent::default(),
             blocked: None,
             waits_for: Vec::new(),
             waits_in: 0,
@@ -228,8 +224,6 @@ impl Connection {
     fn follow_limits(&mut self) {
         let limits = self.session.limits(&self.thread.settings());
         self.socket.set_limits(&limits);
-        self.socket.account = self.session.account().cloned();
-        self.client.lacks_login.store(!self.session.authenticated, Ordering::Relaxed);
         self.decoder.set_limits(limits);
     }
 
@@ -315,7 +309,6 @@ impl Connection {
     }
 
     fn note_activity_of(&self, last: CommandId, now: Instant) {
-        self.note_kept();
         let Session { db, proto, queue, watching, .. } = &self.session;
         self.client.note(
             now,
@@ -347,11 +340,7 @@ impl Connection {
         let larger_than = self.thread.settings().request_larger_than;
         loop {
             // Before the login each request may change what the next one is allowed.
-            let most = match &self.session.seat {
-                Some(_) => turns::TURN_REQUESTS,
-                None if self.session.authenticated => BATCH_REQUESTS,
-                None => 1,
-            };
+            let most = if self.session.authenticated { BATCH_REQUESTS } else { 1 };
             frames.clear();
             let rest = &input[consumed..];
             let decoded = self.decoder.decode(rest, frames, most);
@@ -361,13 +350,7 @@ impl Connection {
                 if self.thread.shared.first_replica().paging.is_on() {
                     Box::pin(self.fetch_pages(requests)).await;
                 }
-                match self.session.account().cloned() {
-                    None => self.run_requests(scratch, requests).await?,
-                    Some(account) => {
-                        let bytes = *decoded.as_ref().unwrap_or(&0);
-                        self.run_in_turn(account, scratch, (requests, bytes)).await?;
-                    }
-                }
+                self.run_requests(scratch, requests).await?;
                 // All of them together are mostly shorter than what is kept.
                 if decoded.as_ref().is_ok_and(|bytes| *bytes as u64 >= larger_than) {
                     self.note_large_requests(requests);
@@ -416,12 +399,6 @@ impl Connection {
     ) -> Result<(), Gone> {
         let mut at = 0;
         loop {
-            if let Some(account) = self.session.account()
-                && (1..requests.len()).contains(&at)
-                && !scratch.is_busy()
-            {
-                self.await_turn(account, scratch, 0, 0).await?;
-            }
             match self.advance(scratch, requests, &mut at) {
                 Next::Done => {
                     self.settle(scratch).await?;

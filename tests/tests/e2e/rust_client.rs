@@ -2,7 +2,6 @@
 
 mod artifacts;
 mod once;
-mod tenants;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -6,5 +6,4 @@ pub mod monitor;
 pub mod moving;
 pub mod notifications;
 pub mod pubsub;
-mod tracked_keys;
 pub mod tracking;

@@ -133,7 +133,6 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .reply(Reply::Map)
         .about(Group::Server, "2.0.0")
-        .for_tenants(true)
         .summary("Returns the effective values of configuration parameters.")
         .complexity("O(N) when N is the number of configuration parameters provided")
         .history(&[(
@@ -149,7 +148,6 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
         .about(Group::Server, "2.0.0")
-        .for_tenants(true)
         .summary("Sets configuration parameters in-flight.")
         .complexity("O(N) when N is the number of configuration parameters provided")
         .history(&[("7.0.0", "Added the ability to set multiple parameters in one call.")])
@@ -194,7 +192,6 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::ADMIN.or(Categories::DANGEROUS))
         .reply(Reply::Array)
         .about(Group::Server, "2.8.12")
-        .for_tenants(true)
         .summary("Returns the replication role.")
         .complexity("O(1)"),
     Spec::server(Id::ReadOnly, "readonly", 1, Timing::InTurn, Shards::Node)
@@ -252,7 +249,6 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .reply(Reply::Array)
         .about(Group::Server, "2.2.12")
-        .for_tenants(true)
         .summary("Returns the slow log's entries.")
         .complexity("O(N) where N is the number of entries returned")
         .history(&[("4.0.0", "Added client IP address, port and name to the reply.")])
@@ -263,7 +259,6 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
         .reply(Reply::Integer)
         .about(Group::Server, "2.2.12")
-        .for_tenants(true)
         .summary("Returns the number of entries in the slow log.")
         .complexity("O(1)"),
     Spec::server(Id::SlowLogReset, "slowlog|reset", 2, Timing::InTurn, Shards::Node)
@@ -272,7 +267,6 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
         .about(Group::Server, "2.2.12")
-        .for_tenants(true)
         .summary("Clears all entries from the slow log.")
         .complexity("O(N) where N is the number of entries in the slowlog"),
     Spec::server(Id::SlowLogHelp, "slowlog|help", 2, Timing::InTurn, Shards::Node)
@@ -293,7 +287,6 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .reply(Reply::Array)
         .about(Group::Server, "8.1.0")
-        .for_tenants(true)
         .summary("Returns the specified command log's entries.")
         .complexity("O(N) where N is the number of entries returned")
         .args(&[Arg::value("count", ArgType::Integer), LOG_TYPE]),
@@ -303,7 +296,6 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
         .reply(Reply::Integer)
         .about(Group::Server, "8.1.0")
-        .for_tenants(true)
         .summary("Returns the number of entries in the specified type of command log.")
         .complexity("O(1)")
         .args(&[LOG_TYPE]),
@@ -313,7 +305,6 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
         .about(Group::Server, "8.1.0")
-        .for_tenants(true)
         .summary("Clears all entries from the specified type of command log.")
         .complexity("O(N) where N is the number of entries in the commandlog")
         .args(&[LOG_TYPE]),
