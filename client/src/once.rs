@@ -14,8 +14,18 @@ use crate::stamps::Stamp;
 pub(crate) type Outcome = Result<Vec<Value>, Error>;
 
 /// A node may answer a repetition with these instead of the first reply, and waiting does not help.
-const FINAL_REFUSALS: [&str; 9] =
-    ["NOREPLY", "TOOLATE", "MISCONF", "OOM", "NOPERM", "NOAUTH", "EXECABORT", "MOVED", "ASK"];
+const FINAL_REFUSALS: [&str; 10] = [
+    "NOREPLY",
+    "TOOLATE",
+    "MISCONF",
+    "OOM",
+    "TIMELIMIT",
+    "NOPERM",
+    "NOAUTH",
+    "EXECABORT",
+    "MOVED",
+    "ASK",
+];
 
 /// An attempt that has ended.
 #[derive(Debug)]

@@ -36,7 +36,9 @@ impl Effect {
         match (spec.id, spec.answered_by, spec.shards) {
             (Id::Watch | Id::Multi | Id::Select | Id::Auth | Id::Reset, ..) => Self::Session,
             (Id::Ping | Id::Echo | Id::Info | Id::Time | Id::ConfigGet, ..) => Self::Read,
-            (Id::ArtifactRead | Id::ArtifactStat, ..) => Self::Read,
+            (Id::ArtifactRead | Id::ArtifactStat | Id::TenantInfo | Id::TenantList, ..) => {
+                Self::Read
+            }
             // FT.CURSOR has the flag of a read, and moves its cursor.
             (_, AnsweredBy::Server, _) => Self::Unknown,
             _ if spec.flags.contains(Flags::READONLY) => Self::Read,

@@ -46,6 +46,21 @@ impl Options {
         }
         query.into_iter().try_fold(options.failover(), with_option)
     }
+
+    /// The URL of the same hosts for a tenant, whose name and token need no escapes.
+    pub(crate) fn url_for(&self, name: &str, token: &str) -> String {
+        if self.address.starts_with('/') {
+            let escaped = |byte: u8| match byte.is_ascii_alphanumeric() || b"/-._".contains(&byte) {
+                true => char::from(byte).to_string(),
+                false => format!("%{byte:02X}"),
+            };
+            let path: String = self.address.bytes().map(escaped).collect();
+            return format!("unix://{name}:{token}@{path}");
+        }
+        let scheme = if self.tls.is_some() { "rediss" } else { "redis" };
+        let first = format!("{scheme}://{name}:{token}@{}", self.address);
+        self.other_addresses.iter().fold(first, |url, other| url + "," + other.as_str())
+    }
 }
 
 fn at_hosts(hosts: &str, database: &str) -> Result<Options, Error> {

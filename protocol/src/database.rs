@@ -6,7 +6,7 @@
 //! has the database, and who may use it.
 //!
 //! The families above 2^31 are *allocated*: each hash slot gives its own to the [names](crate::database_name) that lie
-//! in it, one after the other.
+//! in it, one after the other. A tenant's family has a mark in its number, so every operation says whose it is.
 
 use std::ops::Range;
 
@@ -27,7 +27,9 @@ pub const ENGINE_VERSION: u16 = 3;
 /// The one that knows names and allocated families.
 pub const NAMES_VERSION: u16 = 4;
 /// The serial numbers of a slot's allocated families. [`STAGE`] has the one before them, and placeholders the next.
-pub const SERIALS: Range<u32> = 1..(FAMILIES / SLOTS as u64) as u32 - 1;
+pub const SERIALS: Range<u32> = 1..TENANT_MARK - 1;
+/// A tenant's serial number has this bit besides.
+pub const TENANT_MARK: u32 = (FAMILIES / SLOTS as u64 / 2) as u32;
 
 /// An odd number near the golden section of the slots: numbers that follow each other lie far apart.
 const SCATTER: u64 = 10_125;
@@ -66,6 +68,13 @@ pub const fn exists(db: u64) -> bool {
 #[inline]
 pub const fn is_allocated(db: u64) -> bool {
     family(db) >= FAMILIES + SLOTS as u64
+}
+
+/// The tenant that a database belongs to, by the number of its family.
+#[must_use]
+#[inline]
+pub const fn tenant(db: u64) -> Option<u64> {
+    if family(db) >= FAMILIES + TENANT_MARK as u64 * SLOTS as u64 { Some(family(db)) } else { None }
 }
 
 /// The family that a slot allocates under a serial number.
@@ -179,8 +188,9 @@ mod tests {
     #[test]
     fn a_slot_allocates_families_that_lie_in_it() {
         for own in (0..SLOTS).filter_map(SlotId::new) {
-            for number in [SERIALS.start, SERIALS.end] {
+            for number in [SERIALS.start, SERIALS.end, SERIALS.start | TENANT_MARK] {
                 let db = allocated(own, number);
+                assert_eq!(tenant(relative(db, 3)), (number > TENANT_MARK).then_some(db));
                 assert_eq!((slot(db), serial(db), member(db), exists(db)), (own, number, 0, true));
             }
         }

@@ -86,6 +86,18 @@ pub fn is_of_database(name: &[u8]) -> bool {
     is_of_branch(name) && name.iter().any(u8::is_ascii_alphabetic)
 }
 
+/// The name of a tenant's database: `@acme` for the tenant `acme`.
+#[must_use]
+pub fn of_tenant(tenant: &[u8]) -> Vec<u8> {
+    [b"@", tenant].concat()
+}
+
+/// The tenant that such a name stands for.
+#[must_use]
+pub fn tenant_in(name: &[u8]) -> Option<&[u8]> {
+    name.strip_prefix(b"@")
+}
+
 /// The database that stands for a name until that has a number.
 #[must_use]
 pub fn placeholder(name: &[u8]) -> u64 {

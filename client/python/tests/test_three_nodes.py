@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ import cairn_kv
 from cairn_kv.langgraph import AsyncCairnSaver, AsyncCairnStore, CairnStore
 
 from .conftest import until
+from .terminal import Tool
 from .test_conformance import passed
 from .test_models import published, read
 from .test_once import LOSE_REPLY, Lossy
@@ -103,3 +105,26 @@ async def test_stores_outlive_their_own_node(nodes: list[str]) -> None:
             await store.aput(("n",), "after", {})
         assert client.array("file").tobytes() == b"x"
         assert [item.key for item in CairnStore(client).search(("n",))] == ["after", "before"]
+
+
+def test_the_accounts_of_a_tenant_are_summed_over_the_nodes(nodes: list[str]) -> None:
+    def is_made() -> bool:
+        # A new cluster may still be agreeing on its engine.
+        with suppress(redis.RedisError):
+            operator.create_tenant("acme")
+        return operator.tenants() == ["acme"]
+
+    def counted(url: str) -> tuple[int, int]:
+        account = Tool("tenant", "--url", url)("info", "acme")
+        return account["nodes_counted"], account["connections"]
+
+    with ExitStack() as stack:
+        operator = stack.enter_context(cairn_kv.connect(nodes[0]))
+        until(is_made)
+        login = f"//acme:{operator.renew_tenant_token('acme').token}@"
+        for url in nodes:
+            until(lambda url=url: _writes(url.replace("//", login)))
+            stack.enter_context(redis.Redis.from_url(url.replace("//", login))).ping()
+        until(lambda: counted(nodes[1].replace("127.0.0.1", "localhost")) == (3, 3))
+        # The caller has named no advertised address, so its password goes to none of them.
+        assert counted(f"unix://{operator.info()['unixsocket']}") == (1, 1)

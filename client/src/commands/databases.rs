@@ -123,7 +123,7 @@ pub(super) fn command_about(subcommand: &str, database: impl Into<DatabaseId>) -
     database.into().with_text(|text| command(subcommand).arg(text))
 }
 
-fn with_option(cmd: Cmd, name: &str, value: Option<u64>) -> Cmd {
+pub(super) fn with_option(cmd: Cmd, name: &str, value: Option<u64>) -> Cmd {
     match value {
         Some(value) => cmd.arg(name).uint(value),
         None => cmd,

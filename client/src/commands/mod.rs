@@ -23,6 +23,7 @@ pub mod snapshots;
 pub mod sort;
 pub mod streams;
 pub mod strings;
+pub mod tenants;
 pub mod transactions;
 pub mod vector_sets;
 pub mod zsets;

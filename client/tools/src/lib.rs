@@ -1,4 +1,4 @@
-//! `cairn mcp`, `cairn db` and `cairn model`. They are clients like any other, and know nothing of a node's inside.
+//! `cairn mcp`, `db`, `model` and `tenant`. They are clients like any other, and know nothing of a node's inside.
 //!
 //! `base` has what all of them need. `history` has the snapshots and differences that `db` and `mcp` both show.
 #![forbid(unsafe_code)]
@@ -8,6 +8,7 @@ mod db;
 mod history;
 mod mcp;
 mod model;
+mod tenant;
 
 pub use cairn_client::Options;
 pub use mcp::TOKEN_VARIABLE;
@@ -21,6 +22,8 @@ pub enum Tool {
     Db(db::Args),
     /// Publish versions of a model, and switch between them
     Model(model::Args),
+    /// Make and manage tenants, each of which sees a server of its own
+    Tenant(tenant::Args),
 }
 
 impl Tool {
@@ -35,6 +38,7 @@ impl Tool {
             Tool::Mcp(args) => runtime.block_on(mcp::run(args, options)),
             Tool::Db(args) => runtime.block_on(db::run(args, options)),
             Tool::Model(args) => runtime.block_on(model::run(args, options)),
+            Tool::Tenant(args) => runtime.block_on(tenant::run(args, options)),
         };
         // A read of standard input cannot be cancelled.
         runtime.shutdown_background();

@@ -41,6 +41,7 @@ pub use chores::slices::Slice;
 pub use commands::artifacts::ArtifactStep;
 pub use commands::databases::internal::DatabaseChange;
 pub use commands::databases::names::{NamesChange, UNKNOWN_NAME, VACANT_NAME};
+pub use commands::databases::tenants::tenant_bytes;
 pub use commands::internal::{
     Piece, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict, encode_expire,
     encode_expire_fields, encode_fill_limit, encode_limits, encode_memory, encode_reclaim,

@@ -62,6 +62,7 @@ impl Node {
             {
                 kept.keep_up();
             }
+            cron::keep_memory(shared, &self.stats);
             if tick % 10 == 0 {
                 cron::sweep(shared, &self.stats, now);
             }

@@ -359,6 +359,7 @@ fn share(
         monitors: Arc::default(),
         pause: Default::default(),
         listening: Default::default(),
+        accounts: Default::default(),
         command_logs: Default::default(),
         slot_stats: Default::default(),
         hot_keys: Default::default(),

@@ -78,6 +78,8 @@ counters! {
     evicted_keys,
     /// The time for which evicted keys had not been used, added up.
     evicted_keys_idle_ms,
+    /// Connections closed because all held more than `maxmemory-clients`.
+    evicted_clients,
     /// Batches that were in doubt, and were answered after they had been sent again.
     repeated_batches,
     /// Batches that stayed in doubt: their clients were disconnected.

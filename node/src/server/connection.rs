@@ -40,8 +40,10 @@ mod snapshots;
 mod socket;
 mod spread;
 mod tally;
+mod tenants;
 pub mod thread;
 mod transaction;
+mod turns;
 mod uses;
 mod waiting;
 mod whole;
@@ -153,6 +155,7 @@ pub(super) struct Connection {
     session: Session,
     decoder: RequestDecoder,
     last_command: CommandId,
+    spent: turns::Spent,
     /// What it is to wait for before anything else that it has sent is answered.
     blocked: Option<Blocked>,
     /// That command as its client sent it, and its database.
@@ -201,6 +204,7 @@ impl Connection {
             client,
             session,
             last_command: CommandId::Command,
+            spent: turns::Spent::default(),
             blocked: None,
             waits_for: Vec::new(),
             waits_in: 0,
@@ -224,6 +228,8 @@ impl Connection {
     fn follow_limits(&mut self) {
         let limits = self.session.limits(&self.thread.settings());
         self.socket.set_limits(&limits);
+        self.socket.account = self.session.account().cloned();
+        self.client.lacks_login.store(!self.session.authenticated, Ordering::Relaxed);
         self.decoder.set_limits(limits);
     }
 
@@ -309,6 +315,7 @@ impl Connection {
     }
 
     fn note_activity_of(&self, last: CommandId, now: Instant) {
+        self.note_kept();
         let Session { db, proto, queue, watching, .. } = &self.session;
         self.client.note(
             now,
@@ -340,7 +347,11 @@ impl Connection {
         let larger_than = self.thread.settings().request_larger_than;
         loop {
             // Before the login each request may change what the next one is allowed.
-            let most = if self.session.authenticated { BATCH_REQUESTS } else { 1 };
+            let most = match &self.session.seat {
+                Some(_) => turns::TURN_REQUESTS,
+                None if self.session.authenticated => BATCH_REQUESTS,
+                None => 1,
+            };
             frames.clear();
             let rest = &input[consumed..];
             let decoded = self.decoder.decode(rest, frames, most);
@@ -350,7 +361,13 @@ impl Connection {
                 if self.thread.shared.first_replica().paging.is_on() {
                     Box::pin(self.fetch_pages(requests)).await;
                 }
-                self.run_requests(scratch, requests).await?;
+                match self.session.account().cloned() {
+                    None => self.run_requests(scratch, requests).await?,
+                    Some(account) => {
+                        let bytes = *decoded.as_ref().unwrap_or(&0);
+                        self.run_in_turn(account, scratch, (requests, bytes)).await?;
+                    }
+                }
                 // All of them together are mostly shorter than what is kept.
                 if decoded.as_ref().is_ok_and(|bytes| *bytes as u64 >= larger_than) {
                     self.note_large_requests(requests);
@@ -399,6 +416,12 @@ impl Connection {
     ) -> Result<(), Gone> {
         let mut at = 0;
         loop {
+            if let Some(account) = self.session.account()
+                && (1..requests.len()).contains(&at)
+                && !scratch.is_busy()
+            {
+                self.await_turn(account, scratch, 0, 0).await?;
+            }
             match self.advance(scratch, requests, &mut at) {
                 Next::Done => {
                     self.settle(scratch).await?;

@@ -46,7 +46,7 @@ use crate::server::messages::monitor::Monitors;
 use crate::server::messages::pubsub::PubSub;
 use crate::server::messages::tracking::Tracking;
 use crate::server::net::certificate::Certificate;
-use crate::server::stats::command_log::CommandLogs;
+use crate::server::stats::command_log::AllCommandLogs;
 use crate::server::stats::hot_keys::HotKeys;
 use crate::server::stats::latency::LatencyMonitor;
 use crate::server::stats::slot_stats::SlotStats;
@@ -127,6 +127,8 @@ pub struct Shared {
     pub io_threads: IoThreads,
     /// Who is connected.
     pub clients: Registry,
+    /// The tenants among them.
+    pub accounts: Arc<clients::accounts::Accounts>,
     /// Who may do what.
     pub acl: Acl,
     /// The numbers of databases whose names were asked for lately.
@@ -144,7 +146,7 @@ pub struct Shared {
     /// Held by whoever changes what the engine takes note of.
     pub listening: Mutex<()>,
     /// Commands that took long, and large ones.
-    pub command_logs: CommandLogs,
+    pub command_logs: AllCommandLogs,
     /// The cost of the commands on each slot.
     pub slot_stats: SlotStats,
     /// Which keys take the most, while somebody wants to know.
@@ -177,6 +179,12 @@ impl Shared {
     /// Takes note of how many bytes the data take, and says how many it were at most.
     pub fn note_memory(&self, bytes: u64) -> u64 {
         self.memory_peak.fetch_max(bytes, Ordering::Relaxed).max(bytes)
+    }
+
+    /// Forgets what this node knows of a tenant that was deleted.
+    fn forget_tenant(&self, db: u64) {
+        self.accounts.remove(db);
+        self.command_logs.remove(db);
     }
 
     /// This node's replica of shard 0, which every node has. It holds the users and the map of the shards, and all

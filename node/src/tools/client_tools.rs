@@ -1,4 +1,4 @@
-//! Starts `cairn mcp`, `db` and `model` with the login and the TLS of the other tools.
+//! Starts `cairn mcp`, `db`, `model` and `tenant` with the login and the TLS of the other tools.
 
 use std::net::SocketAddr;
 

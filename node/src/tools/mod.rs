@@ -2,7 +2,7 @@
 //! they are made of, `repair` keeps what can be kept of a damaged log, `health` asks a running node,
 //! `dev` runs a cluster on this machine, `cluster` shows and changes how data lie over shards, `backup` keeps one moment of a running node, `restore` makes a
 //! new one of it. `import` brings data out of Redis or Valkey, and `export` writes them for these.
-//! `mcp`, `db` and `model` are only started here: `client/tools` has them.
+//! `mcp`, `db`, `model` and `tenant` are only started here: `client/tools` has them.
 
 mod backup;
 mod call;

@@ -11,9 +11,10 @@
 //!             4 a script has published to a channel, 5 to a shard channel
 //!  1      4   the kind of event, a bit
 //!  5      8   the log entry that did it
-//! 13      8   1: the key's database; 2: the client that changed it, by its session; else 0
+//! 13      8   1: the key's database; 2: the client that changed it, by its session;
+//!             3: one more than the database, or 0 for all; 4, 5: the tenant, or 0
 //! 21      4   bytes of the name: of the event, the key, the channel
-//! 25      4   bytes behind the name: the event's key, the message
+//! 25      4   bytes behind the name: the event's key, the message; 2: the database (u64), if the node tells it
 //! 29          both
 //! ```
 //! Little-endian. It tells of whole entries.
@@ -29,10 +30,10 @@ pub enum What {
     Event(u64),
     /// A key has changed, by a client's session; 0: by nobody in particular.
     Changed(u64),
-    /// Any key may have changed.
-    AllChanged,
-    /// A script has published a message; whether to a shard channel.
-    Published(bool),
+    /// Any key may have changed: of this database, or of all.
+    AllChanged(Option<u64>),
+    /// A script has published a message; whether to a shard channel, and for which tenant.
+    Published(bool, Option<u64>),
 }
 
 /// One thing that has happened.
@@ -56,8 +57,8 @@ impl Item<'_> {
         let (what, number) = match self.what {
             What::Event(db) => (1, db),
             What::Changed(session) => (2, session),
-            What::AllChanged => (3, 0),
-            What::Published(is_sharded) => (4 + u8::from(is_sharded), 0),
+            What::AllChanged(db) => (3, db.map_or(0, |db| db + 1)),
+            What::Published(is_sharded, tenant) => (4 + u8::from(is_sharded), tenant.unwrap_or(0)),
         };
         out.push(what);
         out.extend_from_slice(&self.class.to_le_bytes());
@@ -115,8 +116,8 @@ fn item<'a>(rest: &mut &'a [u8]) -> Option<Item<'a>> {
     let what = match what {
         1 => What::Event(number),
         2 => What::Changed(number),
-        3 => What::AllChanged,
-        4 | 5 => What::Published(what == 5),
+        3 => What::AllChanged(number.checked_sub(1)),
+        4 | 5 => What::Published(what == 5, crate::database::tenant(number)),
         _ => return None,
     };
     let [name, behind] =
@@ -151,9 +152,9 @@ mod tests {
         for item in [
             item(What::Event(5), b"set", b"key"),
             item(What::Changed(77), b"key", b""),
-            item(What::AllChanged, b"", b""),
-            item(What::Published(false), b"news", b"hello"),
-            item(What::Published(true), b"", b""),
+            item(What::AllChanged(Some(0)), b"", b""),
+            item(What::Published(false, None), b"news", b"hello"),
+            item(What::Published(true, Some(0xc000_4001)), b"", b""),
         ] {
             item.encode(&mut bytes);
         }

@@ -3,10 +3,11 @@
 //! ```text
 //! bytes       field
 //!  0      1   what: 1 message to a channel, 2 message to a shard channel,
-//!             3 subscribers of a channel, 4 of a pattern, 5 of a shard channel
+//!             3 subscribers of a channel, 4 of a pattern, 5 of a shard channel; 8 more for a tenant's
 //!  1      4   bytes of the name
 //!  5      4   bytes of the message; or how many clients subscribe
-//!  9          the name, the message
+//!  9      4   the tenant's number, if it is a tenant's
+//!             the name, the message
 //! ```
 //! Little-endian. Items are cut into messages between nodes anywhere, so they may be of any length.
 
@@ -17,6 +18,8 @@ use bytes::{Buf, Bytes, BytesMut};
 /// The longest name or message: as long as an argument of a command.
 const PART_BYTES_MAX: usize = 512 << 20;
 const HEADER_BYTES: usize = 9;
+/// No build that lacks tenants is a member of a cluster that has some.
+const OF_TENANT: u8 = 8;
 
 /// What clients subscribe to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,11 +37,24 @@ impl Subject {
     pub const ALL: [Subject; 3] = [Subject::Channel, Subject::Pattern, Subject::ShardChannel];
 }
 
+/// A channel that a message is published to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Channel<'a> {
+    /// The tenant that has it; None for the channels of all other users.
+    pub tenant: Option<u64>,
+    /// It is a shard channel.
+    pub is_sharded: bool,
+    /// Its name.
+    pub name: &'a [u8],
+}
+
 /// Something that a node tells another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
     /// Somebody has published a message.
     Message {
+        /// The tenant that has the channel.
+        tenant: Option<u64>,
         /// To a shard channel.
         is_sharded: bool,
         /// The channel.
@@ -48,6 +64,8 @@ pub enum Item {
     },
     /// So many clients of the node subscribe to something now.
     Subscribers {
+        /// Their tenant.
+        tenant: Option<u64>,
         /// To what.
         subject: Subject,
         /// Its name.
@@ -59,22 +77,29 @@ pub enum Item {
 
 /// The bytes of [`Item::Message`].
 #[must_use]
-pub fn encode_message(is_sharded: bool, channel: &[u8], payload: &[u8]) -> Bytes {
-    encode(if is_sharded { 2 } else { 1 }, channel, payload.len(), payload)
+pub fn encode_message(channel: Channel<'_>, payload: &[u8]) -> Bytes {
+    encode(1 + u8::from(channel.is_sharded), channel.tenant, channel.name, payload.len(), payload)
 }
 
 /// The bytes of [`Item::Subscribers`].
 #[must_use]
-pub fn encode_subscribers(subject: Subject, name: &[u8], count: usize) -> Bytes {
-    encode(3 + subject as u8, name, count, &[])
+pub fn encode_subscribers(
+    tenant: Option<u64>,
+    subject: Subject,
+    name: &[u8],
+    count: usize,
+) -> Bytes {
+    encode(3 + subject as u8, tenant, name, count, &[])
 }
 
 /// Names and messages are arguments of commands, and clients are some thousands: all numbers fit.
-fn encode(what: u8, name: &[u8], second: usize, payload: &[u8]) -> Bytes {
-    let mut bytes = Vec::with_capacity(HEADER_BYTES + name.len() + payload.len());
-    bytes.push(what);
+fn encode(what: u8, tenant: Option<u64>, name: &[u8], second: usize, payload: &[u8]) -> Bytes {
+    let mut bytes =
+        Vec::with_capacity(HEADER_BYTES + size_of::<u32>() + name.len() + payload.len());
+    bytes.push(what | tenant.map_or(0, |_| OF_TENANT));
     bytes.extend_from_slice(&(name.len() as u32).to_le_bytes());
     bytes.extend_from_slice(&(second as u32).to_le_bytes());
+    bytes.extend(tenant.into_iter().flat_map(|tenant| (tenant as u32).to_le_bytes()));
     bytes.extend_from_slice(name);
     bytes.extend_from_slice(payload);
     bytes.into()
@@ -113,22 +138,24 @@ impl Items {
         let word = |at: usize| {
             u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
         };
-        let (what, name_len, second) = (header[0], word(1) as usize, word(5));
+        let (what, name_len, second) = (header[0] & !OF_TENANT, word(1) as usize, word(5));
+        let tenant_len = if header[0] & OF_TENANT == 0 { 0 } else { size_of::<u32>() };
         let payload_len = if what <= 2 { second as usize } else { 0 };
         if !(1..=5).contains(&what) || name_len.max(payload_len) > PART_BYTES_MAX {
             return Err(Malformed);
         }
-        if self.held.len() < HEADER_BYTES + name_len + payload_len {
+        if self.held.len() < HEADER_BYTES + tenant_len + name_len + payload_len {
             return Ok(None);
         }
         self.held.advance(HEADER_BYTES);
+        let tenant = (tenant_len > 0).then(|| self.held.get_u32_le().into());
         let name = self.held.split_to(name_len).freeze();
         let payload = self.held.split_to(payload_len).freeze();
         Ok(Some(match what {
-            1 | 2 => Item::Message { is_sharded: what == 2, channel: name, payload },
+            1 | 2 => Item::Message { tenant, is_sharded: what == 2, channel: name, payload },
             _ => {
                 let subject = Subject::ALL[usize::from(what) - 3];
-                Item::Subscribers { subject, name, count: second }
+                Item::Subscribers { tenant, subject, name, count: second }
             }
         }))
     }
@@ -140,24 +167,30 @@ mod tests {
 
     fn samples() -> Vec<Item> {
         let name = |text: &'static str| Bytes::from_static(text.as_bytes());
-        let message = |is_sharded, channel, payload| Item::Message {
+        let message = |is_sharded: bool, channel, payload| Item::Message {
+            tenant: is_sharded.then_some(0xc000_4001),
             is_sharded,
             channel: name(channel),
             payload: name(payload),
         };
-        let subscribers =
-            |subject| Item::Subscribers { subject, name: name("news"), count: 70_000 };
+        let subscribers = |subject| Item::Subscribers {
+            tenant: None,
+            subject,
+            name: name("news"),
+            count: 70_000,
+        };
         let all = Subject::ALL.into_iter().map(subscribers);
         [message(false, "news", "hello"), message(true, "", "")].into_iter().chain(all).collect()
     }
 
     fn encoded(item: &Item) -> Bytes {
         match item {
-            Item::Message { is_sharded, channel, payload } => {
-                encode_message(*is_sharded, channel, payload)
-            }
-            Item::Subscribers { subject, name, count } => {
-                encode_subscribers(*subject, name, *count as usize)
+            Item::Message { tenant, is_sharded, channel, payload } => encode_message(
+                Channel { tenant: *tenant, is_sharded: *is_sharded, name: channel },
+                payload,
+            ),
+            Item::Subscribers { tenant, subject, name, count } => {
+                encode_subscribers(*tenant, *subject, name, *count as usize)
             }
         }
     }

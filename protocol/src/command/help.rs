@@ -404,6 +404,26 @@ and port,",
     "    Reset the slowlog.",
 ];
 
+pub(super) const TENANT: &[&str] = &[
+    "CREATE <name> [<limit> <value> ...]",
+    "    Make a tenant and return its token. The limits are MAXMEMORY, POLICY,",
+    "    CONNECTIONS, OPS, CPU, TIMELIMIT, KEEP and BRANCHES.",
+    "DELETE <name>",
+    "    Delete the tenant with all that it has.",
+    "INFO [<name>]",
+    "    Return the limits and the account of the tenant, or of the caller.",
+    "LIST <cursor> [COUNT <count>]",
+    "    Iterate over the names of the tenants.",
+    "RENEW <name> [KEEP]",
+    "    Return a new token. With KEEP the one before it stays valid.",
+    "RESUME <name>",
+    "    Let a suspended tenant in again.",
+    "SET <name> [<limit> <value> ...]",
+    "    Change limits.",
+    "SUSPEND <name>",
+    "    Close the tenant's connections and refuse new ones. Its data stay.",
+];
+
 pub(super) const DB: &[&str] = &[
     "ADOPT <db> [IFUNCHANGED]",
     "    Give the database the keys of the branch <db>, which stays.",

@@ -952,6 +952,26 @@ command_ids! {
     DbMerge = 985,
     /// `CAIRN.DB CHANGES`
     DbChanges = 986,
+    /// `CAIRN.TENANT`
+    Tenant = 990,
+    /// `CAIRN.TENANT CREATE`
+    TenantCreate = 991,
+    /// `CAIRN.TENANT SET`
+    TenantSet = 992,
+    /// `CAIRN.TENANT INFO`
+    TenantInfo = 993,
+    /// `CAIRN.TENANT LIST`
+    TenantList = 994,
+    /// `CAIRN.TENANT SUSPEND`
+    TenantSuspend = 995,
+    /// `CAIRN.TENANT RESUME`
+    TenantResume = 996,
+    /// `CAIRN.TENANT RENEW`
+    TenantRenew = 997,
+    /// `CAIRN.TENANT DELETE`
+    TenantDelete = 998,
+    /// `CAIRN.TENANT HELP`
+    TenantHelp = 999,
 
     /// `JSON.SET`
     JsonSet = 900,
@@ -1137,10 +1157,12 @@ command_ids! {
     InternalRecall = 65304,
     /// Forgets old receipts, or takes in those of another shard
     InternalReceipts = 65305,
-/// Answers the number of a database or a branch: its name. In no log
-InternalName = 65306,
-/// Changes the names of one slot: what is to be done, and its argument
-InternalNames = 65307,
+    /// Answers the number of a database or a branch: its name. In no log
+    InternalName = 65306,
+    /// Changes the names of one slot: what is to be done, and its argument
+    InternalNames = 65307,
+    /// Begins or ends the family of a tenant: what is to be done, and its arguments
+    InternalTenant = 65308,
 }
 
 impl CommandId {

@@ -680,6 +680,8 @@ pub struct Spec {
     newer_forms: [Option<NewerForm>; 2],
     /// It is an internal operation that a node sends for a client.
     is_for_client: bool,
+    /// Whether a tenant may send it; None where the flags decide.
+    for_tenants: Option<bool>,
     /// Whether rows with subcommands follow.
     pub has_subcommands: bool,
     /// What COMMAND DOCS says.
@@ -798,6 +800,7 @@ impl Spec {
             better_with: 0,
             newer_forms: [None; 2],
             is_for_client: false,
+            for_tenants: None,
             has_subcommands: false,
             docs,
         }
@@ -854,6 +857,22 @@ impl Spec {
     pub const fn for_client(mut self) -> Self {
         self.is_for_client = true;
         self
+    }
+
+    /// Gives tenants an operator's command, which then sees only what is theirs, or keeps another from them.
+    #[must_use]
+    pub const fn for_tenants(mut self, is_allowed: bool) -> Self {
+        self.for_tenants = Some(is_allowed);
+        self
+    }
+
+    /// Whether a tenant may send it.
+    #[must_use]
+    pub const fn is_for_tenants(&self) -> bool {
+        match self.for_tenants {
+            Some(is_allowed) => is_allowed,
+            None => !self.flags.contains(Flags::ADMIN),
+        }
     }
 
     /// Sets with which engine it does more.

@@ -273,3 +273,40 @@ fn a_browser_branches_compares_merges_and_rolls_back_after_questions() {
     assert_eq!(browser.evaluate("document.querySelectorAll('.point.branch').length"), 1);
     assert_eq!(browser.complaints, [""; 0]);
 }
+
+// Promise: console.md#tenants
+#[needs(chromium)]
+#[test]
+fn a_browser_shows_the_accounts_of_tenants() {
+    let (scratch, node) = start(&[]);
+    let token = run(&node, "CAIRN.TENANT CREATE acme MAXMEMORY 3mb TIMELIMIT 0").items()[3].text();
+    let mut acme = node.connect();
+    acme.call(&["AUTH", "acme", &token]).expect("a reply");
+    acme.call(&["SET", "plan", "A"]).expect("a reply");
+    let browser = &mut Browser::start(&scratch.path().join("browser"));
+    browser.open(&format!("http://{}/#/tenants", node.console()));
+    find(browser, "#tenants td", "3 MiB");
+    assert_readable(browser, "tenants");
+
+    // The reports of three nodes, of which one is silent.
+    let one = |name: &str, figure: u64, at_limit: Option<&str>| json!({"name": name, "held_bytes": figure, "operations": figure, "cpu_us": figure, "at_limit": at_limit});
+    let status = json!({"nodes": [
+        {"report": {"tenants": [one("busy", 900, None), one("<b>x", 30, None)]}},
+        {"report": {"tenants": [one("<b>x", 20, Some("<i>rate"))]}},
+        {},
+    ]});
+    browser.evaluate(&format!(
+        "void import('/console/tenants.js').then((it) => window.shown = it.tenantsPage({status})[0])"
+    ));
+    browser.until("!!window.shown");
+    assert_eq!(
+        browser.evaluate(
+            "[0, 1, 4].map((at) => shown.querySelector('tbody tr').cells[at].textContent).join()"
+        ),
+        "<b>x at limit: <i>rate,30 bytes,50"
+    );
+
+    click(browser, "#tenants a", "acme");
+    find(browser, "#keys", "plan");
+    assert_eq!(browser.complaints, [""; 0]);
+}

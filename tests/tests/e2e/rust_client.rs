@@ -2,6 +2,7 @@
 
 mod artifacts;
 mod once;
+mod tenants;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

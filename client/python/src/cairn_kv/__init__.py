@@ -11,6 +11,7 @@ from ._models import Model, Version, VersionInfo
 from ._repeats import OutcomeUnknownError
 from ._safetensors import Place
 from ._server import server
+from ._tenants import Credentials
 
 __all__ = [
     "Artifact",
@@ -20,6 +21,7 @@ __all__ = [
     "Client",
     "Conflict",
     "ConflictError",
+    "Credentials",
     "Difference",
     "Draft",
     "KeyChanges",

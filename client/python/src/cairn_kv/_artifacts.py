@@ -169,7 +169,7 @@ def _put(node: Node, key: Key, size: int, pieces: Iterable[memoryview], nx: bool
 @contextmanager
 def _draft(node: Node, key: Key, size: int) -> Iterator[Draft]:
     with (node.local or node.remote).patient() as wire:
-        draft = Draft(wire, key, size)
+        draft = Draft(wire, key, size, in_place=node.local is not None)
         try:
             yield draft
         finally:

@@ -17,6 +17,7 @@ from ._databases import AsyncDatabases
 from ._drafts import Draft
 from ._models import Model
 from ._pools import blocking_pool_like
+from ._tenants import AsyncTenants
 from ._wire import Key
 
 P = ParamSpec("P")
@@ -50,7 +51,7 @@ class AsyncModel:
     drop = _in_thread(Model.drop)
 
 
-class AsyncClient(AsyncDatabases):
+class AsyncClient(AsyncTenants, AsyncDatabases):  # type: ignore[misc]
     """All of `redis.asyncio.Redis`, and all that `Client` adds to `redis.Redis`.
 
     A call about arrays, artifacts or models runs to its end even if its task is cancelled.

@@ -11,13 +11,14 @@ from ._artifacts import Artifacts
 from ._models import Model
 from ._pages import map_file
 from ._safetensors import Place, as_array, as_tensor, encode, for_torch, places
+from ._tenants import Tenants
 from ._wire import Key
 
 if TYPE_CHECKING:
     from numpy.typing import DTypeLike, NDArray
 
 
-class Client(Artifacts):
+class Client(Tenants, Artifacts):
     """All of `redis.Redis`, snapshots and branches of its database, arrays, artifacts and models.
 
     On the node's machine all processes that read an array share its memory. Elsewhere, and with

@@ -19,11 +19,13 @@ _COPIES_MAX = 3
 class Draft:
     """The room for an artifact. No reader sees it before it is sealed."""
 
-    def __init__(self, wire: Wire, key: Key, size: int) -> None:
+    def __init__(self, wire: Wire, key: Key, size: int, *, in_place: bool) -> None:
         self._wire, self._key, self._size = wire, key, size
         self._owner, self._forks = os.getpid(), _forks.count()
         wire.call("CAIRN.CREATE", key, size)
-        self._file = wire.take_file() if wire.is_local else None
+        self._file = wire.take_file() if in_place else None
+        # A tenant sends its bytes even over the Unix socket. An open descriptor would bar the seal.
+        wire.close_files()
         self._mapping: mmap.mmap | None = None
         self._is_closed = False
 

@@ -38,7 +38,7 @@ _CODES: dict[type, str] = {
 }
 # As the answer to a repetition, none of these says what became of the first attempt.
 _PASSING = ("CLUSTERDOWN", "TRYAGAIN", "BUSY", "NOONCE")
-_LASTING = ("NOREPLY", "TOOLATE", "OOM", "MISCONF", "NOPERM", "CROSSSLOT")
+_LASTING = ("NOREPLY", "TOOLATE", "OOM", "TIMELIMIT", "MISCONF", "NOPERM", "CROSSSLOT")
 
 
 class Session:

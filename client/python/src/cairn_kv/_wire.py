@@ -97,10 +97,14 @@ class Wire:
             raise OSError("The node's descriptor was lost: this process has too many open files.")
         return self._files.pop()
 
-    def close(self) -> None:
-        """Close the connection."""
+    def close_files(self) -> None:
+        """Close the descriptors that nobody has taken."""
         while self._files:
             os.close(self._files.pop())
+
+    def close(self) -> None:
+        """Close the connection."""
+        self.close_files()
         self._connection.disconnect()
 
     def _line(self) -> tuple[bytes, bytes]:

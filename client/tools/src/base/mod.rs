@@ -1,4 +1,4 @@
-//! The parts that all three commands use.
+//! The parts that all commands use.
 
 pub mod json;
 pub mod terminal;

@@ -21,6 +21,13 @@ impl Report {
         Report { json, lines: vec![line] }
     }
 
+    /// An object, with a line for each field.
+    pub fn fields(json: Json) -> Report {
+        let rows =
+            json.as_object().into_iter().flatten().map(|(name, it)| [name.clone(), plain(it)]);
+        Report { lines: table(["FIELD", "VALUE"], rows), json }
+    }
+
     pub fn print(&self, as_json: bool) -> Outcome {
         let mut out = io::BufWriter::new(io::stdout().lock());
         let written = match as_json {
@@ -33,6 +40,11 @@ impl Report {
             outcome => Ok(outcome?),
         }
     }
+}
+
+/// Writes to standard error. A closed one must not cost the caller the command's result.
+pub fn warn(text: &str) {
+    let _ = writeln!(io::stderr(), "warning: {}", escaped(text));
 }
 
 /// The same as Python's `str.isprintable`.

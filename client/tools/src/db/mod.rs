@@ -19,7 +19,9 @@ pub async fn run(args: Args, options: Options) -> Outcome {
     let client = Client::open(options).await?;
     let report = match args.order {
         Order::List { prefix, limit } => list(&client, prefix, limit).await?,
-        Order::Info { database } => text::info(history::info(&client.database(database)).await?),
+        Order::Info { database } => {
+            Report::fields(history::info(&client.database(database)).await?)
+        }
         Order::Log { database } => text::log(history::log(&client.database(database)).await?),
         Order::Diff(given) => diff(&client, given).await?,
         Order::Merge(given) => return merge(&client, given, args.json).await,

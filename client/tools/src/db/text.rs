@@ -25,11 +25,6 @@ pub fn log(log: Vec<Json>) -> Report {
     Report { lines: databases(&log, "MADE", "made_ms"), json: json!({"log": log}) }
 }
 
-pub fn info(json: Json) -> Report {
-    let rows = json.as_object().into_iter().flatten().map(|(name, it)| [name.clone(), plain(it)]);
-    Report { lines: table(["FIELD", "VALUE"], rows), json }
-}
-
 pub fn diff(keys: Vec<Json>, has_more: bool) -> Report {
     let mut lines = Vec::new();
     for key in &keys {

@@ -49,7 +49,7 @@ pub async fn run(args: Args, options: Options) -> Outcome {
         // Database 0 usually has the keys of other programs.
         None => {
             return Err(
-                "give the agent a database of its own: --db NAME, or --db 0 for a user's home"
+                "give the agent a database of its own: --db NAME, or --db 0 for a tenant or a user's home"
                     .into(),
             );
         }

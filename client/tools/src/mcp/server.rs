@@ -133,6 +133,7 @@ fn advice(error: &Error) -> Option<&'static str> {
         "SNAPSHOTEXISTS" | "BRANCHEXISTS" => "that name is taken: choose another",
         "SNAPSHOTLIMIT" | "BRANCHLIMIT" => "there are too many snapshots or branches: delete one",
         "OOM" => "the database is full (OOM): delete memories, files, snapshots or branches",
+        "TIMELIMIT" => "that took too long (TIMELIMIT), and changed nothing: do less at once",
         _ => return None,
     })
 }

@@ -358,6 +358,7 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::DbForget => Write(databases::forget),
         Id::DbList => Read(databases::list),
         Id::InternalName => Read(databases::names::find),
+        Id::InternalTenant => Write(databases::tenants::change),
         Id::InternalNames => Write(databases::names::change),
         Id::InternalDatabase => Write(databases::internal::change),
 

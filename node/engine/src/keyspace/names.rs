@@ -10,8 +10,8 @@
 
 use std::borrow::Cow;
 
-use cairn_protocol::database::{self, SERIALS};
-use cairn_protocol::database_name::{NO_BRANCH, NO_SUCH_BRANCH};
+use cairn_protocol::database::{self, SERIALS, TENANT_MARK};
+use cairn_protocol::database_name::{NO_BRANCH, NO_SUCH_BRANCH, tenant_in};
 use cairn_protocol::slot::{SlotId, slot_of};
 use cairn_store::{Db, Role, Store, StoreError, View};
 
@@ -119,7 +119,9 @@ impl<'a> Directory<'a> {
                 "NAMELIMIT the hash slot of this name has used up its numbers, and none is given twice: choose another name",
             ));
         }
-        let new = Entry { name, db: Db(database::allocated(self.slot, serial)), is_vacant: false };
+        let mark = tenant_in(name).map_or(0, |_| TENANT_MARK);
+        let new =
+            Entry { name, db: Db(database::allocated(self.slot, serial | mark)), is_vacant: false };
         let longer = self.with(self.swept_ms(), serial, self.entries().chain([new]));
         if longer.bytes.len() > DIRECTORY_BYTES_MAX {
             return Err(Failure::reply(
@@ -127,6 +129,11 @@ impl<'a> Directory<'a> {
             ));
         }
         Ok((longer, new.db))
+    }
+
+    /// The same without the name of `db`.
+    pub(crate) fn without(&self, db: Db) -> Directory<'static> {
+        self.with(self.swept_ms(), self.last_serial(), self.entries().filter(|it| it.db != db))
     }
 
     /// The same without a mark at the name of `db`.
@@ -156,7 +163,8 @@ pub fn swept(
     let snapshots = snapshots.collect::<Result<Vec<_>, _>>()?;
     let mut kept = Vec::new();
     for entry in directory.entries() {
-        let mut is_vacant = view.role(entry.db)?.is_none();
+        let mut is_vacant =
+            database::tenant(entry.db.0).is_none() && view.role(entry.db)?.is_none();
         for snapshot in snapshots.iter().flatten() {
             is_vacant = is_vacant && snapshot.view().role(entry.db)?.is_none();
         }

@@ -224,7 +224,7 @@ impl Watches {
                 watch.touched.store(true, Ordering::Release);
             }
         }
-        self.events.note_all();
+        self.events.note_all(None);
     }
 
     /// Takes note that all there is may have changed.
@@ -233,7 +233,7 @@ impl Watches {
         for watch in self.by_key.lock().values().flatten() {
             watch.touched.store(true, Ordering::Release);
         }
-        self.events.note_all();
+        self.events.note_all(None);
     }
 
     /// Takes note that all keys of `db` go, and with SWAPDB those of `others` come instead. Only a
@@ -250,7 +250,7 @@ impl Watches {
         }
         // Where all keys go, who reads for a group finds that it is gone.
         self.awaited.touch_all(Some(db));
-        self.events.note_all();
+        self.events.note_all(Some(db));
         let exists = |db, name: &[u8]| -> Result<bool, StoreError> {
             let found = view.get(db, &view.key(name))?;
             found.map_or(Ok(false), |record| exists_at(&view, &record, now_ms))

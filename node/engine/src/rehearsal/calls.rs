@@ -81,7 +81,7 @@ impl Calls<'_> {
         match admitted {
             Err(ref refusal) => w.error(refusal),
             Ok(spec) if matches!(spec.id, CommandId::Publish | CommandId::SPublish) => {
-                rehearsal.publish(spec, argv)?;
+                rehearsal.publish(spec, self.db, argv)?;
                 let receivers = stage.receivers(spec.id == CommandId::SPublish, &argv[1]);
                 w.int(i64::try_from(receivers).unwrap_or(i64::MAX));
             }

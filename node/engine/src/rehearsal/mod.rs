@@ -167,8 +167,13 @@ impl Rehearsal {
     ///
     /// # Errors
     /// The operations come to too much.
-    pub(crate) fn publish(&mut self, spec: &'static Spec, argv: Argv<'_>) -> Result<(), Fatal> {
-        self.encode(spec, Db(0), argv)?;
+    pub(crate) fn publish(
+        &mut self,
+        spec: &'static Spec,
+        db: Db,
+        argv: Argv<'_>,
+    ) -> Result<(), Fatal> {
+        self.encode(spec, Db(cairn_protocol::database::tenant(db.0).unwrap_or(0)), argv)?;
         self.is_final = false;
         // It draws nothing, and has its turn all the same.
         self.draws.bits();

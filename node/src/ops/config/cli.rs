@@ -131,6 +131,7 @@ Examples:
   cairn restore --from FILE --dir ./new-data  a new node of it
   cairn import redis://10.0.0.9:6379          data out of Redis or Valkey, or a dump.rdb
   cairn export dump.rdb                       data for Redis or Valkey
+  cairn tenant create acme                    the URL of a server within this one
   cairn db diff ada/run1                      what a branch has changed
   cairn model push tiny v2 ./checkpoint       a new version of a model
   cairn mcp --db ada                          memories and files for an agent
@@ -181,7 +182,7 @@ pub fn parse_command_line(
         Some(("export", sub)) => {
             health_args(sub).map(|node| Invocation::Export(export_args(node, sub)))
         }
-        Some(("mcp" | "db" | "model", sub)) => {
+        Some(("mcp" | "db" | "model" | "tenant", sub)) => {
             client_tool_args(&matches, sub).map(|args| Invocation::ClientTool(Box::new(args)))
         }
         Some((_, sub)) => serve(sub),

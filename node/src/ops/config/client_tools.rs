@@ -1,4 +1,4 @@
-//! The command lines of `cairn mcp`, `db` and `model`. Their crate has their own arguments; the way to a node is added here.
+//! The command lines of `cairn mcp`, `db`, `model` and `tenant`. Their crate has their own arguments; the way to a node is added here.
 
 use cairn_tools::{Options, Tool};
 use clap::error::ErrorKind;
@@ -10,7 +10,7 @@ use super::reach::{HealthArgs, TlsArgs, args_without_url, node_args};
 const URL_HELP: &str = "All of that at once: redis://[user:password@]host[:port][,host...][/database], \
                         rediss:// under TLS, or unix:///path";
 
-/// Arguments of `cairn mcp`, `db` and `model`.
+/// Arguments of `cairn mcp`, `db`, `model` and `tenant`.
 #[derive(Debug)]
 pub struct ClientToolArgs {
     /// The command.

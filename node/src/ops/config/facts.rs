@@ -91,7 +91,6 @@ pub(super) const FACTS: &[Fact] = &[
     instead("tls-client-key-file-pass", "", PEERS_KNOW_IT_BY),
     fact("tls-dh-params-file", ""),
     // Clients.
-    instead("maxmemory-clients", "0", "client-output-buffer-limit bounds each client"),
     fact("io-threads-do-reads", "yes"),
     fact("bind-source-addr", ""),
     fact("socket-mark-id", "0"),

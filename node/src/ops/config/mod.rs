@@ -41,7 +41,8 @@ pub use reach::{HealthArgs, TlsArgs};
 pub use redis::{Directive, Needless};
 pub use secret_files::{read_or_make_secret, read_secret, read_secret_files};
 pub use settings::{
-    AnnounceRole, AuthClients, DIRECT_PORT_OFFSET, DerivedPort, Durability, HTTP_PORT_OFFSET,
-    MEMORY_MIN, OutputLimit, OutputLimits, PEER_PORT_OFFSET, Reads, Settings, TlsSettings,
+    AnnounceRole, AuthClients, ClientMemory, DIRECT_PORT_OFFSET, DerivedPort, Durability,
+    HTTP_PORT_OFFSET, MEMORY_MIN, OutputLimit, OutputLimits, PEER_PORT_OFFSET, Reads, Settings,
+    TlsSettings,
 };
 pub use slot_stats::SlotMetrics;

@@ -39,7 +39,7 @@ impl Notify {
         if self.by_key || self.by_event { self.classes } else { Classes::NONE }
     }
 
-    pub(super) fn parse(text: &str) -> Result<Notify, String> {
+    pub(crate) fn parse(text: &str) -> Result<Notify, String> {
         let mut notify = Notify::default();
         for letter in text.chars() {
             let named = LETTERS.iter().find(|(known, _)| *known == letter);
@@ -63,7 +63,7 @@ impl Notify {
         Ok(notify)
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let mut text = String::new();
         if self.classes.contains(all()) {
             text.push('A');

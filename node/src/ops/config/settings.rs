@@ -200,6 +200,15 @@ pub struct OutputLimits {
     pub pubsub: OutputLimit,
 }
 
+/// A limit of the connections' memory; 0 is none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientMemory {
+    /// So many bytes.
+    Bytes(u64),
+    /// A share of `maxmemory`.
+    Percent(u64),
+}
+
 /// One value for each option. Built only from the rows' defaults, then changed row by row.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)] // Each field is the option of the same name; the row documents it.
@@ -277,6 +286,8 @@ pub struct Settings {
     /// New users may use all channels unless their rules say otherwise.
     pub users_hear_all: bool,
     pub query_buffer_limit: u64,
+    /// The memory that all connections may hold together.
+    pub maxmemory_clients: ClientMemory,
     pub output_limits: OutputLimits,
     pub output_stall_seconds: u64,
     pub proto_max_bulk_len: u64,
@@ -399,6 +410,7 @@ impl Settings {
             users_hear_all: false,
             protected_mode: true,
             query_buffer_limit: 0,
+            maxmemory_clients: ClientMemory::Bytes(0),
             output_limits: OutputLimits::default(),
             output_stall_seconds: 0,
             proto_max_bulk_len: 0,

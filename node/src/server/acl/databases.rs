@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_protocol::command::spec::Shards;
 use cairn_protocol::command::{AnsweredBy, Categories, CommandId, Flags, Spec, databases};
 use cairn_protocol::database::{self, CLASSIC, FAMILIES};
-use cairn_protocol::database_name::{is_of_database, placeholder};
+use cairn_protocol::database_name::{is_of_database, placeholder, tenant_in};
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::Argv;
 
@@ -37,6 +37,7 @@ impl Home {
             return Some(Ok(None));
         }
         Some(match value_of(rule, "home=")? {
+            name if tenant_in(name).is_some() => Err(BadRule::Tenant),
             name if is_of_database(name) => {
                 Ok(Some(Home { db: placeholder(name), name: Some(name.to_vec()) }))
             }
@@ -118,9 +119,12 @@ impl Databases {
         if home.is_none() && *self == Databases::All {
             return Ok(());
         }
-        // For a user with a home, FLUSHALL means that.
-        let is_at_home = spec.id == CommandId::FlushAll && home.is_some();
-        if needs_all(spec, argv) && !is_at_home {
+        // These mean only a user's home, or only its tenant.
+        let is_at_home = |home: &Home| match spec.id {
+            CommandId::Monitor | CommandId::ClientTracking => database::tenant(home.db).is_some(),
+            id => id == CommandId::FlushAll,
+        };
+        if needs_all(spec, argv) && !home.is_some_and(is_at_home) {
             return Err(Denied::Database(None));
         }
         let (whole_home, home) = (home, home.map(|home| home.db));

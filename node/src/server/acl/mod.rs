@@ -11,6 +11,7 @@ pub mod initial;
 pub mod log;
 pub mod records;
 pub mod selector;
+pub mod tenant;
 #[cfg(test)]
 mod tests;
 pub mod user;
@@ -168,10 +169,14 @@ impl Acl {
     }
 
     /// What puts `users` in the place of all there are. Where the default user is not among them it is the usual
-    /// one.
+    /// one. Tenants stay as they are.
     pub fn in_their_place(&self, users: Vec<User>) -> UserChange {
         let (mut kept, mut put) = (self.kept_rules(), users);
-        put.retain(|user| kept.remove(user.name()).is_none_or(|rules| rules != user.describe()));
+        put.retain(|user| {
+            kept.remove(user.name())
+                .is_none_or(|rules| rules != user.describe() && !tenant::is_tenant(&rules))
+        });
+        kept.retain(|_, rules| !tenant::is_tenant(rules));
         UserChange { put, remove: kept.into_keys().collect() }
     }
 
@@ -251,7 +256,9 @@ fn take_over(shared: &Shared, found: Users) {
     for client in shared.clients.all() {
         // A client that has no user yet gets it after this change.
         let Some(before) = client.user() else { continue };
-        let Some(user) = shared.acl.user(before.name(), &settings) else {
+        let Some(user) =
+            shared.acl.user(before.name(), &settings).filter(|user| !user.shuts_out(&before))
+        else {
             client.kill();
             continue;
         };
@@ -260,6 +267,9 @@ fn take_over(shared: &Shared, found: Users) {
             continue;
         }
         client.set_user(&user);
+        if let Some(tenant) = user.tenant() {
+            shared.accounts.follow(tenant);
+        }
         let words = [&b"monitor"[..]];
         let monitor = Argv::from(&words);
         let is_shown_all =
@@ -339,6 +349,9 @@ pub fn permit(
     let user = user.or_else(|| (name == DEFAULT).then(|| shared.acl.usual(&settings)));
     let user = user.unwrap_or_else(|| Arc::new(User::new(name)));
     let user = user.with_numbers(|name| names::number_of(&view, name).map(|db| db.0));
+    if user.tenant().is_some() {
+        tenant::check_channels(spec, argv)?;
+    }
     let Err(denied) = user.check(spec, db.0, argv) else { return Ok(user.home()) };
     if is_tried {
         let (reason, object) = log::reason(denied, spec, argv);

@@ -65,7 +65,7 @@ pub fn changes(view: View<'_>) -> u64 {
 
 /// The rules of the user of that name.
 pub fn rules(view: View<'_>, name: &[u8]) -> Option<Vec<u8>> {
-    view.get(Db::STAGE, &view.key(&[USER, name].concat())).ok()??.value().to_vec().ok()
+    view.get(Db::STAGE, &view.key(&key(name))).ok()??.value().to_vec().ok()
 }
 
 /// A user of these rules. One that a newer build has made may name commands that this one does not have: it can
@@ -96,10 +96,26 @@ pub fn read_some(view: View<'_>, cursor: u64, most: usize, rules: &mut Rules) ->
 /// Adds the operations that make a change, and count it.
 pub fn push(batch: &mut Batch, change: &UserChange) {
     for user in &change.put {
-        write(batch, CommandId::Set, &[&[USER, user.name()].concat(), &user.describe()]);
+        write(batch, CommandId::Set, &[&key(user.name()), &user.describe()]);
     }
     for name in &change.remove {
-        write(batch, CommandId::Del, &[&[USER, name].concat()]);
+        write(batch, CommandId::Del, &[&key(name)]);
+    }
+    write(batch, CommandId::Incr, &[CHANGES]);
+}
+
+/// The name of the record that holds a user's rules.
+fn key(name: &[u8]) -> Vec<u8> {
+    [USER, name].concat()
+}
+
+/// Adds the operations that put a user in the place of these rules, or of none. The first reply is nil if others are
+/// there by then; the second counts the changes.
+pub fn push_if(batch: &mut Batch, user: &User, before: Option<&[u8]>) {
+    let (key, rules) = (key(user.name()), user.describe());
+    match before {
+        Some(before) => write(batch, CommandId::Set, &[&key, &rules, b"IFEQ", before]),
+        None => write(batch, CommandId::Set, &[&key, &rules, b"NX"]),
     }
     write(batch, CommandId::Incr, &[CHANGES]);
 }
@@ -110,6 +126,21 @@ pub fn push_again(batch: &mut Batch, (rules, changes): (&Rules, u64), there: &Ru
     let put = rules.iter().map(|(name, rules)| made(name, rules)).collect();
     write(batch, CommandId::Set, &[CHANGES, changes.to_string().as_bytes()]);
     push(batch, &UserChange { put, remove: gone.collect() });
+}
+
+/// Adds a read of a user's rules.
+pub fn push_read(batch: &mut Batch, name: &[u8]) {
+    batch.push_read(
+        CommandId::Get.spec(),
+        Db::STAGE.0,
+        Argv::from(&[&b"get"[..], &key(name)]),
+        false,
+    );
+}
+
+/// Adds a read of how often the users were changed.
+pub fn push_read_changes(batch: &mut Batch) {
+    batch.push_read(CommandId::Get.spec(), Db::STAGE.0, Argv::from(&[b"get", CHANGES]), false);
 }
 
 fn write(batch: &mut Batch, command: CommandId, args: &[&[u8]]) {

@@ -41,6 +41,8 @@ pub enum BadRule {
     Database,
     /// It names a database that cannot be a home.
     Home,
+    /// It would change whose home a tenant's database is.
+    Tenant,
 }
 
 impl BadRule {
@@ -50,6 +52,9 @@ impl BadRule {
             BadRule::Syntax => "Syntax error",
             BadRule::Database => "The provided database ID is out of range",
             BadRule::Home => "A home is one of the databases from 16 on",
+            BadRule::Tenant => {
+                "A tenant keeps its home, and no other user has it: see CAIRN.TENANT"
+            }
             BadRule::Unknown => "Unknown command or category name in ACL",
             BadRule::KeysAfterAll => {
                 "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have \

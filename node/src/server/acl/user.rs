@@ -6,8 +6,9 @@ use cairn_protocol::command::Spec;
 use cairn_protocol::resp::Argv;
 use ring::digest::{SHA256, digest};
 
-use super::databases::Home;
+use super::databases::{Databases, Home};
 use super::selector::{BadRule, Denied, Selector};
+use super::tenant::Tenant;
 
 /// The user of a client that has not said who it is.
 pub const DEFAULT: &[u8] = b"default";
@@ -32,6 +33,8 @@ pub struct User {
     sanitize: Sanitize,
     /// The database that it sees as database 0.
     home: Option<Home>,
+    /// Its home is this tenant's.
+    tenant: Option<Tenant>,
     /// SHA-256 of each, in hexadecimal digits.
     passwords: Vec<String>,
     /// The first is the user's own; what one of them allows is allowed.
@@ -53,6 +56,7 @@ impl User {
             is_open: false,
             sanitize: Sanitize::default(),
             home: None,
+            tenant: None,
             passwords: Vec::new(),
             selectors: vec![Selector::new_where(hear_all)],
         }
@@ -75,7 +79,10 @@ impl User {
     pub fn read(name: &[u8], rules: &[u8]) -> Result<User, BadRule> {
         let mut user = User::new(name);
         for rule in split_rules(rules).ok_or(BadRule::Syntax)? {
-            user.apply(&rule)?;
+            match Tenant::of_rule(&rule) {
+                Some(tenant) => user.set_tenant(tenant),
+                None => user.apply(&rule)?,
+            }
         }
         Ok(user)
     }
@@ -87,6 +94,64 @@ impl User {
         self.passwords =
             self.is_open.then(Vec::new).unwrap_or_else(|| vec![hash(password.as_bytes())]);
         self
+    }
+
+    /// The user of a new tenant, who has no password yet.
+    pub fn of_tenant(name: &[u8], tenant: Tenant) -> User {
+        let mut user = User { is_on: true, selectors: vec![Selector::all()], ..User::new(name) };
+        user.set_tenant(tenant);
+        user
+    }
+
+    /// The tenant that it is.
+    #[inline]
+    pub fn tenant(&self) -> Option<&Tenant> {
+        self.tenant.as_ref()
+    }
+
+    /// Makes it that tenant.
+    pub fn set_tenant(&mut self, tenant: Tenant) {
+        (self.tenant, self.home) = (Some(tenant), Some(Home { db: tenant.db, name: None }));
+    }
+
+    /// Gives it a new password, beside so many of its newest ones.
+    pub fn renew_password(&mut self, password: &str, kept: usize) {
+        self.passwords.drain(..self.passwords.len().saturating_sub(kept));
+        self.add_password(hash(password.as_bytes()));
+    }
+
+    /// Whether it may log in.
+    pub fn is_on(&self) -> bool {
+        self.is_on
+    }
+
+    /// Lets it log in, or not.
+    pub fn set_on(&mut self, is_on: bool) {
+        self.is_on = is_on;
+    }
+
+    /// Whether the connections that it had as `earlier` are to be closed. A tenant's are once it is suspended, has none
+    /// of its former tokens, or is another of the same name.
+    pub fn shuts_out(&self, earlier: &User) -> bool {
+        let has_token =
+            self.is_open || earlier.passwords.iter().any(|it| self.passwords.contains(it));
+        self.tenant.or(earlier.tenant).is_some()
+            && (self.home != earlier.home || !self.is_on || !has_token)
+    }
+
+    /// Whether some databases are closed to it.
+    pub fn is_bound(&self) -> bool {
+        self.home.is_some() || self.selectors.iter().all(|it| *it.databases() != Databases::All)
+    }
+
+    /// Whether it may have messages sent to another user's connection: not if they are bound to different databases.
+    pub fn may_reach(&self, other: &User) -> bool {
+        let bounds = |user: &User| {
+            user.describe_home().unwrap_or_else(|| {
+                user.selectors.iter().map(|it| it.databases().describe()).collect()
+            })
+        };
+        !self.is_bound() || self.name == other.name || bounds(self) == bounds(other)
     }
 
     /// Its name.
@@ -161,13 +226,18 @@ impl User {
 
     /// Whether a client that gives this password is this user.
     pub fn takes(&self, password: &[u8]) -> bool {
+        self.has_password(password) && self.is_on
+    }
+
+    /// The same, whether it may log in or not.
+    pub fn has_password(&self, password: &[u8]) -> bool {
         let given = hash(password);
         // All are compared whole, so that time tells nothing.
         let same = |known: &String| {
             known.bytes().zip(given.bytes()).fold(0, |all, (a, b)| all | (a ^ b)) == 0
         };
         let found = self.passwords.iter().filter(|known| same(known)).count() > 0;
-        self.is_on && (self.is_open || found)
+        self.is_open || found
     }
 
     /// Applies a rule, as [`User::describe`] writes them.
@@ -192,11 +262,13 @@ impl User {
             b"sanitize-payload" => self.sanitize = Sanitize::Always,
             b"skip-sanitize-payload" => self.sanitize = Sanitize::Never,
             b"clearselectors" => self.selectors.truncate(1),
+            b"reset" if self.tenant.is_some() => return Err(BadRule::Tenant),
             b"reset" => {
                 let name = std::mem::take(&mut self.name);
                 *self = User { sanitize: Sanitize::Always, ..User::new_where(hear_all, &name) };
             }
             _ => match Home::of_rule(rule) {
+                Some(_) if self.tenant.is_some() => return Err(BadRule::Tenant),
                 Some(home) => self.home = home?,
                 None => return self.apply_other(hear_all, rule),
             },
@@ -243,6 +315,9 @@ impl User {
     /// What is denied, by the selector that went furthest.
     pub fn check(&self, spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<(), Denied> {
         let mut worst = Denied::Command;
+        if self.tenant.is_some() && !spec.is_for_tenants() {
+            return Err(worst);
+        }
         for selector in &self.selectors {
             match selector.check(self.home.as_ref(), spec, db, argv) {
                 Ok(()) => return Ok(()),
@@ -255,7 +330,8 @@ impl User {
     /// Whether the user may execute a command with some key, in some database.
     pub fn has_command(&self, spec: &Spec) -> bool {
         let words: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
-        self.selectors.iter().any(|it| it.allows_command(spec, Argv::from(&words[..])))
+        (self.tenant.is_none() || spec.is_for_tenants())
+            && self.selectors.iter().any(|it| it.allows_command(spec, Argv::from(&words[..])))
     }
 
     /// The patterns of the keys that the user may read by a command.
@@ -301,7 +377,9 @@ impl User {
     /// The rules that make this user of a new one, as ACL LIST shows them.
     pub fn describe(&self) -> Vec<u8> {
         let mut text = self.flags().join(" ").into_bytes();
-        if let Some(home) = self.describe_home() {
+        if let Some(tenant) = &self.tenant {
+            text.splice(..0, format!("{} ", tenant.describe()).bytes());
+        } else if let Some(home) = self.describe_home() {
             text.extend_from_slice(format!(" home={home}").as_bytes());
         }
         for password in &self.passwords {

@@ -1,6 +1,7 @@
 //! Cursors of FT.AGGREGATE: finished rows, which wait at the node that was asked until their client has taken them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_engine::Pages;
@@ -9,9 +10,10 @@ use cairn_protocol::ids::NodeId;
 use cairn_protocol::resp::Writer;
 use parking_lot::Mutex;
 
+use super::account::{Account, HeldCursor, KEPT_NAME_BYTES};
 use crate::ops::entropy;
 
-/// Bytes of rows that all cursors of a node may keep.
+/// Bytes of rows that all cursors of a node may keep, beside those of tenants.
 const BYTES_MAX: u64 = 1 << 30;
 /// The low bits of an id are random; those above tell its node. All of it fits a double, as JavaScript needs.
 const RANDOM_BITS: u32 = 42;
@@ -33,6 +35,8 @@ pub struct Cursor {
     pages: Pages,
     owner: Owner,
     bytes: u64,
+    /// Its part of its tenant's memory.
+    held: Option<HeldCursor>,
     used: Instant,
 }
 
@@ -58,7 +62,7 @@ impl Cursors {
     pub fn open(
         &self,
         mut pages: Pages,
-        owner: Owner,
+        (owner, account): (Owner, Option<&Arc<Account>>),
         node: NodeId,
         now: Instant,
         w: &mut Writer<'_>,
@@ -68,7 +72,10 @@ impl Cursors {
             return Ok(());
         }
         let (bytes, mut all) = (pages.bytes(), self.0.lock());
-        if all.values().map(|cursor| cursor.bytes).sum::<u64>() + bytes > BYTES_MAX {
+        let own_bytes = (KEPT_NAME_BYTES + owner.index.len()) as u64;
+        let held = account.map(|account| account.hold_cursor(bytes + own_bytes)).transpose()?;
+        let others = all.values().filter(|cursor| cursor.held.is_none());
+        if held.is_none() && others.map(|cursor| cursor.bytes).sum::<u64>() + bytes > BYTES_MAX {
             return Err(WireError::Static(
                 "ERR the open cursors of this node would hold more than 1 GiB: read them to their end, drop them by \
                  FT.CURSOR DEL, or wait until they are idle for their MAXIDLE",
@@ -79,7 +86,7 @@ impl Cursors {
         });
         let id = ids.find(|id| !all.contains_key(id)).unwrap_or_default();
         pages.write_page(None, id as i64, w);
-        all.insert(id, Cursor { id, pages, owner, bytes, used: now });
+        all.insert(id, Cursor { id, pages, owner, bytes, held, used: now });
         Ok(())
     }
 

@@ -1,8 +1,11 @@
 //! The connected clients, and their state at this node.
 
+pub mod account;
+pub mod accounts;
 pub mod cursors;
 pub mod mapped;
 pub mod outbox;
+mod pace;
 pub mod pause;
 pub mod queue;
 pub mod registry;

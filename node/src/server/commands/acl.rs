@@ -12,10 +12,10 @@ use super::{After, Context, SharedSettings, lossy};
 use crate::ops::{clock, entropy};
 use crate::routing::names::in_replica;
 use crate::server::acl::databases::Databases;
-use crate::server::acl::file;
 use crate::server::acl::records::UserChange;
 use crate::server::acl::selector::{Selector, denied_text};
 use crate::server::acl::user::{DEFAULT, User, merge_selectors};
+use crate::server::acl::{file, tenant};
 
 /// Bits of a password that ACL GENPASS makes, unless told otherwise, and at most.
 const PASSWORD_BITS: i64 = 256;
@@ -131,15 +131,20 @@ pub(super) fn gen_pass(argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireErr
              number up to 4096",
         ));
     }
-    let digits = (bits as usize).div_ceil(4);
+    w.bulk(random_password((bits as usize).div_ceil(4))?.as_bytes());
+    Ok(())
+}
+
+/// So many hexadecimal digits that nobody can guess.
+pub(in crate::server) fn random_password(digits: usize) -> Result<String, WireError> {
     let mut password = String::with_capacity(digits + 64);
     while password.len() < digits {
         let bytes =
             entropy::secret_32().map_err(|error| WireError::Custom(format!("ERR {error}")))?;
         password.extend(bytes.iter().map(|byte| format!("{byte:02x}")));
     }
-    w.bulk(&password.as_bytes()[..digits]);
-    Ok(())
+    password.truncate(digits);
+    Ok(password)
 }
 
 /// ACL DRYRUN username command [arg ...]
@@ -253,6 +258,15 @@ pub(super) fn del_user(
     if remove.iter().any(|name| name == DEFAULT) {
         return Err(WireError::Static("ERR The 'default' user cannot be removed"));
     }
+    if remove
+        .iter()
+        .filter_map(|name| cx.shared.acl.user(name, &settings))
+        .any(|user| user.tenant().is_some())
+    {
+        return Err(WireError::Static(
+            "ERR this user is a tenant: CAIRN.TENANT DELETE removes it with its data",
+        ));
+    }
     remove.sort();
     remove.dedup();
     remove.retain(|name| cx.shared.acl.user(name, &settings).is_some());
@@ -293,7 +307,8 @@ pub(super) fn load(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<After, WireEr
 pub(super) fn save(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
     let settings = cx.shared.config.get();
     let path = settings.aclfile.as_ref().ok_or(NO_FILE)?;
-    let users = cx.shared.acl.users(&settings);
+    let mut users = cx.shared.acl.users(&settings);
+    users.retain(|_, rules| !tenant::is_tenant(rules));
     file::write(path, &users).map_err(|error| {
         WireError::Custom(format!(
             "ERR the users could not be saved to {}: {error}",

@@ -9,9 +9,9 @@ use cairn_protocol::resp::{Argv, Writer};
 use super::any_caller::Caller;
 use super::{After, Context, Waiting};
 use crate::ops::clock;
-use crate::server::Shared;
-use crate::server::stats::command_log::CommandLog;
-use crate::server::stats::info;
+use crate::server::acl::user::User;
+use crate::server::stats::command_log::{CommandLog, CommandLogs};
+use crate::server::stats::{info, tenant_info};
 use crate::server::stop::Why;
 
 /// Entries that SLOWLOG GET returns unless told otherwise, as in Redis.
@@ -21,7 +21,11 @@ const LOG_GET: usize = 10;
 pub(super) fn info(caller: &Caller<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
     let sections: Vec<String> =
         argv.iter().skip(1).map(|word| super::lossy(word).to_ascii_lowercase()).collect();
-    w.verbatim(b"txt", &info::render(&caller.snapshot(), &sections));
+    let text = match caller.user.and_then(User::tenant) {
+        Some(tenant) => tenant_info::render(caller.shared, tenant, caller.is_direct, &sections),
+        None => info::render(&caller.snapshot(), &sections),
+    };
+    w.verbatim(b"txt", &text);
 }
 
 /// TIME
@@ -33,8 +37,8 @@ pub(super) fn time(w: &mut Writer<'_>) {
 }
 
 /// The log that a COMMANDLOG is about.
-pub(super) fn log_of<'a>(shared: &'a Shared, name: &[u8]) -> Result<&'a CommandLog, WireError> {
-    shared.command_logs.named(name).ok_or(WireError::Static(
+pub(super) fn log_of<'a>(logs: &'a CommandLogs, name: &[u8]) -> Result<&'a CommandLog, WireError> {
+    logs.named(name).ok_or(WireError::Static(
         "ERR type should be one of the following: slow, large-request, large-reply",
     ))
 }

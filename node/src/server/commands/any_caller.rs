@@ -9,6 +9,7 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 
 use super::{After, Waiting, admin, diagnostics, persistence, pubsub};
 use crate::server::Shared;
+use crate::server::acl::user::User;
 use crate::server::clients::registry::Names;
 use crate::server::stats::info::{self, Snapshot};
 use crate::shard::replica::Replica;
@@ -20,15 +21,17 @@ pub(super) struct Caller<'a> {
     pub names: Names,
     /// It expects a node of Redis Cluster.
     pub is_direct: bool,
-    /// The database that it sees as database 0.
-    pub home: Option<u64>,
+    /// Its user; a script has none if that may do everything.
+    pub user: Option<&'a User>,
+    /// The tenant in whose database it is.
+    pub tenant: Option<u64>,
 }
 
 impl Caller<'_> {
     /// What INFO tells.
     pub fn snapshot(&self) -> Snapshot {
         let mut snapshot = info::gather(self.shared, &self.names);
-        if let Some(home) = self.home {
+        if let Some(home) = self.user.and_then(User::home) {
             snapshot.keyspace = info::keyspace_at(self.shared, cairn_store::Db(home));
         }
         Snapshot { is_direct: self.is_direct, ..snapshot }
@@ -43,7 +46,7 @@ pub(super) fn answer(
     w: &mut Writer<'_>,
 ) -> Result<bool, WireError> {
     use CommandId as Id;
-    let shared = caller.shared;
+    let logs = || caller.shared.command_logs.of(caller.tenant);
     match spec.id {
         Id::Command
         | Id::CommandCount
@@ -53,25 +56,25 @@ pub(super) fn answer(
         | Id::CommandInfo
         | Id::CommandList => describe::answer(spec.id, argv, w)?,
         Id::Info => admin::info(caller, argv, w),
-        Id::SlowLogGet => admin::log_get(&shared.command_logs.slow, argv, w)?,
-        Id::SlowLogLen => w.int(shared.command_logs.slow.len() as i64),
+        Id::SlowLogGet => admin::log_get(&logs().slow, argv, w)?,
+        Id::SlowLogLen => w.int(logs().slow.len() as i64),
         Id::SlowLogReset => {
-            shared.command_logs.slow.reset();
+            logs().slow.reset();
             w.ok();
         }
         Id::CommandLogGet => {
-            admin::log_get(admin::log_of(shared, &argv[3])?, argv.up_to(3), w)?;
+            admin::log_get(admin::log_of(&logs(), &argv[3])?, argv.up_to(3), w)?;
         }
-        Id::CommandLogLen => w.int(admin::log_of(shared, &argv[2])?.len() as i64),
+        Id::CommandLogLen => w.int(admin::log_of(&logs(), &argv[2])?.len() as i64),
         Id::CommandLogReset => {
-            admin::log_of(shared, &argv[2])?.reset();
+            admin::log_of(&logs(), &argv[2])?.reset();
             w.ok();
         }
-        Id::PubSubChannels => pubsub::channels(shared, Subject::Channel, argv, w)?,
-        Id::PubSubShardChannels => pubsub::channels(shared, Subject::ShardChannel, argv, w)?,
-        Id::PubSubNumSub => pubsub::subscribers(shared, Subject::Channel, argv, w),
-        Id::PubSubShardNumSub => pubsub::subscribers(shared, Subject::ShardChannel, argv, w),
-        Id::PubSubNumPat => pubsub::patterns(shared, w),
+        Id::PubSubChannels => pubsub::channels(caller, Subject::Channel, argv, w)?,
+        Id::PubSubShardChannels => pubsub::channels(caller, Subject::ShardChannel, argv, w)?,
+        Id::PubSubNumSub => pubsub::subscribers(caller, Subject::Channel, argv, w),
+        Id::PubSubShardNumSub => pubsub::subscribers(caller, Subject::ShardChannel, argv, w),
+        Id::PubSubNumPat => pubsub::patterns(caller, w),
         Id::MemoryDoctor => diagnostics::memory_doctor(&caller.snapshot(), w),
         Id::MemoryMallocStats => diagnostics::malloc_stats(&caller.snapshot(), w),
         // The pool gives back what is free at its end by itself.
@@ -111,7 +114,13 @@ pub(in crate::server) fn answer_script(
         Some(Ok(_)) => Ok(false),
         Some(Err(refusal)) => Err(refusal),
         None => {
-            let caller = Caller { shared, names: Names::default(), is_direct: false, home: None };
+            let caller = Caller {
+                shared,
+                names: Names::default(),
+                is_direct: false,
+                user: None,
+                tenant: None,
+            };
             answer(&caller, spec, argv, &mut w)
         }
     };

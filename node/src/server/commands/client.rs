@@ -3,13 +3,15 @@
 use std::mem::discriminant;
 
 use cairn_engine::Touch;
+use std::sync::Arc;
+
 use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
 use super::{After, Context, lossy};
 use crate::ops::clock;
-use crate::server::clients::registry::{Class, EndpointType, Filter, Trait, Unblock};
+use crate::server::clients::registry::{Class, Client, EndpointType, Filter, Trait, Unblock};
 use crate::server::commands::session::ReplyMode;
 
 /// CLIENT INFO
@@ -23,7 +25,7 @@ pub(super) fn list(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Resu
     check_users(cx, &filter)?;
     let now = clock::now();
     let mut text = String::new();
-    for client in cx.shared.clients.matching(&filter) {
+    for client in matching(cx, &filter) {
         if skips_me != Some(true) || client.id != cx.client.id {
             text.push_str(&client.line(now));
             text.push('\n');
@@ -33,14 +35,25 @@ pub(super) fn list(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Resu
     Ok(())
 }
 
+/// The clients that fit, among those that the caller sees.
+fn matching(cx: &Context<'_>, filter: &Filter) -> Vec<Arc<Client>> {
+    match cx.session.account() {
+        Some(account) => {
+            account.clients().into_iter().filter(|client| filter.fits(client)).collect()
+        }
+        None => cx.shared.clients.matching(filter),
+    }
+}
+
 fn databases(cx: &Context<'_>) -> u64 {
     cx.shared.config.get().databases
 }
 
-/// Users that are asked for must be there.
+/// Users that are asked for must be there. A tenant does not learn which are.
 fn check_users(cx: &Context<'_>, filter: &Filter) -> Result<(), WireError> {
     for asked in filter.wanted.iter().chain(&filter.unwanted) {
         if let Trait::User(user) = asked
+            && cx.session.seat.is_none()
             && cx.shared.acl.user(user, &cx.shared.config.get()).is_none()
         {
             return Err(WireError::Custom(format!("ERR No such user '{}'", lossy(user))));
@@ -194,7 +207,7 @@ pub(super) fn kill(
     };
     check_users(cx, &filter)?;
     let (mut killed, mut after) = (0, After::Continue);
-    for client in cx.shared.clients.matching(&filter) {
+    for client in matching(cx, &filter) {
         if client.id != cx.client.id {
             client.kill();
         } else if skip_me {
@@ -375,7 +388,8 @@ pub(super) fn unblock(
         }
     };
     let id = parse_i64(&argv[2]).ok_or(WireError::NotInteger)?;
-    let client = u64::try_from(id).ok().and_then(|id| cx.shared.clients.by_id(id));
+    let client = u64::try_from(id).ok().and_then(|id| cx.shared.clients.get(id));
+    let client = client.filter(|other| cx.session.seat.is_none() || cx.client.may_reach(other));
     w.int(client.is_some_and(|client| client.unblock(how)).into());
     Ok(())
 }

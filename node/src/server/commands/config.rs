@@ -13,6 +13,7 @@ use cairn_store::media::is_device;
 use super::{After, Context, SharedSettings};
 use crate::ops::config::{MEMORY_MIN, SetError, TlsSettings};
 use crate::ops::host;
+use crate::server::acl::tenant::Tenant;
 use crate::server::messages::notifications;
 use crate::shard::recovery::pool_path;
 
@@ -33,6 +34,9 @@ pub(super) fn get(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
             *value = memory.to_string();
         }
     }
+    if let Some(tenant) = cx.session.user.tenant() {
+        found.retain_mut(|(name, value)| show_to_tenant(tenant, name, value));
+    }
     for (number, limit) in LIMITS.iter().enumerate() {
         let value = limits.get(number).unwrap_or(limit.default).to_string();
         for name in [Some(limit.name), limit.alias].into_iter().flatten() {
@@ -46,6 +50,26 @@ pub(super) fn get(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
         w.bulk(&name);
         w.bulk(value.as_bytes());
     }
+}
+
+/// Puts a tenant's own value in the place of the node's. False for a parameter that does not concern it.
+fn show_to_tenant(tenant: &Tenant, name: &[u8], value: &mut String) -> bool {
+    *value = match &name.to_ascii_lowercase()[..] {
+        b"maxmemory" => tenant.memory_bytes.to_string(),
+        b"maxmemory-policy" => tenant.policy.name().to_owned(),
+        b"maxclients" if tenant.connections > 0 => tenant.connections.to_string(),
+        b"notify-keyspace-events" => tenant.notify.text(),
+        b"maxclients" | b"databases" | b"timeout" | b"tcp-keepalive" | b"proto-max-bulk-len" => {
+            return true;
+        }
+        b"appendonly"
+        | b"appendfsync"
+        | b"save"
+        | b"cluster-enabled"
+        | b"slowlog-log-slower-than" => return true,
+        _ => return false,
+    };
+    true
 }
 
 /// CONFIG SET name value ...: the node's own settings at once, those that all replicas share by an

@@ -1,6 +1,7 @@
 //! HELLO, AUTH, RESET, SELECT, PING, and CAIRN.ONCE without a command.
 
 use cairn_protocol::WireError;
+use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::database;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -94,6 +95,18 @@ pub(crate) fn credentials(
     }
 }
 
+/// Whether a command names a user and a password that this node would refuse.
+pub(crate) fn login_would_fail(shared: &Shared, spec: &Spec, argv: Argv<'_>) -> bool {
+    let login = match spec.id {
+        CommandId::Auth => argv.get(1).zip(argv.get(2)),
+        CommandId::Hello => Hello::parse(argv, Proto::Resp2).ok().and_then(|hello| hello.login),
+        _ => None,
+    };
+    login.is_some_and(|(name, password)| {
+        !shared.acl.user(name, &shared.config.get()).is_some_and(|user| user.takes(password))
+    })
+}
+
 /// Without a password set the default user may log in with any, as in Redis.
 fn log_in(
     cx: &mut Context<'_>,
@@ -102,6 +115,12 @@ fn log_in(
 ) -> Result<(), WireError> {
     let settings = cx.shared.config.get();
     let user = cx.shared.acl.user(name, &settings);
+    if user
+        .as_ref()
+        .is_some_and(|it| it.tenant().is_some() && !it.is_on() && it.has_password(password))
+    {
+        return Err(WireError::Static("WRONGPASS this tenant is suspended: ask its operator"));
+    }
     let Some(user) = user.filter(|user| user.takes(password)) else {
         cx.stats.count(Counter::acl_access_denied_auth, 1);
         let denied =
@@ -109,6 +128,11 @@ fn log_in(
         cx.shared.acl.log.push(denied, clock::wall_ms(), settings.acllog_max_len);
         return Err(WireError::WrongPass);
     };
+    if user.tenant().map(|it| it.db) != cx.session.account().map(|it| it.limits().db) {
+        let admit =
+            |tenant| cx.shared.accounts.admit((name, tenant), cx.client, settings.maxclients);
+        cx.session.change_seat(user.tenant().map(admit).transpose()?);
+    }
     cx.client.set_names(|names| names.user = name.to_vec());
     cx.session.log_in(&user);
     cx.client.set_user(&cx.session.user);

@@ -33,6 +33,7 @@ use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::ids::NodeId;
 use cairn_protocol::resp::{Argv, Writer};
 
+pub(super) use self::acl::random_password;
 pub(super) use self::any_caller::answer_script;
 pub(super) use self::connection::check_receipts;
 pub(super) use self::debug::Population;
@@ -110,6 +111,8 @@ pub(super) enum After {
     Map,
     /// Writes or reads an artifact.
     Artifact,
+    /// Executes a subcommand of CAIRN.TENANT, or the CONFIG SET of a tenant.
+    Tenant,
     /// Changes what all replicas share. The reply stands if that succeeds.
     Change(SharedSettings),
 }
@@ -234,6 +237,10 @@ fn run(
         Id::AclUsers => acl::users(cx, w),
         Id::AclWhoAmI => acl::who_am_i(cx, w),
         Id::ConfigGet => config::get(cx, argv, w),
+        Id::ConfigSet if cx.session.seat.is_some() => return Ok(After::Tenant),
+        _ if spec.parent == Some(Id::Tenant) && spec.id != Id::TenantHelp => {
+            return Ok(After::Tenant);
+        }
         Id::ConfigSet => return config::set(cx, argv, w),
         Id::ConfigResetStat => {
             cx.shared.metrics.reset();
@@ -304,8 +311,8 @@ fn run(
         Id::ScriptDebug => debug::of_scripts(argv, w)?,
         _ => {
             let (names, is_direct) = (cx.client.names(), cx.session.is_direct);
-            let home = cx.session.user.home();
-            let caller = any_caller::Caller { shared: cx.shared, names, is_direct, home };
+            let (user, tenant) = (Some(&*cx.session.user), cx.session.tenant());
+            let caller = any_caller::Caller { shared: cx.shared, names, is_direct, user, tenant };
             if !any_caller::answer(&caller, spec, argv, w)? {
                 w.error_text("ERR this command is not answered by the server");
             }

@@ -1,11 +1,11 @@
 //! SUBSCRIBE, PUBLISH, PUBSUB and their kin.
 
 use cairn_protocol::WireError;
-use cairn_protocol::cluster::pubsub::Subject;
+use cairn_protocol::cluster::pubsub::{Channel, Subject};
 use cairn_protocol::resp::{Argv, Writer};
 
+use super::any_caller::Caller;
 use super::{Context, lossy};
-use crate::server::Shared;
 use crate::server::messages::pubsub::subscriber::Subscriber;
 
 /// How a subject's commands call themselves in their replies.
@@ -24,9 +24,11 @@ pub(super) fn subscribe(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) {
-    let (pubsub, client) = (&cx.shared.pubsub, cx.client);
-    let subscriber =
-        cx.session.subscriber.get_or_insert_with(|| Box::new(Subscriber::new(pubsub, client)));
+    let (pubsub, client, tenant) = (&cx.shared.pubsub, cx.client, cx.session.tenant());
+    let subscriber = cx
+        .session
+        .subscriber
+        .get_or_insert_with(|| Box::new(Subscriber::new(pubsub, client, tenant)));
     for name in argv.iter().skip(1) {
         subscriber.add(subject, name);
         confirm(verbs(subject).0, Some(name), subscriber.count(subject), w);
@@ -81,12 +83,13 @@ pub(crate) fn confirm(verb: &[u8], name: Option<&[u8]>, count: usize, w: &mut Wr
 pub(super) fn publish(cx: &Context<'_>, is_sharded: bool, argv: Argv<'_>, w: &mut Writer<'_>) {
     let limits = cx.settings.output_limits;
     let (pubsub, wake_list) = (&cx.shared.pubsub, cx.wake_list);
-    w.int(pubsub.publish(is_sharded, &argv[1], &argv[2], &limits, wake_list) as i64);
+    let channel = Channel { tenant: cx.session.tenant(), is_sharded, name: &argv[1] };
+    w.int(pubsub.publish(channel, &argv[2], &limits, wake_list) as i64);
 }
 
 /// PUBSUB CHANNELS [pattern] | PUBSUB SHARDCHANNELS [pattern]
 pub(super) fn channels(
-    shared: &Shared,
+    caller: &Caller<'_>,
     subject: Subject,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
@@ -97,22 +100,40 @@ pub(super) fn channels(
             lossy(&argv[1])
         )));
     }
-    let names = shared.pubsub.names(subject, argv.get(2));
+    let names = names(caller, subject, argv.get(2));
     w.array(names.len());
     names.iter().for_each(|name| w.bulk(name));
     Ok(())
 }
 
 /// PUBSUB NUMSUB [channel ...] | PUBSUB SHARDNUMSUB [shardchannel ...]
-pub(super) fn subscribers(shared: &Shared, subject: Subject, argv: Argv<'_>, w: &mut Writer<'_>) {
+pub(super) fn subscribers(
+    caller: &Caller<'_>,
+    subject: Subject,
+    argv: Argv<'_>,
+    w: &mut Writer<'_>,
+) {
     w.array((argv.len() - 2) * 2);
     for name in argv.iter().skip(2) {
         w.bulk(name);
-        w.int(shared.pubsub.subscribers(subject, name) as i64);
+        let count = caller.shared.pubsub.subscribers((caller.tenant, subject), name);
+        w.int(if may_know(caller, subject, name) { count as i64 } else { 0 });
     }
 }
 
 /// PUBSUB NUMPAT
-pub(super) fn patterns(shared: &Shared, w: &mut Writer<'_>) {
-    w.int(shared.pubsub.names(Subject::Pattern, None).len() as i64);
+pub(super) fn patterns(caller: &Caller<'_>, w: &mut Writer<'_>) {
+    w.int(names(caller, Subject::Pattern, None).len() as i64);
+}
+
+fn names(caller: &Caller<'_>, subject: Subject, pattern: Option<&[u8]>) -> Vec<bytes::Bytes> {
+    let all = caller.shared.pubsub.names((caller.tenant, subject), pattern);
+    all.into_iter().filter(|name| may_know(caller, subject, name)).collect()
+}
+
+/// A user that is bound to databases learns only of names that it may subscribe to. Redis tells all others everything.
+fn may_know(caller: &Caller<'_>, subject: Subject, name: &[u8]) -> bool {
+    caller
+        .user
+        .is_none_or(|user| !user.is_bound() || user.may_listen(name, subject == Subject::Pattern))
 }

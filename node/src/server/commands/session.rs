@@ -13,6 +13,8 @@ use crate::cluster::shards::SpreadBackup;
 use crate::ops::config::Settings;
 use crate::server::acl::Acl;
 use crate::server::acl::user::User;
+use crate::server::clients::account::Account;
+use crate::server::clients::accounts::Seat;
 use crate::server::clients::queue::{Queue, Watching};
 use crate::server::messages::monitor::Monitoring;
 use crate::server::messages::pubsub::subscriber::Subscriber;
@@ -89,6 +91,10 @@ pub struct Session {
     pub is_restricted: bool,
     /// ... and of which of [`Acl::version`] that is known.
     pub(crate) acl_version: u64,
+    /// Its place among the connections of its tenant.
+    pub seat: Option<Seat>,
+    /// The memory of the keys that it watches.
+    pub watched_bytes: usize,
     /// Which replies are sent.
     pub replies: ReplyMode,
     /// What was queued since MULTI.
@@ -133,6 +139,8 @@ impl Session {
             is_restricted: !user.is_all_powerful(),
             user,
             acl_version,
+            seat: None,
+            watched_bytes: 0,
             replies: ReplyMode::On,
             queue: None,
             watching: None,
@@ -152,6 +160,32 @@ impl Session {
     pub fn log_in(&mut self, user: &Arc<User>) {
         self.authenticated = true;
         self.become_user(user.after(&self.user));
+    }
+
+    /// Its client becomes another tenant's, or no tenant's. It keeps nothing of the former.
+    pub fn change_seat(&mut self, seat: Option<Seat>) {
+        (self.subscriber, self.tracked, self.monitoring) = (None, None, None);
+        (self.watching, self.draft, self.backup, self.seat) = (None, None, None, seat);
+    }
+
+    /// The account of the tenant that it has logged in as.
+    #[inline]
+    pub fn account(&self) -> Option<&Arc<Account>> {
+        self.seat.as_ref().map(|seat| &seat.account)
+    }
+
+    /// The tenant in whose database it is.
+    pub fn tenant(&self) -> Option<u64> {
+        database::tenant(self.db)
+    }
+
+    /// The memory of its subscriptions, its transaction and its watched keys.
+    #[inline]
+    pub fn kept_bytes(&self) -> usize {
+        let queued =
+            self.queue.as_ref().map_or(0, |queue| queue.bytes() + size_of_val(queue.commands()));
+        let watched = if self.watching.is_some() { self.watched_bytes } else { 0 };
+        queued + watched + self.subscriber.as_ref().map_or(0, |subscriber| subscriber.bytes)
     }
 
     /// Takes note of the number of a name in its user's rules.
@@ -192,8 +226,12 @@ impl Session {
             self.acl_version = acl.version();
             // The connection of one who is gone is closed; what it has sent already is not executed.
             let gone = || Arc::new(User::new(self.user.name()));
-            let user = acl.user(self.user.name(), settings).unwrap_or_else(gone).after(&self.user);
-            if !user.is_all_powerful() && user != self.user || user.home() != self.user.home() {
+            let user =
+                acl.user(self.user.name(), settings).filter(|user| !user.shuts_out(&self.user));
+            let user = user.unwrap_or_else(gone).after(&self.user);
+            if !user.is_all_powerful() && user.selectors() != self.user.selectors()
+                || user.home() != self.user.home()
+            {
                 // What it has queued was judged by other rules.
                 self.queue.iter_mut().for_each(|queue| queue.fail());
             }

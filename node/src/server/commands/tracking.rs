@@ -30,8 +30,9 @@ impl Options {
                     return refuse("A client can only redirect to a single other client");
                 }
                 let id = parse_i64(id).ok_or(WireError::NotInteger)?;
-                let there =
-                    u64::try_from(id).ok().filter(|id| cx.shared.clients.get(*id).is_some());
+                let there = u64::try_from(id).ok().filter(|id| {
+                    cx.shared.clients.get(*id).is_some_and(|other| cx.client.may_reach(&other))
+                });
                 let missing = "ERR The client ID you want redirect to does not exist";
                 options.redirect = there.ok_or(WireError::Static(missing))?;
             } else if let Some(prefix) = args.keyword_with_value("PREFIX") {

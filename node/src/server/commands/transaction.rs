@@ -9,6 +9,7 @@ use cairn_store::Db;
 
 use super::Context;
 use crate::routing::Way;
+use crate::server::clients::account::KEPT_NAME_BYTES;
 use crate::server::clients::queue::{Queue, Watching};
 
 /// Keys that begin to be watched under one hold of the shard's lock.
@@ -43,6 +44,8 @@ pub(super) fn watch(
     if cx.session.queue.is_some() {
         return Err(WireError::Static("ERR WATCH inside MULTI is not allowed"));
     }
+    let before = if cx.session.watching.is_some() { cx.session.watched_bytes } else { 0 };
+    cx.session.watched_bytes = before + argv.total_bytes() + (argv.len() - 1) * KEPT_NAME_BYTES;
     let replica = cx.current.map_or(Some(cx.shared.first_replica()), Way::replica);
     let Some(replica) = replica else {
         // Who leads the shard is told, and knows what has changed.

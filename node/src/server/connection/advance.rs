@@ -128,7 +128,8 @@ impl Connection {
                 Ok((enough || pass.is_exact).then_some(Next::Submit))
             }
             AnsweredBy::Server if spec.timing.is_at_once() && self.session.once.is_none() => {
-                let (start, from) = (pass.is_exact.then(clock::now), scratch.out.len());
+                let is_timed = pass.is_exact || self.session.seat.is_some();
+                let (start, from) = (is_timed.then(clock::now), scratch.out.len());
                 self.run_in_place(scratch, pass.requests, spec, at);
                 // Behind a write its reply lies elsewhere.
                 let reply_bytes = scratch.out.len() - from;

@@ -85,7 +85,9 @@ impl Connection {
         self.waits_in = self.session.db;
         let is_silent = self.session.is_silent();
         self.blocked = Some(Blocked { spec, attempt, is_silent, since: clock::now() });
-        if at + 1 == requests.len() && requests.len() < BATCH_REQUESTS {
+        if at + 1 == requests.len()
+            && ![BATCH_REQUESTS, super::turns::TURN_REQUESTS].contains(&requests.len())
+        {
             return Ok(());
         }
         self.socket.flush(&mut scratch.out).await?;
@@ -153,6 +155,8 @@ impl Connection {
             let ran = Ran { spec, argv: Argv::from(&words[..]), reply_bytes: out.len() };
             self.note_use(nanos, &[ran]);
         }
+        self.waits_for.clear();
+        self.note_kept();
         if is_silent {
             out.clear();
         }

@@ -204,6 +204,9 @@ impl Connection {
         }
         if self.session.is_restricted && !self.leaves_keys_to_shards(spec, argv) {
             self.check_permission(&self.session.user, spec, db, argv)?;
+            if let Some(account) = self.session.account() {
+                self.check_limits(account, spec, argv)?;
+            }
         }
         Ok(spec)
     }

@@ -119,7 +119,7 @@ impl Socket {
     ) -> Result<(), Gone> {
         let mut parts = Reply::new(std::mem::take(out), lent);
         self.check_output(parts.left())?;
-        self.thread.stats.count(Counter::total_net_output_bytes, parts.left());
+        self.count_sent(parts.left());
         self.thread.stats.count(Counter::total_writes_processed, 1);
         let mut until = clock::now() + HOLD;
         while parts.left() > 0 {

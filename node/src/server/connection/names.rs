@@ -6,7 +6,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::blocking::may_wait;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec, databases, resolve};
 use cairn_protocol::database::{self, CLASSIC};
-use cairn_protocol::database_name::{DatabaseName, is_of_database, placeholder};
+use cairn_protocol::database_name::{DatabaseName, is_of_database, placeholder, tenant_in};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Unit;
 
@@ -60,9 +60,9 @@ impl Connection {
             let mut later = BTreeMap::<&[u8], bool>::new();
             for at in at + 1..requests.len() {
                 let name = requests.in_database(at).and_then(|words| words.get(1));
-                if let Some(name) =
-                    name.filter(|it| is_of_database(it) && self.known_number(it).is_none())
-                {
+                if let Some(name) = name.filter(|it| {
+                    is_of_database(it) && tenant_in(it).is_none() && self.known_number(it).is_none()
+                }) {
                     *later.entry(name).or_default() |= needs_number(requests.argv(at));
                 }
             }
@@ -118,6 +118,10 @@ impl Connection {
 
     fn known_to_node(&self, name: &[u8]) -> Option<u64> {
         let shared = &self.thread.shared;
+        // A tenant's name passes to another as soon as it is deleted, so only the leader knows.
+        if tenant_in(name).is_some() {
+            return None;
+        }
         let replica = match self.table() {
             None => Some(shared.first_replica()),
             Some(table) => table.way(table.holder(Unit::of(0, name))).and_then(|way| way.replica()),

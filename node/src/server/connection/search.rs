@@ -42,7 +42,13 @@ impl Connection {
                 let owner = Owner { user: user.name().to_vec(), index: argv[1].to_vec() };
                 let node = shared.first_replica().status().node;
                 Outcome::One(self.written(|w| {
-                    if let Err(error) = shared.cursors.open(pages, owner, node, clock::now(), w) {
+                    if let Err(error) = shared.cursors.open(
+                        pages,
+                        (owner, self.session.account()),
+                        node,
+                        clock::now(),
+                        w,
+                    ) {
                         w.error(&error);
                     }
                 }))

@@ -47,10 +47,24 @@ impl Connection {
         if self.asks_for_slots(spec) {
             self.await_leaders().await;
         }
+        if spec.id == CommandId::Info && self.session.seat.is_some() {
+            Box::pin(self.learn_of_remote_family()).await;
+        }
+        if thread.shared.peers.is_some()
+            && commands::connection::login_would_fail(&thread.shared, spec, argv)
+        {
+            Box::pin(self.learn_of_users()).await;
+        }
         let after = match spec.id {
             CommandId::Exec => self.exec(scratch).await,
             CommandId::Watch => self.watch(scratch, argv).await,
-            _ => commands::execute(&mut self.context(&thread), spec, argv, &mut scratch.out),
+            _ => {
+                let begun = self.session.seat.is_some().then(clock::now);
+                let after =
+                    commands::execute(&mut self.context(&thread), spec, argv, &mut scratch.out);
+                self.charge(begun.map_or(0, clock::nanos_since));
+                after
+            }
         };
         self.follow_limits();
         let outcome = match after {
@@ -159,6 +173,10 @@ impl Connection {
                 from = 0;
                 self.run_artifact_command(scratch, spec, argv).await
             }
+            After::Tenant => {
+                Box::pin(self.run_tenant_command(spec, argv, &mut scratch.out)).await;
+                Ok(())
+            }
             After::Change(changes) => {
                 self.change(scratch, from, &changes).await;
                 Ok(())
@@ -183,7 +201,7 @@ impl Connection {
         let nanos = clock::nanos_since(start);
         note_call(&thread, spec, nanos);
         let reply_bytes = scratch.out.len().saturating_sub(from);
-        self.note_ran(nanos, reply_bytes, || [Ran { spec, argv, reply_bytes }]);
+        self.note_waited(nanos, reply_bytes, || [Ran { spec, argv, reply_bytes }]);
         outcome
     }
 
@@ -191,6 +209,7 @@ impl Connection {
     /// client that would keep what it reads is refused: the reply that stands from `from` on becomes the error.
     async fn await_feeds(&mut self, out: &mut Vec<u8>, from: usize, command: CommandId) {
         let shared = Arc::clone(&self.thread.shared);
+        notifications::follow_tenants(&shared);
         let hears_all = feeds::settle(&shared).await.is_ok();
         if hears_all || command != CommandId::ClientTracking || self.session.is_direct {
             return;
@@ -244,8 +263,7 @@ impl Connection {
     /// Has the cluster agree on a change of its users, and waits until this node knows of it; the reply that
     /// stands from `from` on becomes the error, if there is one.
     async fn change_users(&self, scratch: &mut Scratch, from: usize, change: &UserChange) {
-        let shared = Arc::clone(&self.thread.shared);
-        let before = shared.acl.changes();
+        let before = self.thread.shared.acl.changes();
         let mut way = self.way_to_first(&mut scratch.submission);
         records::push(&mut way.batch(), change);
         way.run().await;
@@ -253,15 +271,20 @@ impl Connection {
         if way.is_lost() {
             return self.socket.break_off();
         }
-        let until = clock::now() + KNOWN_WITHIN;
+        self.await_users(before + 1).await;
+    }
+
+    /// Waits until this node knows of so many changes of the users.
+    pub(super) async fn await_users(&self, changes: u64) {
+        let (shared, until) = (&self.thread.shared, clock::now() + KNOWN_WITHIN);
         // A leader has the change already, and its client need not wait for a timer.
-        acl::follow(&shared);
-        while shared.acl.changes() == before && clock::now() < until {
+        acl::follow(shared);
+        while shared.acl.changes() < changes && clock::now() < until {
             tokio::time::sleep(Duration::from_millis(1)).await;
-            acl::follow(&shared);
+            acl::follow(shared);
         }
         // What this client writes next must not go to them.
-        while acl::is_unsettled(&shared) && clock::now() < until {
+        while acl::is_unsettled(shared) && clock::now() < until {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }

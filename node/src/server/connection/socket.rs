@@ -19,6 +19,7 @@ use super::ahead::Backlog;
 use super::{Gone, READ_BYTES, READ_BYTES_MAX, READ_REQUESTS};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
+use crate::server::clients::account::{Account, Count};
 use crate::server::clients::outbox::Piece;
 use crate::server::clients::registry::Client;
 use crate::server::connection::thread::{Scratch, Thread};
@@ -48,6 +49,8 @@ pub(super) struct Socket {
     pub(super) stream: Stream,
     pub(super) client: Arc<Client>,
     pub(super) thread: Rc<Thread>,
+    /// That of the client's tenant.
+    pub(super) account: Option<Arc<Account>>,
     /// The beginning of a request whose rest has not come yet.
     pub(super) partial: Vec<u8>,
     /// The mean length of the last requests.
@@ -66,6 +69,7 @@ impl Socket {
             stream,
             client,
             thread: Rc::clone(thread),
+            account: None,
             partial: Vec::new(),
             request_bytes: 0,
             ahead: RefCell::new(Backlog::new(&thread.shared.sent_ahead)),
@@ -244,13 +248,21 @@ impl Socket {
         }
         self.check_output(out.len() as u64)?;
         let sent = self.send(out).await;
-        self.thread.stats.count(Counter::total_net_output_bytes, out.len() as u64);
+        self.count_sent(out.len() as u64);
         self.thread.stats.count(Counter::total_writes_processed, 1);
         out.clear();
         sent
     }
 
-    /// The same with a descriptor, which comes with the first byte.
+    #[inline]
+    pub(super) fn count_sent(&self, bytes: u64) {
+        self.thread.stats.count(Counter::total_net_output_bytes, bytes);
+        if let Some(account) = &self.account {
+            account.add(Count::BytesOut, bytes);
+        }
+    }
+
+    /// Sends `out` with a descriptor, which comes with the first byte.
     pub(super) async fn flush_with(
         &self,
         out: &mut Vec<u8>,
@@ -268,7 +280,7 @@ impl Socket {
                 Err(_) => return Err(Gone),
             }
         };
-        self.thread.stats.count(Counter::total_net_output_bytes, sent as u64);
+        self.count_sent(sent as u64);
         out.drain(..sent);
         self.flush(out).await
     }
@@ -323,7 +335,7 @@ impl Socket {
                 Ok(sent) => {
                     forget_sent(&mut messages, sent);
                     outbox.note_sent(sent);
-                    self.thread.stats.count(Counter::total_net_output_bytes, sent as u64);
+                    self.count_sent(sent as u64);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     waited = true;
@@ -336,6 +348,7 @@ impl Socket {
         self.thread.stats.count(Counter::total_writes_processed, 1);
         if waited {
             self.client.note_output(clock::now(), 0);
+            self.account.iter().for_each(|account| account.recount(&self.client));
         }
         Ok(())
     }
@@ -397,6 +410,7 @@ impl Socket {
             let ready = self.stream.poll_write_ready(cx);
             if ready.is_pending() {
                 self.receive_ahead(cx);
+                self.account.iter().for_each(|account| account.recount(&self.client));
             }
             ready.map_err(|_| Gone)
         })

@@ -34,6 +34,19 @@ impl Connection {
     ) where
         C: IntoIterator<Item = Ran<'a>>,
     {
+        self.charge(nanos);
+        self.note_waited(nanos, reply_bytes, commands);
+    }
+
+    /// The same of commands that may have waited for most of that time.
+    pub(super) fn note_waited<'a, C>(
+        &self,
+        nanos: u64,
+        reply_bytes: usize,
+        commands: impl FnOnce() -> C,
+    ) where
+        C: IntoIterator<Item = Ran<'a>>,
+    {
         let (is_used, is_told) =
             (self.notes_use(reply_bytes), self.is_slow(nanos) || self.is_late(nanos));
         if !is_used && !is_told {
@@ -50,6 +63,7 @@ impl Connection {
 
     /// The same of a batch that is done.
     pub(super) fn note_batch(&self, batch: &Batch) {
+        self.note_refusals(batch);
         self.note_ran(batch.apply_nanos(), batch.reply_bytes(), || batch.ran());
     }
 
@@ -71,7 +85,12 @@ impl Connection {
             // A command without a reply never counts as one with a large reply.
             if bytes > 0 && bytes >= settings.reply_larger_than && is_kept(ran.spec) {
                 let entry = self.entry(bytes, cut_args(ran.spec, ran.argv));
-                shared.command_logs.large_replies.push(entry, settings.large_reply_max_len);
+                shared.command_logs.push(
+                    |it| &it.large_replies,
+                    self.client.tenant(),
+                    entry,
+                    settings.large_reply_max_len,
+                );
             }
         }
         let each = nanos / commands.len().max(1) as u64;
@@ -111,8 +130,13 @@ impl Connection {
             let spec = resolve(argv).ok().filter(|spec| is_kept(spec));
             if let Some(spec) = spec.filter(|_| bytes >= settings.request_larger_than) {
                 let entry = self.entry(bytes, cut_args(spec, argv));
-                let log = &self.thread.shared.command_logs.large_requests;
-                log.push(entry, settings.large_request_max_len);
+                let logs = &self.thread.shared.command_logs;
+                logs.push(
+                    |it| &it.large_requests,
+                    self.client.tenant(),
+                    entry,
+                    settings.large_request_max_len,
+                );
             }
         }
     }
@@ -144,16 +168,17 @@ impl Connection {
         if !self.is_slow(nanos) {
             return;
         }
-        let (most, log) =
-            (self.thread.settings().slowlog_max_len, &self.thread.shared.command_logs.slow);
+        let (most, logs) =
+            (self.thread.settings().slowlog_max_len, &self.thread.shared.command_logs);
+        let push = |entry| logs.push(|it| &it.slow, self.client.tenant(), entry, most);
         if self.is_slow(each) {
             for ran in commands {
-                log.push(self.entry(each / 1000, cut_args(ran.spec, ran.argv)), most);
+                push(self.entry(each / 1000, cut_args(ran.spec, ran.argv)));
             }
         } else if let Some(first) = commands.first() {
             let mut args = cut_args(first.spec, first.argv);
             args.push(format!("... (first of a run of {count})").into_bytes());
-            log.push(self.entry(nanos / 1000, args), most);
+            push(self.entry(nanos / 1000, args));
         }
     }
 

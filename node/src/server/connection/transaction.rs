@@ -317,6 +317,7 @@ impl Connection {
             return Executed::Refused(Vec::new());
         }
         let is_elsewhere = way.batch().is_elsewhere();
+        self.note_refusals(&way.batch());
         let ends = way.batch().take_parts();
         let mut parts = Parts::default();
         parts.nanos = take_replies(&self.thread, &mut way.batch(), &mut parts.replies);
@@ -328,6 +329,7 @@ impl Connection {
             // One error stands for all of it.
             Some(_) if is_elsewhere => Executed::Elsewhere,
             Some(ends) if ends.last().copied().unwrap_or(0) != parts.replies.len() => {
+                self.charge(parts.nanos);
                 Executed::Refused(parts.replies)
             }
             Some(ends) => Executed::Done(Parts { ends, ..parts }),

@@ -87,6 +87,7 @@ pub fn withhold(status: &mut Value, may: impl Fn(CommandId) -> bool, may_see_key
         ("snapshots", may(CommandId::SnapshotList)),
         ("clients_by_name", may(CommandId::ClientList)),
         ("holders", may_see_keys),
+        ("tenants", may(CommandId::TenantList)),
     ];
     let nodes = status["nodes"].as_array_mut().into_iter().flatten();
     for report in nodes.filter_map(|node| node["report"].as_object_mut()) {

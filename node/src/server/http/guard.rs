@@ -172,7 +172,9 @@ pub fn check(
 pub fn may(user: &User, command: CommandId) -> bool {
     let spec = command.spec();
     let words: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
-    user.check(spec, user.home().unwrap_or(0), Argv::from(&words[..])).is_ok()
+    // A tenant's commands tell only of itself, and these pages of the whole node.
+    user.tenant().is_none()
+        && user.check(spec, user.home().unwrap_or(0), Argv::from(&words[..])).is_ok()
 }
 
 /// Whether a user may see the name of any key, and what it takes.

@@ -68,7 +68,7 @@ pub fn report(shared: &Weak<Shared>) -> Option<Bytes> {
 
 /// All that this node says of itself.
 fn look(shared: &Shared) -> Snapshot {
-    info::gather(shared, &Names::default())
+    Snapshot { tenants: shared.accounts.largest(), ..info::gather(shared, &Names::default()) }
 }
 
 /// What is answered, and to whom.

@@ -13,8 +13,8 @@ macro_rules! modules {
 
 /// The scripts by their paths. Each imports only those before it.
 const MODULES: &[(&str, &str)] = modules!(
-    "dom" "words" "api" "widgets" "cluster" "load" "memory" "commands" "databases" "family" "changes"
-    "json" "value" "keys" "history" "compare" "indexes" "models" "database" "main"
+    "dom" "words" "api" "widgets" "cluster" "load" "memory" "commands" "tenants" "databases" "family"
+    "changes" "json" "value" "keys" "history" "compare" "indexes" "models" "database" "main"
 );
 
 /// The media type and the text of the file at `path`.

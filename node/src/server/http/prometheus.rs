@@ -12,6 +12,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use crate::ops::metrics::{CommandTotals, Counter, Totals, command_bucket_end};
+use crate::server::clients::account::{Account, Count};
 use crate::server::stats::info::{ShardHere, Snapshot};
 use crate::shard::replica::{GroupMember, Role};
 use crate::transport::{Class, LinkState, LinkStatus, RefusedCounts};
@@ -115,6 +116,10 @@ impl From<bool> for Number {
     fn from(yes: bool) -> Number {
         Number(if yes { 1.0 } else { 0.0 })
     }
+}
+
+fn by_tenant<N: Into<Number>>(s: &Snapshot, read: fn(&Account) -> N) -> Vec<Sample> {
+    s.tenants.iter().map(|it| labelled([("tenant", it.name.clone())], read(it))).collect()
 }
 
 fn milliseconds(ms: u64) -> f64 {
@@ -456,6 +461,42 @@ static FAMILIES: &[Family] = &[
         "For how long clients under TLS will believe this node's certificate; absent without TLS.",
         |s| s.tls_certificate_days.map_or_else(Vec::new, |days| one(days * 86_400)),
     ),
+    gauge("cairn_tenant_held_bytes", "Memory that a large tenant holds here.", |s| {
+        by_tenant(s, Account::held_bytes)
+    })
+    .by("tenant"),
+    gauge("cairn_tenant_limit_bytes", "A large tenant's memory limit.", |s| {
+        by_tenant(s, |it| it.limits().memory_bytes)
+    })
+    .by("tenant"),
+    gauge("cairn_tenant_connections", "A large tenant's connections.", |s| {
+        by_tenant(s, Account::connections)
+    })
+    .by("tenant"),
+    counter("cairn_tenant_operations", "A large tenant's commands.", |s| {
+        by_tenant(s, |it| it.get(Count::Operations))
+    })
+    .by("tenant"),
+    counter("cairn_tenant_cpu_seconds", "A large tenant's processor time.", |s| {
+        by_tenant(s, |it| it.get(Count::CpuNs) as f64 / 1e9)
+    })
+    .by("tenant"),
+    counter("cairn_tenant_input_bytes", "Bytes of a large tenant's requests.", |s| {
+        by_tenant(s, |it| it.get(Count::BytesIn))
+    })
+    .by("tenant"),
+    counter("cairn_tenant_output_bytes", "Bytes of a large tenant's replies and messages.", |s| {
+        by_tenant(s, |it| it.get(Count::BytesOut))
+    })
+    .by("tenant"),
+    counter("cairn_tenant_refusals", "Commands and connections that a large tenant's limits refused.", |s| {
+        by_tenant(s, |it| it.get(Count::Refusals))
+    })
+    .by("tenant"),
+    counter("cairn_tenant_throttled_seconds", "Time for which a large tenant's rates held it back.", |s| {
+        by_tenant(s, |it| it.get(Count::ThrottledNs) as f64 / 1e9)
+    })
+    .by("tenant"),
 ];
 
 /// A sample for each command that was called.

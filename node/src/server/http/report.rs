@@ -16,6 +16,7 @@ use super::history::Point;
 use super::{look, problems};
 use crate::ops::{clock, host};
 use crate::server::Shared;
+use crate::server::clients::account::{Account, Count};
 use crate::server::stats::command_log::Entry;
 use crate::server::stats::info::Snapshot;
 use crate::shard::replica::{GroupMember, Role};
@@ -57,10 +58,26 @@ pub fn report(shared: &Shared) -> Value {
         "commands": commands(&s),
         "clients_by_name": clients(shared),
         "holders": holders(shared),
-        "slow": shared.command_logs.slow.newest(SLOW).iter().map(slow).collect::<Vec<_>>(),
+        "tenants": s.tenants.iter().map(|account| tenant(account)).collect::<Vec<_>>(),
+        "slow": shared.command_logs.of(None).slow.newest(SLOW).iter().map(slow).collect::<Vec<_>>(),
         "snapshots": snapshots(shared),
         "problems": found.iter().map(problems::Problem::json).collect::<Vec<_>>(),
         "members": members(&s),
+    })
+}
+
+fn tenant(account: &Account) -> Value {
+    json!({
+        "name": account.name,
+        "maxmemory": account.limits().memory_bytes,
+        "held_bytes": account.held_bytes(),
+        "connections": account.connections(),
+        "operations": account.get(Count::Operations),
+        "cpu_us": account.get(Count::CpuNs) / 1000,
+        "bytes_in": account.get(Count::BytesIn),
+        "bytes_out": account.get(Count::BytesOut),
+        "refusals": account.get(Count::Refusals),
+        "at_limit": account.at_limit(),
     })
 }
 

@@ -156,12 +156,11 @@ pub struct Older;
 
 /// The kinds of events that clients want of shards that are not here.
 fn wanted(shared: &Shared) -> EventClasses {
-    let subscribes = shared.pubsub.counts().iter().any(|count| *count > 0);
     let kinds = [
         // A read that misses is told of by the node that answers it.
-        (true, shared.config.get().notify.wanted().without(EventClasses::MISSED)),
+        (true, notifications::events(shared).without(EventClasses::MISSED)),
         (shared.tracking.concerns_all_shards(), EventClasses::CHANGES),
-        (subscribes, EventClasses::PUBLISHED),
+        (shared.pubsub.has_some(), EventClasses::PUBLISHED),
     ];
     let wanted = kinds.into_iter().filter(|(is_wanted, _)| *is_wanted);
     wanted.fold(EventClasses::NONE, |all, (_, classes)| all.or(classes))

@@ -6,4 +6,5 @@ pub mod monitor;
 pub mod moving;
 pub mod notifications;
 pub mod pubsub;
+mod tracked_keys;
 pub mod tracking;

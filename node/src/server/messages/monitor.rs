@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cairn_protocol::command::spec::Flags;
 use cairn_protocol::command::{AnsweredBy, Spec, secrets};
+use cairn_protocol::database;
 use cairn_protocol::resp::{Argv, Writer};
 use parking_lot::RwLock;
 
@@ -14,12 +15,15 @@ use crate::ops::config::OutputLimits;
 use crate::server::clients::outbox::Message;
 use crate::server::clients::registry::Client;
 
+type Seen = (Option<u64>, u64);
+
 /// Who watches.
 #[derive(Debug, Default)]
 pub struct Monitors {
     /// How many they are: looked at before each batch of commands.
     count: AtomicUsize,
-    clients: RwLock<BTreeMap<u64, Arc<Client>>>,
+    /// By tenant and number. A tenant is shown only the commands in its own databases.
+    clients: RwLock<BTreeMap<Seen, Arc<Client>>>,
 }
 
 /// A client that watches, until this is dropped.
@@ -27,11 +31,12 @@ pub struct Monitors {
 pub struct Monitoring {
     monitors: Arc<Monitors>,
     client: Arc<Client>,
+    tenant: Option<u64>,
 }
 
 impl Drop for Monitoring {
     fn drop(&mut self) {
-        if self.monitors.clients.write().remove(&self.client.id).is_some() {
+        if self.monitors.clients.write().remove(&(self.tenant, self.client.id)).is_some() {
             self.monitors.count.fetch_sub(1, Ordering::Relaxed);
         }
         self.client.note_monitoring(false);
@@ -47,11 +52,12 @@ impl Monitors {
 
     /// Has a client shown what is executed from now on.
     pub fn begin(self: &Arc<Self>, client: &Arc<Client>) -> Monitoring {
-        if self.clients.write().insert(client.id, Arc::clone(client)).is_none() {
+        let tenant = client.tenant();
+        if self.clients.write().insert((tenant, client.id), Arc::clone(client)).is_none() {
             self.count.fetch_add(1, Ordering::Relaxed);
         }
         client.note_monitoring(true);
-        Monitoring { monitors: Arc::clone(self), client: Arc::clone(client) }
+        Monitoring { monitors: Arc::clone(self), client: Arc::clone(client), tenant }
     }
 
     /// Shows them a command, but for its secrets. Commands of administrators are shown to nobody.
@@ -68,16 +74,23 @@ impl Monitors {
         if is_hidden {
             return;
         }
-        let mut line = format!("+{}.{:06} [{db} {from}]", now_us / 1_000_000, now_us % 1_000_000);
-        for arg in secrets::shown(spec, argv) {
-            line.push(' ');
-            push_quoted(&mut line, arg);
-        }
-        line.push_str("\r\n");
-        let encode = |w: &mut Writer<'_>| w.raw(line.as_bytes());
-        let mut message = Message::new(&encode);
-        for client in self.clients.read().values() {
-            client.tell(&mut message, limits);
+        let clients = self.clients.read();
+        for tenant in std::iter::once(None).chain(database::tenant(db).map(Some)) {
+            let encode = |w: &mut Writer<'_>| {
+                let (seconds, us, db) =
+                    (now_us / 1_000_000, now_us % 1_000_000, database::shown_at(tenant, db));
+                let mut line = format!("+{seconds}.{us:06} [{db} {from}]");
+                for arg in secrets::shown(spec, argv) {
+                    line.push(' ');
+                    push_quoted(&mut line, arg);
+                }
+                line.push_str("\r\n");
+                w.raw(line.as_bytes());
+            };
+            let mut message = Message::new(&encode);
+            for (_, client) in clients.range((tenant, 0)..=(tenant, u64::MAX)) {
+                client.tell(&mut message, limits);
+            }
         }
     }
 }

@@ -13,6 +13,7 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use cairn_engine::{EventClasses, Events, Happened, Happening, Noted};
+use cairn_protocol::cluster::pubsub::Channel;
 use cairn_protocol::database;
 use cairn_store::Db;
 use tokio::sync::Notify as Bell;
@@ -23,6 +24,7 @@ use super::feeds::{Source, Told};
 use crate::ops::config::Settings;
 use crate::routing::router::Router;
 use crate::server::Shared;
+use crate::server::acl::tenant::CHANNEL_BYTES_MAX;
 use crate::server::clients::registry::Client;
 use crate::server::clients::wake_list::WakeList;
 use crate::shard::replica::Replica;
@@ -32,9 +34,14 @@ const TOLD_AT_ONCE: usize = 256;
 /// After so long the rest of an entry that was half applied is looked for.
 const HALF_APPLIED: Duration = Duration::from_millis(1);
 
+/// The events that this node publishes, by its own setting or by that of a tenant.
+pub fn events(shared: &Shared) -> EventClasses {
+    shared.config.get().notify.wanted().or(shared.accounts.events())
+}
+
 /// What clients of this node want to be told of the shards that are here.
 fn wanted(shared: &Shared) -> EventClasses {
-    let events = shared.config.get().notify.wanted();
+    let events = events(shared);
     if shared.tracking.is_on() { events.or(EventClasses::CHANGES) } else { events }
 }
 
@@ -47,6 +54,14 @@ pub fn listen(shared: &Shared) {
         listen_to(shared, router.replica());
     }
     shared.feeds.note_wishes();
+}
+
+/// The same if tenants want events that are not noted yet.
+pub fn follow_tenants(shared: &Shared) {
+    let events = shared.accounts.events();
+    if events != EventClasses::NONE && !shared.first_replica().listened().contains(events) {
+        listen(shared);
+    }
 }
 
 /// The same for one replica.
@@ -119,7 +134,7 @@ async fn tell_some(shared: &Shared, replica: &Replica, events: &Events) -> u64 {
         tracing::warn!(
             "{lost} events of keys were dropped: keys change faster than clients can be told of it"
         );
-        shared.tracking.invalidate_all(shared, &shared.config.get());
+        shared.tracking.invalidate_all(shared, &shared.config.get(), None);
     }
     if replica.listened() != wanted(shared) {
         listen(shared);
@@ -136,14 +151,15 @@ pub async fn deliver(
     leads: bool,
 ) {
     let (settings, wake_list) = (shared.config.get(), WakeList::default());
-    let events = settings.notify.wanted();
+    let events = events(shared);
     let is_news = |class, index| {
         // No entry makes a read miss.
         class == EventClasses::MISSED
             || source.is_none_or(|(told, source)| told.is_news(index, source))
     };
     // Those who keep whole families of keys are told once of each.
-    let mut changed = BTreeMap::new();
+    let mut changed = BTreeMap::<_, BTreeMap<_, _>>::new();
+    let tenant_of = |db: Option<Db>| database::tenant(db?.0);
     for (number, Noted { index, class, what }) in happenings.into_iter().enumerate() {
         match what {
             Happening::Event { name, db, key } => {
@@ -151,27 +167,30 @@ pub async fn deliver(
                 if events.contains(class) && is_news(class, index) {
                     // Who misses a key is told so by the node that was asked for it.
                     let is_for_all = leads || class == EventClasses::MISSED;
-                    publish(shared, &settings, &wake_list, (&name, db, &key), is_for_all);
+                    publish(shared, &settings, &wake_list, (class, &name, db, &key), is_for_all);
                 }
             }
             // To be told of a change twice does no harm, and a replica here may be read behind the others.
-            Happening::Changed { key, origin } => {
-                shared.tracking.invalidate(shared, &settings, &key, origin);
+            Happening::Changed { db, key, origin } => {
+                shared.tracking.invalidate(shared, &settings, (db, &key), origin);
                 // More than one has changed it: then nobody is spared the news.
                 changed
+                    .entry(tenant_of(db))
+                    .or_default()
                     .entry(key)
                     .and_modify(|by| *by = if *by == origin { origin } else { 0 })
                     .or_insert(origin);
             }
-            Happening::Published { is_sharded, channel, payload } => {
+            Happening::Published { tenant, is_sharded, channel, payload } => {
                 if is_news(class, index) {
                     let limits = &settings.output_limits;
-                    shared.pubsub.deliver(is_sharded, &channel, &payload, limits, &wake_list);
+                    let channel = Channel { tenant, is_sharded, name: &channel };
+                    shared.pubsub.deliver(channel, &payload, limits, &wake_list);
                 }
             }
-            Happening::AllChanged => {
-                changed.clear();
-                shared.tracking.invalidate_all(shared, &settings);
+            Happening::AllChanged(db) => {
+                changed.remove(&tenant_of(db));
+                shared.tracking.invalidate_all(shared, &settings, db);
             }
         }
         if number % TOLD_AT_ONCE == TOLD_AT_ONCE - 1 {
@@ -180,7 +199,9 @@ pub async fn deliver(
         }
     }
     wake_list.wake_all();
-    shared.tracking.broadcast(shared, &settings, &changed);
+    for (tenant, changed) in &changed {
+        shared.tracking.broadcast(shared, &settings, *tenant, changed);
+    }
 }
 
 /// Tells an event to those who subscribe to it: all, or those who did not come by the direct port.
@@ -188,26 +209,38 @@ fn publish(
     shared: &Shared,
     settings: &Settings,
     wake_list: &WakeList,
-    (name, db, key): (&str, Db, &[u8]),
+    (class, name, db, key): (EventClasses, &str, Db, &[u8]),
     is_for_all: bool,
 ) {
     let direct_port = shared.identity.direct_port;
     // A user with a home knows the database by another number.
     let home = db.is_flat().then(|| db.family().0);
     for home in std::iter::once(None).chain(home.map(Some)) {
+        let tenant = home.and_then(database::tenant);
+        let notify = match tenant {
+            Some(_) if key.len() > CHANNEL_BYTES_MAX => continue,
+            Some(tenant) => {
+                shared.accounts.get(tenant).map(|it| it.limits().notify).unwrap_or_default()
+            }
+            None => settings.notify,
+        };
+        if !notify.wanted().contains(class) {
+            continue;
+        }
         let is_told = |client: &Client| {
             (is_for_all || client.local.port() != direct_port)
                 && client.user().is_some_and(|user| user.home() == home && user.may_use(db.0))
         };
         let send = |channel: &[u8], payload: &[u8]| {
             let limits = &settings.output_limits;
-            shared.pubsub.deliver_to(&is_told, (false, channel, payload), limits, wake_list);
+            let channel = Channel { tenant, is_sharded: false, name: channel };
+            shared.pubsub.deliver_to(&is_told, (channel, payload), limits, wake_list);
         };
         let number = database::shown_at(home, db.0);
-        if settings.notify.by_key {
+        if notify.by_key {
             send(&[format!("__keyspace@{number}__:").as_bytes(), key].concat(), name.as_bytes());
         }
-        if settings.notify.by_event {
+        if notify.by_event {
             send(format!("__keyevent@{number}__:{name}").as_bytes(), key);
         }
     }

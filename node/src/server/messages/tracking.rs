@@ -15,12 +15,15 @@ use std::time::Duration;
 use cairn_engine::Watches;
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::database;
 use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_store::Db;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
+use super::tracked_keys::TrackedKeys;
 use crate::ops::config::Settings;
 use crate::server::Shared;
 use crate::server::clients::outbox::Message;
@@ -33,6 +36,16 @@ const CHANNEL: &[u8] = b"__redis__:invalidate";
 const REDIRECTED: Duration = Duration::from_millis(10);
 /// Keys that are forgotten in a second because there may be fewer than before.
 const FORGOTTEN_AT_ONCE: usize = 100_000;
+
+/// A tenant's keys take this part of what its connections may hold.
+const TENANT_PART: u64 = 16;
+
+/// Clients by tenant and number.
+type Trackers = BTreeMap<(Option<u64>, u64), Arc<Tracker>>;
+
+fn of_tenant(trackers: &Trackers, tenant: Option<u64>) -> impl Iterator<Item = &Arc<Tracker>> {
+    trackers.range((tenant, 0)..=(tenant, u64::MAX)).map(|(_, tracker)| tracker)
+}
 
 /// Beginnings of keys.
 pub type Prefixes = BTreeSet<Box<[u8]>>;
@@ -66,6 +79,9 @@ pub struct Wishes {
 #[derive(Debug)]
 pub struct Tracker {
     client: Arc<Client>,
+    tenant: Option<u64>,
+    /// The memory that all keys of its tenant may take.
+    bytes_max: u64,
     /// The number by which all nodes know its connection.
     session: u64,
     /// It reads only what is here.
@@ -84,12 +100,18 @@ pub struct Tracked {
 
 impl Drop for Tracked {
     fn drop(&mut self) {
-        let client = &self.tracker.client;
+        let (client, tenant) = (&self.tracker.client, self.tracker.tenant);
         let mut trackers = self.tracking.trackers.write();
         // Another may have taken its place.
-        if trackers.get(&client.id).is_some_and(|tracker| Arc::ptr_eq(tracker, &self.tracker)) {
-            trackers.remove(&client.id);
+        if trackers
+            .get(&(tenant, client.id))
+            .is_some_and(|tracker| Arc::ptr_eq(tracker, &self.tracker))
+        {
+            trackers.remove(&(tenant, client.id));
             client.note_tracking(None, false);
+        }
+        if tenant.is_some() && of_tenant(&trackers, tenant).next().is_none() {
+            self.tracking.keys.lock().remove(&tenant);
         }
     }
 }
@@ -97,9 +119,9 @@ impl Drop for Tracked {
 /// All clients that are told, and what they keep.
 #[derive(Debug, Default)]
 pub struct Tracking {
-    trackers: RwLock<BTreeMap<u64, Arc<Tracker>>>,
-    /// Numbers of the clients that keep a key, in whichever database.
-    keys: Mutex<BTreeMap<Box<[u8]>, Vec<u64>>>,
+    trackers: RwLock<Trackers>,
+    /// By the tenant of the clients that keep them.
+    keys: Mutex<BTreeMap<Option<u64>, TrackedKeys>>,
     /// Of each replica here.
     sources: RwLock<Vec<Arc<Source>>>,
 }
@@ -167,8 +189,19 @@ impl Tracking {
         wishes: Wishes,
     ) -> Tracked {
         client.note_tracking(Some(wishes.redirect), matches!(wishes.mode, Mode::Broadcast(_)));
-        let tracker = Arc::new(Tracker { client: Arc::clone(client), session, is_direct, wishes });
-        self.trackers.write().insert(client.id, Arc::clone(&tracker));
+        let tenant = client.tenant();
+        let bytes_max =
+            client.user().and_then(|user| Some(user.tenant()?.buffer_bytes_max() / TENANT_PART));
+        let bytes_max = bytes_max.unwrap_or(u64::MAX);
+        let tracker = Arc::new(Tracker {
+            client: Arc::clone(client),
+            tenant,
+            bytes_max,
+            session,
+            is_direct,
+            wishes,
+        });
+        self.trackers.write().insert((tenant, client.id), Arc::clone(&tracker));
         Tracked { tracking: Arc::clone(self), tracker }
     }
 
@@ -212,8 +245,8 @@ impl Tracking {
         let keys = self.keys.lock();
         TrackingCounts {
             clients: trackers.len(),
-            keys: keys.len(),
-            items: keys.values().map(Vec::len).sum(),
+            keys: keys.values().map(TrackedKeys::len).sum(),
+            items: keys.values().map(|keys| keys.items).sum(),
             prefixes: prefixes.len(),
         }
     }
@@ -226,82 +259,106 @@ impl Tracking {
         tracker: &Tracker,
         (spec, argv): (&'static Spec, Argv<'_>),
     ) {
-        let (id, most) = (tracker.client.id, settings.tracking_keys_max);
         for position in keys_of(spec, argv) {
-            let name = &argv[position];
-            let mut keys = self.keys.lock();
-            match keys.get_mut(name) {
-                Some(clients) if clients.contains(&id) => {}
-                Some(clients) => clients.push(id),
-                None => drop(keys.insert(name.into(), vec![id])),
+            let (name, mut all) = (&argv[position], self.keys.lock());
+            let keys = all.entry(tracker.tenant).or_default();
+            keys.add(name, tracker.client.id);
+            let mut is_over = has_too_many(keys, settings) || keys.bytes() > tracker.bytes_max;
+            drop(all);
+            while is_over {
+                self.forget_one(shared, settings, tracker.tenant, name);
+                is_over = self
+                    .keys
+                    .lock()
+                    .get(&tracker.tenant)
+                    .is_some_and(|it| it.bytes() > tracker.bytes_max);
             }
-            if most == 0 || keys.len() as u64 <= most {
-                continue;
-            }
-            // One has to go: the next in order, or the first.
-            let behind = (Bound::Excluded(name), Bound::Unbounded);
-            let other = keys.range::<[u8], _>(behind).next().or_else(|| keys.iter().next());
-            let other = other.map(|(other, _)| other.clone());
-            drop(keys);
-            if let Some(other) = other {
-                self.invalidate(shared, settings, &other, 0);
-            }
+        }
+    }
+
+    /// Has clients forget a key to make room for `name`.
+    fn forget_one(&self, shared: &Shared, settings: &Settings, tenant: Option<u64>, name: &[u8]) {
+        let victim = self.keys.lock().get(&tenant).and_then(|keys| keys.victim(name));
+        if let Some(victim) = victim {
+            self.invalidate_for(shared, settings, tenant, (None, &victim), 0);
         }
     }
 
     /// Has clients forget keys until there are as few as `tracking-table-max-keys` says by now, or until enough was done
     /// for one time.
     pub fn keep_limit(&self, shared: &Shared, settings: &Settings) {
-        let most = settings.tracking_keys_max;
         for _ in 0..FORGOTTEN_AT_ONCE {
-            let keys = self.keys.lock();
-            let is_over = most > 0 && keys.len() as u64 > most;
-            let first = keys.first_key_value().filter(|_| is_over).map(|(key, _)| key.clone());
-            drop(keys);
-            let Some(first) = first else { return };
-            self.invalidate(shared, settings, &first, 0);
+            if !self.keys.lock().get(&None).is_some_and(|keys| has_too_many(keys, settings)) {
+                return;
+            }
+            self.forget_one(shared, settings, None, b"");
         }
     }
 
-    /// Has the clients that keep a key forget it; the one whose session has changed it, `origin`,
+    /// Has the clients that keep a key of a database forget it; the one whose session has changed it, `origin`,
     /// may be spared.
-    pub fn invalidate(&self, shared: &Shared, settings: &Settings, key: &[u8], origin: u64) {
+    pub fn invalidate(
+        &self,
+        shared: &Shared,
+        settings: &Settings,
+        (db, key): (Option<Db>, &[u8]),
+        origin: u64,
+    ) {
+        // An operator may have read a tenant's key.
+        self.invalidate_for(shared, settings, None, (db, key), origin);
+        if let tenant @ Some(_) = db.and_then(|db| database::tenant(db.0)) {
+            self.invalidate_for(shared, settings, tenant, (None, key), origin);
+        }
+    }
+
+    fn invalidate_for(
+        &self,
+        shared: &Shared,
+        settings: &Settings,
+        tenant: Option<u64>,
+        (db, key): (Option<Db>, &[u8]),
+        origin: u64,
+    ) {
         let trackers = self.trackers.read();
         let mut told = Vec::new();
-        {
-            let mut keys = self.keys.lock();
-            let Some(clients) = keys.get_mut(key) else { return };
-            // Who is spared is told of the next change: it may have asked for the key behind this one, in
+        if let Some(keys) = self.keys.lock().get_mut(&tenant) {
+            // A spared client is told of the next change: it may have asked for the key behind this one, in
             // the same pipeline.
-            clients.retain(|id| {
-                let Some(tracker) = trackers.get(id) else { return false };
-                let is_spared = tracker.is_spared(origin);
+            keys.retain(key, |id| {
+                let Some(tracker) = trackers.get(&(tenant, *id)) else { return false };
+                let is_spared =
+                    tracker.is_spared(origin) || db.is_some_and(|db| !tracker.may_use(db));
                 if !is_spared && !matches!(tracker.wishes.mode, Mode::Broadcast(_)) {
                     told.push(tracker);
                 }
                 is_spared
             });
-            if clients.is_empty() {
-                keys.remove(key);
-            }
         }
-        tell(shared, settings, Some(&[key]), told.into_iter());
+        if !told.is_empty() {
+            tell(shared, settings, Some(&[key]), told.into_iter());
+        }
     }
 
-    /// Has all clients forget all they keep.
-    pub fn invalidate_all(&self, shared: &Shared, settings: &Settings) {
-        self.keys.lock().clear();
-        tell(shared, settings, None, self.trackers.read().values());
+    /// Has clients forget all that they keep: all clients, or those that may use a family. Database 0 stands for the
+    /// first sixteen.
+    pub fn invalidate_all(&self, shared: &Shared, settings: &Settings, family: Option<Db>) {
+        let trackers = self.trackers.read();
+        let is_told = |tracker: &&Arc<Tracker>| match family {
+            None => true,
+            Some(Db(0)) => Db::classic().any(|db| tracker.may_use(db)),
+            Some(family) => tracker.may_use(family),
+        };
+        self.keys.lock().retain(|tenant, _| !of_tenant(&trackers, *tenant).all(|it| is_told(&it)));
+        tell(shared, settings, None, trackers.values().filter(is_told));
     }
 
     /// The same, unless nobody keeps anything: changes may have been missed.
     pub fn forget_kept(&self, shared: &Shared, settings: &Settings) {
         let keeps_unread =
             |tracker: &Arc<Tracker>| matches!(tracker.wishes.mode, Mode::Broadcast(_));
-        let keeps_some =
-            !self.keys.lock().is_empty() || self.trackers.read().values().any(keeps_unread);
-        if keeps_some {
-            self.invalidate_all(shared, settings);
+        let keeps_some = self.keys.lock().values().any(|keys| keys.items > 0);
+        if keeps_some || self.trackers.read().values().any(keeps_unread) {
+            self.invalidate_all(shared, settings, None);
         }
     }
 
@@ -318,14 +375,12 @@ impl Tracking {
         &self,
         shared: &Shared,
         settings: &Settings,
+        tenant: Option<u64>,
         changed: &BTreeMap<Box<[u8]>, u64>,
     ) {
-        if changed.is_empty() {
-            return;
-        }
         let trackers = self.trackers.read();
         let mut by_prefix: BTreeMap<&[u8], Vec<&Arc<Tracker>>> = BTreeMap::new();
-        for tracker in trackers.values() {
+        for tracker in of_tenant(&trackers, tenant) {
             if let Mode::Broadcast(prefixes) = &tracker.wishes.mode {
                 prefixes
                     .iter()
@@ -355,7 +410,15 @@ impl Tracking {
     }
 }
 
+fn has_too_many(keys: &TrackedKeys, settings: &Settings) -> bool {
+    settings.tracking_keys_max > 0 && keys.len() as u64 > settings.tracking_keys_max
+}
+
 impl Tracker {
+    fn may_use(&self, db: Db) -> bool {
+        self.client.user().is_none_or(|user| user.may_use(db.0))
+    }
+
     fn is_spared(&self, origin: u64) -> bool {
         self.wishes.no_loop && origin == self.session
     }
@@ -400,7 +463,7 @@ fn tell<'t>(
             client.tell(&mut any, limits);
             continue;
         }
-        if let Some(other) = shared.clients.get(other) {
+        if let Some(other) = shared.clients.get(other).filter(|other| client.may_reach(other)) {
             let is_subscriber = other.class() == Class::PubSub;
             other.tell(if is_subscriber { &mut subscriber } else { &mut any }, limits);
             continue;

@@ -1,6 +1,7 @@
 //! SLOWLOG and COMMANDLOG: the last commands that took longer than they should, were sent much or answered much.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_protocol::command::{CommandId, Flags, Spec, secrets};
@@ -10,6 +11,8 @@ use parking_lot::Mutex;
 /// Arguments kept of one entry, and bytes of each, as in Redis.
 const MAX_ARGS: usize = 32;
 const MAX_ARG_BYTES: usize = 128;
+/// Entries in each log of a tenant.
+const TENANT_ENTRIES_MAX: usize = 16;
 
 /// What probes and monitoring ask every few seconds: on a busy machine it would push out all that clients do.
 const ASKED_BY_PROBES: [CommandId; 2] = [CommandId::DbSize, CommandId::Info];
@@ -43,7 +46,37 @@ pub struct CommandLog {
     next_id: AtomicU64,
 }
 
-/// Those that a node keeps.
+/// The logs of the whole node, and those of each tenant.
+#[derive(Debug, Default)]
+pub struct AllCommandLogs(Mutex<BTreeMap<Option<u64>, Arc<CommandLogs>>>);
+
+impl AllCommandLogs {
+    /// Those of a tenant, or of the node.
+    pub fn of(&self, tenant: Option<u64>) -> Arc<CommandLogs> {
+        Arc::clone(self.0.lock().entry(tenant).or_default())
+    }
+
+    /// Keeps an entry in a log of the node, and in the same of its client's tenant.
+    pub fn push(
+        &self,
+        log: fn(&CommandLogs) -> &CommandLog,
+        tenant: Option<u64>,
+        entry: Entry,
+        max_len: usize,
+    ) {
+        if tenant.is_some() {
+            log(&self.of(tenant)).push(entry.clone(), max_len.min(TENANT_ENTRIES_MAX));
+        }
+        log(&self.of(None)).push(entry, max_len);
+    }
+
+    /// Forgets those of a tenant that was deleted.
+    pub fn remove(&self, tenant: u64) {
+        self.0.lock().remove(&Some(tenant));
+    }
+}
+
+/// One log of each kind.
 #[derive(Debug, Default)]
 pub struct CommandLogs {
     /// Commands that took long.

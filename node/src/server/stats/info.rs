@@ -23,6 +23,7 @@ use crate::ops::units::human_bytes;
 use crate::ops::{clock, host};
 use crate::routing::router::Router;
 use crate::server::Shared;
+use crate::server::clients::account::Account;
 use crate::server::clients::registry::Names;
 use crate::server::clients::role::is_master;
 use crate::server::messages::tracking::TrackingCounts;
@@ -93,6 +94,8 @@ pub struct Snapshot {
     pub latency_percentiles: Vec<f64>,
     pub connected_clients: u64,
     pub maxclients: u64,
+    /// The largest tenants. Only HTTP asks for them.
+    pub tenants: Vec<Arc<Account>>,
     pub blocked_clients: u64,
     /// Keys that clients wait for in the lines of this node's shards, and those where they read for groups.
     pub blocking_keys: [usize; 2],
@@ -240,7 +243,7 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
             let [more, more_grouped] = shard.replica().waiters.keys();
             [all + more, grouped + more_grouped]
         }),
-        subscriptions: shared.pubsub.counts(),
+        subscriptions: shared.pubsub.counts(None),
         tracking: shared.tracking.counts(),
         watching_clients: shared.clients.watching(),
         watching_clients_of_peers: shared
@@ -430,7 +433,7 @@ fn executable() -> String {
 }
 
 /// A section: its name and how its lines are written.
-type Section = (&'static str, fn(&Snapshot, &mut Lines));
+pub(super) type Section<T = Snapshot> = (&'static str, fn(&T, &mut Lines));
 
 /// The modules that clients look for, though they are built in: each name with the version whose commands Cairn has.
 pub(crate) const MODULES: [(&str, i64); 3] =
@@ -451,7 +454,7 @@ const SECTIONS: &[Section] = &[
     ("Errorstats", errorstats),
     ("Latencystats", latencystats),
     ("Cluster", |info, lines| lines.field("cluster_enabled", u8::from(info.is_direct))),
-    ("Keyspace", keyspace),
+    ("Keyspace", |s, lines| keyspace(&s.keyspace, lines)),
     ("Artifacts", artifacts),
     ("Cairn", cairn),
 ];
@@ -461,8 +464,12 @@ const ON_DEMAND: [&str; 3] = ["Commandstats", "Latencystats", "Search"];
 
 /// The text of INFO for `sections`, given in lower case; none means the default ones.
 pub fn render(snapshot: &Snapshot, sections: &[String]) -> String {
+    render_from(SECTIONS, snapshot, sections)
+}
+
+pub(super) fn render_from<T>(all: &[Section<T>], snapshot: &T, sections: &[String]) -> String {
     let mut lines = Lines(String::with_capacity(4096));
-    for (name, write) in SECTIONS {
+    for (name, write) in all {
         if !is_wanted(name, sections) {
             continue;
         }
@@ -487,14 +494,14 @@ fn is_wanted(name: &str, sections: &[String]) -> bool {
 }
 
 /// Text of `name:value` lines.
-struct Lines(String);
+pub(super) struct Lines(String);
 
 impl Lines {
-    fn field(&mut self, name: &str, value: impl std::fmt::Display) {
+    pub fn field(&mut self, name: &str, value: impl std::fmt::Display) {
         let _ = write!(self.0, "{name}:{value}\r\n"); // A String takes everything.
     }
 
-    fn bytes(&mut self, name: &str, bytes: u64) {
+    pub fn bytes(&mut self, name: &str, bytes: u64) {
         self.field(name, bytes);
         self.field(&format!("{name}_human"), human_bytes(bytes));
     }
@@ -507,7 +514,7 @@ fn search(info: &Snapshot, lines: &mut Lines) {
     lines.bytes("search_used_memory_indexes", info.index_bytes);
 }
 
-fn modules(_: &Snapshot, lines: &mut Lines) {
+pub(super) fn modules<T>(_: &T, lines: &mut Lines) {
     for (name, version) in MODULES {
         let about = "api=1,filters=0,usedby=[],using=[],options=[]";
         lines.field("module", format_args!("name={name},ver={version},{about}"));
@@ -641,6 +648,7 @@ fn stats(s: &Snapshot, lines: &mut Lines) {
     count(lines, C::expired_keys);
     count(lines, C::expired_subkeys);
     count(lines, C::evicted_keys);
+    count(lines, C::evicted_clients);
     count(lines, C::evicted_keys_idle_ms);
     count(lines, C::repeated_batches);
     count(lines, C::lost_batches);
@@ -771,8 +779,8 @@ fn errorstats(s: &Snapshot, lines: &mut Lines) {
     }
 }
 
-fn keyspace(s: &Snapshot, lines: &mut Lines) {
-    for (db, Keys { keys, expires, mean_ttl_ms }) in s.keyspace.iter().enumerate() {
+pub(super) fn keyspace(all: &[Keys], lines: &mut Lines) {
+    for (db, Keys { keys, expires, mean_ttl_ms }) in all.iter().enumerate() {
         if *keys > 0 {
             let text = format_args!("keys={keys},expires={expires},avg_ttl={mean_ttl_ms}");
             lines.field(&format!("db{db}"), text);

@@ -6,5 +6,6 @@ pub mod info;
 pub mod latency;
 pub mod readiness;
 pub mod slot_stats;
+pub mod tenant_info;
 pub(crate) mod top_keys;
 pub(crate) mod topology;

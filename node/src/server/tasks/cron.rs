@@ -1,12 +1,20 @@
 //! What is looked at every second: connections that idle or take nothing, keys that clients keep beyond the limit,
 //! and what was done meanwhile.
 
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use crate::ops::config::Settings;
+use crate::ops::config::{ClientMemory, Settings};
 use crate::ops::metrics::{Counter, Shard as Stats};
 use crate::server::Shared;
-use crate::server::clients::registry::{Class, Client};
+use crate::server::clients::registry::{Class, Client, close_largest};
+use crate::server::messages::notifications;
+use crate::server::stats::tenant_info;
+
+/// A lower `maxmemory-clients` would close the connection that wants to raise it.
+const CLIENTS_BYTES_MIN: u64 = 128 << 10;
+/// Accounts of idle tenants that are looked at each second.
+const ACCOUNTS_AT_ONCE: usize = 200;
 
 /// Why a connection is closed from outside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +36,7 @@ pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
     shared.tracking.keep_limit(shared, &settings);
     shared.cursors.drop_idle(now);
     shared.mapped.drop_idle(now);
+    look_at_tenants(shared, &settings);
     for client in shared.clients.all() {
         client.look(now);
         match judge(&client, &settings, now) {
@@ -40,6 +49,60 @@ pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
             }
         }
     }
+}
+
+/// Closes connections while they hold too much memory. This is done ten times a second.
+pub fn keep_memory(shared: &Shared, stats: &Stats) {
+    shared.accounts.active().iter().for_each(|account| account.keep_limit());
+    notifications::follow_tenants(shared);
+    let settings = shared.config.get();
+    let bytes_max = match settings.maxmemory_clients {
+        ClientMemory::Bytes(bytes) => bytes,
+        ClientMemory::Percent(percent) if shared.shards.is_spread() => {
+            settings.memory.unwrap_or(0) / 100 * percent
+        }
+        ClientMemory::Percent(percent) => {
+            shared.first_replica().read().store().limit_bytes() / 100 * percent
+        }
+    };
+    if bytes_max > 0 {
+        let closed = close_largest(
+            shared.clients.all(),
+            bytes_max.max(CLIENTS_BYTES_MIN),
+            Client::is_spared,
+        );
+        if closed > 0 {
+            stats.count(Counter::evicted_clients, closed);
+            tracing::warn!(
+                "closed {closed} of the largest clients: all held more than maxmemory-clients"
+            );
+        }
+    }
+}
+
+/// Notes the sizes of the tenants that are connected and of some others, and forgets those that were deleted.
+fn look_at_tenants(shared: &Shared, settings: &Settings) {
+    let others = shared.accounts.next_some(ACCOUNTS_AT_ONCE);
+    for account in shared.accounts.active().iter().chain(&others) {
+        let db = account.limits().db;
+        if tenant_info::replica_of(shared, db).is_none_or(|replica| !replica.is_engine_taken()) {
+            account
+                .data_bytes
+                .store(tenant_info::bytes_here(shared, db).unwrap_or(0), Ordering::Relaxed);
+        }
+    }
+    for account in others
+        .iter()
+        .filter(|it| it.connections() == 0 && !shared.first_replica().is_engine_taken())
+    {
+        let db = account.limits().db;
+        if shared.acl.user(account.name.as_bytes(), settings).and_then(|user| user.home())
+            != Some(db)
+        {
+            shared.forget_tenant(db);
+        }
+    }
+    shared.accounts.tidy();
 }
 
 fn judge(client: &Client, settings: &Settings, now: Instant) -> Verdict {

@@ -160,6 +160,7 @@ impl Dealer {
         let (shared, settings) = (&self.shared, self.shared.config.get());
         let refusal = if shared.clients.len() as u64 + shared.mapped.usage().files
             >= settings.maxclients
+            && !shared.clients.close_one_without_login()
         {
             Some(TOO_MANY)
         } else if shared.acl.default_user(&settings).is_open() && is_protected(&settings, address) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_protocol::cluster::pubsub::Channel;
 use tokio::task::JoinSet;
 
 use crate::background::moving::Mover;
@@ -19,7 +20,8 @@ pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     replica.scripting.set_busy_after_ms(settings.busy_reply_threshold_ms);
     let counting = Arc::downgrade(shared);
     replica.scripting.count_receivers_by(Box::new(move |is_sharded, channel| {
-        counting.upgrade().map_or(0, |shared| shared.pubsub.receivers(is_sharded, channel))
+        let channel = Channel { tenant: None, is_sharded, name: channel };
+        counting.upgrade().map_or(0, |shared| shared.pubsub.receivers(channel))
     }));
     let asked = Arc::downgrade(shared);
     replica.scripting.permit_by(Box::new(move |view, user, command, is_tried| {

@@ -132,12 +132,16 @@ fn bits(classes: EventClasses) -> impl Iterator<Item = usize> {
 }
 
 fn encode(noted: &Noted, out: &mut Vec<u8>) {
+    let db_bytes;
     let (what, name, rest) = match &noted.what {
         Happening::Event { name, db, key } => (What::Event(db.0), name.as_bytes(), &**key),
-        Happening::Changed { key, origin } => (What::Changed(*origin), &**key, &[][..]),
-        Happening::AllChanged => (What::AllChanged, &[][..], &[][..]),
-        Happening::Published { is_sharded, channel, payload } => {
-            (What::Published(*is_sharded), &**channel, &**payload)
+        Happening::Changed { db, key, origin } => {
+            db_bytes = db.map(|db| db.0.to_le_bytes());
+            (What::Changed(*origin), &**key, db_bytes.as_slice().as_flattened())
+        }
+        Happening::AllChanged(db) => (What::AllChanged(db.map(|db| db.0)), &[][..], &[][..]),
+        Happening::Published { tenant, is_sharded, channel, payload } => {
+            (What::Published(*is_sharded, *tenant), &**channel, &**payload)
         }
     };
     Item { what, class: noted.class.bits(), index: noted.index, name, rest }.encode(out);
@@ -150,9 +154,13 @@ pub fn decode(item: &Item<'_>) -> Noted {
             let name = String::from_utf8_lossy(item.name).into_owned().into();
             Happening::Event { name, db: Db(db), key: item.rest.into() }
         }
-        What::Changed(origin) => Happening::Changed { key: item.name.into(), origin },
-        What::AllChanged => Happening::AllChanged,
-        What::Published(is_sharded) => Happening::Published {
+        What::Changed(origin) => {
+            let db = item.rest.first_chunk().map(|bytes| Db(u64::from_le_bytes(*bytes)));
+            Happening::Changed { db, key: item.name.into(), origin }
+        }
+        What::AllChanged(db) => Happening::AllChanged(db.map(Db)),
+        What::Published(is_sharded, tenant) => Happening::Published {
+            tenant,
             is_sharded,
             channel: item.name.into(),
             payload: item.rest.into(),
@@ -282,7 +290,7 @@ mod tests {
     const CLASSES: EventClasses = EventClasses::CHANGES;
 
     fn changed(index: u64, key: &[u8]) -> Noted {
-        let what = Happening::Changed { key: key.into(), origin: 0 };
+        let what = Happening::Changed { db: Some(Db(3)), key: key.into(), origin: 0 };
         Noted { index: LogIndex(index), class: CLASSES, what }
     }
 

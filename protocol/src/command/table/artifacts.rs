@@ -41,6 +41,7 @@ pub(super) const ROWS: &[Spec] = &[
     row(Id::ArtifactAdopt, "cairn.adopt", -3, Flags::WRITE)
         .acl(Categories::DANGEROUS)
         .keys(WRITTEN)
+        .for_tenants(false)
         .summary("Makes a file on the node's machine the key's artifact, without a copy.")
         .complexity("O(N) where N is the size")
         .args(&[KEY, Arg::value("path", ArgType::String), NX]),

@@ -83,5 +83,6 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(OF_CLIENT))
         .reply(Reply::Simple)
         .about(Group::Server, "1.0.0")
+        .for_tenants(true)
         .summary("Listens for all requests received by the server in real-time."),
 ];

@@ -218,6 +218,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .about(Group::Cairn, SINCE)
+        .for_tenants(false)
         .summary("Returns the length of a string or an artifact, and passes a read-only descriptor of its bytes.")
         .complexity("O(N) for the first reader of a string, where N is the length; else O(1)")
         .args(&[Arg::key("key", 0)]),

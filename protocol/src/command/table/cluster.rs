@@ -167,6 +167,7 @@ and end slot arguments.",
         .flags(Flags::STALE)
         .tips(&["nondeterministic_output"])
         .about(Group::Cluster, "7.0.0")
+        .for_tenants(false)
         .summary("Returns a list of all TCP links to and from peer nodes.")
         .complexity("O(N) where N is the total number of Cluster nodes"),
     Spec::server(Id::ClusterMeet, "cluster|meet", -4, Timing::InTurn, Shards::Node)
@@ -286,6 +287,7 @@ FLUSHALL as a side effect.",
         .tips(&["nondeterministic_output", "request_policy:all_shards"])
         .reply(Reply::Array)
         .about(Group::Cluster, "8.2.0")
+        .for_tenants(false)
         .summary("Return an array of slot usage statistics for slots assigned to the current node.")
         .complexity(
             "O(N) where N is the total number of slots based on arguments. O(N*log(N)) \

@@ -93,6 +93,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Verbatim)
         .about(Group::Connection, "2.4.0")
+        .for_tenants(true)
         .summary("Lists open connections.")
         .complexity("O(N) where N is the number of client connections")
         .history(&[
@@ -162,6 +163,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
         .about(Group::Connection, "2.4.0")
+        .for_tenants(true)
         .summary("Terminates open connections.")
         .complexity("O(N) where N is the number of client connections")
         .history(&[
@@ -244,6 +246,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Connection, "7.0.0")
+        .for_tenants(true)
         .summary("Sets the client eviction mode of the connection.")
         .complexity("O(1)")
         .args(&[Arg::one_of("enabled", &[Arg::flag("on", "ON"), Arg::flag("off", "OFF")])]),
@@ -276,6 +279,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Integer)
         .about(Group::Connection, "5.0.0")
+        .for_tenants(true)
         .summary("Unblocks a client blocked by a blocking command from a different connection.")
         .complexity("O(log N) where N is the number of client connections")
         .args(&[

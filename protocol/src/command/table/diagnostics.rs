@@ -97,12 +97,14 @@ retrieved.",
         .within(Id::Memory)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .about(Group::Server, "4.0.0")
+        .for_tenants(false)
         .summary("Outputs a memory problems report.")
         .complexity("O(1)"),
     Spec::server(Id::MemoryMallocStats, "memory|malloc-stats", 2, Timing::InTurn, Shards::Node)
         .within(Id::Memory)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .about(Group::Server, "4.0.0")
+        .for_tenants(false)
         .summary("Returns the allocator statistics.")
         .complexity("Depends on how much memory is allocated, could be slow"),
     Spec::server(Id::MemoryPurge, "memory|purge", 2, Timing::InTurn, Shards::Node)
@@ -115,6 +117,7 @@ retrieved.",
         .within(Id::Memory)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .about(Group::Server, "4.0.0")
+        .for_tenants(false)
         .summary("Returns details about memory usage.")
         .complexity("O(1)"),
     Spec::server(Id::Module, "module", -2, Timing::InTurn, Shards::Node)
@@ -133,6 +136,7 @@ retrieved.",
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
         .tips(&["nondeterministic_output_order"])
         .about(Group::Server, "4.0.0")
+        .for_tenants(true)
         .summary("Returns all loaded modules.")
         .complexity("O(N) where N is the number of loaded modules."),
     Spec::server(Id::ModuleLoad, "module|load", -3, Timing::InTurn, Shards::Node)

@@ -96,4 +96,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::InternalNames, "_names", 3, Space::Names, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing)
         .engine_version(4),
+    Spec::write(Id::InternalTenant, "_tenant", -2, Space::Names, Effort::Keys, Shards::One)
+        .changes(ChangedKeys::Any)
+        .engine_version(4),
 ];

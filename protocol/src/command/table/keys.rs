@@ -588,6 +588,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Simple)
         .about(Group::Generic, "2.6.0")
+        .for_tenants(false)
         .summary("Atomically transfers a key from one Redis instance to another.")
         .complexity(
             "This command actually executes a DUMP+DEL in the source instance, and a RESTORE in \

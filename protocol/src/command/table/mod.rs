@@ -2,7 +2,7 @@
 //!
 //! A new command is a row here (and its number in [`CommandId`]) and a handler; arity checks, room in the
 //! pool, watched keys, routing, ACL categories, COMMAND and its documentation follow from the row.
-//! Source: the command reference of Redis 7.2, for all but `cairn`, `artifacts` and `databases`.
+//! Source: the command reference of Redis 7.2, for all but `cairn`, `artifacts`, `databases` and `tenants`.
 
 mod acl;
 mod artifacts;
@@ -30,6 +30,7 @@ mod sets;
 mod streams;
 mod strings;
 mod suggestions;
+mod tenants;
 mod transactions;
 mod vector_sets;
 mod zsets;
@@ -69,6 +70,7 @@ const FAMILIES: &[(&[Spec], ValueType)] = &[
     (cairn::ROWS, ValueType::Any),
     (artifacts::ROWS, ValueType::Any),
     (databases::ROWS, ValueType::Any),
+    (tenants::ROWS, ValueType::Any),
     (internal::ROWS, ValueType::Any),
 ];
 

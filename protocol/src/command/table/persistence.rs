@@ -26,6 +26,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::ADMIN.or(Categories::DANGEROUS))
         .tips(&["nondeterministic_output"])
         .about(Group::Server, "1.0.0")
+        .for_tenants(true)
         .summary("Returns the Unix timestamp of the last successful save to disk.")
         .complexity("O(1)"),
     Spec::server(Id::ReplicaOf, "replicaof", 3, Timing::InTurn, Shards::Node)

@@ -133,6 +133,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .reply(Reply::Map)
         .about(Group::Server, "2.0.0")
+        .for_tenants(true)
         .summary("Returns the effective values of configuration parameters.")
         .complexity("O(N) when N is the number of configuration parameters provided")
         .history(&[(
@@ -148,6 +149,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
         .about(Group::Server, "2.0.0")
+        .for_tenants(true)
         .summary("Sets configuration parameters in-flight.")
         .complexity("O(N) when N is the number of configuration parameters provided")
         .history(&[("7.0.0", "Added the ability to set multiple parameters in one call.")])
@@ -192,6 +194,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::ADMIN.or(Categories::DANGEROUS))
         .reply(Reply::Array)
         .about(Group::Server, "2.8.12")
+        .for_tenants(true)
         .summary("Returns the replication role.")
         .complexity("O(1)"),
     Spec::server(Id::ReadOnly, "readonly", 1, Timing::InTurn, Shards::Node)
@@ -249,6 +252,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .reply(Reply::Array)
         .about(Group::Server, "2.2.12")
+        .for_tenants(true)
         .summary("Returns the slow log's entries.")
         .complexity("O(N) where N is the number of entries returned")
         .history(&[("4.0.0", "Added client IP address, port and name to the reply.")])
@@ -259,6 +263,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
         .reply(Reply::Integer)
         .about(Group::Server, "2.2.12")
+        .for_tenants(true)
         .summary("Returns the number of entries in the slow log.")
         .complexity("O(1)"),
     Spec::server(Id::SlowLogReset, "slowlog|reset", 2, Timing::InTurn, Shards::Node)
@@ -267,6 +272,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
         .about(Group::Server, "2.2.12")
+        .for_tenants(true)
         .summary("Clears all entries from the slow log.")
         .complexity("O(N) where N is the number of entries in the slowlog"),
     Spec::server(Id::SlowLogHelp, "slowlog|help", 2, Timing::InTurn, Shards::Node)
@@ -287,6 +293,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .reply(Reply::Array)
         .about(Group::Server, "8.1.0")
+        .for_tenants(true)
         .summary("Returns the specified command log's entries.")
         .complexity("O(N) where N is the number of entries returned")
         .args(&[Arg::value("count", ArgType::Integer), LOG_TYPE]),
@@ -296,6 +303,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
         .reply(Reply::Integer)
         .about(Group::Server, "8.1.0")
+        .for_tenants(true)
         .summary("Returns the number of entries in the specified type of command log.")
         .complexity("O(1)")
         .args(&[LOG_TYPE]),
@@ -305,6 +313,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
         .about(Group::Server, "8.1.0")
+        .for_tenants(true)
         .summary("Clears all entries from the specified type of command log.")
         .complexity("O(N) where N is the number of entries in the commandlog")
         .args(&[LOG_TYPE]),

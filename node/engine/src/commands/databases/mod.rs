@@ -12,6 +12,7 @@ pub(crate) mod names;
 mod rules;
 mod schedule;
 mod states;
+pub(crate) mod tenants;
 #[cfg(test)]
 mod tests;
 

@@ -89,6 +89,9 @@ fn give(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<(Option<Directory<'static
     if !database_name::is_of_database(name) {
         return Ok((None, None));
     }
+    if database_name::tenant_in(name).is_some() {
+        return Err(WireError::Static("NOSUCHDB a name that begins with @ is a tenant's, and there is no such tenant: CAIRN.TENANT CREATE makes one").into());
+    }
     cx.admit_name()?;
     directory.allocate(name).map(|(longer, db)| (Some(longer), Some(db)))
 }

@@ -21,7 +21,28 @@ const SCHEDULED_MAX: u64 = 1000;
 /// [SCHEDULE seconds snapshots]
 pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let mut facts = cx.facts(cx.db)?;
-    let (rules, mut args) = (&mut facts.rules, Args::new(argv, 2));
+    let rules = &mut facts.rules;
+    change(cx, rules, Args::new(argv, 2))?;
+    if cx.db == Db(0) && rules.ttl_ms | rules.limit_bytes != 0 {
+        return Err(Failure::reply(
+            "ERR database 0 has no deadline and no limit of its own, since it may lie on all shards: use another",
+        ));
+    }
+    if cx.db.member() > 0 && (Rules { ttl_ms: 0, ..*rules }) != Rules::default() {
+        return Err(refusal(format!(
+            "ERR only TTL can be set here: the other rules of database {} hold for its whole family",
+            cx.db.family().0
+        )));
+    }
+    facts.used_ms = cx.now_ms;
+    cx.put_facts(cx.db, &facts)?;
+    cx.tidy(cx.db)?;
+    w.ok();
+    Ok(())
+}
+
+/// Applies the options to `rules`.
+pub(super) fn change(cx: &WriteContext<'_>, rules: &mut Rules, mut args: Args<'_>) -> Outcome {
     while !args.is_empty() {
         if args.keyword("RESET") {
             *rules = Rules::default();
@@ -44,21 +65,6 @@ pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
             return Err(WireError::Syntax.into());
         }
     }
-    if cx.db == Db(0) && rules.ttl_ms | rules.limit_bytes != 0 {
-        return Err(Failure::reply(
-            "ERR database 0 has no deadline and no limit of its own, since it may lie on all shards: use another",
-        ));
-    }
-    if cx.db.member() > 0 && (Rules { ttl_ms: 0, ..*rules }) != Rules::default() {
-        return Err(refusal(format!(
-            "ERR only TTL can be set here: the other rules of database {} hold for its whole family",
-            cx.db.family().0
-        )));
-    }
-    facts.used_ms = cx.now_ms;
-    cx.put_facts(cx.db, &facts)?;
-    cx.tidy(cx.db)?;
-    w.ok();
     Ok(())
 }
 

@@ -113,7 +113,7 @@ impl Noted {
             + match &self.what {
                 Happening::Event { key, .. } | Happening::Changed { key, .. } => key.len(),
                 Happening::Published { channel, payload, .. } => channel.len() + payload.len(),
-                Happening::AllChanged => 0,
+                Happening::AllChanged(_) => 0,
             }
     }
 }
@@ -130,17 +130,21 @@ pub enum Happening {
         /// To which key.
         key: Box<[u8]>,
     },
-    /// A key may hold something else than before, in whichever database.
+    /// A key may hold something else than before.
     Changed {
+        /// In which database; None where a node of an older build tells it.
+        db: Option<Db>,
         /// Which.
         key: Box<[u8]>,
         /// Who has changed it, a number of the caller's ([`Events::set_origin`]); 0: nobody here.
         origin: u64,
     },
-    /// Any key may.
-    AllChanged,
+    /// Any key may: of this family, or of all. Database 0 stands for the first sixteen.
+    AllChanged(Option<Db>),
     /// A script has published a message.
     Published {
+        /// The tenant that has the channel.
+        tenant: Option<u64>,
         /// To a shard channel.
         is_sharded: bool,
         /// The channel.
@@ -324,7 +328,9 @@ impl Events {
     pub(crate) fn note_published(&self, op: &OpRef<'_>) {
         let part = |at: usize| op.argv().get(at).unwrap_or_default().into();
         let is_sharded = op.command == CommandId::SPublish;
-        let published = Happening::Published { is_sharded, channel: part(1), payload: part(2) };
+        let tenant = cairn_protocol::database::tenant(op.db);
+        let published =
+            Happening::Published { tenant, is_sharded, channel: part(1), payload: part(2) };
         self.push(&mut self.pending.lock(), EventClasses::PUBLISHED, published);
     }
 
@@ -347,8 +353,8 @@ impl Events {
         self.tell(pending, &Named::NEW, to.0, to.1.bytes);
         self.tell(pending, leaves, from.0, from.1.bytes);
         self.tell(pending, comes, to.0, to.1.bytes);
-        self.note_changed(pending, from.1.bytes);
-        self.note_changed(pending, to.1.bytes);
+        self.note_changed(pending, from.0, from.1.bytes);
+        self.note_changed(pending, to.0, to.1.bytes);
     }
 
     /// Where the next event will stand.
@@ -368,16 +374,17 @@ impl Events {
         }
     }
 
-    /// Any key may have changed.
-    pub(crate) fn note_all(&self) {
+    /// Any key may have changed: of one database, or of all.
+    pub(crate) fn note_all(&self, db: Option<Db>) {
         let mut pending = self.pending.lock();
         let index = LogIndex(self.index.load(Ordering::Relaxed));
-        let is_told = pending
-            .happenings
-            .last()
-            .is_some_and(|last| last.what == Happening::AllChanged && last.index == index);
+        // FLUSHALL and SWAPDB change several databases, and Redis tells that once.
+        let all =
+            Happening::AllChanged(db.map(|db| if db.is_flat() { db.family() } else { Db(0) }));
+        let is_told =
+            pending.happenings.last().is_some_and(|last| last.what == all && last.index == index);
         if !is_told && self.wanted().contains(EventClasses::CHANGES) {
-            self.push(&mut pending, EventClasses::CHANGES, Happening::AllChanged);
+            self.push(&mut pending, EventClasses::CHANGES, all);
         }
     }
 
@@ -426,7 +433,7 @@ impl Events {
         if is_gone && named != Named::EVICTED {
             self.tell(pending, &Named::DEL, db, key.bytes);
         }
-        self.note_changed(pending, key.bytes);
+        self.note_changed(pending, db, key.bytes);
     }
 
     /// A key's time had passed, and it was removed.
@@ -437,13 +444,13 @@ impl Events {
         let mut pending = self.pending.lock();
         pending.keys.insert(db, store.len(db));
         self.tell(&mut pending, &Named::EXPIRED, db, key);
-        self.note_changed(&mut pending, key);
+        self.note_changed(&mut pending, db, key);
     }
 
-    fn note_changed(&self, pending: &mut Pending, key: &[u8]) {
+    fn note_changed(&self, pending: &mut Pending, db: Db, key: &[u8]) {
         if self.wanted().contains(EventClasses::CHANGES) {
             let origin = pending.origin;
-            let changed = Happening::Changed { key: key.into(), origin };
+            let changed = Happening::Changed { db: Some(db), key: key.into(), origin };
             self.push(pending, EventClasses::CHANGES, changed);
         }
     }
@@ -474,10 +481,10 @@ mod tests {
                     format!("{name} {key}@{}", db.0)
                 }
             }
-            Happening::Changed { key, origin } => {
+            Happening::Changed { key, origin, .. } => {
                 format!("changed {} by {origin}", String::from_utf8_lossy(key))
             }
-            Happening::AllChanged => "all changed".to_owned(),
+            Happening::AllChanged(_) => "all changed".to_owned(),
             Happening::Published { channel, .. } => {
                 format!("published to {}", String::from_utf8_lossy(channel))
             }

@@ -1,6 +1,7 @@
 //! Limits on the resources that one client may use.
 
 use super::{Change, Group, OptionRow};
+use crate::ops::config::ClientMemory;
 use crate::ops::config::values::{
     at_least, integer, memory_value, output_limits, output_limits_text,
 };
@@ -36,6 +37,28 @@ pub(super) const ROWS: &[OptionRow] = &[
             Ok(())
         },
         get: |s| output_limits_text(&s.output_limits),
+    },
+    OptionRow {
+        name: "maxmemory-clients",
+        config_name: "maxmemory-clients",
+        group: Group::Limits,
+        value_name: "BYTES",
+        default: "0",
+        help: "Memory that all connections may hold before the largest are closed, or a share of --memory \
+               such as 5%; 0 is no limit",
+        change: Change::Live,
+        several: false,
+        set: |s, text| {
+            s.maxmemory_clients = match text.strip_suffix('%') {
+                Some(percent) => ClientMemory::Percent(integer(percent, 0, 100)?),
+                None => ClientMemory::Bytes(memory_value(text)?),
+            };
+            Ok(())
+        },
+        get: |s| match s.maxmemory_clients {
+            ClientMemory::Bytes(bytes) => bytes.to_string(),
+            ClientMemory::Percent(percent) => format!("{percent}%"),
+        },
     },
     OptionRow {
         name: "output-stall-timeout",

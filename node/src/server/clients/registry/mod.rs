@@ -3,6 +3,7 @@
 //! A connection's task alone writes its [`Client`]; others read it, or mark it as killed and wake
 //! the task. What changes with each batch is a relaxed atomic on a line of the connection's own.
 
+mod memory;
 mod messages;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use cairn_protocol::resp::Proto;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
+pub use self::memory::close_largest;
 use super::outbox::Outbox;
 use crate::ops::clock;
 use crate::server::acl::user::{DEFAULT, User};
@@ -111,6 +113,13 @@ pub struct Client {
     /// Bytes of replies that wait to be taken, and since when in milliseconds after `since`.
     output_bytes: AtomicU64,
     output_since_ms: AtomicU64,
+    kept_bytes: AtomicU64,
+    names_bytes: AtomicU64,
+    /// [`Client::memory_bytes`] and [`Client::kept_bytes`] as its tenant's account knows them.
+    pub(super) counted_bytes: AtomicU64,
+    pub(super) counted_kept_bytes: AtomicU64,
+    /// It has to log in, and has not.
+    pub lacks_login: AtomicBool,
 }
 
 /// The kind of address that a client wants to be sent to when its node stops.
@@ -200,12 +209,33 @@ impl Client {
             query_bytes: AtomicU64::new(0),
             output_bytes: AtomicU64::new(0),
             output_since_ms: AtomicU64::new(0),
+            kept_bytes: AtomicU64::new(0),
+            names_bytes: AtomicU64::new(0),
+            counted_bytes: AtomicU64::new(0),
+            counted_kept_bytes: AtomicU64::new(0),
+            lacks_login: AtomicBool::new(false),
         }
     }
 
     /// Its user; None until its connection has begun.
     pub fn user(&self) -> Option<Arc<User>> {
         self.user.lock().clone()
+    }
+
+    /// The tenant that it has logged in as.
+    pub fn tenant(&self) -> Option<u64> {
+        Some(self.user.lock().as_ref()?.tenant()?.db)
+    }
+
+    /// Whether it may have messages sent to another connection.
+    pub fn may_reach(&self, other: &Client) -> bool {
+        self.user()
+            .is_none_or(|own| other.user().map_or(!own.is_bound(), |other| own.may_reach(&other)))
+    }
+
+    /// Its database, by the number that its tenant knows.
+    fn shown_db(&self) -> u64 {
+        database::shown_at(self.tenant(), self.db.load(Ordering::Relaxed))
     }
 
     /// Takes note of who it is, or of what has become of that user.
@@ -234,7 +264,11 @@ impl Client {
         let mut held = vec![self.db.load(Ordering::Relaxed)];
         held.extend(self.awaited.lock().iter());
         held.extend(self.user().iter().flat_map(|user| user.named_databases()).map(|(_, db)| db));
-        held.retain(|db| database::is_allocated(*db) && !database::is_placeholder(*db));
+        held.retain(|db| {
+            database::is_allocated(*db)
+                && !database::is_placeholder(*db)
+                && database::tenant(*db).is_none()
+        });
         held.into_iter().map(database::family).collect()
     }
 
@@ -245,7 +279,10 @@ impl Client {
 
     /// Changes what it calls itself.
     pub fn set_names(&self, change: impl FnOnce(&mut Names)) {
-        change(&mut self.names.lock());
+        let mut names = self.names.lock();
+        change(&mut names);
+        let bytes = names.name.len() + names.lib_name.len() + names.lib_version.len();
+        self.names_bytes.store(bytes as u64, Ordering::Relaxed);
     }
 
     /// Sets CLIENT NO-EVICT.
@@ -491,11 +528,11 @@ impl Client {
             self.idle_ms(now) / 1000,
             self.flags(),
             if self.follows.load(Ordering::Relaxed) { " capa=r" } else { "" },
-            self.db.load(Ordering::Relaxed),
+            self.shown_db(),
             self.queued.load(Ordering::Relaxed),
             self.watched(),
             u8::from(output > 0),
-            query + output + queued + size_of::<Client>() as u64,
+            self.memory_bytes() + size_of::<Client>() as u64,
             self.last_command().map_or("NULL", |id| id.spec().name),
             String::from_utf8_lossy(&names.user),
             self.redirect.load(Ordering::Relaxed),
@@ -522,7 +559,7 @@ impl Client {
             Trait::Name(name) => *name == self.names().name,
             Trait::LibName(name) => *name == self.names().lib_name,
             Trait::LibVersion(version) => *version == self.names().lib_version,
-            Trait::Db(db) => *db == self.db.load(Ordering::Relaxed),
+            Trait::Db(db) => *db == self.shown_db(),
             Trait::Redirected => self.follows.load(Ordering::Relaxed),
         }
     }
@@ -688,9 +725,12 @@ impl Registry {
         self.clients.lock().values().filter(|client| client.is_held_up()).count() as u64
     }
 
-    /// The one of that number.
-    pub fn by_id(&self, id: u64) -> Option<Arc<Client>> {
-        self.clients.lock().get(&id).cloned()
+    /// Closes the oldest connection that has not logged in, to make room for a new one; false if there is none.
+    pub fn close_one_without_login(&self) -> bool {
+        let clients = self.clients.lock();
+        let oldest =
+            clients.values().find(|it| it.lacks_login.load(Ordering::Relaxed) && !it.is_killed());
+        oldest.inspect(|client| client.kill()).is_some()
     }
 
     /// All of them, by rising number.

@@ -8,6 +8,7 @@ import { clusterPage, problemsOf, verdict } from './cluster.js';
 import { loadPage } from './load.js';
 import { memoryPage } from './memory.js';
 import { commandsPage } from './commands.js';
+import { tenantsPage } from './tenants.js';
 import { databasesPage } from './databases.js';
 import { DATABASE_PAGES, databasePage } from './database.js';
 
@@ -20,6 +21,7 @@ const PAGES = {
   load: { title: 'Load', figures: loadPage },
   memory: { title: 'Memory', figures: memoryPage },
   commands: { title: 'Commands', figures: commandsPage },
+  tenants: { title: 'Tenants', figures: tenantsPage },
 };
 
 let [current, status, answeredAt] = [null, null, null];

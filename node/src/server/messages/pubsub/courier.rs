@@ -49,8 +49,8 @@ pub async fn receive(shared: &Shared, mut arrivals: UnboundedReceiver<Arrival>) 
         let limits = shared.config.get().output_limits;
         let wake_list = WakeList::default();
         let taken = match shared.pubsub.neighbours.get(from) {
-            Some(neighbour) => neighbour.receive(&messages, |is_sharded, channel, payload| {
-                shared.pubsub.deliver(is_sharded, channel, payload, &limits, &wake_list);
+            Some(neighbour) => neighbour.receive(&messages, |channel, payload| {
+                shared.pubsub.deliver(channel, payload, &limits, &wake_list);
             }),
             // It is about to be met, and begins anew until then.
             None => MessagesTaken { in_step: false },

@@ -8,12 +8,13 @@
 pub mod courier;
 pub mod neighbours;
 pub mod subscriber;
+mod table;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_protocol::cluster::pubsub::{Subject, encode_subscribers};
+use cairn_protocol::cluster::pubsub::{Channel, Subject, encode_subscribers};
 use cairn_protocol::glob;
 use cairn_protocol::resp::Writer;
 use parking_lot::RwLock;
@@ -23,38 +24,33 @@ use crate::server::clients::outbox::Message;
 use crate::server::clients::registry::Client;
 use crate::server::clients::wake_list::WakeList;
 use neighbours::{Neighbour, Neighbours};
-
-/// Clients by what they subscribe to, in the order in which they connected.
-type Table = HashMap<Bytes, BTreeMap<u64, Arc<Client>>>;
+pub use table::Space;
+use table::Table;
 
 /// All subscriptions of this node's clients.
 #[derive(Debug, Default)]
 pub struct PubSub {
-    /// One for each [`Subject`].
-    tables: [RwLock<Table>; 3],
+    /// Clients stand in the order in which they connected.
+    table: RwLock<Table<BTreeMap<u64, Arc<Client>>>>,
     /// The other nodes.
     pub neighbours: Neighbours,
 }
 
 impl PubSub {
-    fn table(&self, subject: Subject) -> &RwLock<Table> {
-        &self.tables[subject as usize]
-    }
-
-    fn subscribe(&self, subject: Subject, name: &Bytes, client: &Arc<Client>) {
-        let mut table = self.table(subject).write();
-        let clients = table.entry(name.clone()).or_default();
+    fn subscribe(&self, space: Space, name: &Bytes, client: &Arc<Client>) {
+        let mut table = self.table.write();
+        let clients = table.entry(space, name.clone());
         clients.insert(client.id, Arc::clone(client));
-        self.neighbours.tell_subscribers(subject, name, clients.len());
+        self.neighbours.tell_subscribers(space, name, clients.len());
     }
 
-    fn unsubscribe(&self, subject: Subject, name: &Bytes, client: &Client) {
-        let mut table = self.table(subject).write();
-        let Some(clients) = table.get_mut(name) else { return };
+    fn unsubscribe(&self, space: Space, name: &Bytes, client: &Client) {
+        let mut table = self.table.write();
+        let clients = table.entry(space, name.clone());
         clients.remove(&client.id);
-        self.neighbours.tell_subscribers(subject, name, clients.len());
+        self.neighbours.tell_subscribers(space, name, clients.len());
         if clients.is_empty() {
-            table.remove(name);
+            table.remove(space, name);
         }
     }
 
@@ -63,128 +59,119 @@ impl PubSub {
     /// are sent it once they are woken.
     pub fn publish(
         &self,
-        is_sharded: bool,
-        channel: &[u8],
+        channel: Channel<'_>,
         payload: &[u8],
         limits: &OutputLimits,
         wake_list: &WakeList,
     ) -> usize {
-        let here = self.deliver(is_sharded, channel, payload, limits, wake_list);
-        here + self.neighbours.publish(is_sharded, channel, payload)
+        self.deliver(channel, payload, limits, wake_list)
+            + self.neighbours.publish(channel, payload)
     }
 
     /// Sends a message to the clients of this node that subscribe to `channel`, once they are woken.
     pub fn deliver(
         &self,
-        is_sharded: bool,
-        channel: &[u8],
+        channel: Channel<'_>,
         payload: &[u8],
         limits: &OutputLimits,
         wake_list: &WakeList,
     ) -> usize {
-        self.deliver_to(&|_| true, (is_sharded, channel, payload), limits, wake_list)
+        self.deliver_to(&|_| true, (channel, payload), limits, wake_list)
     }
 
     /// The same, to those of them only for whom `is_told` holds.
     pub fn deliver_to(
         &self,
         is_told: &dyn Fn(&Client) -> bool,
-        (is_sharded, channel, payload): (bool, &[u8], &[u8]),
+        (channel, payload): (Channel<'_>, &[u8]),
         limits: &OutputLimits,
         wake_list: &WakeList,
     ) -> usize {
-        let send = |clients: &BTreeMap<u64, Arc<Client>>, encode: &dyn Fn(&mut Writer<'_>)| {
-            let mut message = Message::new(encode);
+        let mut count = 0;
+        for (pattern, clients) in self.table.read().matching(channel) {
+            let encode = |w: &mut Writer<'_>| {
+                w.push(3 + usize::from(pattern.is_some()));
+                match pattern {
+                    Some(pattern) => {
+                        w.bulk(b"pmessage");
+                        w.bulk(pattern);
+                    }
+                    None if channel.is_sharded => w.bulk(b"smessage"),
+                    None => w.bulk(b"message"),
+                }
+                w.bulk(channel.name);
+                w.bulk(payload);
+            };
+            let mut message = Message::new(&encode);
             let mut tell = |client: &Arc<Client>| {
                 is_told(client) && client.tell_with_others(&mut message, limits, wake_list)
             };
-            clients.values().filter(|client| tell(client)).count()
-        };
-        let (subject, kind) = match is_sharded {
-            true => (Subject::ShardChannel, &b"smessage"[..]),
-            false => (Subject::Channel, &b"message"[..]),
-        };
-        let mut count = 0;
-        if let Some(clients) = self.table(subject).read().get(channel) {
-            count += send(clients, &|w| {
-                w.push(3);
-                w.bulk(kind);
-                w.bulk(channel);
-                w.bulk(payload);
-            });
-        }
-        if is_sharded {
-            return count;
-        }
-        for (pattern, clients) in &*self.table(Subject::Pattern).read() {
-            if glob::matches(pattern, channel, false) {
-                count += send(clients, &|w| {
-                    w.push(4);
-                    w.bulk(b"pmessage");
-                    w.bulk(pattern);
-                    w.bulk(channel);
-                    w.bulk(payload);
-                });
-            }
+            count += clients.values().filter(|client| tell(client)).count();
         }
         count
     }
 
     /// How many clients of all nodes would get what is published to `channel` now.
-    pub fn receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
-        let there = self.neighbours.receivers(is_sharded, channel);
-        if is_sharded {
-            let here = self.table(Subject::ShardChannel).read();
-            return there + here.get(channel).map_or(0, BTreeMap::len);
-        }
-        let here = self.table(Subject::Channel).read().get(channel).map_or(0, BTreeMap::len);
-        let patterns = self.table(Subject::Pattern).read();
-        let matching = patterns.iter().filter(|(name, _)| glob::matches(name, channel, false));
-        there + here + matching.map(|(_, clients)| clients.len()).sum::<usize>()
+    pub fn receivers(&self, channel: Channel<'_>) -> usize {
+        let here: usize =
+            self.table.read().matching(channel).map(|(_, clients)| clients.len()).sum();
+        here + self.neighbours.receivers(channel)
     }
 
-    /// What clients of all nodes subscribe to, as far as it matches.
-    pub fn names(&self, subject: Subject, pattern: Option<&[u8]>) -> BTreeSet<Bytes> {
-        let mut names = BTreeSet::new();
-        let mut add = |name: &Bytes| {
-            if pattern.is_none_or(|pattern| glob::matches(pattern, name, false)) {
-                names.insert(name.clone());
-            }
-        };
-        self.table(subject).read().keys().for_each(&mut add);
-        self.neighbours.for_each_name(subject, &mut add);
-        names
+    /// The names that clients of all nodes subscribe to, as far as they match.
+    pub fn names(&self, space: Space, pattern: Option<&[u8]>) -> BTreeSet<Bytes> {
+        let mut names = self.neighbours.names(space);
+        names.extend(self.table.read().names(space).map(|(name, _)| name.clone()));
+        names.retain(|name| pattern.is_none_or(|pattern| glob::matches(pattern, name, false)));
+        names.into_iter().collect()
     }
 
-    /// What a client of this node subscribes to.
+    /// The bytes of the patterns that a tenant has on this node.
+    pub fn pattern_bytes(&self, tenant: u64) -> usize {
+        self.table.read().names((Some(tenant), Subject::Pattern)).map(|(name, _)| name.len()).sum()
+    }
+
+    /// The subscriptions of a client of this node.
     pub fn subscriptions_of(&self, client: u64) -> Vec<(Subject, Bytes)> {
-        let of = |subject: Subject| {
-            let table = self.table(subject).read();
-            let names = table.iter().filter(|(_, clients)| clients.contains_key(&client));
-            names.map(|(name, _)| (subject, name.clone())).collect::<Vec<_>>()
-        };
-        Subject::ALL.into_iter().flat_map(of).collect()
+        let mut found = Vec::new();
+        for ((_, subject), names) in self.table.read().spaces() {
+            let own = names.iter().filter(|(_, clients)| clients.contains_key(&client));
+            found.extend(own.map(|(name, _)| (*subject, name.clone())));
+        }
+        found
     }
 
-    /// How many channels, patterns and shard channels clients of this node subscribe to.
-    pub fn counts(&self) -> [usize; 3] {
-        self.tables.each_ref().map(|table| table.read().len())
+    /// Whether any client of this node subscribes to something.
+    pub fn has_some(&self) -> bool {
+        self.table.read().spaces().next().is_some()
+    }
+
+    /// How many channels, patterns and shard channels clients of this node subscribe to: those of one tenant, or all.
+    pub fn counts(&self, only: Option<u64>) -> [usize; 3] {
+        let mut counts = [0; 3];
+        for ((tenant, subject), names) in self.table.read().spaces() {
+            if only.is_none() || only == *tenant {
+                counts[*subject as usize] += names.len();
+            }
+        }
+        counts
     }
 
     /// How many clients of all nodes subscribe to one thing.
-    pub fn subscribers(&self, subject: Subject, name: &[u8]) -> usize {
-        let here = self.table(subject).read().get(name).map_or(0, BTreeMap::len);
-        here + self.neighbours.subscribers(subject, name)
+    pub fn subscribers(&self, space: Space, name: &[u8]) -> usize {
+        let here = self.table.read().get(space, name).map_or(0, BTreeMap::len);
+        here + self.neighbours.subscribers(space, name)
     }
 
     /// Begins to tell a neighbour everything: first what is subscribed to here, then what changes, and
     /// what is published.
     fn open(&self, neighbour: &Neighbour) {
-        // While these are held no subscription changes.
-        let tables = Subject::ALL.map(|subject| (subject, self.table(subject).read()));
-        let counts = tables.iter().flat_map(|(subject, table)| {
-            table.iter().map(|(name, clients)| encode_subscribers(*subject, name, clients.len()))
-        });
-        neighbour.open(counts);
+        // While this is held no subscription changes.
+        let table = self.table.read();
+        neighbour.open(table.spaces().flat_map(|((tenant, subject), names)| {
+            names
+                .iter()
+                .map(|(name, clients)| encode_subscribers(*tenant, *subject, name, clients.len()))
+        }));
     }
 }

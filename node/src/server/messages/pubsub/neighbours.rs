@@ -6,22 +6,24 @@
 //! that is subscribed to here; what was published meanwhile is lost, as it is for a client that is away.
 //! So a node that is dead holds up nobody, and costs [`HELD_BYTES_MAX`] at most.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use cairn_protocol::cluster::message::{Messages, MessagesTaken};
-use cairn_protocol::cluster::pubsub::{Item, Items, Subject, encode_message, encode_subscribers};
-use cairn_protocol::glob;
+use cairn_protocol::cluster::pubsub::{Channel, Item, Items, encode_message, encode_subscribers};
 use cairn_protocol::ids::NodeId;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
+use super::table::{Space, Table};
 use crate::ops::entropy;
 
 /// Bytes that may wait for one node; a single item may be longer.
 const HELD_BYTES_MAX: usize = 64 << 20;
+/// Beyond so many of one tenant's, its further messages are dropped, so that it never costs others theirs.
+const TENANT_BYTES_MAX: usize = HELD_BYTES_MAX / 8;
 /// Bytes that travel at once.
 const PART_BYTES: usize = 1 << 20;
 
@@ -41,8 +43,8 @@ pub struct Neighbour {
     told: RwLock<Told>,
 }
 
-/// How many of its clients subscribe to what, by [`Subject`].
-type Told = [HashMap<Bytes, u32>; 3];
+/// How many of its clients subscribe to what.
+type Told = Table<u32>;
 
 #[derive(Debug, Default)]
 struct Outgoing {
@@ -50,8 +52,10 @@ struct Outgoing {
     is_open: bool,
     stream: u64,
     sequence: u64,
-    items: VecDeque<Bytes>,
+    /// Each with the tenant whose message it is.
+    items: VecDeque<(Bytes, Option<u64>)>,
     bytes: usize,
+    tenant_bytes: BTreeMap<u64, usize>,
     /// Some are on their way.
     is_sending: bool,
     /// The node has taken some.
@@ -84,38 +88,38 @@ impl Neighbours {
     }
 
     /// Hands on a message; returns how many of their clients get it, as far as they have said.
-    pub fn publish(&self, is_sharded: bool, channel: &[u8], payload: &[u8]) -> usize {
+    pub fn publish(&self, channel: Channel<'_>, payload: &[u8]) -> usize {
         let all = self.0.read();
         if all.is_empty() {
             return 0;
         }
-        let item = encode_message(is_sharded, channel, payload);
+        let item = encode_message(channel, payload);
         let send = |neighbour: &Arc<Neighbour>| {
-            if neighbour.tell(&item) { neighbour.receivers(is_sharded, channel) } else { 0 }
+            if neighbour.tell(&item, channel.tenant) { neighbour.receivers(channel) } else { 0 }
         };
         all.iter().map(send).sum()
     }
 
     /// Says how many clients of this node subscribe to something now.
-    pub fn tell_subscribers(&self, subject: Subject, name: &[u8], count: usize) {
+    pub fn tell_subscribers(&self, space: Space, name: &[u8], count: usize) {
         let all = self.0.read();
         if !all.is_empty() {
-            let item = encode_subscribers(subject, name, count);
+            let item = encode_subscribers(space.0, space.1, name, count);
             for neighbour in &*all {
-                neighbour.tell(&item);
+                neighbour.tell(&item, None);
             }
         }
     }
 
     /// How many clients of other nodes subscribe to one thing.
-    pub fn subscribers(&self, subject: Subject, name: &[u8]) -> usize {
-        let count = |neighbour: &Arc<Neighbour>| neighbour.subscribers(subject, name);
+    pub fn subscribers(&self, space: Space, name: &[u8]) -> usize {
+        let count = |neighbour: &Arc<Neighbour>| neighbour.subscribers(space, name);
         self.0.read().iter().map(count).sum()
     }
 
     /// How many of their clients would get what is published to `channel`.
-    pub fn receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
-        let count = |neighbour: &Arc<Neighbour>| neighbour.receivers(is_sharded, channel);
+    pub fn receivers(&self, channel: Channel<'_>) -> usize {
+        let count = |neighbour: &Arc<Neighbour>| neighbour.receivers(channel);
         self.0.read().iter().map(count).sum()
     }
 
@@ -124,11 +128,13 @@ impl Neighbours {
         self.0.read().iter().all(|neighbour| neighbour.has_all())
     }
 
-    /// Calls `f` with all that clients of other nodes subscribe to, perhaps repeatedly.
-    pub fn for_each_name(&self, subject: Subject, f: &mut impl FnMut(&Bytes)) {
+    /// The names that clients of other nodes subscribe to, some of them repeatedly.
+    pub fn names(&self, space: Space) -> Vec<Bytes> {
+        let mut names = Vec::new();
         for neighbour in &*self.0.read() {
-            neighbour.told.read()[subject as usize].keys().for_each(&mut *f);
+            names.extend(neighbour.told.read().names(space).map(|(name, _)| name.clone()));
         }
+        names
     }
 }
 
@@ -138,27 +144,20 @@ impl Neighbour {
         Neighbour { node, outgoing, bell, incoming, told }
     }
 
-    fn subscribers(&self, subject: Subject, name: &[u8]) -> usize {
-        self.told.read()[subject as usize].get(name).map_or(0, |count| *count as usize)
+    fn subscribers(&self, space: Space, name: &[u8]) -> usize {
+        self.told.read().get(space, name).map_or(0, |count| *count as usize)
     }
 
     /// How many of its clients get what is published to `channel`.
-    fn receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
-        if is_sharded {
-            return self.subscribers(Subject::ShardChannel, channel);
-        }
-        let told = self.told.read();
-        let [channels, patterns, _] = &*told;
-        let matching = patterns.iter().filter(|(name, _)| glob::matches(name, channel, false));
-        let patterns: u32 = matching.map(|(_, count)| count).sum();
-        (channels.get(channel).copied().unwrap_or(0) + patterns) as usize
+    fn receivers(&self, channel: Channel<'_>) -> usize {
+        self.told.read().matching(channel).map(|(_, count)| *count as usize).sum()
     }
 
     /// Begins a stream with these items.
     pub fn open(&self, items: impl Iterator<Item = Bytes>) {
         let mut outgoing = self.outgoing.lock();
-        let items: VecDeque<Bytes> = items.collect();
-        let bytes = items.iter().map(Bytes::len).sum();
+        let items: VecDeque<_> = items.map(|item| (item, None)).collect();
+        let bytes = items.iter().map(|(item, _)| item.len()).sum();
         let stream = entropy::random_u64();
         *outgoing = Outgoing { is_open: true, stream, items, bytes, ..Outgoing::default() };
     }
@@ -175,10 +174,17 @@ impl Neighbour {
     }
 
     /// Sends it an item; false unless it has taken some of the same stream already.
-    fn tell(&self, item: &Bytes) -> bool {
+    fn tell(&self, item: &Bytes, tenant: Option<u64>) -> bool {
         let mut outgoing = self.outgoing.lock();
         if !outgoing.is_open {
             return false;
+        }
+        if let Some(tenant) = tenant {
+            let held = outgoing.tenant_bytes.get(&tenant).copied().unwrap_or(0);
+            if held >= TENANT_BYTES_MAX || outgoing.bytes + item.len() > HELD_BYTES_MAX * 3 / 4 {
+                return false;
+            }
+            outgoing.tenant_bytes.insert(tenant, held + item.len());
         }
         if outgoing.bytes > 0 && outgoing.bytes + item.len() > HELD_BYTES_MAX {
             tracing::warn!(
@@ -189,7 +195,7 @@ impl Neighbour {
             *outgoing = Outgoing::default();
         } else {
             outgoing.bytes += item.len();
-            outgoing.items.push_back(item.clone());
+            outgoing.items.push_back((item.clone(), tenant));
         }
         let is_taken = outgoing.is_taken;
         drop(outgoing);
@@ -205,11 +211,17 @@ impl Neighbour {
         }
         let mut payload = BytesMut::new();
         while payload.len() < PART_BYTES {
-            let Some(mut item) = outgoing.items.pop_front() else { break };
+            let Some((mut item, tenant)) = outgoing.items.pop_front() else { break };
             let part = item.split_to(item.len().min(PART_BYTES - payload.len()));
             payload.extend_from_slice(&part);
             if !item.is_empty() {
-                outgoing.items.push_front(item);
+                outgoing.items.push_front((item, tenant));
+            }
+            if let Some(tenant) = tenant
+                && let Some(held) =
+                    outgoing.tenant_bytes.remove(&tenant).filter(|held| *held > part.len())
+            {
+                outgoing.tenant_bytes.insert(tenant, held - part.len());
             }
         }
         outgoing.bytes -= payload.len();
@@ -245,7 +257,7 @@ impl Neighbour {
     pub fn receive(
         &self,
         messages: &Messages,
-        mut deliver: impl FnMut(bool, &[u8], &[u8]),
+        mut deliver: impl FnMut(Channel<'_>, &[u8]),
     ) -> MessagesTaken {
         let mut incoming = self.incoming.lock();
         if messages.sequence == 0 {
@@ -261,16 +273,16 @@ impl Neighbour {
         incoming.items.push(&messages.payload);
         loop {
             match incoming.items.next_item() {
-                Ok(Some(Item::Message { is_sharded, channel, payload })) => {
-                    deliver(is_sharded, &channel, &payload);
+                Ok(Some(Item::Message { tenant, is_sharded, channel, payload })) => {
+                    deliver(Channel { tenant, is_sharded, name: &channel }, &payload);
                 }
-                Ok(Some(Item::Subscribers { subject, name, count })) => {
-                    let names = &mut self.told.write()[subject as usize];
-                    if count > 0 {
-                        names.insert(name, count);
-                    } else {
-                        names.remove(&name);
-                    }
+                Ok(Some(Item::Subscribers { tenant, subject, name, count: 0 })) => {
+                    self.told.write().remove((tenant, subject), &name);
+                }
+                Ok(Some(Item::Subscribers { tenant, subject, name, count })) => {
+                    // A part of the stream would keep its whole buffer alive.
+                    *self.told.write().entry((tenant, subject), Bytes::copy_from_slice(&name)) =
+                        count;
                 }
                 Ok(None) => return MessagesTaken { in_step },
                 Err(malformed) => {
@@ -285,7 +297,31 @@ impl Neighbour {
 
 #[cfg(test)]
 mod tests {
+    use cairn_protocol::cluster::pubsub::Subject;
+
     use super::*;
+
+    fn to(is_sharded: bool, name: &[u8]) -> Channel<'_> {
+        Channel { tenant: None, is_sharded, name }
+    }
+
+    #[test]
+    fn a_tenant_that_floods_loses_only_its_own_messages() {
+        let (here, there, seen) = pair();
+        there.open(std::iter::empty());
+        let of = |tenant, name| Channel { tenant: Some(tenant), ..to(false, name) };
+        here.publish(of(2, b"before"), b"");
+        for _ in 0..10 {
+            here.publish(of(1, b"flood"), &vec![0; TENANT_BYTES_MAX]);
+        }
+        here.publish(of(2, b"after"), b"");
+        let mut read = Vec::new();
+        while !there.has_all() {
+            assert!(carry(&there, &seen, &mut read));
+        }
+        assert_eq!(read, ["before 0", &format!("flood {TENANT_BYTES_MAX}"), "after 0"]);
+        assert!(there.outgoing.lock().tenant_bytes.is_empty());
+    }
 
     /// Two nodes that know each other.
     fn pair() -> (Neighbours, Arc<Neighbour>, Arc<Neighbour>) {
@@ -299,9 +335,9 @@ mod tests {
         let messages = from.next().expect("a stream is under way");
         assert!(!from.has_all());
         from.note_taken();
-        let deliver = |_, channel: &[u8], payload: &[u8]| {
+        let deliver = |channel: Channel<'_>, payload: &[u8]| {
             let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-            read.push(format!("{} {}", text(channel), payload.len()));
+            read.push(format!("{} {}", text(channel.name), payload.len()));
         };
         to.receive(&messages, deliver).in_step
     }
@@ -309,39 +345,39 @@ mod tests {
     #[test]
     fn messages_of_any_length_arrive_in_order_behind_what_is_subscribed_to() {
         let (here, there, seen) = pair();
-        here.publish(false, b"early", b"lost");
-        there.open([encode_subscribers(Subject::Pattern, b"n*", 3)].into_iter());
-        here.publish(false, b"a", &vec![b'x'; PART_BYTES * 2]);
-        here.publish(true, b"b", b"y");
+        here.publish(to(false, b"early"), b"lost");
+        there.open([encode_subscribers(None, Subject::Pattern, b"n*", 3)].into_iter());
+        here.publish(to(false, b"a"), &vec![b'x'; PART_BYTES * 2]);
+        here.publish(to(true, b"b"), b"y");
         let mut read = Vec::new();
         while there.outgoing.lock().bytes > 0 {
             assert!(carry(&there, &seen, &mut read));
         }
         assert_eq!(read, [format!("a {}", PART_BYTES * 2), "b 1".to_owned()]);
-        assert_eq!((seen.receivers(false, b"news"), seen.receivers(true, b"news")), (3, 0));
-        here.tell_subscribers(Subject::Channel, b"news", 2);
-        here.tell_subscribers(Subject::Pattern, b"n*", 0);
+        assert_eq!((seen.receivers(to(false, b"news")), seen.receivers(to(true, b"news"))), (3, 0));
+        here.tell_subscribers((None, Subject::Channel), b"news", 2);
+        here.tell_subscribers((None, Subject::Pattern), b"n*", 0);
         assert!(carry(&there, &seen, &mut read));
-        assert_eq!(seen.receivers(false, b"news"), 2);
+        assert_eq!(seen.receivers(to(false, b"news")), 2);
     }
 
     #[test]
     fn what_was_lost_is_noticed_and_a_new_stream_forgets_the_old() {
         let (here, there, seen) = pair();
         let mut read = Vec::new();
-        there.open([encode_subscribers(Subject::Channel, b"old", 1)].into_iter());
+        there.open([encode_subscribers(None, Subject::Channel, b"old", 1)].into_iter());
         assert!(carry(&there, &seen, &mut read));
-        here.publish(false, b"a", b"");
+        here.publish(to(false, b"a"), b"");
         assert!(there.next().is_some(), "and it never arrives");
-        here.publish(false, b"b", b"");
+        here.publish(to(false, b"b"), b"");
         assert!(!carry(&there, &seen, &mut read));
         there.close();
-        here.publish(false, b"c", b"");
+        here.publish(to(false, b"c"), b"");
         assert!(there.next().is_none() && read.is_empty());
         there.open(std::iter::empty());
-        here.publish(false, b"d", b"");
+        here.publish(to(false, b"d"), b"");
         assert!(carry(&there, &seen, &mut read));
-        assert_eq!((read, seen.receivers(false, b"old")), (vec!["d 0".to_owned()], 0));
+        assert_eq!((read, seen.receivers(to(false, b"old"))), (vec!["d 0".to_owned()], 0));
         seen.forget();
         assert!(!carry(&there, &seen, &mut Vec::new()), "it is told to begin anew");
     }
@@ -352,13 +388,13 @@ mod tests {
         there.open(std::iter::empty());
         let payload = vec![0; HELD_BYTES_MAX / 4];
         for _ in 0..4 {
-            here.publish(false, b"a", &payload);
+            here.publish(to(false, b"a"), &payload);
         }
         assert!(there.next().is_none(), "all was dropped");
         there.open(std::iter::empty());
-        here.publish(false, b"a", &vec![0; HELD_BYTES_MAX + 1]);
+        here.publish(to(false, b"a"), &vec![0; HELD_BYTES_MAX + 1]);
         assert!(there.next().is_some(), "one is let through whatever its length");
         assert!(here.set(&[NodeId(2), NodeId(3)]).len() == 1 && here.set(&[]).is_empty());
-        assert_eq!(here.publish(false, b"a", b""), 0);
+        assert_eq!(here.publish(to(false, b"a"), b""), 0);
     }
 }

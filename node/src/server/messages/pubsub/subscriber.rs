@@ -7,6 +7,7 @@ use bytes::Bytes;
 use cairn_protocol::cluster::pubsub::Subject;
 
 use super::PubSub;
+use crate::server::clients::account::KEPT_NAME_BYTES;
 use crate::server::clients::registry::Client;
 
 /// The subscriptions of a client. Dropped, they end.
@@ -14,15 +15,19 @@ use crate::server::clients::registry::Client;
 pub struct Subscriber {
     pubsub: Arc<PubSub>,
     client: Arc<Client>,
+    /// The tenant whose channels they are.
+    tenant: Option<u64>,
+    /// The memory that they take.
+    pub bytes: usize,
     /// By [`Subject`].
     names: [BTreeSet<Bytes>; 3],
 }
 
 impl Subscriber {
     /// One that subscribes to nothing yet.
-    pub fn new(pubsub: &Arc<PubSub>, client: &Arc<Client>) -> Subscriber {
+    pub fn new(pubsub: &Arc<PubSub>, client: &Arc<Client>, tenant: Option<u64>) -> Subscriber {
         let (pubsub, client) = (Arc::clone(pubsub), Arc::clone(client));
-        Subscriber { pubsub, client, names: Default::default() }
+        Subscriber { pubsub, client, tenant, bytes: 0, names: Default::default() }
     }
 
     /// Subscribes, unless it does already.
@@ -32,7 +37,8 @@ impl Subscriber {
             let name = Bytes::copy_from_slice(name);
             names.insert(name.clone());
             self.client.note_subscriptions(subject, names.len());
-            self.pubsub.subscribe(subject, &name, &self.client);
+            self.bytes += name.len() + KEPT_NAME_BYTES;
+            self.pubsub.subscribe((self.tenant, subject), &name, &self.client);
         }
     }
 
@@ -41,7 +47,8 @@ impl Subscriber {
         let names = &mut self.names[subject as usize];
         if let Some(name) = names.take(name) {
             self.client.note_subscriptions(subject, names.len());
-            self.pubsub.unsubscribe(subject, &name, &self.client);
+            self.bytes -= name.len() + KEPT_NAME_BYTES;
+            self.pubsub.unsubscribe((self.tenant, subject), &name, &self.client);
         }
     }
 

@@ -1,0 +1,222 @@
+//! Tenants, each of which sees a server of its own: CAIRN.TENANT.
+
+use std::fmt;
+use std::time::Duration;
+
+use cairn_protocol::resp::Value;
+
+use super::databases::with_option;
+use super::millis;
+use crate::client::Client;
+use crate::cmd::Cmd;
+use crate::error::Error;
+use crate::reply::{FromValue, List, Pairs, read};
+
+/// Limits for a tenant. None leaves one at its default, or as it is. Zero lifts it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TenantLimits<'a> {
+    /// Its memory.
+    pub max_bytes: Option<u64>,
+    /// The keys that make room, in the words of `maxmemory-policy`.
+    pub policy: Option<&'a str>,
+    /// Its connections to each node.
+    pub connections: Option<u64>,
+    /// Its commands a second at each node.
+    pub ops: Option<u64>,
+    /// The processor time of these commands, each second.
+    pub cpu: Option<Duration>,
+    /// The time of one script or write.
+    pub time_limit: Option<Duration>,
+    /// The snapshots that each of its databases keeps.
+    pub keep: Option<u64>,
+    /// Its branches.
+    pub branches: Option<u64>,
+}
+
+impl TenantLimits<'_> {
+    fn add_to(self, cmd: Cmd) -> Cmd {
+        let cmd = cmd.flag("POLICY", self.policy.is_some()).args(self.policy);
+        let options = [
+            ("MAXMEMORY", self.max_bytes),
+            ("CONNECTIONS", self.connections),
+            ("OPS", self.ops),
+            ("CPU", self.cpu.map(millis)),
+            ("TIMELIMIT", self.time_limit.map(millis)),
+            ("KEEP", self.keep),
+            ("BRANCHES", self.branches),
+        ];
+        options.into_iter().fold(cmd, |cmd, (name, it)| with_option(cmd, name, it))
+    }
+}
+
+/// A tenant's login. The server cannot tell the token again, and `Debug` does not show it.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Credentials {
+    /// The user's name.
+    pub name: String,
+    /// The user's password.
+    pub token: String,
+    /// Both with this client's hosts, and without its options.
+    pub url: String,
+    /// The name by which an operator selects the tenant's database.
+    pub database: String,
+    /// A setting of the server that leaves tenants unprotected.
+    pub warning: Option<String>,
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials")
+            .field("name", &self.name)
+            .field("warning", &self.warning)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A tenant's limits and data. The fields from `buffer_bytes` on are those of the node that answered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Tenant {
+    /// Its name.
+    pub name: String,
+    /// Whether its logins are refused.
+    pub is_suspended: bool,
+    /// See [`TenantLimits::max_bytes`].
+    pub max_bytes: u64,
+    /// See [`TenantLimits::policy`].
+    pub policy: String,
+    /// See [`TenantLimits::connections`].
+    pub connections_max: u64,
+    /// See [`TenantLimits::ops`].
+    pub ops_max: u64,
+    /// See [`TenantLimits::cpu`].
+    pub cpu_ms_max: u64,
+    /// See [`TenantLimits::time_limit`].
+    pub time_limit_ms: u64,
+    /// See [`TenantLimits::keep`].
+    pub keep: u64,
+    /// See [`TenantLimits::branches`].
+    pub branches_max: u64,
+    /// The keys of its databases 0 to 15.
+    pub keys: u64,
+    /// The size of its data.
+    pub data_bytes: u64,
+    /// The memory of its connections.
+    pub buffer_bytes: u64,
+    /// Its open connections.
+    pub connections: u64,
+    /// Its commands so far.
+    pub operations: u64,
+    /// Their processor time.
+    pub cpu_us: u64,
+    /// The size of its requests.
+    pub bytes_in: u64,
+    /// The size of its replies and messages.
+    pub bytes_out: u64,
+    /// The commands and connections that its limits have refused.
+    pub refusals: u64,
+    /// The time for which its rates have held it back.
+    pub throttled_ms: u64,
+    /// A limit that it has met in the last seconds: `memory`, `connections`, `rate` or `time`.
+    pub at_limit: Option<String>,
+}
+
+impl FromValue for Tenant {
+    fn from_value(value: Value) -> Result<Self, Error> {
+        let map = &Pairs::from_value(value)?;
+        Ok(Self {
+            name: field(map, "name")?,
+            is_suspended: field::<String>(map, "state")? == "suspended",
+            max_bytes: field(map, "maxmemory")?,
+            policy: field(map, "policy")?,
+            connections_max: field(map, "connections-max")?,
+            ops_max: field(map, "ops-max")?,
+            cpu_ms_max: field(map, "cpu-ms-max")?,
+            time_limit_ms: field(map, "time-limit-ms")?,
+            keep: field(map, "keep")?,
+            branches_max: field(map, "branches-max")?,
+            keys: field(map, "keys")?,
+            data_bytes: field(map, "data-bytes")?,
+            buffer_bytes: field(map, "buffer-bytes")?,
+            connections: field(map, "connections")?,
+            operations: field(map, "operations")?,
+            cpu_us: field(map, "cpu-us")?,
+            bytes_in: field(map, "bytes-in")?,
+            bytes_out: field(map, "bytes-out")?,
+            refusals: field(map, "refusals")?,
+            throttled_ms: field(map, "throttled-ms")?,
+            at_limit: field::<Option<String>>(map, "at-limit")?.filter(|it| !it.is_empty()),
+        })
+    }
+}
+
+fn field<T: FromValue>(map: &Pairs<String, Value>, name: &str) -> Result<T, Error> {
+    read(map.0.iter().find(|it| it.0 == name).map_or(Value::Null, |it| it.1.clone()))
+}
+
+fn command(subcommand: &str) -> Cmd {
+    Cmd::new("CAIRN.TENANT").arg(subcommand)
+}
+
+/// # Errors
+/// All methods: see [`Error`]. The codes are `TENANTEXISTS` for a name that is taken, and `NOSUCHTENANT` for one that is not.
+impl Client {
+    /// Makes a tenant.
+    pub async fn tenant_create(
+        &self,
+        name: &str,
+        limits: TenantLimits<'_>,
+    ) -> Result<Credentials, Error> {
+        self.credentials(limits.add_to(command("CREATE").arg(name))).await
+    }
+
+    /// Changes a tenant's limits.
+    pub async fn tenant_set(&self, name: &str, limits: TenantLimits<'_>) -> Result<(), Error> {
+        self.call(limits.add_to(command("SET").arg(name))).await
+    }
+
+    /// A tenant's limits, and its account at one node. A tenant may ask for its own.
+    pub async fn tenant_info(&self, name: &str) -> Result<Tenant, Error> {
+        self.call(command("INFO").arg(name)).await
+    }
+
+    /// The next cursor, and the page of names at `cursor` (0 begins and ends). A page may be empty.
+    pub async fn tenant_list(&self, cursor: u64) -> Result<(u64, Vec<String>), Error> {
+        let cmd = command("LIST").uint(cursor).args(["COUNT", "1000"]);
+        let (next, List(names)): (Vec<u8>, List<String>) = self.call(cmd).await?;
+        Ok((super::cursor(&next)?, names))
+    }
+
+    /// Closes a tenant's connections, and refuses new ones. Its data stay.
+    pub async fn tenant_suspend(&self, name: &str) -> Result<(), Error> {
+        self.call(command("SUSPEND").arg(name)).await
+    }
+
+    /// Lets a suspended tenant in again.
+    pub async fn tenant_resume(&self, name: &str) -> Result<(), Error> {
+        self.call(command("RESUME").arg(name)).await
+    }
+
+    /// Gives a tenant a new token. With `keep_old` the last one stays valid until the next renewal.
+    pub async fn tenant_renew(&self, name: &str, keep_old: bool) -> Result<Credentials, Error> {
+        self.credentials(command("RENEW").arg(name).flag("KEEP", keep_old)).await
+    }
+
+    /// Deletes a tenant with all that it has. Returns whether there was one.
+    pub async fn tenant_delete(&self, name: &str) -> Result<bool, Error> {
+        Ok(self.call::<u64>(command("DELETE").arg(name)).await? > 0)
+    }
+
+    async fn credentials(&self, cmd: Cmd) -> Result<Credentials, Error> {
+        let map: Pairs<String, Value> = self.call(cmd).await?;
+        let (name, token): (String, String) = (field(&map, "name")?, field(&map, "token")?);
+        Ok(Credentials {
+            url: self.options().url_for(&name, &token),
+            name,
+            token,
+            database: field(&map, "database")?,
+            warning: field(&map, "warning")?,
+        })
+    }
+}

@@ -1,0 +1,104 @@
+//! Adds up a tenant's accounts. Each node counts only the commands of its own clients.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use cairn_client::{Client, Cmd, Error, Options, Pairs, Value};
+use tokio::net::lookup_host;
+use tokio::task::JoinSet;
+
+use crate::base::Outcome;
+use crate::base::json::{Json, items, json, of_reply};
+use crate::base::terminal::warn;
+
+const OF_NODE: [&str; 8] = [
+    "buffer_bytes",
+    "connections",
+    "operations",
+    "cpu_us",
+    "bytes_in",
+    "bytes_out",
+    "refusals",
+    "throttled_ms",
+];
+
+/// CAIRN.TENANT INFO of all nodes that can be reached, with their number in `nodes_counted`.
+pub async fn summed(client: &Client, options: &Options, name: &str) -> Outcome<Json> {
+    let (run_id, mut sum) = account(client, name).await?;
+    let members = members(client).await;
+    let mut asking = JoinSet::new();
+    for address in addresses(options, &members).await {
+        let (mut one, name) = (options.clone(), name.to_owned());
+        (one.address, one.other_addresses) = (address.clone(), Vec::new());
+        (one.retry_for, one.silence_timeout, one.route_to_leaders) = (None, None, false);
+        one.reply_timeout = Some(one.connect_timeout);
+        let ask = async move { account(&Client::open(one).await?, &name).await };
+        asking.spawn(async move { (address, ask.await) });
+    }
+    // One node may have several addresses.
+    let mut others = BTreeMap::new();
+    for (address, outcome) in asking.join_all().await {
+        match outcome {
+            Ok((run_id, account)) => drop(others.insert(run_id, account)),
+            Err(error) => warn(&format!("no account from {address}: {error}")),
+        }
+    }
+    others.remove(&run_id);
+    others.values().for_each(|account| add(&mut sum, account));
+    let (counted, all) = (1 + others.len(), members.len());
+    if counted < all {
+        warn(&format!("the sums are of {counted} of {all} nodes; --url can name them all"));
+    }
+    sum["nodes_counted"] = json!(counted);
+    Ok(sum)
+}
+
+fn add(sum: &mut Json, account: &Json) {
+    for field in OF_NODE {
+        let [so_far, more] = [&sum[field], &account[field]].map(|it| it.as_u64().unwrap_or(0));
+        sum[field] = json!(so_far.saturating_add(more));
+    }
+    if sum["at_limit"] == "" {
+        sum["at_limit"] = account["at_limit"].clone();
+    }
+}
+
+/// A node's `run_id` and its account.
+async fn account(client: &Client, name: &str) -> Result<(Option<String>, Json), Error> {
+    let both =
+        client.pipeline().cmd(Cmd::new("INFO server")).cmd(Cmd::new("CAIRN.TENANT INFO").arg(name));
+    let (info, Pairs(fields)): (String, Pairs<Value, Value>) = both.query().await?;
+    let run_id = info.lines().find_map(|line| line.strip_prefix("run_id:"));
+    Ok((run_id.map(str::to_owned), of_reply(&Value::Map(fields))))
+}
+
+/// The addresses that the nodes advertise. A tenant is told none.
+async fn members(client: &Client) -> Vec<String> {
+    let status = client.call::<String>(Cmd::new("CAIRN.CLUSTER STATUS")).await.unwrap_or_default();
+    let status: Json = serde_json::from_str(&status).unwrap_or_default();
+    items(&status["nodes"])
+        .iter()
+        .filter_map(|it| it["address"].as_str().map(str::to_owned))
+        .collect()
+}
+
+/// The addresses that get the password. Advertised ones count only if the caller has given one of them: through a tunnel
+/// they may lead to other servers. Under TLS the caller's trust holds only for the hosts that it has named.
+async fn addresses(options: &Options, members: &[String]) -> BTreeSet<String> {
+    let mut all = options.other_addresses.clone();
+    all.push(options.address.clone());
+    if options.tls.is_none() && !resolved(members).await.is_disjoint(&resolved(&all).await) {
+        all.extend_from_slice(members);
+    }
+    // An only node has answered already.
+    let all = BTreeSet::from_iter(all);
+    if all.len() > 1 { all } else { BTreeSet::new() }
+}
+
+async fn resolved(addresses: &[String]) -> BTreeSet<SocketAddr> {
+    let mut found = BTreeSet::new();
+    for address in addresses {
+        found.extend(lookup_host(address.as_str()).await.into_iter().flatten());
+    }
+    found
+}

@@ -1,0 +1,112 @@
+//! The command line of `cairn tenant`.
+
+use std::time::Duration;
+
+use cairn_client::commands::tenants::TenantLimits;
+use cairn_protocol::number::parse_bytes;
+
+const EXAMPLES: &str = "\
+Examples:
+  cairn tenant create acme                   prints the URL of a new tenant
+  cairn tenant set acme --maxmemory 256mb    the other limits stay
+  cairn tenant info acme                     its limits, and what it has used
+  cairn tenant renew acme --keep-old         a second token, while programs change to it";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(subcommand)]
+    pub order: Order,
+    /// Print JSON
+    #[arg(long, global = true)]
+    pub json: bool,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Order {
+    /// Make a tenant, and print its URL. The token in it is shown only this once
+    Create {
+        name: String,
+        #[command(flatten)]
+        limits: Limits,
+    },
+    /// List the names of all tenants
+    List,
+    /// Show a tenant's limits, and its accounts summed over the nodes
+    Info {
+        /// Without it, the tenant that logs in
+        name: Option<String>,
+    },
+    /// Change a tenant's limits
+    Set {
+        name: String,
+        #[command(flatten)]
+        limits: Limits,
+    },
+    /// Close a tenant's connections, and refuse new ones. Its data stay
+    Suspend { name: String },
+    /// Let a suspended tenant in again
+    Resume { name: String },
+    /// Give a tenant a new token, and print its URL
+    Renew {
+        name: String,
+        /// The last token stays valid until the next renewal
+        #[arg(long)]
+        keep_old: bool,
+    },
+    /// Delete a tenant with all of its data
+    Delete {
+        name: String,
+        /// Needed, since there is no way back
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Limits (0 lifts one)")]
+pub struct Limits {
+    /// Its memory, such as 256mb
+    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    maxmemory: Option<u64>,
+    /// The keys that make room, such as allkeys-lru; noeviction refuses writes instead
+    #[arg(long)]
+    policy: Option<String>,
+    /// Its connections to each node
+    #[arg(long, value_name = "COUNT")]
+    connections: Option<u64>,
+    /// Its commands a second at each node
+    #[arg(long, value_name = "COUNT")]
+    ops: Option<u64>,
+    /// The processor time of these commands, each second
+    #[arg(long, value_name = "MS")]
+    cpu_ms: Option<u64>,
+    /// The time of one script or write
+    #[arg(long, value_name = "MS")]
+    time_limit_ms: Option<u64>,
+    /// The snapshots that each of its databases keeps
+    #[arg(long, value_name = "COUNT")]
+    keep: Option<u64>,
+    /// Its branches
+    #[arg(long, value_name = "COUNT")]
+    branches: Option<u64>,
+}
+
+impl Limits {
+    pub fn given(&self) -> TenantLimits<'_> {
+        TenantLimits {
+            max_bytes: self.maxmemory,
+            policy: self.policy.as_deref(),
+            connections: self.connections,
+            ops: self.ops,
+            cpu: self.cpu_ms.map(Duration::from_millis),
+            time_limit: self.time_limit_ms.map(Duration::from_millis),
+            keep: self.keep,
+            branches: self.branches,
+        }
+    }
+}
+
+fn bytes(text: &str) -> Result<u64, &'static str> {
+    parse_bytes(text).ok_or("give a number of bytes, or a size such as 256mb")
+}

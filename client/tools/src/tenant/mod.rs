@@ -1,0 +1,81 @@
+//! `cairn tenant`: the commands of CAIRN.TENANT for a terminal.
+
+mod accounts;
+mod args;
+
+use std::collections::BTreeSet;
+
+use cairn_client::commands::tenants::{Credentials, TenantLimits};
+use cairn_client::{Client, Options};
+
+pub use args::Args;
+use args::Order;
+
+use crate::base::Outcome;
+use crate::base::json::json;
+use crate::base::terminal::{Report, warn};
+
+pub async fn run(args: Args, options: Options) -> Outcome {
+    let client = Client::open(options.clone()).await?;
+    let report = match args.order {
+        Order::Create { name, limits } => login(client.tenant_create(&name, limits.given()).await?),
+        Order::Renew { name, keep_old } => login(client.tenant_renew(&name, keep_old).await?),
+        Order::List => list(&client).await?,
+        Order::Info { name } => {
+            let name = name.or_else(|| options.username.clone()).ok_or("give a tenant's name")?;
+            Report::fields(accounts::summed(&client, &options, &name).await?)
+        }
+        Order::Set { name, limits } => {
+            if limits.given() == TenantLimits::default() {
+                return Err("give a limit to change: --help lists them".into());
+            }
+            client.tenant_set(&name, limits.given()).await?;
+            done("changed", &name)
+        }
+        Order::Suspend { name } => {
+            client.tenant_suspend(&name).await?;
+            done("suspended", &name)
+        }
+        Order::Resume { name } => {
+            client.tenant_resume(&name).await?;
+            done("resumed", &name)
+        }
+        Order::Delete { name, yes: false } => {
+            return Err(format!("this deletes {name} with all of its data: add --yes").into());
+        }
+        Order::Delete { name, yes: true } => {
+            if !client.tenant_delete(&name).await? {
+                return Err(format!("there is no tenant {name}").into());
+            }
+            done("deleted", &name)
+        }
+    };
+    report.print(args.json)
+}
+
+fn done(verb: &str, name: &str) -> Report {
+    Report::line(format!("{verb} {name}"), json!({verb: name}))
+}
+
+/// The URL stands alone on standard output, so that a script can take it.
+fn login(credentials: Credentials) -> Report {
+    let Credentials { name, token, url, database, warning, .. } = credentials;
+    if let Some(warning) = &warning {
+        warn(warning);
+    }
+    let json =
+        json!({"name": name, "token": token, "url": url, "database": database, "warning": warning});
+    Report::line(url, json)
+}
+
+async fn list(client: &Client) -> Outcome<Report> {
+    let (mut names, mut cursor) = (BTreeSet::<String>::new(), 0);
+    loop {
+        let (next, page) = client.tenant_list(cursor).await?;
+        names.extend(page);
+        if next == 0 {
+            return Ok(Report { json: json!({"tenants": names}), lines: Vec::from_iter(names) });
+        }
+        cursor = next;
+    }
+}

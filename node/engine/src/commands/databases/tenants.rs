@@ -1,0 +1,59 @@
+//! `_tenant`: the beginning and the end of a tenant's family. The operation's database says which slot is meant.
+
+use cairn_protocol::command::Args;
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::{WireError, database, database_name};
+use cairn_store::{Db, Facts, View};
+
+use super::rules;
+use crate::base::failure::Outcome;
+use crate::keyspace::WriteContext;
+use crate::keyspace::names::Directory;
+
+/// All that a tenant's memory limit counts in its shard.
+pub fn tenant_bytes(view: &View<'_>, db: Db) -> u64 {
+    // Damage is told by whoever scrubs.
+    view.family_bytes(db).unwrap_or(0)
+}
+
+/// _TENANT PUT @name [rule ...] | _TENANT DELETE @name. The reply is the family's number, or 0 if there was none.
+pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    if !cx.has_unit {
+        return Err(WireError::Elsewhere.into());
+    }
+    let mut args = Args::new(argv, 2);
+    let name = args.take()?;
+    let is_name = database_name::is_of_database(name) && database_name::tenant_in(name).is_some();
+    let db = match &argv[1] {
+        b"put" if is_name => put(cx, name, args)?,
+        b"delete" if is_name => delete(cx, name)?,
+        _ => return Err(WireError::Syntax.into()),
+    };
+    w.int(db.0 as i64);
+    Ok(())
+}
+
+fn put(cx: &mut WriteContext<'_>, name: &[u8], args: Args<'_>) -> Outcome<Db> {
+    let directory = Directory::of(&cx.store.view(), database::slot(cx.db.0))?;
+    let (longer, db) = match directory.named(name) {
+        Some(entry) => (None, entry.db),
+        None => {
+            cx.admit_name()?;
+            directory.allocate(name).map(|(longer, db)| (Some(longer), db))?
+        }
+    };
+    let mut facts = Facts { used_ms: cx.now_ms, ..cx.facts(db)? };
+    rules::change(cx, &mut facts.rules, args)?;
+    longer.iter().try_for_each(|longer| cx.put_directory(longer))?;
+    cx.put_facts(db, &facts)?;
+    Ok(db)
+}
+
+fn delete(cx: &mut WriteContext<'_>, name: &[u8]) -> Outcome<Db> {
+    let directory = Directory::of(&cx.store.view(), database::slot(cx.db.0))?;
+    let Some(db) = directory.named(name).map(|entry| entry.db) else { return Ok(Db(0)) };
+    let shorter = directory.without(db);
+    cx.forget(db)?;
+    cx.put_directory(&shorter)?;
+    Ok(db)
+}

@@ -1,0 +1,157 @@
+//! The accounts of all tenants that have connected to this node, and the admission of their connections.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+
+use cairn_engine::EventClasses;
+use cairn_protocol::WireError;
+use parking_lot::RwLock;
+
+use super::account::{Account, Count};
+use super::registry::Client;
+use crate::server::acl::tenant::Tenant;
+
+/// Tenants leave this part of `maxclients` to all other users.
+const RESERVED_PART: u64 = 10;
+/// Reports name so many tenants for each way to be large.
+const LARGEST: usize = 10;
+
+/// All accounts, by the numbers of their tenants' families.
+#[derive(Debug, Default)]
+pub struct Accounts {
+    state: RwLock<State>,
+    events: AtomicU32,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    all: BTreeMap<u64, Arc<Account>>,
+    /// Those with connections, and those that have lost their last one since [`Accounts::tidy`].
+    active: BTreeMap<u64, Arc<Account>>,
+    connections: u64,
+    /// The number from which [`Accounts::next_some`] goes on.
+    next: u64,
+}
+
+/// A connection's place among those of its tenant, until this is dropped.
+#[derive(Debug)]
+pub struct Seat {
+    /// The tenant's account.
+    pub account: Arc<Account>,
+    accounts: Arc<Accounts>,
+    client: Arc<Client>,
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.accounts.state.write().connections -= 1;
+        self.account.state.lock().clients.remove(&self.client.id);
+        self.account.put_counted(&self.client, 0, 0);
+    }
+}
+
+impl Accounts {
+    /// A tenant's account, if it has ever connected.
+    pub fn get(&self, tenant: u64) -> Option<Arc<Account>> {
+        self.state.read().all.get(&tenant).cloned()
+    }
+
+    /// The same, or an empty one that the node does not keep.
+    pub fn get_or_empty(&self, tenant: &Tenant) -> Arc<Account> {
+        self.get(tenant.db).unwrap_or_else(|| Arc::new(Account::new(b"", *tenant)))
+    }
+
+    /// Makes a connection one of a tenant's.
+    ///
+    /// # Errors
+    /// The reply, if that tenant or all together have as many as they may.
+    pub fn admit(
+        self: &Arc<Self>,
+        (name, tenant): (&[u8], &Tenant),
+        client: &Arc<Client>,
+        maxclients: u64,
+    ) -> Result<Seat, WireError> {
+        let mut state = self.state.write();
+        let account = Arc::clone(
+            state.all.entry(tenant.db).or_insert_with(|| Arc::new(Account::new(name, *tenant))),
+        );
+        let why = if tenant.connections > 0 && account.connections() >= tenant.connections {
+            format!("this tenant may have {} connections to a node", tenant.connections)
+        } else if state.connections + maxclients.div_ceil(RESERVED_PART) >= maxclients {
+            "this node has no room for more connections of tenants".to_owned()
+        } else {
+            state.connections += 1;
+            state.active.insert(tenant.db, Arc::clone(&account));
+            account.state.lock().clients.insert(client.id, Arc::clone(client));
+            drop(state);
+            self.follow(tenant);
+            return Ok(Seat { account, accounts: Arc::clone(self), client: Arc::clone(client) });
+        };
+        account.refuse("connections");
+        Err(WireError::Custom(format!("ERR max number of clients reached: {why}")))
+    }
+
+    /// Has a tenant's account go by these limits.
+    pub fn follow(&self, tenant: &Tenant) {
+        if let Some(account) = self.state.read().all.get(&tenant.db) {
+            account.state.lock().limits = *tenant;
+            self.events.fetch_or(tenant.notify.wanted().bits(), Relaxed);
+        }
+    }
+
+    /// The events of keys that some connected tenant wants published.
+    pub fn events(&self) -> EventClasses {
+        EventClasses::from_bits(self.events.load(Relaxed))
+    }
+
+    /// The accounts that have connections, or had some lately.
+    pub fn active(&self) -> Vec<Arc<Account>> {
+        self.state.read().active.values().cloned().collect()
+    }
+
+    /// Has those without connections be active no more.
+    pub fn tidy(&self) {
+        let mut state = self.state.write();
+        state.active.retain(|_, account| account.connections() > 0);
+        let events =
+            state.active.values().fold(0, |all, it| all | it.limits().notify.wanted().bits());
+        self.events.store(events, Relaxed);
+    }
+
+    /// The next accounts of an endless walk through all of them.
+    pub fn next_some(&self, count: usize) -> Vec<Arc<Account>> {
+        let state = &mut *self.state.write();
+        let mut rest = state.all.range(state.next..);
+        let some = rest.by_ref().take(count).map(|(_, account)| Arc::clone(account)).collect();
+        state.next = rest.next().map_or(0, |(db, _)| *db);
+        some
+    }
+
+    /// Forgets a tenant that was deleted.
+    pub fn remove(&self, tenant: u64) {
+        self.state.write().all.remove(&tenant);
+    }
+
+    /// The tenants that have taken most time, those that hold most, and some that are at a limit.
+    pub fn largest(&self) -> Vec<Arc<Account>> {
+        let all: Vec<_> = self.state.read().all.values().cloned().collect();
+        let sizes: [fn(&Account) -> u64; 3] = [
+            |it| it.get(Count::CpuNs),
+            Account::held_bytes,
+            |it| it.at_limit().map_or(0, |_| 1 + it.get(Count::Refusals)),
+        ];
+        let mut chosen = BTreeMap::new();
+        for size in sizes {
+            let mut sized: Vec<_> =
+                all.iter().map(|it| (size(it), it)).filter(|(size, _)| *size > 0).collect();
+            if sized.len() > LARGEST {
+                sized.select_nth_unstable_by_key(LARGEST, |(size, _)| Reverse(*size));
+            }
+            chosen.extend(sized.into_iter().take(LARGEST).map(|(_, it)| (&it.name, it)));
+        }
+        chosen.into_values().cloned().collect()
+    }
+}

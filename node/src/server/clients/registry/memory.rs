@@ -1,0 +1,49 @@
+//! The memory that a connection holds, and which connections go when all hold too much.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::Client;
+
+impl Client {
+    /// Notes the bytes of its subscriptions, its transaction, and the keys that it watches or waits for.
+    pub fn note_kept(&self, bytes: usize) {
+        self.kept_bytes.store(bytes as u64, Relaxed);
+    }
+
+    /// Those bytes, with its names.
+    pub fn kept_bytes(&self) -> u64 {
+        self.kept_bytes.load(Relaxed) + self.names_bytes.load(Relaxed)
+    }
+
+    /// The same with its requests, replies and messages that are on their way.
+    pub fn memory_bytes(&self) -> u64 {
+        self.kept_bytes()
+            + self.query_bytes.load(Relaxed)
+            + self.waiting_bytes().max(self.outbox.waiting_bytes())
+    }
+
+    /// Whether CLIENT NO-EVICT spares it. A tenant's word does not count.
+    pub fn is_spared(&self) -> bool {
+        self.no_evict.load(Relaxed) && self.tenant().is_none()
+    }
+}
+
+/// Closes the largest of these clients until all hold `bytes_max` at most. Returns how many it has closed.
+pub fn close_largest(
+    clients: Vec<Arc<Client>>,
+    bytes_max: u64,
+    is_spared: fn(&Client) -> bool,
+) -> u64 {
+    let open = clients.into_iter().filter(|client| !client.is_killed() && !is_spared(client));
+    let mut sized: Vec<_> = open.map(|client| (client.memory_bytes(), client)).collect();
+    let (mut held_bytes, mut closed) = (sized.iter().map(|(bytes, _)| bytes).sum::<u64>(), 0);
+    if held_bytes > bytes_max {
+        sized.sort_unstable_by_key(|(bytes, _)| *bytes);
+    }
+    while let Some((bytes, client)) = sized.pop().filter(|_| held_bytes > bytes_max) {
+        client.kill();
+        (held_bytes, closed) = (held_bytes - bytes, closed + 1);
+    }
+    closed
+}

@@ -1,0 +1,55 @@
+//! Subscriptions by tenant, subject and name. A message meets only the patterns of its own tenant.
+
+use std::collections::{BTreeMap, HashMap};
+
+use bytes::Bytes;
+use cairn_protocol::cluster::pubsub::{Channel, Subject};
+use cairn_protocol::glob;
+
+/// A tenant's channels, patterns or shard channels; without a tenant, those of all other users.
+pub type Space = (Option<u64>, Subject);
+
+/// A value for each name that somebody subscribes to.
+#[derive(Debug, Default)]
+pub struct Table<T>(BTreeMap<Space, HashMap<Bytes, T>>);
+
+impl<T: Default> Table<T> {
+    /// The value of a name, which is made if there is none.
+    pub fn entry(&mut self, space: Space, name: Bytes) -> &mut T {
+        self.0.entry(space).or_default().entry(name).or_default()
+    }
+
+    /// Forgets a name.
+    pub fn remove(&mut self, space: Space, name: &[u8]) {
+        let Some(names) = self.0.get_mut(&space) else { return };
+        names.remove(name);
+        if names.is_empty() {
+            self.0.remove(&space);
+        }
+    }
+
+    /// The value of a name.
+    pub fn get(&self, space: Space, name: &[u8]) -> Option<&T> {
+        self.0.get(&space)?.get(name)
+    }
+
+    /// All names of one space.
+    pub fn names(&self, space: Space) -> impl Iterator<Item = (&Bytes, &T)> {
+        self.0.get(&space).into_iter().flatten()
+    }
+
+    /// All spaces that have names.
+    pub fn spaces(&self) -> impl Iterator<Item = (&Space, &HashMap<Bytes, T>)> {
+        self.0.iter()
+    }
+
+    /// The values that a message concerns: its channel's, and those of patterns, each with its pattern.
+    pub fn matching(&self, channel: Channel<'_>) -> impl Iterator<Item = (Option<&Bytes>, &T)> {
+        let Channel { tenant, is_sharded, name } = channel;
+        let subject = if is_sharded { Subject::ShardChannel } else { Subject::Channel };
+        let patterns = self.names((tenant, Subject::Pattern)).take_while(move |_| !is_sharded);
+        let patterns = patterns.filter(move |(pattern, _)| glob::matches(pattern, name, false));
+        let exact = self.get((tenant, subject), name).map(|value| (None, value));
+        exact.into_iter().chain(patterns.map(|(pattern, value)| (Some(pattern), value)))
+    }
+}

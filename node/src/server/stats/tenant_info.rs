@@ -1,0 +1,125 @@
+//! INFO for a tenant: a server that has no other clients and no other data.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use cairn_engine::tenant_bytes;
+use cairn_protocol::slot_map::Unit;
+use cairn_store::Db;
+
+use super::info::{self, Keys, Lines, REDIS_VERSION, Section};
+use crate::ops::clock;
+use crate::server::Shared;
+use crate::server::acl::tenant::Tenant;
+use crate::server::clients::account::{Account, Count};
+use crate::shard::replica::Replica;
+
+struct Seen<'a> {
+    shared: &'a Shared,
+    tenant: &'a Tenant,
+    account: Arc<Account>,
+    is_direct: bool,
+}
+
+/// This node's replica of the shard that has a tenant's data.
+pub fn replica_of(shared: &Shared, db: u64) -> Option<Arc<Replica>> {
+    if !shared.shards.is_spread() {
+        return Some(Arc::clone(shared.first_replica()));
+    }
+    let table = shared.shards.table();
+    table.way(table.holder(Unit::of_family(db)))?.replica().cloned()
+}
+
+/// The bytes of those data; None without such a replica.
+pub fn bytes_here(shared: &Shared, db: u64) -> Option<u64> {
+    let replica = replica_of(shared, db)?;
+    let engine = replica.read();
+    engine.has(Db(db), b"").then(|| tenant_bytes(&engine.store().view(), Db(db)))
+}
+
+/// The text for `sections`, as [`info::render`] takes them.
+pub fn render(shared: &Shared, tenant: &Tenant, is_direct: bool, sections: &[String]) -> String {
+    let all: [Section<Seen<'_>>; _] = [
+        ("Server", server),
+        ("Clients", clients),
+        ("Memory", memory),
+        ("Persistence", |_, lines| {
+            lines.field("loading", 0);
+            lines.field("aof_enabled", 1);
+        }),
+        ("Stats", stats),
+        // Every node takes its writes.
+        ("Replication", |s, lines| {
+            lines.field("role", "master");
+            lines.field("connected_slaves", 0);
+            // A client that routes to leaders finds this node in CLUSTER SLOTS by it.
+            lines.field("raft_node", s.shared.first_replica().status().node);
+        }),
+        ("CPU", |s, lines| {
+            lines.field(
+                "used_cpu_user",
+                format_args!("{:.6}", s.account.get(Count::CpuNs) as f64 / 1e9),
+            );
+        }),
+        ("Modules", info::modules),
+        ("Cluster", |s, lines| lines.field("cluster_enabled", u8::from(s.is_direct))),
+        ("Keyspace", keyspace),
+        ("Cairn", |s, lines| {
+            lines.field("cairn_version", env!("CARGO_PKG_VERSION"));
+            lines.field("direct_port", s.shared.identity.direct_port);
+            lines.field("durability", s.shared.identity.durability);
+        }),
+    ];
+    let account = shared.accounts.get_or_empty(tenant);
+    info::render_from(&all, &Seen { shared, tenant, account, is_direct }, sections)
+}
+
+fn server(s: &Seen<'_>, lines: &mut Lines) {
+    let (identity, seconds) = (&s.shared.identity, s.shared.identity.started.elapsed().as_secs());
+    lines.field("redis_version", REDIS_VERSION);
+    lines.field("redis_mode", if s.is_direct { "cluster" } else { "standalone" });
+    lines.field("arch_bits", usize::BITS);
+    lines.field("run_id", &identity.run_id);
+    lines.field("tcp_port", identity.port);
+    lines.field("server_time_usec", clock::wall_us());
+    lines.field("uptime_in_seconds", seconds);
+    lines.field("uptime_in_days", seconds / 86_400);
+}
+
+fn clients(s: &Seen<'_>, lines: &mut Lines) {
+    let (all, most) = (s.account.clients(), s.tenant.connections);
+    lines.field("connected_clients", all.len());
+    lines.field("maxclients", if most > 0 { most } else { s.shared.config.get().maxclients });
+    lines.field("blocked_clients", all.iter().filter(|client| client.is_held_up()).count());
+    lines.field("watching_clients", all.iter().filter(|client| client.watched() > 0).count());
+}
+
+fn memory(s: &Seen<'_>, lines: &mut Lines) {
+    let data_bytes =
+        bytes_here(s.shared, s.tenant.db).unwrap_or_else(|| s.account.data_bytes.load(Relaxed));
+    lines.bytes("used_memory", data_bytes + s.account.buffer_bytes());
+    lines.field("used_memory_dataset", data_bytes);
+    lines.field("mem_clients_normal", s.account.buffer_bytes());
+    lines.bytes("maxmemory", s.tenant.memory_bytes);
+    lines.field("maxmemory_policy", s.tenant.policy.name());
+}
+
+fn stats(s: &Seen<'_>, lines: &mut Lines) {
+    lines.field("total_commands_processed", s.account.get(Count::Operations));
+    lines.field("total_net_input_bytes", s.account.get(Count::BytesIn));
+    lines.field("total_net_output_bytes", s.account.get(Count::BytesOut));
+    let [channels, patterns, shard_channels] = s.shared.pubsub.counts(Some(s.tenant.db));
+    lines.field("pubsub_channels", channels);
+    lines.field("pubsub_patterns", patterns);
+    lines.field("pubsubshard_channels", shard_channels);
+}
+
+fn keyspace(s: &Seen<'_>, lines: &mut Lines) {
+    let mut all = info::keyspace_at(s.shared, Db(s.tenant.db));
+    if all.is_empty() {
+        all.extend(
+            s.account.remote_keys.lock().iter().map(|&keys| Keys { keys, ..Keys::default() }),
+        );
+    }
+    info::keyspace(&all, lines);
+}

@@ -1,0 +1,75 @@
+//! Rows of the commands about tenants.
+
+use crate::command::help;
+use crate::command::id::CommandId as Id;
+use crate::command::spec::{Arg, ArgType, Flags, Group, Reply, Shards, Spec, Timing};
+use crate::database::NAMES_VERSION;
+
+/// The version of Cairn that brought them.
+const SINCE: &str = "0.1.0";
+
+const NAME: Arg = Arg::value("name", ArgType::String);
+const WITH_LIMITS: &[Arg] = &[
+    NAME,
+    limit("bytes", "MAXMEMORY"),
+    Arg::value("policy", ArgType::String).token("POLICY").optional(),
+    limit("connections", "CONNECTIONS"),
+    limit("per-second", "OPS"),
+    limit("ms-per-second", "CPU"),
+    limit("milliseconds", "TIMELIMIT"),
+    limit("snapshots", "KEEP"),
+    limit("branches", "BRANCHES"),
+];
+
+const fn limit(name: &'static str, token: &'static str) -> Arg {
+    Arg::value(name, ArgType::Integer).token(token).optional()
+}
+
+const fn sub(id: Id, name: &'static str, arity: i16, reply: Reply) -> Spec {
+    Spec::server(id, name, arity, Timing::InTurn, Shards::Node)
+        .within(Id::Tenant)
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
+        .engine_version(NAMES_VERSION)
+        .reply(reply)
+        .about(Group::Cairn, SINCE)
+        .complexity("O(1)")
+        .args(&[NAME])
+}
+
+pub(super) const ROWS: &[Spec] = &[
+    Spec::server(Id::Tenant, "cairn.tenant", -2, Timing::InTurn, Shards::Node)
+        .about(Group::Cairn, SINCE)
+        .summary("A container for commands about tenants, each of which sees a server of its own.")
+        .complexity("Depends on subcommand.")
+        .help(help::TENANT),
+    sub(Id::TenantCreate, "cairn.tenant|create", -3, Reply::Map)
+        .summary("Makes a tenant, and returns its token.")
+        .args(WITH_LIMITS),
+    sub(Id::TenantSet, "cairn.tenant|set", -3, Reply::Simple)
+        .summary("Changes the limits of a tenant.")
+        .args(WITH_LIMITS),
+    sub(Id::TenantInfo, "cairn.tenant|info", -2, Reply::Map)
+        .for_tenants(true)
+        .summary("Returns the limits and the account of a tenant; without a name, the caller's.")
+        .args(&[NAME.optional()]),
+    sub(Id::TenantList, "cairn.tenant|list", -3, Reply::Array)
+        .summary("Iterates over the names of the tenants.")
+        .complexity("O(1) for every call")
+        .args(&[Arg::value("cursor", ArgType::Integer), limit("count", "COUNT")]),
+    sub(Id::TenantSuspend, "cairn.tenant|suspend", 3, Reply::Simple)
+        .summary("Closes the connections of a tenant, and refuses new ones. Its data stay."),
+    sub(Id::TenantResume, "cairn.tenant|resume", 3, Reply::Simple)
+        .summary("Lets a suspended tenant in again."),
+    sub(Id::TenantRenew, "cairn.tenant|renew", -3, Reply::Map)
+        .summary("Gives a tenant a new token, and returns it.")
+        .args(&[NAME, Arg::flag("keep", "KEEP").optional()]),
+    sub(Id::TenantDelete, "cairn.tenant|delete", 3, Reply::Integer)
+        .summary("Deletes a tenant with all that it has."),
+    Spec::server(Id::TenantHelp, "cairn.tenant|help", 2, Timing::InTurn, Shards::Node)
+        .within(Id::Tenant)
+        .flags(Flags::LOADING.or(Flags::STALE))
+        .reply(Reply::Array)
+        .about(Group::Cairn, SINCE)
+        .summary("Returns helpful text about the different subcommands.")
+        .complexity("O(1)"),
+];
