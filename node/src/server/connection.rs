@@ -416,7 +416,8 @@ impl Connection {
     ) -> Result<(), Gone> {
         let mut at = 0;
         loop {
-            if let Some(account) = self.session.account()
+            if self.has_used_turn()
+                && let Some(account) = self.session.account()
                 && (1..requests.len()).contains(&at)
                 && !scratch.is_busy()
             {

@@ -5,7 +5,7 @@ pub mod accounts;
 pub mod cursors;
 pub mod mapped;
 pub mod outbox;
-mod pace;
+pub mod pace;
 pub mod pause;
 pub mod queue;
 pub mod registry;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::server::acl::tenant::Tenant;
 
 /// After so much work a tenant lets all other clients of the thread go first.
-const TURN_NS: i64 = 300_000;
+pub const TURN_NS: i64 = 300_000;
 
 /// A token bucket that holds one second's worth, counted as what has been taken out.
 #[derive(Debug, Default)]

@@ -137,7 +137,7 @@ impl Connection {
                     let nanos = start.map_or(0, clock::nanos_since);
                     self.note_ran(nanos, reply_bytes, || [Ran { spec, argv, reply_bytes }]);
                 }
-                Ok(None)
+                Ok(self.has_used_turn().then_some(Next::Submit))
             }
             AnsweredBy::Server => Err(Next::Server(spec).into()),
             AnsweredBy::Attempt => Err(Next::Block(spec).into()),
@@ -195,6 +195,9 @@ impl Connection {
         // Further reads take the lock anew, so that writers get their turn, and a slow command is timed alone.
         if pass.is_exact || !is_brief(spec, argv) || scratch.run.len() >= HOLD_READS {
             self.close(&mut pass.run, scratch, requests);
+            if self.has_used_turn() {
+                return Ok(Some(Next::Flush));
+            }
         }
         Ok((scratch.out.len() >= FLUSH_BYTES).then_some(Next::Flush))
     }

@@ -445,6 +445,10 @@ impl Connection {
                 continue;
             }
             let Some(argv) = requests.next() else { break };
+            if self.pace_transaction(scratch.out.len()).await.is_err() {
+                self.socket.break_off();
+                return After::Close;
+            }
             let (from, start) = (scratch.out.len(), clock::now());
             if let Some(refusal) = commands::refusal_in_transaction(spec.id) {
                 Writer::new(&mut scratch.out, self.session.proto).error_text(refusal);

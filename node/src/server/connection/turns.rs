@@ -12,13 +12,14 @@ use super::thread::Scratch;
 use super::{Connection, Gone, Requests};
 use crate::server::acl::tenant::check_channels;
 use crate::server::clients::account::{Account, Count, KEPT_NAME_BYTES};
+use crate::server::clients::pace::TURN_NS;
 use crate::server::messages::tracking::Mode;
 use crate::shard::batch::Batch;
 
 /// Requests of a tenant's connection in one turn.
 pub(super) const TURN_REQUESTS: usize = 64;
 /// The charges for work that nobody times: a turn's system calls, a request's decoding, and copies.
-const TURN_NS: u64 = 5000;
+const CALLS_NS: u64 = 5000;
 const REQUEST_NS: u64 = 300;
 const BYTES_PER_NS: usize = 2;
 /// The bytes of all patterns of a tenant on one node: each message is matched against them.
@@ -32,6 +33,8 @@ pub(super) struct Spent {
     ns: Cell<u64>,
     /// The part that counted before it was spent.
     expected_ns: Cell<u64>,
+    /// The part since it has last asked for its turn.
+    unpaced_ns: Cell<u64>,
 }
 
 /// Gives back what a turn has not needed, also if its client goes.
@@ -40,6 +43,7 @@ struct Turn<'a>(&'a mut Connection, Arc<Account>);
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
         self.1.charge(0, self.0.spent.expected_ns.take());
+        self.0.spent.unpaced_ns.set(0);
     }
 }
 
@@ -55,7 +59,7 @@ impl Connection {
         account.add(Count::BytesIn, bytes as u64);
         self.await_turn(&account, scratch, ops, expected_ns).await?;
         self.spent.expected_ns.set(expected_ns);
-        self.charge(TURN_NS + ops * REQUEST_NS + (bytes / BYTES_PER_NS) as u64);
+        self.charge(CALLS_NS + ops * REQUEST_NS + (bytes / BYTES_PER_NS) as u64);
         let turn = Turn(self, account);
         turn.0.run_requests(scratch, requests).await
     }
@@ -68,6 +72,7 @@ impl Connection {
         ops: u64,
         expected_ns: u64,
     ) -> Result<(), Gone> {
+        self.spent.unpaced_ns.set(0);
         if account.try_begin(ops, expected_ns) {
             return Ok(());
         }
@@ -85,8 +90,28 @@ impl Connection {
             let counted_ns = self.spent.expected_ns.get().min(nanos);
             self.spent.expected_ns.update(|ns| ns - counted_ns);
             self.spent.ns.update(|ns| ns + nanos);
+            self.spent.unpaced_ns.update(|ns| ns + nanos);
             account.charge(nanos, counted_ns);
         }
+    }
+
+    /// Whether its tenant has to let others go first. Commands that may take long ask this behind them.
+    #[inline]
+    pub(super) fn has_used_turn(&self) -> bool {
+        self.spent.unpaced_ns.get() > TURN_NS as u64
+    }
+
+    /// Lets others go first between two of the server's commands in a tenant's transaction, whose reply has so many
+    /// bytes by now. The connection is closed if those are too many.
+    pub(super) async fn pace_transaction(&self, reply_bytes: usize) -> Result<(), Gone> {
+        let Some(account) = self.session.account() else { return Ok(()) };
+        self.client.note_query(reply_bytes);
+        account.recount(&self.client);
+        if !self.client.is_killed() && self.has_used_turn() {
+            self.spent.unpaced_ns.set(0);
+            Box::pin(account.begin(0, 0, &self.thread.shared.stop)).await;
+        }
+        if self.client.is_killed() { Err(Gone) } else { Ok(()) }
     }
 
     /// Counts the commands of a batch that a limit of its tenant has refused.
