@@ -90,6 +90,19 @@ pub const fn serial(db: u64) -> u32 {
     (db % FAMILIES / SLOTS as u64) as u32
 }
 
+/// The hidden database that has the scripts and functions of those who use `db`. A tenant has its own.
+#[must_use]
+pub const fn of_scripts(db: u64) -> u64 {
+    if tenant(db).is_some() { relative(db, MEMBERS - 2) } else { STAGE }
+}
+
+/// Whether a database is such a hidden one. No client can name it.
+#[must_use]
+#[inline]
+pub const fn is_hidden(db: u64) -> bool {
+    db == of_scripts(db)
+}
+
 /// The database that stands for a slot's names without a number. It is empty, and takes no writes.
 #[must_use]
 pub const fn placeholder(slot: SlotId) -> u64 {
@@ -121,7 +134,7 @@ pub fn slot(db: u64) -> SlotId {
 /// Redis's texts for what is no integer, and for what is no database.
 pub fn parse(text: &[u8], databases: u64) -> Result<u64, WireError> {
     let index = parse_i64(text).ok_or(WireError::NotInteger)?;
-    match u64::try_from(index).ok().filter(|db| exists(*db)) {
+    match u64::try_from(index).ok().filter(|db| exists(*db) && !is_hidden(*db)) {
         Some(db) if databases >= CLASSIC || family(db) < databases => Ok(db),
         None if i32::try_from(index).is_err() => Err(WireError::Static(
             "ERR value is out of range, value must between -2147483648 and 2147483647",

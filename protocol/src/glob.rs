@@ -32,6 +32,10 @@ pub fn matches(pattern: &[u8], text: &[u8], ignore_case: bool) -> bool {
             Some(used) => (p, t) = (p + used, t + 1),
             None => match resume {
                 Some((star, from)) => {
+                    // Short patterns cost no more than the text, which its reader counts.
+                    if pattern.len() > 64 {
+                        crate::fuel::burn(pattern.len() / 16);
+                    }
                     (p, t) = (star, from + 1);
                     resume = Some((star, from + 1));
                 }

@@ -12,6 +12,7 @@ pub mod command;
 pub mod database;
 pub mod database_name;
 pub mod error;
+pub mod fuel;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod glob;

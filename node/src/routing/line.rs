@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_protocol::cluster::forward::{Ask, MORE};
+use cairn_protocol::cluster::forward::{Ask, MORE, TIMED};
 use cairn_protocol::cluster::message::{ForwardKind, Forwarded, RefusedCode};
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
@@ -143,7 +143,7 @@ impl Line<'_> {
         (is_read, is_alone): (bool, bool),
         forwarded: Forwarded,
     ) -> Result<(), Again> {
-        let Forwarded::Done { flags, payload, .. } = forwarded else { return Err(Again::Soon) };
+        let Forwarded::Done { count, flags, payload } = forwarded else { return Err(Again::Soon) };
         // The replies of a transaction are told apart before any is sent.
         let most = if is_alone { usize::MAX } else { WHOLE_BYTES };
         let (payload, rest) = match flags & MORE {
@@ -156,6 +156,9 @@ impl Line<'_> {
         let mut batch = submission.batch();
         batch.take_answer(flags, &payload).map_err(|_| Again::Unknown)?;
         batch.set_rest(rest);
+        if flags & TIMED != 0 {
+            batch.set_apply_nanos(u64::from(count) * 1000);
+        }
         Ok(())
     }
 

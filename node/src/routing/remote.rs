@@ -197,7 +197,7 @@ impl RemoteShard {
             }
             Ok(forwarded) => {
                 line.take(leader, submission, kind, forwarded).await?;
-                submission.batch().set_apply_nanos(took.as_nanos() as u64);
+                submission.batch().note_round_trip(took.as_nanos() as u64);
                 Ok(())
             }
             Err(error) => {

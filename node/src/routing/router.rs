@@ -26,6 +26,7 @@ use crate::ops::metrics::Shard as Stats;
 use crate::raft::runtime::{Instant, PausePoint};
 use crate::shard::batch::{Outcome, Submission, Ticket};
 use crate::shard::replica::{Replica, Role};
+use crate::shard::tenant_turns::Turn;
 use crate::transport::{CallError, Class};
 
 /// Between two looks for one.
@@ -138,8 +139,9 @@ impl Router {
         stats: &Stats,
     ) -> Result<(), Lost> {
         if self.replica.is_alone() {
-            self.weigh_ahead(submission).await;
+            let turn = self.prepare(submission).await;
             submission.execute(&self.replica).await;
+            turn.into_iter().for_each(|turn| turn.end(&self.replica, submission));
             return Ok(());
         }
         match self.deliver(submission, session, stats).await {
@@ -231,11 +233,16 @@ impl Router {
         true
     }
 
-    /// Finds out what a long batch may take, before anybody waits for that.
-    async fn weigh_ahead(&self, submission: &Arc<Submission>) {
-        if submission.batch().staged().is_some() {
+    /// Finds out what a long batch may take, before anybody waits for that. A tenant's batch waits for its turn.
+    async fn prepare(&self, submission: &Arc<Submission>) -> Option<Turn> {
+        let (staged, tenant) = {
+            let batch = submission.batch();
+            (batch.staged(), batch.tenant())
+        };
+        if staged.is_some() {
             self.replica.weigh_ahead(submission).await;
         }
+        Some(Box::pin(Turn::to_write(&self.replica, tenant?, submission)).await)
     }
 
     pub(super) async fn run_here(
@@ -250,7 +257,7 @@ impl Router {
         if submission.batch().is_read_only() {
             return self.read_here(submission, stats).await;
         }
-        self.weigh_ahead(submission).await;
+        let turn = self.prepare(submission).await;
         // A leader that was cut off learns from the next one's entries what became of its own.
         let too_late = async {
             let mut patience = self.line().doubt();
@@ -270,6 +277,7 @@ impl Router {
                 return Err(Again::Unknown);
             }
         }
+        turn.into_iter().for_each(|turn| turn.end(&self.replica, submission));
         match submission.outcome() {
             Outcome::Answered => Ok(()),
             Outcome::NotLeader => Err(Again::Soon),
@@ -326,7 +334,7 @@ impl Router {
         drop(place);
         self.line().take(leader, submission, kind, forwarded).await?;
         // Its client has waited for the way there and back too.
-        submission.batch().set_apply_nanos(took.as_nanos() as u64);
+        submission.batch().note_round_trip(took.as_nanos() as u64);
         Ok(())
     }
 

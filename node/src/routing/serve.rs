@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_engine::{At, EventClasses, Fatal, LOST_STAGE, Staged};
 use cairn_protocol::cluster::envelope::KEEPS_DELIVERIES;
-use cairn_protocol::cluster::forward::{Ask, BACKUP, BROKEN, Commands, REMOVE, SEVERAL};
+use cairn_protocol::cluster::forward::{Ask, BACKUP, BROKEN, Commands, REMOVE, SEVERAL, TIMED};
 use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
 use cairn_protocol::cluster::several;
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
@@ -22,7 +22,7 @@ use super::router::{Router, TAKEN_OUT};
 use crate::ops::counted::Counted;
 use crate::ops::entropy;
 use crate::ops::metrics::Shard as Stats;
-use crate::shard::batch::answer::{Answer, Part, split_ready};
+use crate::shard::batch::answer::{Answer, Part, ready_bytes, split_ready};
 use crate::shard::batch::codec::Upto;
 use crate::shard::batch::replies::Sent;
 use crate::shard::batch::staged::{staged_in, with_staged};
@@ -170,7 +170,30 @@ impl Router {
                 Err(refused(RefusedCode::Failed, "it is not known what became of it"))
             }
             Ok(None) => Ok(Forwarded::Done { count: 0, flags: BROKEN, payload: Bytes::new() }),
-            Ok(Some(answer)) => self.pending.cut(from, answer, self.now()),
+            Ok(Some(mut answer)) => {
+                if answer.flags & TIMED != 0 {
+                    Box::pin(self.read_ahead(&mut answer)).await;
+                }
+                self.pending.cut(from, answer, self.now())
+            }
+        }
+    }
+
+    /// Makes a tenant's long reads for the first piece of its answer, so that the answer has their time.
+    async fn read_ahead(&self, answer: &mut Answer) {
+        let mut bytes = ready_bytes(&answer.parts);
+        for part in &mut answer.parts {
+            let read = match part {
+                Part::Read(read, _) if !read.is_brief() && bytes < PIECE_BYTES => Arc::clone(read),
+                _ => continue,
+            };
+            let (_turn, start, silent) = (read.turn().await, self.now(), read.silent);
+            let Some(reply) = self.replica.executor().aside(move || read.run_whole()).await else {
+                return;
+            };
+            answer.count = answer.count.saturating_add((self.now() - start).as_micros() as u32);
+            bytes += reply.len();
+            *part = Part::Ready(if silent { Bytes::new() } else { reply.into() });
         }
     }
 
@@ -258,8 +281,9 @@ impl Router {
     pub(super) async fn answer_reads(&self, submission: &Submission, stats: &Stats) {
         self.answer_or_pin(submission, stats).await;
         // Keys may be given to another shard between the look at a read and its pin, which would not show them.
-        let lacks =
-            |op: &OpRef<'_>| self.replica.read().lacks(op.command.spec(), Db(op.db), op.argv());
+        let lacks = |op: &OpRef<'_>| {
+            self.replica.read_data().lacks(op.command.spec(), Db(op.db), op.argv())
+        };
         while submission.batch().defers_any(lacks) {
             self.answer_or_pin(submission, stats).await;
         }
@@ -269,7 +293,7 @@ impl Router {
         submission.batch().unanswer();
         let mut upto = Upto::default();
         loop {
-            self.replica.stand_by().await;
+            self.replica.stand_by_for_data().await;
             let answered = self.answer_some(&mut submission.batch(), &mut upto);
             match answered {
                 Ok(true) => break,
@@ -283,7 +307,7 @@ impl Router {
     }
 
     fn answer_some(&self, batch: &mut Batch, upto: &mut Upto) -> Result<bool, Fatal> {
-        let engine = self.replica.read();
+        let engine = self.replica.read_data();
         let now_ms = self.replica.executor().wall_ms().max(engine.store().clock_ms());
         // Draws of reads are not to be repeated by anybody.
         let at = At { now_ms, seed: entropy::random_u64() };
@@ -301,7 +325,7 @@ impl Router {
                 break;
             }
             let Some(Part::Read(read, _)) = left.pop_front() else { break };
-            let silent = read.silent;
+            let (silent, _turn) = (read.silent, read.turn().await);
             let reply = self.replica.executor().aside(move || read.run_whole()).await;
             let reply =
                 reply.ok_or_else(|| refused(RefusedCode::Failed, "a read failed inside"))?;
@@ -335,7 +359,7 @@ fn open(
     guard: Option<Guard>,
     batch: &mut Batch,
 ) -> Result<(), Again> {
-    let ops = replica.read().staged_operations(staged);
+    let ops = replica.read_data().staged_operations(staged);
     let ops = ops.map_err(|damage| Again::Never(format!("CORRUPT {damage}")))?;
     let ops = ops.ok_or_else(|| Again::Never(LOST_STAGE.to_owned()))?;
     let unpacked = batch.unpack(&with_staged(commands, &ops), guard);

@@ -195,7 +195,7 @@ fn check_fits(
     }
     // Where this node has no replica whoever leads has to say it.
     let Some(replica) = replica else { return Ok(()) };
-    let engine = replica.read();
+    let engine = replica.read_data();
     let (store, limit_bytes) = (engine.store(), engine.store().limit_bytes());
     let fits = limit_bytes == 0 || len_bytes as u64 <= store.admitted_bytes(limit_bytes);
     if fits { Ok(()) } else { Err(WireError::OutOfMemory) }

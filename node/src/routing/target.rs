@@ -1,6 +1,6 @@
 //! Where a command is to be executed where the data are spread over several shards.
 
-use cairn_engine::reaches_beyond;
+use cairn_engine::{is_about_own_scripts, reaches_beyond};
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::spec::{AnsweredBy, Merge, Shards, Space};
@@ -37,6 +37,7 @@ pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireEr
     let is_one = || units().all(|unit| unit == first);
     match spec.shards {
         Shards::Node => Ok(Target::Node),
+        _ if is_about_own_scripts(spec, db) => Ok(Target::Unit(first)),
         _ if spec.answered_by == AnsweredBy::Script && spec.keys.is_empty() => {
             Ok(Target::All(Merge::First))
         }

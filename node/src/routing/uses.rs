@@ -24,9 +24,9 @@ impl Router {
         if self.late_uses.lock().as_ref().is_some_and(|late| !late.is_done()) {
             return;
         }
-        self.replica.stand_by().await;
+        self.replica.stand_by_for_data().await;
         let unlogged: BTreeSet<Db> = {
-            let (engine, now_ms) = (self.replica.read(), self.replica.wall_ms());
+            let (engine, now_ms) = (self.replica.read_data(), self.replica.wall_ms());
             read.iter().flat_map(|db| engine.unlogged_uses(*db, now_ms)).collect()
         };
         for some in Vec::from_iter(unlogged).chunks(DATABASES_AT_ONCE) {

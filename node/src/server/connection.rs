@@ -477,6 +477,9 @@ impl Connection {
                     if spec.id == CommandId::Exec {
                         self.attend_queue();
                     }
+                    if let Some(replica) = self.replica().filter(|_| spec.id == CommandId::Watch) {
+                        replica.await_entry().await;
+                    }
                     self.run_server_command(scratch, requests, spec, at).await?;
                     self.show(spec, requests.argv(at));
                     self.session.end_command();

@@ -13,6 +13,7 @@ pub(crate) mod once;
 pub(crate) mod rehearsed;
 pub mod replies;
 pub mod staged;
+pub(crate) mod tenant;
 mod uses;
 
 use std::borrow::Cow;
@@ -39,6 +40,7 @@ pub(crate) use self::execute::Done;
 pub use self::rehearsed::NoteRead;
 use self::rehearsed::{Part, Told, Trial};
 pub use self::replies::Ran;
+use self::tenant::OfTenant;
 use super::pinned_read::PinnedRead;
 use super::replica::Replica;
 use super::turn::let_others_go_first;
@@ -123,7 +125,10 @@ pub struct Batch {
     sent: Option<Part>,
     /// ... and what they answered.
     told: Told,
+    /// The time of all its trials, also of those that came to nothing.
     rehearsal_nanos: u64,
+    /// Whose it is, if it has commands of a tenant.
+    tenant: Option<OfTenant>,
     /// What its leader has to find out on trial, and has found out.
     trial: Trial,
     /// Who wants to know what they read.
@@ -357,6 +362,7 @@ impl Batch {
         self.write_count += 1;
         self.push_step(Source::Write, silent, self.writes.len() - start);
         self.commands.push(spec);
+        self.note_database(db);
     }
 
     /// Adds a script that `user` sent, who may not do everything.
@@ -374,6 +380,7 @@ impl Batch {
         self.write_count += 1;
         self.push_step(Source::Write, silent, self.writes.len() - start);
         self.commands.push(spec);
+        self.note_database(db);
     }
 
     /// Adds a read to be answered after the writes before it.
@@ -381,6 +388,7 @@ impl Batch {
         let start = self.reads.len();
         encode_op(&mut self.reads, spec.id, db, argv);
         self.push_step(Source::Read, silent, self.reads.len() - start);
+        self.note_database(db);
         self.commands.push(spec);
     }
 
@@ -398,6 +406,7 @@ impl Batch {
         self.write_count += 1;
         self.inner_count += commands.len() as u32;
         self.push_step(Source::Write, silent, self.writes.len() - start);
+        self.note_transaction(body);
         self.commands.extend_from_slice(commands);
         if self.split.is_none() {
             self.commands.push(CommandId::Exec.spec());
@@ -522,6 +531,13 @@ impl Batch {
         self.apply_nanos = nanos;
     }
 
+    /// Takes note of how long another node took to answer it. A tenant is charged only what that node has said.
+    pub(crate) fn note_round_trip(&mut self, nanos: u64) {
+        if self.tenant.is_none() {
+            self.apply_nanos = nanos;
+        }
+    }
+
     /// Keys that its operations deleted to make room.
     pub(crate) fn evicted(&self) -> u32 {
         self.effects.evicted
@@ -537,7 +553,8 @@ impl Batch {
         &self.failed
     }
 
-    /// Nanoseconds that applying it took.
+    /// Nanoseconds that its trials and applying it took. For a forwarded batch they are the whole wait, unless it is a
+    /// tenant's.
     pub fn apply_nanos(&self) -> u64 {
         self.apply_nanos + self.rehearsal_nanos
     }
@@ -565,10 +582,10 @@ impl Batch {
         } else {
             out.extend_from_slice(&self.replies);
         }
-        if std::mem::take(&mut self.scripts) || self.trial.is_asked_for {
+        if std::mem::take(&mut self.scripts) || self.trial.is_asked_for || self.tenant.is_some() {
             self.unrehearse();
             self.trial = Trial::default();
-            self.note_read = None;
+            (self.note_read, self.tenant, self.rehearsal_nanos) = (None, None, 0);
         }
         self.steps.clear();
         (self.write_count, self.inner_count, self.wide, self.forks) = (0, 0, false, false);
@@ -665,7 +682,7 @@ impl Submission {
     pub fn is_closed_to(&self, commands: &[&'static Spec]) -> bool {
         commands.iter().any(|spec| match spec.answered_by {
             AnsweredBy::Script => self.batch().forks,
-            _ => forks(spec.id) && self.batch().scripts,
+            _ => forks(spec.id) && self.batch().may_need_trial(),
         })
     }
 

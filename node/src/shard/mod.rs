@@ -29,6 +29,7 @@ pub mod snapshot_install;
 pub(crate) mod snapshot_receive;
 pub mod start;
 pub mod stuck_note;
+pub mod tenant_turns;
 pub mod threads;
 pub(crate) mod turn;
 pub mod waiters;

@@ -1,17 +1,26 @@
 //! Reads that take long: answered from a root of their own while nobody waits for the lock.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_engine::{
-    At, Effects, Engine, Fatal, Lent, Recency, Touch, Units, read_lent, read_view, state_hash,
+    Allowance, At, Effects, Engine, Fatal, Lent, Recency, TimeLimits, Touch, Units, read_lent,
+    read_view, state_hash,
 };
-use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::Effort;
+use cairn_protocol::fuel::{self, Bound};
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Pin, StoreError, Value, View};
+
+use super::batch::tenant::STEPS;
+use super::tenant_turns::Turn;
+use crate::ops::clock;
+
+/// A tenant's long read holds up nobody else, so it has this many times the tenant's time limit.
+const READ_TIMES: u64 = 10;
 
 /// How long a reply holds a root for whoever is slow to take it.
 pub const HOLD: Duration = Duration::from_secs(1);
@@ -28,15 +37,27 @@ pub struct PinnedRoot {
     clock_ms: u64,
     /// Whether what is read counts as used.
     touch: Touch,
+    time_limits: Arc<TimeLimits>,
+    /// The limits of the tenant that reads, and its deadline. The reads of a transaction share them.
+    allowance: OnceLock<(Allowance, u64)>,
 }
 
 impl PinnedRoot {
     /// What the engine holds now. Takes no time, whatever that is.
     pub(crate) fn of(engine: &mut Engine) -> PinnedRoot {
         let (recency, units) = (Arc::clone(engine.recency()), Arc::clone(engine.units()));
+        let (time_limits, allowance) = (Arc::clone(engine.time_limits()), OnceLock::new());
         let store = engine.store_mut();
         let clock_ms = store.clock_ms();
-        PinnedRoot { clock_ms, pin: store.pin(), recency, units, touch: Touch::Use }
+        PinnedRoot {
+            clock_ms,
+            pin: store.pin(),
+            recency,
+            units,
+            touch: Touch::Use,
+            time_limits,
+            allowance,
+        }
     }
 
     /// The same for a reader whose reads count as uses or do not.
@@ -64,15 +85,50 @@ impl PinnedRoot {
 
     /// Answers a read, however long it takes.
     pub fn read(&self, op: &OpRef<'_>, at: &At, w: &mut Writer<'_>) -> Effects {
-        self.answer(op, at, w, |view, command, at, w| {
-            read_view(view, (&self.recency, &self.units), command, self.touch, at, w)
+        self.bounded(op, w, |w| {
+            self.answer(op, at, w, |view, command, at, w| {
+                read_view(view, (&self.recency, &self.units), command, self.touch, at, w)
+            })
         })
     }
 
     /// The same, but for the bytes of a long string: they are lent.
     fn read_lent(&self, op: &OpRef<'_>, at: &At, w: &mut Writer<'_>) -> (Effects, Option<Lent>) {
-        self.answer(op, at, w, |view, command, at, w| {
-            read_lent(view, (&self.recency, &self.units), command, self.touch, at, w)
+        let read = |w: &mut Writer<'_>| {
+            self.answer(op, at, w, |view, command, at, w| {
+                read_lent(view, (&self.recency, &self.units), command, self.touch, at, w)
+            })
+        };
+        if op.command.spec().effort == Effort::Lent { read(w) } else { self.bounded(op, w, read) }
+    }
+
+    /// Does a read within the limits of its tenant, if it has one.
+    fn bounded<T: Default>(
+        &self,
+        op: &OpRef<'_>,
+        w: &mut Writer<'_>,
+        read: impl FnOnce(&mut Writer<'_>) -> T,
+    ) -> T {
+        let Some(tenant) = database::tenant(op.db) else { return read(w) };
+        let (allowance, deadline) = self.allowance.get_or_init(|| {
+            let mut allowance = Allowance::of(&self.view(), Db(tenant)).timed_by(&self.time_limits);
+            allowance.time_limit_ms = allowance.time_limit_ms.saturating_mul(READ_TIMES);
+            let nanos =
+                Some(allowance.time_limit_ms.saturating_mul(1_000_000)).filter(|nanos| *nanos > 0);
+            (allowance, clock::boot_nanos().saturating_add(nanos.unwrap_or(u64::MAX)))
+        });
+        let bound = Bound {
+            steps: STEPS,
+            now: clock::boot_nanos,
+            deadline: *deadline,
+            bytes: allowance.reply_bytes,
+        };
+        let start = w.position();
+        let read = fuel::within(bound, || fuel::check().map(|()| read(w))).flatten();
+        read.unwrap_or_else(|why| {
+            w.truncate_to(start);
+            w.error(&allowance.refusal(why));
+            T::default()
         })
     }
 
@@ -149,6 +205,11 @@ impl PinnedRead {
     /// Whether it costs no more than a look-up, since what may be much of it is lent.
     pub fn is_brief(&self) -> bool {
         self.spec().effort == Effort::Lent
+    }
+
+    /// Waits for its tenant's turn, if it needs one.
+    pub async fn turn(&self) -> Option<Turn> {
+        Turn::to_read(database::tenant(self.operation().db).filter(|_| !self.is_brief())).await
     }
 
     /// Reads: the reply, and what reading did. When bytes are lent they come behind the reply, and

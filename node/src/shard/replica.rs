@@ -26,6 +26,7 @@ mod full_disk;
 mod in_flight;
 mod leadership;
 mod log_retention;
+mod long_work;
 mod members;
 mod peer_requests;
 mod pool_room;
@@ -53,6 +54,7 @@ use cairn_store::{Committer, PoolOptions, Store};
 use parking_lot::{Mutex, RwLockReadGuard};
 
 use self::applying::Failures;
+pub use self::engine_lock::DataGuard;
 use self::engine_lock::EngineLock;
 use self::epoch_pace::EpochPace;
 pub(crate) use self::epoch_pace::EpochSize;
@@ -65,6 +67,7 @@ use self::in_flight::InFlight;
 use self::leadership::Leadership;
 pub use self::leadership::Role;
 use self::log_retention::LogRetention;
+pub use self::long_work::LongWork;
 use self::members::Membership;
 pub use self::members::{GroupMember, GroupStatus};
 use self::pool_room::PoolRoom;
@@ -79,6 +82,7 @@ use super::message_throttle::MessageThrottle;
 use super::paging::Paging;
 use super::pool_file::PoolLocation;
 use super::snapshot_receive::Arriving;
+use super::tenant_turns::Turns;
 use super::waiters::{WaitEnd, Waiters};
 use crate::ops::config::MEMORY_MIN;
 use crate::ops::metrics::Shard as Stats;
@@ -155,6 +159,8 @@ pub struct Replica {
     pub(crate) waiters: Arc<Waiters>,
     /// Name the batches that this node forwards.
     senders: Senders,
+    /// Lets the batches of tenants in.
+    pub(crate) turns: Turns,
     /// Runs scripts.
     pub scripting: Scripting,
     /// Counted into by whoever applies.
@@ -229,8 +235,15 @@ impl Replica {
         self.engine.read()
     }
 
+    /// The same for a caller that looks only at the data, and not at the pool's slabs. Beside a long write it gets the
+    /// data from before that.
+    #[inline]
+    pub fn read_data(&self) -> DataGuard<'_> {
+        self.engine.read_data()
+    }
+
     /// The same for a caller that may hold this or another shard's engine already. It never waits.
-    pub fn try_read_beside(&self) -> Option<RwLockReadGuard<'_, Engine>> {
+    pub fn try_read_beside(&self) -> Option<DataGuard<'_>> {
         self.engine.try_read_recursive()
     }
 
@@ -311,6 +324,27 @@ impl Replica {
         while self.is_engine_taken() {
             self.executor.rest(STAND_BY).await;
         }
+    }
+
+    /// The same before [`Replica::read_data`].
+    pub async fn stand_by_for_data(&self) {
+        while self.is_aside() && self.engine.stand_in().is_none() {
+            self.executor.rest(STAND_BY).await;
+        }
+    }
+
+    /// Waits while an entry is applied aside: the data that can be read are being changed then.
+    pub async fn await_entry(&self) {
+        while self.is_aside() && self.progress.is_halfway.load(Ordering::Relaxed) {
+            self.executor.rest(STAND_BY).await;
+        }
+    }
+
+    /// The engine for a caller that must learn of every change behind what it sees.
+    pub fn read_to_watch(&self) -> DataGuard<'_> {
+        // A trial changes nothing.
+        let stand_in = self.engine.stand_in().filter(|_| !self.is_aside());
+        stand_in.unwrap_or_else(|| RwLockReadGuard::map(self.read(), |engine| engine))
     }
 
     /// Whether the pool may not be changed yet: nothing is applied before it may.

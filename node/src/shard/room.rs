@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_engine::{
-    Engine, Estimate, demand_at_most, denied_by, encode_deny, is_wide, spare_behind,
+    Engine, Estimate, demand_at_most, denied_by, encode_deny, is_long_read, is_wide, spare_behind,
 };
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags};
 use cairn_protocol::op::{EntryRef as Entry, OpRef, Ops, operations};
@@ -27,6 +27,8 @@ const ROUNDS: u32 = 3;
 /// Bytes that operations walk, copy or remove together, from which on they are held to take long: some
 /// 20,000 elements, tens of milliseconds.
 pub(crate) const SLOW_BYTES: u64 = 2 << 20;
+/// The least effort of an operation from which readers get a stand-in: a few milliseconds.
+const LONG_BYTES: u64 = 512 << 10;
 /// A short operation in that sum.
 pub(crate) const SHORT_BYTES: u64 = 100;
 
@@ -163,7 +165,9 @@ fn deny_whole(writes: &[u8], denied: &mut Vec<u32>, is_full: bool) {
 
 /// Whether it is known at a glance that an entry does not take long.
 pub(crate) fn is_quick(engine: &Engine, entry: &Entry<'_>, bytes: u64) -> bool {
-    let count = leaves(entry.ops()).try_fold(0, |count, op| (!is_wide(&op)).then_some(count + 1));
+    let count = leaves(entry.ops()).try_fold(0, |count, op| {
+        (!is_wide(&op) && !is_long_read(op.command.spec())).then_some(count + 1)
+    });
     count.is_some_and(|count| bytes + count * SHORT_BYTES < SLOW_BYTES) && !engine.has_derived()
 }
 
@@ -174,6 +178,14 @@ pub(crate) fn takes_long(engine: &Engine, entry: &Entry<'_>) -> bool {
         effort = effort.saturating_add(engine.effort(&op));
         effort >= SLOW_BYTES
     })
+}
+
+/// Whether one of them surely does, and so holds the engine for long.
+pub(crate) fn has_long_write(engine: &Engine, entry: &Entry<'_>) -> bool {
+    // A leader's own operations come in short steps.
+    let is_clients =
+        |op: &OpRef<'_>| op.command == CommandId::InternalExec || !op.command.spec().is_internal();
+    entry.ops().flatten().filter(is_clients).any(|op| engine.least_effort(&op) >= LONG_BYTES)
 }
 
 /// Whether an entry finds room in the pool; else what is wanted for it.

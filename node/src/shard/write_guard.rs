@@ -37,6 +37,8 @@ pub(crate) struct WriteGuard<'g> {
     lapped: Instant,
     /// Nanoseconds of all laps so far.
     work_nanos: u64,
+    /// Readers have a stand-in. They would see newer data between two operations, and then older ones again.
+    pub has_stand_in: bool,
 }
 
 impl<'g> WriteGuard<'g> {
@@ -49,7 +51,17 @@ impl<'g> WriteGuard<'g> {
         half_applied.store(true, Ordering::Relaxed);
         let since = clock::now();
         let (short, before, work_nanos) = (0, 0, 0);
-        WriteGuard { engine, half_applied, stats, since, short, before, lapped: since, work_nanos }
+        WriteGuard {
+            engine,
+            half_applied,
+            stats,
+            since,
+            short,
+            before,
+            lapped: since,
+            work_nanos,
+            has_stand_in: false,
+        }
     }
 
     /// What is locked.
@@ -82,7 +94,9 @@ impl<'g> WriteGuard<'g> {
     fn pause(&mut self, now: Instant) {
         self.stats.hold(Hold::Write, nanos(self.since, now));
         self.before += nanos(self.lapped, now);
-        RwLockWriteGuard::bump(&mut self.engine);
+        if !self.has_stand_in {
+            RwLockWriteGuard::bump(&mut self.engine);
+        }
         self.since = clock::now();
         self.lapped = self.since;
     }

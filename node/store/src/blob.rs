@@ -235,6 +235,7 @@ impl<'a> Chunked<'a> {
 fn zeros<'a>(at: &mut u64, upto: u64, sink: &mut impl FnMut(&'a [u8])) {
     while *at < upto {
         let piece = (upto - *at).min(CHUNK_BYTES as u64);
+        cairn_protocol::fuel::burn_bytes(piece as usize);
         sink(&ZEROS[..piece as usize]);
         *at += piece;
     }
@@ -304,6 +305,7 @@ impl<'a> Record<'a> {
         if len > BLOCK_MAX {
             return Err(StoreError::corrupt("a key and value longer than any block", at));
         }
+        cairn_protocol::fuel::burn_bytes(len);
         mem.verify(at, len)?;
         let key = mem.bytes(next, key_len as usize)?;
         let name = if OVERFLOWING { Name::Overflowing(mem) } else { Name::Inline(key) };

@@ -75,6 +75,8 @@ pub const ELSEWHERE: u32 = 4;
 pub const NUMBERED: u32 = 8;
 /// In an answer: the batch was refused before the log, so the replies say nothing of an earlier attempt.
 pub const UNLOGGED: u32 = 16;
+/// In an answer to a tenant's commands: its count is the microseconds that they took.
+pub const TIMED: u32 = 128;
 
 /// Commands of a client, to be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]

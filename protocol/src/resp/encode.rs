@@ -5,6 +5,7 @@
 
 use super::Proto;
 use crate::error::WireError;
+use crate::fuel;
 use crate::number::{IntText, MAX_INT_TEXT, push_f64, write_before};
 
 /// Appends replies to a buffer, or to nothing.
@@ -94,7 +95,7 @@ impl<'a> Writer<'a> {
     pub fn bulk(&mut self, bytes: &[u8]) {
         if let Some(out) = &mut self.out {
             // One reservation for header, bytes and end: the growth checks after it are cheap.
-            out.reserve(bytes.len() + 25);
+            reserve(out, bytes.len() + 25);
         }
         self.bulk_header(bytes.len());
         self.put(bytes);
@@ -254,8 +255,23 @@ impl<'a> Writer<'a> {
     #[inline]
     fn put(&mut self, bytes: &[u8]) {
         if let Some(out) = &mut self.out {
+            reserve(out, bytes.len());
             out.extend_from_slice(bytes);
         }
+    }
+}
+
+/// Makes room for more bytes, within the [bound](fuel) of the work.
+#[inline]
+fn reserve(out: &mut Vec<u8>, more_bytes: usize) {
+    #[cold]
+    fn grow(out: &mut Vec<u8>, len_bytes: usize) {
+        fuel::hold(len_bytes);
+        let capacity = len_bytes.max(2 * out.capacity()).min(fuel::bytes_left());
+        out.reserve_exact(capacity - out.len());
+    }
+    if more_bytes > out.capacity() - out.len() {
+        grow(out, out.len() + more_bytes);
     }
 }
 

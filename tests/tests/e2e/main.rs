@@ -55,6 +55,8 @@ mod soak;
 mod spread_backup;
 mod stop;
 mod tables;
+mod tenant_scripts;
+mod tenant_time;
 mod tenant_walk;
 mod tenants;
 mod tls;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use cairn_protocol::WireError;
+use cairn_protocol::fuel::CutOff;
 use cairn_protocol::op::OpRef;
 use cairn_store::StoreError;
 
@@ -83,6 +84,16 @@ pub struct Fatal {
     pub command: &'static str,
     /// What the store said: where the damage lies, and what to do.
     pub source: StoreError,
+}
+
+impl From<CutOff> for Fatal {
+    /// The caller that has set the bound words the client's reply.
+    fn from(_: CutOff) -> Fatal {
+        Fatal {
+            command: "script",
+            source: StoreError::Refused("ERR the command was cut off".to_owned()),
+        }
+    }
 }
 
 impl fmt::Display for Fatal {

@@ -30,6 +30,7 @@ impl Draws {
     /// notice.
     #[inline]
     pub(crate) fn below(&mut self, end: u64) -> u64 {
+        cairn_protocol::fuel::burn(1);
         ((u128::from(self.bits()) * u128::from(end)) >> 64) as u64
     }
 }

@@ -1,8 +1,8 @@
 //! The commands about scripts that are answered while one runs.
 
-use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::View;
+use cairn_protocol::{WireError, database};
+use cairn_store::{Db, View};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
@@ -11,7 +11,7 @@ use crate::observe::running::Running;
 
 /// SCRIPT KILL, FUNCTION KILL
 pub(super) fn kill(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    if !cx.running.is_some_and(Running::kill) {
+    if !cx.running.is_some_and(|running| running.kill(cx.db)) {
         let text = "NOTBUSY No scripts in execution right now.";
         return Err(WireError::Static(text).into());
     }
@@ -24,7 +24,7 @@ pub(super) fn stats(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_
     w.map(2);
     w.bulk(b"running_script");
     match cx.running.map(Running::script).as_deref() {
-        Some(Some(about)) => {
+        Some(Some(about)) if about.is_seen_from(cx.db) => {
             w.map(3);
             w.bulk(b"name");
             w.bulk(&about.name);
@@ -36,7 +36,7 @@ pub(super) fn stats(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_
         }
         _ => w.null(),
     }
-    let (libraries, functions) = function_counts(cx.view);
+    let (libraries, functions) = function_counts(cx.view, cx.db);
     w.bulk(b"engines");
     w.map(1);
     w.bulk(b"LUA");
@@ -52,8 +52,8 @@ pub(super) fn stats(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_
 pub(crate) const COUNTS: &[u8] = b"{script}functions";
 
 /// How many libraries and functions there are, as the hidden database has it.
-fn function_counts(view: View<'_>) -> (i64, i64) {
-    let text = system::read(view, COUNTS);
+fn function_counts(view: View<'_>, db: Db) -> (i64, i64) {
+    let text = system::read(view, Db(database::of_scripts(db.0)), COUNTS);
     let text = text.as_deref().map(String::from_utf8_lossy).unwrap_or_default();
     let mut numbers = text.split(' ').map(|number| number.parse().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))

@@ -10,13 +10,14 @@ use cairn_protocol::ids::{Epoch, LogIndex, Term};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Writer;
 use cairn_protocol::slot_map::Run;
-use cairn_store::{Db, Key, Store, StoreError};
+use cairn_store::{Db, Key, Pin, Store, StoreError};
 
 use crate::base::effects::Effects;
 use crate::base::failure::{Failure, Fatal, unless_panic};
 use crate::base::seed::At;
 use crate::base::version::{ENGINE_VERSION_USUAL, FOURTH_ENGINE};
 use crate::commands::{Handler, handler};
+use crate::entry::allowance::TimeLimits;
 use crate::entry::transaction::{Parts, Transaction};
 use crate::entry::void::Void;
 use crate::index::derived::AllDerived;
@@ -38,6 +39,7 @@ pub struct Engine {
     evicts: AtomicBool,
     pub(crate) watches: Arc<Watches>,
     pub(crate) running: Arc<Running>,
+    time_limits: Arc<TimeLimits>,
     /// Takes the place of `watches` while what is changed does not last.
     pub(crate) no_watches: Arc<Watches>,
     pub(crate) is_deaf: bool,
@@ -69,13 +71,38 @@ pub struct Engine {
 impl Engine {
     /// An engine over what the store holds. Nothing is read: opening takes no time.
     pub fn new(store: Store) -> Engine {
+        let mut engine = Engine::over(store, Arc::default(), Arc::default());
+        engine.follow_units();
+        engine
+    }
+
+    /// An engine that answers reads as this one does now, while the pin lives. It must apply nothing.
+    pub fn stand_in(&mut self) -> (Engine, Pin) {
+        let (store, pin) = self.store.stand_in();
+        let engine = Engine {
+            evicts: AtomicBool::new(self.evicts()),
+            watches: Arc::clone(&self.watches),
+            running: Arc::clone(&self.running),
+            time_limits: Arc::clone(&self.time_limits),
+            ..Engine::over(store, Arc::clone(&self.recency), Arc::clone(&self.units))
+        };
+        (engine, pin)
+    }
+
+    /// Holds events back, or tells them again. A client that has heard of a change must not read a stand-in.
+    pub fn hold_events(&self, is_held: bool) {
+        self.watches.events.hold(is_held);
+    }
+
+    fn over(store: Store, recency: Arc<Recency>, units: Arc<Units>) -> Engine {
         let limits = Limits::of(&store.view());
-        let mut engine = Engine {
+        Engine {
             store,
-            recency: Arc::default(),
+            recency,
             evicts: AtomicBool::new(false),
             watches: Arc::default(),
             running: Arc::default(),
+            time_limits: Arc::default(),
             no_watches: Arc::default(),
             is_deaf: false,
             limits,
@@ -83,7 +110,7 @@ impl Engine {
             version: ENGINE_VERSION_USUAL,
             number: 0,
             denied: BTreeSet::new(),
-            units: Arc::default(),
+            units,
             begins_with: Holding::Own,
             puts: None,
             derived: AllDerived::default(),
@@ -91,9 +118,7 @@ impl Engine {
             voids: Vec::new(),
             receipts: Receipts::default(),
             reply: Vec::new(),
-        };
-        engine.follow_units();
-        engine
+        }
     }
 
     /// The store, to look at.
@@ -149,6 +174,11 @@ impl Engine {
     /// The script that is being executed aside.
     pub fn running(&self) -> &Arc<Running> {
         &self.running
+    }
+
+    /// The time limits of tenants.
+    pub fn time_limits(&self) -> &Arc<TimeLimits> {
+        &self.time_limits
     }
 
     /// The indexes of the databases 0 to 15, and those of them that are being filled.

@@ -1,6 +1,7 @@
 //! The [`Engine`](engine::Engine): how entries of the log take effect, and how reads are answered.
 
 pub(crate) mod admission;
+pub(crate) mod allowance;
 pub(crate) mod applying;
 pub(crate) mod databases;
 pub(crate) mod engine;

@@ -1,9 +1,11 @@
 //! The door for commands that only read.
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::spec::Effort;
+use cairn_protocol::fuel::{self, Bound};
 use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Key, StoreError, View};
 
 use crate::base::effects::Effects;
@@ -188,6 +190,12 @@ fn execute(
     let answered = unless_panic(|| {
         if cx.view.may_have_block(cx.db) {
             enter(&mut cx, spec)?;
+            if cx.hold == Hold::Lock
+                && spec.effort != Effort::Lent
+                && database::tenant(cx.db.0).is_some()
+            {
+                return read_briefly(start, &mut || read(&mut cx, argv, w));
+            }
         }
         let answered = read(&mut cx, argv, w);
         #[cfg(debug_assertions)]
@@ -206,6 +214,17 @@ fn execute(
         w.error(&error);
     }
     Ok((cx.effects, cx.lent))
+}
+
+/// A tenant's read under the lock, whose reply begins at `start`. It is put off once it has done much, whatever its
+/// handler expected.
+#[inline(never)]
+fn read_briefly(
+    start: usize,
+    read: &mut dyn FnMut() -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let bound = Bound { steps: 20_000, deadline: 0, bytes: 2 * start + (1 << 20), ..Bound::NONE };
+    fuel::within(bound, read).unwrap_or(Err(Failure::Deferred))
 }
 
 /// Begins a read in a database that may have a root block.

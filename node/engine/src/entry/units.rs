@@ -22,6 +22,13 @@ use crate::keyspace::units::{
     Holding, Units, UnitsChange, databases_in, has_whole, reaches_beyond,
 };
 
+/// Whether a command is about a tenant's scripts, which only the tenant's shard has.
+#[inline]
+pub fn is_about_own_scripts(spec: &Spec, db: u64) -> bool {
+    cairn_protocol::database::tenant(db).is_some()
+        && spec.categories.contains(cairn_protocol::command::Categories::SCRIPTING)
+}
+
 impl Engine {
     /// The refusal of a command that reaches beyond the keys which the shard has.
     #[inline]
@@ -76,6 +83,7 @@ impl Engine {
             }
             // The listing knows from its cursor whether it is here.
             CommandId::DbList => false,
+            _ if is_about_own_scripts(spec, db.0) => !self.has(db, b""),
             _ if spec.parent == Some(CommandId::Db) || spec.id == CommandId::SwapDb => {
                 !self.has(db, b"")
             }

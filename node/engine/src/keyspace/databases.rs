@@ -119,21 +119,33 @@ impl WriteContext<'_> {
 
     /// Deletes a database with its snapshots; the first of a family, with all its relatives.
     pub(crate) fn forget(&mut self, db: Db) -> Outcome {
-        let goes = |(other, facts): &(Db, Facts)| {
-            let is_its_snapshot = facts.role == Role::Snapshot && facts.origin == db.member();
-            *other != db && (db.member() == 0 || is_its_snapshot)
-        };
-        let relatives = self.store.view().family(db)?.into_iter().filter(goes);
-        relatives.map(|(other, _)| other).chain([db]).try_for_each(|db| self.forget_one(db))
+        self.forget_relatives(db, None)?;
+        self.forget_one(db)
     }
 
-    /// The same, but a family with a memory limit keeps its rules. A tenant must not lose the limit by forgetting its
-    /// database, or by staying away.
+    fn forget_relatives(&mut self, db: Db, but: Option<Db>) -> Outcome {
+        let goes = |(other, facts): &(Db, Facts)| {
+            let is_its_snapshot = facts.role == Role::Snapshot && facts.origin == db.member();
+            *other != db && Some(*other) != but && (db.member() == 0 || is_its_snapshot)
+        };
+        let relatives = self.store.view().family(db)?.into_iter().filter(goes);
+        relatives.map(|(other, _)| other).try_for_each(|db| self.forget_one(db))
+    }
+
+    /// As [`forget`](Self::forget), but a family with a memory limit keeps its rules, and a tenant its scripts. Nobody
+    /// must lose the limit by forgetting the database, or by staying away.
     pub(crate) fn forget_but_limit(&mut self, db: Db) -> Outcome {
         let Facts { rules, next_member, .. } = self.facts(db)?;
-        self.forget(db)?;
-        if rules.limit_bytes == 0 {
-            return Ok(());
+        let scripts = Db(database::of_scripts(db.0));
+        if db.member() == 0 && self.store.view().role(scripts)?.is_some() {
+            // The first root block counts its relatives, so it stays as long as one does.
+            self.forget_relatives(db, Some(scripts))?;
+            self.clear(db)?;
+        } else {
+            self.forget(db)?;
+            if rules.limit_bytes == 0 {
+                return Ok(());
+            }
         }
         self.put_facts(db, &Facts { rules, next_member, used_ms: self.now_ms, ..Facts::default() })
     }

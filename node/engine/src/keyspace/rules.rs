@@ -23,7 +23,7 @@ const NOTED_EVERY_MS: u64 = 60_000;
 /// The refusal of a snapshot or a branch that is not there. No write makes one anew, or a client that holds an old
 /// number would go on as if the keys had been deleted.
 pub(crate) fn check_exists(view: &View<'_>, db: Db) -> Result<Option<WireError>, StoreError> {
-    if db.member() < Db::CLASSIC {
+    if db.member() < Db::CLASSIC || database::is_hidden(db.0) {
         return if database::is_allocated(db.0) { check_named(view, db) } else { Ok(None) };
     }
     if db.member() == NO_BRANCH && view.role(db)?.is_none() {

@@ -6,7 +6,7 @@
 //! | artifacts that are being sealed | `server::connection::artifacts` | gone | no | as long arguments are |
 //! | what BITOP makes piece by piece | `keyspace::strings` | gone | no | it never outlives its command |
 //! | users | `server::acl` | as they were before it | the first | no |
-//! | scripts and functions | `rehearsal::scripts` | those of the snapshot | yes | no |
+//! | scripts and functions, but for tenants' | `rehearsal::scripts` | those of the snapshot | yes | no |
 //! | the numbers that snapshots and branches have had | `member_numbers` | as they were before it | each its own | no |
 //! | the names of databases | `names` | as they were before it | each its own | some minutes after their databases |
 //! | receipts | `receipts` | as they were before it | each its own | after two minutes |
@@ -133,9 +133,9 @@ pub fn scan_but_users<'a>(
     Ok(())
 }
 
-/// A string of the hidden database. Damage is told by whoever scrubs.
-pub(crate) fn read(view: View<'_>, name: &[u8]) -> Option<Arc<[u8]>> {
-    let record = view.get(Db::STAGE, &view.key(name)).ok()??;
+/// A string of a hidden database. Damage is told by whoever scrubs.
+pub(crate) fn read(view: View<'_>, db: Db, name: &[u8]) -> Option<Arc<[u8]>> {
+    let record = view.get(db, &view.key(name)).ok()??;
     record.value().to_vec().ok().map(Arc::from)
 }
 

@@ -3,7 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::database;
 use cairn_protocol::resp::Argv;
+use cairn_store::Db;
 use parking_lot::{Mutex, MutexGuard};
 
 /// The script that is being executed aside, if any.
@@ -19,16 +21,23 @@ pub(crate) struct About {
     pub(crate) name: Vec<u8>,
     pub(crate) command: Vec<Vec<u8>>,
     pub(crate) since_ms: u64,
+    db: Db,
+}
+
+impl About {
+    /// Whether a client in `db` may know of it. Homes and tenants never are in the databases 0 to 15.
+    pub(crate) fn is_seen_from(&self, db: Db) -> bool {
+        db.family().0 < database::CLASSIC || db.family() == self.db.family()
+    }
 }
 
 impl Running {
     /// A script begins, which its client has executed by this command.
-    pub fn begin(&self, spec: &Spec, argv: Argv<'_>, now_ms: u64) {
+    pub fn begin(&self, (spec, db, argv): (&Spec, Db, Argv<'_>), now_ms: u64) {
         let is_function = matches!(spec.id, CommandId::FCall | CommandId::FCallRo);
         let name = argv.get(1).filter(|_| is_function).unwrap_or_default().to_vec();
         let command = argv.iter().map(<[u8]>::to_vec).collect();
-        *self.script.lock() = Some(About { name, command, since_ms: now_ms });
-        self.is_killed.store(false, Ordering::Release);
+        *self.script.lock() = Some(About { name, command, since_ms: now_ms, db });
     }
 
     pub(crate) fn script(&self) -> MutexGuard<'_, Option<About>> {
@@ -38,6 +47,7 @@ impl Running {
     /// It has ended.
     pub fn end(&self) {
         *self.script.lock() = None;
+        self.is_killed.store(false, Ordering::Release);
     }
 
     /// Whether somebody wants it to end.
@@ -45,10 +55,11 @@ impl Running {
         self.is_killed.load(Ordering::Acquire)
     }
 
-    /// Has it end, if there is one.
-    pub fn kill(&self) -> bool {
+    /// Has it end, if there is one that a client in `db` may know of.
+    pub fn kill(&self, db: Db) -> bool {
         let script = self.script.lock();
-        self.is_killed.fetch_or(script.is_some(), Ordering::AcqRel);
-        script.is_some()
+        let is_seen = script.as_ref().is_some_and(|about| about.is_seen_from(db));
+        self.is_killed.fetch_or(is_seen, Ordering::AcqRel);
+        is_seen
     }
 }

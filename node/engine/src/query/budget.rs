@@ -44,6 +44,7 @@ impl Budget {
     /// Counts elements that are looked at.
     #[inline]
     pub(crate) fn charge(&mut self, elements: u64) -> Outcome {
+        cairn_protocol::fuel::burn(elements.min(1 << 10) as usize);
         self.work = self.work.saturating_add(elements);
         if self.is_brief && self.work > WORK_UNDER_LOCK {
             return Err(Failure::Deferred);

@@ -33,9 +33,9 @@ pub struct Rights {
 /// The commands of one script, which may choose a database for itself.
 pub(super) struct Calls<'s> {
     rights: Rights,
-    db: Db,
+    pub(super) db: Db,
     /// Who may not do everything.
-    user: Option<Vec<u8>>,
+    pub(super) user: Option<Vec<u8>>,
     /// That user's home, as of the last command.
     home: Option<u64>,
     /// Is called before anything is read.
@@ -82,12 +82,12 @@ impl Calls<'_> {
             Err(ref refusal) => w.error(refusal),
             Ok(spec) if matches!(spec.id, CommandId::Publish | CommandId::SPublish) => {
                 rehearsal.publish(spec, self.db, argv)?;
-                let receivers = stage.receivers(spec.id == CommandId::SPublish, &argv[1]);
+                let receivers = stage.receivers(self.db, spec.id == CommandId::SPublish, &argv[1]);
                 w.int(i64::try_from(receivers).unwrap_or(i64::MAX));
             }
             Ok(spec) if spec.answered_by == AnsweredBy::Server => {
                 if !self.answer(spec, rehearsal.now_us(), argv, w)
-                    && !stage.ask_server((spec, argv), w)?
+                    && !stage.ask_server((spec, self.db, argv), self.user.as_deref(), w)?
                 {
                     w.error(&NOT_ALLOWED);
                 }

@@ -86,14 +86,15 @@ impl Rehearsal {
         self.refusal(stage, Adds::under(db))
     }
 
-    /// The same for functions that are to be stored.
+    /// The same for functions that are to be stored in the hidden database `db`.
     pub(super) fn admit_functions(
         &mut self,
         stage: &mut dyn Stage,
+        db: Db,
     ) -> Result<Option<WireError>, Fatal> {
-        let adds = Adds { to_shard: true, to_family: None };
+        let adds = Adds { to_shard: true, to_family: Some(db).filter(|db| *db != Db::STAGE) };
         self.admission.writes_functions = true;
-        self.admission.baseline.note(stage.engine()?, Db::STAGE, adds).map_err(damage)?;
+        self.admission.baseline.note(stage.engine()?, db, adds).map_err(damage)?;
         self.refusal(stage, adds)
     }
 

@@ -8,15 +8,17 @@
 //! A leader that needs nobody's agreement may keep the trial, and then applies nothing a second time.
 
 mod calls;
+mod interpreters;
 mod limits;
 mod names;
 pub(crate) mod scripts;
 mod stage;
 
 pub use calls::Rights;
+pub use interpreters::Scripts;
+pub use scripts::Asks;
 pub use scripts::cached_scripts;
 pub(crate) use scripts::library_codes;
-pub use scripts::{Asks, Scripts};
 pub use stage::Stage;
 
 use calls::Calls;
@@ -26,6 +28,7 @@ use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::{AnsweredBy, ChangedKeys, Effort, Space};
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::{database, fuel};
 use cairn_store::{Db, StoreError};
 
 use crate::base::effects::Effects;
@@ -173,7 +176,7 @@ impl Rehearsal {
         db: Db,
         argv: Argv<'_>,
     ) -> Result<(), Fatal> {
-        self.encode(spec, Db(cairn_protocol::database::tenant(db.0).unwrap_or(0)), argv)?;
+        self.encode(spec, Db(database::tenant(db.0).unwrap_or(0)), argv)?;
         self.is_final = false;
         // It draws nothing, and has its turn all the same.
         self.draws.bits();
@@ -184,6 +187,7 @@ impl Rehearsal {
     fn encode(&mut self, spec: &'static Spec, db: Db, argv: Argv<'_>) -> Result<usize, Fatal> {
         let start = self.ops.len();
         let len_bytes = start + argv.total_bytes();
+        fuel::hold(len_bytes);
         if len_bytes > self.max_bytes {
             let (len_bytes, max_bytes) = (len_bytes as u64, self.max_bytes as u64);
             let source = StoreError::TooLong { what: "what a script writes", len_bytes, max_bytes };
@@ -316,6 +320,8 @@ impl Engine {
     /// [`Fatal`] when the store is damaged: this replica must apply nothing more.
     pub fn end_trial(&mut self) -> Result<(), Fatal> {
         if self.store.is_on_trial() {
+            // It may have been cut off anywhere.
+            self.break_off();
             self.receipts.discard();
         }
         let undone = self.store.undo_trial();

@@ -1,7 +1,7 @@
 //! EVAL and its kin: which scripts there are, and what commands about them do.
 //!
 //! The leader's alone, like all that is rehearsed. The scripts themselves are replicated: as strings
-//! in the hidden database, under names that no staged argument has, written by ordinary operations.
+//! in a hidden database, under names that no staged argument has, written by ordinary operations.
 
 mod functions;
 mod payload;
@@ -84,74 +84,31 @@ type Outcome<T = ()> = Result<T, Failed>;
 /// A script that was never loaded, or is not there any more.
 const NO_SUCH: WireError = WireError::Static("NOSCRIPT No matching script. Please use EVAL.");
 
-/// Executes scripts, and knows which there are.
-pub struct Scripts {
-    machine: Machine,
-    memory_limit_bytes: usize,
-    kept: Registry,
+/// A Lua state with the scripts and functions of one hidden database.
+pub(super) struct Interpreter {
+    pub(super) machine: Machine,
+    pub(super) kept: Registry,
     functions: Functions,
-    /// What [`Scripts::moment_us`] said last.
-    last_us: u64,
 }
 
-impl std::fmt::Debug for Scripts {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Scripts").field("kept", &self.kept).finish_non_exhaustive()
-    }
-}
-
-impl Scripts {
-    /// One whose machine takes so much memory at most.
-    pub fn new(memory_limit_bytes: usize) -> Scripts {
-        Scripts {
-            machine: Machine::new(memory_limit_bytes),
-            memory_limit_bytes,
-            kept: Registry::default(),
-            functions: Functions::default(),
-            last_us: 0,
-        }
-    }
-
-    /// What `TIME` tells the scripts that are executed next: the time of their operations, to the microsecond that
-    /// the caller's clock shows, but no time that others were told. Programs take it for a name that no two calls
-    /// of a script have in common.
-    pub fn moment_us(&mut self, now_ms: u64, clock_us: u64) -> u64 {
-        const SECOND_US: u64 = 1_000_000;
-        let now_us = now_ms.saturating_mul(1000).saturating_add(clock_us % 1000);
-        // So far back goes only a clock that was set back.
-        let is_set_back = self.last_us.saturating_sub(now_us) > SECOND_US;
-        self.last_us = if is_set_back { now_us } else { now_us.max(self.last_us + 1) };
-        self.last_us
-    }
-
-    /// Says whether every replica keeps scripts: until then only this one does.
-    pub fn set_shared(&mut self, is_shared: bool) {
-        self.kept.set_shared(is_shared);
-    }
-
-    /// Takes note that what was done since the last time is agreed on, or about to be.
-    pub fn settle(&mut self) {
-        self.kept.settle();
-    }
-
-    /// Takes note that it is not, and never will be.
-    pub fn give_up(&mut self) {
-        if self.kept.has_changed() {
-            self.forget();
-        }
+impl Interpreter {
+    pub(super) fn new(machine: Machine, db: Db) -> Interpreter {
+        Interpreter { machine, kept: Registry::new(db), functions: Functions::default() }
     }
 
     /// Forgets which scripts there are: somebody else may have changed that.
-    pub fn forget(&mut self) {
+    pub(super) fn forget(&mut self) {
         self.kept.forget();
         self.functions = Functions::default();
     }
 
-    /// Executes a command, and appends its reply to `out`.
-    ///
-    /// # Errors
-    /// As [`Rehearsal::execute`]: nothing that was rehearsed is of use.
-    pub fn execute(
+    /// About the bytes that it takes beside its machine and the sources.
+    pub(super) fn functions_bytes(&self) -> usize {
+        self.functions.heap_bytes
+    }
+
+    /// As [`Scripts::execute`](super::Scripts::execute).
+    pub(super) fn execute(
         &mut self,
         stage: &mut dyn Stage,
         rehearsal: &mut Rehearsal,
@@ -206,7 +163,7 @@ impl Scripts {
                 }
                 self.kept.flush(stage, rehearsal)?;
                 // Functions are compiled again when they are called.
-                self.machine = Machine::new(self.memory_limit_bytes);
+                self.machine.reset();
                 Writer::new(out, asks.proto).ok();
                 Ok(())
             }

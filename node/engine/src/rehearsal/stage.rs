@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_protocol::{WireError, database, fuel};
 use cairn_store::{Db, View};
 
 use super::scripts::NoteRead;
@@ -13,6 +13,7 @@ use super::{Calls, Rehearsal, Rights};
 use crate::base::failure::Fatal;
 use crate::base::seed::At;
 use crate::entry::engine::Engine;
+use crate::keyspace::names::name_of;
 use crate::room::trial::Shortage;
 use crate::script::Host;
 
@@ -65,19 +66,20 @@ pub trait Stage {
     /// How long it has been in use; zero where nothing is executed that takes long.
     fn elapsed(&self) -> Duration;
 
-    /// Has the server answer a command of its own that any client is answered alike. False when it is none
+    /// Has the server answer a command of its own for that restricted user, or for any other. False when it is none
     /// such, and then nothing was answered.
     ///
     /// # Errors
     /// As [`Rehearsal::execute`], when the script has to be executed elsewhere for that.
     fn ask_server(
         &mut self,
-        command: (&'static Spec, Argv<'_>),
+        command: (&'static Spec, Db, Argv<'_>),
+        user: Option<&[u8]>,
         w: &mut Writer<'_>,
     ) -> Result<bool, Fatal>;
 
     /// How many clients will get what is published to a channel, or a shard channel.
-    fn receivers(&mut self, is_sharded: bool, channel: &[u8]) -> usize;
+    fn receivers(&mut self, db: Db, is_sharded: bool, channel: &[u8]) -> usize;
 
     /// Whether a user may execute a command in a script. `is_tried`: it is about to be, and a denial is noted.
     /// Returns the user's home.
@@ -94,8 +96,8 @@ pub trait Stage {
     /// Takes note of a command that a script has called, for MONITOR.
     fn trace(&mut self, _command: (&'static Spec, Db, Argv<'_>)) {}
 
-    /// Takes what a script says to the node's log, at one of Redis's levels.
-    fn log(&mut self, level: i64, text: &[u8]);
+    /// Takes what a script says to the node's log, at one of Redis's levels. `who` is its tenant or its restricted user.
+    fn log(&mut self, who: Option<&[u8]>, level: i64, text: &[u8]);
 }
 
 /// An engine on trial, held from a script's first command to its last: nothing ends the script.
@@ -143,13 +145,14 @@ impl Stage for &mut Engine {
 
     fn ask_server(
         &mut self,
-        _command: (&'static Spec, Argv<'_>),
+        _command: (&'static Spec, Db, Argv<'_>),
+        _user: Option<&[u8]>,
         _w: &mut Writer<'_>,
     ) -> Result<bool, Fatal> {
         Ok(false)
     }
 
-    fn receivers(&mut self, _is_sharded: bool, _channel: &[u8]) -> usize {
+    fn receivers(&mut self, _db: Db, _is_sharded: bool, _channel: &[u8]) -> usize {
         0
     }
 
@@ -162,7 +165,7 @@ impl Stage for &mut Engine {
         Ok(None)
     }
 
-    fn log(&mut self, _level: i64, _text: &[u8]) {}
+    fn log(&mut self, _who: Option<&[u8]>, _level: i64, _text: &[u8]) {}
 }
 
 /// What a machine asks while it runs one script.
@@ -205,7 +208,8 @@ impl Host for Asked<'_> {
         let mut w = Writer::new(out, proto);
         let called = match self.fatal {
             Some(_) => return w.error_text("ERR the script has ended"),
-            None => self.calls.call(self.rehearsal, self.stage, argv, &mut w),
+            None => fuel::catch(|| self.calls.call(self.rehearsal, self.stage, argv, &mut w))
+                .unwrap_or_else(|cut_off| Err(cut_off.into())),
         };
         if let Err(fatal) = called {
             out.truncate(start);
@@ -215,6 +219,9 @@ impl Host for Asked<'_> {
     }
 
     fn check(&mut self) -> Result<(), String> {
+        if let Err(cut_off) = fuel::check() {
+            self.fatal.get_or_insert(cut_off.into());
+        }
         match &self.fatal {
             Some(fatal) => Err(format!("ERR {fatal}")),
             None if self.loads_until.is_some_and(|until| self.stage.elapsed() > until) => {
@@ -225,10 +232,17 @@ impl Host for Asked<'_> {
     }
 
     fn log(&mut self, level: i64, text: &[u8]) {
-        self.stage.log(level, text);
+        let (db, mut who) = (self.calls.db, self.calls.user.clone());
+        if database::tenant(db.0).is_some() {
+            // The next check ends a script that was cut off here.
+            let _ = fuel::catch(|| {
+                self.stage.look(&mut |view| who = name_of(&view, db).unwrap_or_default())
+            });
+        }
+        self.stage.log(who.as_deref(), level, text);
     }
 
     fn permits(&mut self, argv: Argv<'_>) -> Option<bool> {
-        self.calls.permits(self.stage, argv)
+        fuel::catch(|| self.calls.permits(self.stage, argv)).unwrap_or_default()
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Proto, Writer};
-use cairn_protocol::{Cause, WireError};
+use cairn_protocol::{Cause, WireError, fuel};
 use cairn_store::{Db, Store, StoreError};
 
 use crate::base::effects::Effects;
@@ -169,14 +169,23 @@ impl Engine {
     ) -> Result<Option<Shortage>, Fatal> {
         let damage = |source| Fatal { command: "exec", source };
         let (mut baseline, mut reply) = (Baseline::default(), Vec::new());
-        for (op, at) in ops.filter(|(op, _)| op.command.spec().answered_by != AnsweredBy::Read) {
+        for (op, at) in ops {
+            fuel::check()?;
+            fuel::keep(reply.len());
+            reply.clear();
+            if op.command.spec().answered_by == AnsweredBy::Read {
+                // A read counts only by its time and its reply.
+                if fuel::is_bounded() {
+                    self.apply(&op, &at, &mut Writer::new(&mut reply, Proto::Resp2))?;
+                }
+                continue;
+            }
             let (db, adds) = (Db(op.db), Adds::of(op.command.spec(), Db(op.db), op.argv()));
             baseline.note(self, db, adds).map_err(damage)?;
             if let Some(shard) = baseline.shard.as_mut().filter(|_| op.has_staged()) {
                 // Its long arguments are part of what it adds.
                 shard.held_bytes = shard.held_bytes.saturating_sub(self.staged_bytes(&op));
             }
-            reply.clear();
             self.apply(&op, &at, &mut Writer::new(&mut reply, Proto::Resp2))?;
             if let Some(shortage) = Shortage::in_reply(self, &reply) {
                 return Ok(Some(Shortage { spoils_trial: !refuses_whole, ..shortage }));
@@ -187,6 +196,7 @@ impl Engine {
                 return Ok(Some(shortage));
             }
         }
+        fuel::keep(reply.len());
         baseline.overshot(&self.store).map_err(damage)
     }
 }

@@ -1,11 +1,14 @@
 //! What our functions and the machine that runs a script know in common.
 
+use std::collections::BTreeMap;
+
 use mlua::{Function, Lua};
 use parking_lot::Mutex;
 
 use cairn_protocol::resp::Proto;
 
 use super::host;
+use super::json::Settings;
 use super::random::Random;
 use super::thrown::Thrown;
 
@@ -30,6 +33,12 @@ struct State {
     registered: Vec<Registered>,
     proto: Proto,
     random: Random,
+    /// The user whose scripts run; empty for all who may do everything.
+    user: Vec<u8>,
+    /// The generators of users whose scripts have set a seed.
+    seeded: BTreeMap<Vec<u8>, Random>,
+    /// The settings of users whose scripts have changed those of `cjson`.
+    json: BTreeMap<Vec<u8>, Settings>,
 }
 
 /// What nobody caught, as the error handler found it.
@@ -58,6 +67,9 @@ impl Context {
             registered: Vec::new(),
             proto: Proto::Resp2,
             random: Random::default(),
+            user: Vec::new(),
+            seeded: BTreeMap::new(),
+            json: BTreeMap::new(),
         };
         Context { state: Mutex::new(state), memory_limit_bytes }
     }
@@ -136,6 +148,11 @@ impl Context {
         true
     }
 
+    /// The bytes that the names and descriptions of these functions take outside of Lua.
+    pub(super) fn registered_bytes(&self) -> usize {
+        self.state.lock().registered.iter().map(|it| it.function.heap_bytes()).sum()
+    }
+
     /// What was registered since this was asked last.
     pub(super) fn take_registered(&self) -> Vec<Registered> {
         std::mem::take(&mut self.state.lock().registered)
@@ -151,7 +168,27 @@ impl Context {
     }
 
     pub(super) fn with_random<R>(&self, f: impl FnOnce(&mut Random) -> R) -> R {
-        f(&mut self.state.lock().random)
+        let State { seeded, user, random, .. } = &mut *self.state.lock();
+        f(seeded.get_mut(user).unwrap_or(random))
+    }
+
+    pub(super) fn set_random(&self, random: Random) {
+        let State { seeded, user, .. } = &mut *self.state.lock();
+        seeded.insert(user.clone(), random);
+    }
+
+    pub(super) fn json(&self) -> Settings {
+        let state = self.state.lock();
+        state.json.get(&state.user).copied().unwrap_or_default()
+    }
+
+    pub(super) fn set_json(&self, settings: Settings) {
+        let State { json, user, .. } = &mut *self.state.lock();
+        json.insert(user.clone(), settings);
+    }
+
+    pub(super) fn set_user(&self, user: &[u8]) {
+        user.clone_into(&mut self.state.lock().user);
     }
 
     /// Does `f` without Lua's memory limit, which costs more than what `f` does, if the state is far

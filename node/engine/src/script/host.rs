@@ -64,7 +64,7 @@ pub(super) fn ask<R>(question: impl FnOnce(&mut dyn Host) -> R) -> mlua::Result<
 pub(super) fn command(call: &Call<'_>, raise: bool) -> mlua::Result<Value> {
     let Call { lua, context, args } = call;
     LENT.with(|Lent(host, Buffers { arguments, reply })| {
-        if let Err(error) = arguments.fill(args) {
+        if let Err(error) = arguments.fill(args, context) {
             return if raise { Err(error) } else { Thrown::of(&error).into_value(lua) };
         }
         reply.clear();

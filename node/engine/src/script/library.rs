@@ -31,7 +31,7 @@ pub(super) fn register(call: &Call<'_>) -> mlua::Result<()> {
     if !call.context.register(registered) {
         return Err(refuse("Function already exists in the library"));
     }
-    Ok(())
+    call.context.room_for(call.context.registered_bytes())
 }
 
 fn registered(

@@ -18,14 +18,20 @@ use super::sandbox::{Sandbox, compile, message};
 use super::thrown::Thrown;
 use super::{Host, Library, Script, Sha, shebang};
 
-/// After how many instructions a script is looked at, and after how many looks the host is asked whether
-/// it may go on.
-const INSTRUCTIONS: u32 = 1000;
+/// How often the host is asked whether a script may go on.
+#[derive(Clone, Copy)]
+struct Pace {
+    /// Instructions between two looks at a script. The host is asked at one of [`LOOKS`].
+    instructions: u32,
+    /// With so much memory in use one instruction may take long: joining two strings of megabytes is one.
+    heavy_bytes: usize,
+    /// Instructions between two questions then.
+    heavy_instructions: u32,
+}
+
+const USUAL: Pace = Pace { instructions: 1000, heavy_bytes: 4 << 20, heavy_instructions: 50 };
+const STRICT: Pace = Pace { instructions: 100, heavy_bytes: 1 << 20, heavy_instructions: 25 };
 const LOOKS: u32 = 8;
-/// After how many instructions the host is asked while the script holds so much that one may take long:
-/// joining two strings of megabytes is one.
-const HEAVY_INSTRUCTIONS: u32 = 50;
-const HEAVY_BYTES: usize = 4 << 20;
 /// Compiled scripts, and loaded libraries, that a machine keeps. More are compiled again.
 const KEPT: usize = 1024;
 /// More keys and arguments are handed to Lua in tables: its stack has room for some 8000.
@@ -42,6 +48,11 @@ pub struct Machine {
     scripts: BTreeMap<Sha, LuaFunction>,
     libraries: BTreeMap<Sha, Vec<Registered>>,
     buffers: RefCell<Buffers>,
+    pace: Pace,
+    /// The bytes that `libraries` take outside of Lua.
+    registered_bytes: usize,
+    /// The bytes in use after the last [`Machine::tidy`] that collected.
+    tidy_bytes: usize,
 }
 
 /// What is run: a script, or a function of a library with keys and arguments of its own.
@@ -70,14 +81,43 @@ impl Machine {
     /// When there is no memory for the state.
     #[must_use]
     pub fn new(memory_limit_bytes: usize) -> Machine {
-        Machine::build(memory_limit_bytes).expect("an empty Lua state")
+        Machine::build(memory_limit_bytes, USUAL).expect("an empty Lua state")
     }
 
-    fn build(memory_limit_bytes: usize) -> mlua::Result<Machine> {
+    /// The same for scripts with a time limit. Their host is asked more often.
+    pub(crate) fn strict(memory_limit_bytes: usize) -> Machine {
+        Machine::build(memory_limit_bytes, STRICT).expect("an empty Lua state")
+    }
+
+    /// Makes it as new.
+    pub(crate) fn reset(&mut self) {
+        *self = Machine::build(self.memory_limit_bytes(), self.pace).expect("an empty Lua state");
+    }
+
+    pub(crate) fn memory_limit_bytes(&self) -> usize {
+        self.context.memory_limit_bytes
+    }
+
+    /// Says whose scripts come next.
+    pub(crate) fn set_user(&self, user: &[u8]) {
+        self.context.set_user(user);
+    }
+
+    /// Collects garbage if there may be much, for a machine that may rest for long. Returns the bytes in use.
+    pub(crate) fn tidy(&mut self) -> usize {
+        if self.lua.used_memory() > 2 * self.tidy_bytes + (256 << 10) {
+            // An error leaves garbage for the next collection.
+            let _ = self.lua.gc_collect();
+            self.tidy_bytes = self.lua.used_memory();
+        }
+        self.lua.used_memory() + self.registered_bytes
+    }
+
+    fn build(memory_limit_bytes: usize, pace: Pace) -> mlua::Result<Machine> {
         let context = Arc::new(Context::new(memory_limit_bytes));
         let (lua, sandbox) = Sandbox::new(&context)?;
         let names = Names::new(&lua)?;
-        watch(&lua, &context, INSTRUCTIONS)?;
+        watch(&lua, &context, pace, false)?;
         lua.gc_collect()?;
         lua.set_memory_limit(memory_limit_bytes)?;
         Ok(Machine {
@@ -88,6 +128,9 @@ impl Machine {
             scripts: BTreeMap::new(),
             libraries: BTreeMap::new(),
             buffers: RefCell::default(),
+            pace,
+            registered_bytes: 0,
+            tidy_bytes: 0,
         })
     }
 
@@ -117,10 +160,12 @@ impl Machine {
     /// Lets go of what is kept when there is much of it, or when memory is short for `bytes` of source.
     fn make_room(&mut self, bytes: usize) {
         // Compiled code takes several times its source.
-        let short = self.lua.used_memory() + 16 * bytes > self.context.memory_limit_bytes / 2;
+        let short = self.lua.used_memory() + self.registered_bytes + 16 * bytes
+            > self.context.memory_limit_bytes / 2;
         if self.scripts.len() + self.libraries.len() >= KEPT || short {
             self.scripts.clear();
             self.libraries.clear();
+            self.registered_bytes = 0;
             // An error leaves garbage for the next collection.
             let _ = self.lua.gc_collect();
         }
@@ -190,6 +235,8 @@ impl Machine {
         if registered.is_empty() {
             return Err("ERR No functions registered".to_owned());
         }
+        self.registered_bytes +=
+            registered.iter().map(|it| it.function.heap_bytes()).sum::<usize>();
         self.libraries.insert(library.sha, registered.clone());
         Ok(registered)
     }
@@ -324,8 +371,7 @@ impl Machine {
         if self.context.has_panicked() {
             out.truncate(start);
             line(out, b'-', self.context.ending().unwrap_or_default().as_bytes());
-            *self = Machine::new(self.context.memory_limit_bytes);
-            return;
+            return self.reset();
         }
         self.buffers.get_mut().trim();
         if self.lua.used_memory() > self.context.memory_limit_bytes / 2 {
@@ -353,12 +399,13 @@ fn list(lua: &Lua, strings: Argv<'_>) -> mlua::Result<Table> {
 }
 
 /// Has the host asked now and then, whatever the script does. Coroutines inherit it.
-fn watch(lua: &Lua, context: &Arc<Context>, instructions: u32) -> mlua::Result<()> {
+fn watch(lua: &Lua, context: &Arc<Context>, pace: Pace, was_heavy: bool) -> mlua::Result<()> {
+    let instructions = if was_heavy { pace.heavy_instructions } else { pace.instructions };
     let (context, looks) = (Arc::clone(context), AtomicU32::new(0));
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), move |lua, _| {
-        let heavy = lua.used_memory() > HEAVY_BYTES;
-        if heavy != (instructions == HEAVY_INSTRUCTIONS) {
-            watch(lua, &context, if heavy { HEAVY_INSTRUCTIONS } else { INSTRUCTIONS })?;
+        let heavy = lua.used_memory() > pace.heavy_bytes;
+        if heavy != was_heavy {
+            watch(lua, &context, pace, heavy)?;
         }
         if heavy || looks.fetch_add(1, Ordering::Relaxed) % LOOKS == LOOKS - 1 {
             context.check()?;

@@ -6,7 +6,7 @@
 //!
 //! What a script can do to the machine is bounded: its memory by the limit it was made with, its time
 //! by the host, whom every loop asks, its depth by Lua and by the libraries. A script leaves nothing
-//! behind that the next could see.
+//! behind but its seed and the settings of `cjson`, and these only for scripts of the same user.
 
 mod bits;
 mod context;
@@ -134,4 +134,11 @@ pub struct Function {
     pub description: Option<Vec<u8>>,
     /// What it was registered with.
     pub flags: Flags,
+}
+
+impl Function {
+    /// About the bytes that it takes.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        size_of::<Function>() + self.name.len() + self.description.as_ref().map_or(0, Vec::len)
+    }
 }

@@ -20,8 +20,8 @@ impl Random {
         (self.0 >> 17) as u32
     }
 
-    fn seed(&mut self, seed: i32) {
-        self.0 = u64::from(seed as u32) << 16 | 0x330e;
+    fn of(seed: i32) -> Random {
+        Random(u64::from(seed as u32) << 16 | 0x330e)
     }
 }
 
@@ -52,6 +52,6 @@ pub(super) fn random(call: &Call<'_>) -> mlua::Result<f64> {
 
 pub(super) fn seed(call: &Call<'_>) -> mlua::Result<()> {
     let seed = call.integer(1)? as i32;
-    call.context.with_random(|random| random.seed(seed));
+    call.context.set_random(Random::of(seed));
     Ok(())
 }

@@ -91,7 +91,7 @@ pub(super) struct Arguments {
 
 impl Arguments {
     /// Takes strings and numbers; false at anything else.
-    pub(super) fn fill(&mut self, args: &MultiValue) -> mlua::Result<()> {
+    pub(super) fn fill(&mut self, args: &MultiValue, context: &Context) -> mlua::Result<()> {
         self.bytes.clear();
         self.ends.clear();
         if args.is_empty() {
@@ -111,6 +111,8 @@ impl Arguments {
                     return Err(refuse(text));
                 }
             }
+            // The same long string may be given thousands of times.
+            context.room_for(self.bytes.len() / 2)?;
             self.ends.push(self.bytes.len());
         }
         Ok(())
@@ -184,7 +186,7 @@ fn set_repl(call: &Call<'_>) -> mlua::Result<()> {
 
 fn acl_check_cmd(call: &Call<'_>) -> mlua::Result<bool> {
     let mut arguments = Arguments::default();
-    arguments.fill(&call.args)?;
+    arguments.fill(&call.args, call.context)?;
     let argv: Vec<&[u8]> = arguments.iter().collect();
     let permitted = host::ask(|host| host.permits(Argv::from(&argv[..])))?;
     permitted.ok_or_else(|| refuse("Invalid command passed to redis.acl_check_cmd()"))

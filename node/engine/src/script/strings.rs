@@ -232,6 +232,7 @@ pub(super) fn rep(call: &Call<'_>) -> mlua::Result<LuaString> {
     let times = usize::try_from(times).unwrap_or(0);
     let len = text.len().saturating_mul(times);
     call.context.room_for(len)?;
-    call.context.spent(len)?;
-    call.lua.create_string(if len == 0 { Vec::new() } else { text.repeat(times) })
+    let repeated =
+        call.lua.create_string(if len == 0 { Vec::new() } else { text.repeat(times) })?;
+    call.context.spent(len).map(|()| repeated)
 }

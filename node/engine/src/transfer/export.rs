@@ -51,7 +51,8 @@ pub fn export(
     let mut writer = FileWriter::begin(about, &mut out);
     let mut done = Exported::default();
     // All shards have all of them.
-    let codes: BTreeSet<_> = shards.iter().flat_map(|(view, _)| library_codes(*view)).collect();
+    let codes: BTreeSet<_> =
+        shards.iter().flat_map(|(view, _)| library_codes(*view, Db::STAGE)).collect();
     for code in codes {
         writer.library(&code, &mut out);
         done.libraries += 1;
@@ -63,7 +64,9 @@ pub fn export(
         let listed = shard.0.databases(0, &mut |db, view| {
             match view.role(db)? {
                 _ if !db.is_in_table() || !shard.1.shows_family(db) => {}
-                Some(Role::Plain) => all.push((db, shard)),
+                Some(Role::Plain) if !cairn_protocol::database::is_hidden(db.0) => {
+                    all.push((db, shard))
+                }
                 Some(Role::Base) => {}
                 _ => done.left_out += 1,
             }

@@ -1,5 +1,6 @@
 //! Texts gathered before it is known how many they are, in one buffer.
 
+use cairn_protocol::fuel;
 use cairn_protocol::resp::Writer;
 use cairn_store::Value;
 
@@ -12,6 +13,7 @@ pub(crate) struct Gathered {
 
 impl Gathered {
     pub(crate) fn push(&mut self, text: &[u8]) {
+        fuel::burn_bytes(text.len());
         self.bytes.extend_from_slice(text);
         self.ends.push(self.bytes.len());
     }
@@ -29,6 +31,7 @@ impl Gathered {
 
     pub(crate) fn get(&self, index: usize) -> &[u8] {
         let start = if index == 0 { 0 } else { self.ends[index - 1] };
+        fuel::burn_bytes(self.ends[index] - start);
         &self.bytes[start..self.ends[index]]
     }
 

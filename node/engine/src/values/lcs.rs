@@ -35,6 +35,7 @@ pub(crate) fn length(a: &[u8], b: &[u8]) -> usize {
 fn solve(a: &[u8], b: &[u8], mut skip_a: impl FnMut(usize, usize)) -> usize {
     let mut row = vec![0u32; b.len()];
     for (i, &x) in a.iter().enumerate() {
+        cairn_protocol::fuel::burn(1 + b.len() / 16);
         let (mut diagonal, mut left) = (0, 0);
         for (j, (&y, cell)) in b.iter().zip(&mut row).enumerate() {
             let above = *cell;

@@ -30,7 +30,7 @@ impl Asker<'_> {
         matches!(spec.id, CommandId::Keys | CommandId::DbSize)
             && !self.takes_stale
             && !self.means_led_here
-            && self.shards.first().replica().read().store().has_fourth_engine()
+            && self.shards.first().replica().read_data().store().has_fourth_engine()
     }
 
     /// Asks all shards of database 0, until their replies have each slot once.

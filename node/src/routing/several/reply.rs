@@ -57,7 +57,7 @@ pub async fn take_lane(
     for (at, read) in deferred {
         replies.extend_from_slice(&known[from..at]);
         from = at;
-        let is_silent = read.silent;
+        let (is_silent, _turn) = (read.silent, read.turn().await);
         let reply = tokio::task::spawn_blocking(move || read.run_whole()).await;
         if !is_silent {
             replies.extend_from_slice(&reply.map_err(|_| Lost)?);

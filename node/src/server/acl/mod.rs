@@ -105,7 +105,7 @@ impl Acl {
         let in_memory = self.kept.read().rules.as_ref().map(|all| all.get(name).cloned());
         let rules = in_memory.unwrap_or_else(|| match view {
             Some(view) => records::rules(view, name),
-            None => records::rules(self.first.get()?.upgrade()?.read().store().view(), name),
+            None => records::rules(self.first.get()?.upgrade()?.read_data().store().view(), name),
         });
         let user = rules.map(|rules| {
             let same = known.filter(|(known, _)| *known == rules);
@@ -131,7 +131,7 @@ impl Acl {
         let (mut rules, mut cursor) = (Rules::new(), 0);
         while let Some(first) = self.first.get().and_then(Weak::upgrade) {
             let most = IN_MEMORY_MAX as usize;
-            cursor = records::read_some(first.read().store().view(), cursor, most, &mut rules);
+            cursor = records::read_some(first.read_data().store().view(), cursor, most, &mut rules);
             if cursor == 0 {
                 break;
             }
@@ -232,7 +232,7 @@ pub fn follow(shared: &Shared) {
         false => IN_MEMORY_MAX_BESIDE_OLDER,
     };
     let found = {
-        let engine = first.read();
+        let engine = first.read_data();
         let view = engine.store().view();
         let found = records::changes(view);
         shared.acl.own_changes.fetch_max(found, Ordering::Relaxed);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_engine::names;
 use cairn_protocol::WireError;
 use cairn_protocol::cluster::pubsub::Subject;
 use cairn_protocol::command::{CommandId, Spec, describe, help};
@@ -94,7 +95,8 @@ pub(super) fn answer(
 pub(in crate::server) fn answer_script(
     shared: &Arc<Shared>,
     replica: &Replica,
-    (spec, argv): (&'static Spec, Argv<'_>),
+    (spec, db, argv): (&'static Spec, cairn_store::Db, Argv<'_>),
+    user: Option<&[u8]>,
     proto: Proto,
 ) -> Option<Vec<u8>> {
     let mut out = Vec::new();
@@ -114,12 +116,22 @@ pub(in crate::server) fn answer_script(
         Some(Ok(_)) => Ok(false),
         Some(Err(refusal)) => Err(refusal),
         None => {
+            let number_of = |name: &[u8]| {
+                names::number_of(&replica.read_data().store().view(), name).map(|db| db.0)
+            };
+            // A user that has just been deleted is told nothing.
+            let user = match user {
+                Some(name) => {
+                    Some(shared.acl.user(name, &shared.config.get())?.with_numbers(number_of))
+                }
+                None => None,
+            };
             let caller = Caller {
                 shared,
                 names: Names::default(),
                 is_direct: false,
-                user: None,
-                tenant: None,
+                user: user.as_deref(),
+                tenant: cairn_protocol::database::tenant(db.0),
             };
             answer(&caller, spec, argv, &mut w)
         }

@@ -373,7 +373,7 @@ fn replica_with(cx: &Context<'_>, slot: SlotId) -> Option<std::sync::Arc<Replica
 
 fn count_keys(cx: &Context<'_>, slot: SlotId) -> Result<i64, WireError> {
     let Some(replica) = replica_with(cx, slot) else { return Ok(0) };
-    let count = replica.read().store().view().slot_len(Db(0), slot);
+    let count = replica.read_data().store().view().slot_len(Db(0), slot);
     let count = count.map_err(|damage| WireError::Corrupt(damage.to_string()))?;
     Ok(i64::try_from(count).unwrap_or(i64::MAX))
 }
@@ -381,7 +381,7 @@ fn count_keys(cx: &Context<'_>, slot: SlotId) -> Result<i64, WireError> {
 fn keys_in(cx: &Context<'_>, slot: SlotId, most: usize) -> Result<Vec<Vec<u8>>, WireError> {
     let (mut keys, from) = (Vec::new(), cursor_at(u64::from(slot.get()), 0));
     let Some(replica) = replica_with(cx, slot).filter(|_| most > 0) else { return Ok(keys) };
-    let engine = replica.read();
+    let engine = replica.read_data();
     let scanned = engine.store().view().scan(Db(0), from, &mut |record| {
         let key = record.key()?;
         let is_there = slot_of(&key) == slot;

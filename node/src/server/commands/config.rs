@@ -25,7 +25,7 @@ pub(super) fn get(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
     let patterns: Vec<&[u8]> = argv.iter().skip(2).collect();
     let mut found = cx.shared.config.matching(&patterns);
     let (limits, memory) = {
-        let engine = cx.shared.first_replica().read();
+        let engine = cx.shared.first_replica().read_data();
         (*engine.limits(), engine.store().limit_bytes())
     };
     for (name, value) in &mut found {
@@ -93,7 +93,7 @@ pub(super) fn set(
             }
             Some((number, limit)) => {
                 let is_known = number < FIRST_LATE_LIMIT
-                    || cx.shared.first_replica().read().store().fills_limit();
+                    || cx.shared.first_replica().read_data().store().fills_limit();
                 if !is_known {
                     let reason = "all nodes of the cluster must have been upgraded before";
                     return Err(refused(pair[0], reason.to_owned()));
@@ -149,7 +149,7 @@ fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
         return refuse("argument must be a memory value".to_owned());
     };
     let (limit, usage, most) = {
-        let engine = cx.shared.first_replica().read();
+        let engine = cx.shared.first_replica().read_data();
         let store = engine.store();
         (store.limit_bytes(), store.usage(), store.capacity_bytes_max())
     };

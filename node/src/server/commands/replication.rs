@@ -13,7 +13,7 @@ use crate::shard::replica::{GroupMember, Role};
 /// need a master everywhere.
 pub(super) fn role(cx: &mut Context<'_>, w: &mut Writer<'_>) {
     let replica = cx.shared.first_replica();
-    let offset = i64::try_from(replica.read().store().applied().1.0).unwrap_or(i64::MAX);
+    let offset = i64::try_from(replica.read_data().store().applied().1.0).unwrap_or(i64::MAX);
     let (role, members) = (replica.role(), replica.members());
     let is_master = match cx.session.is_direct {
         true => leads_something(cx.shared),

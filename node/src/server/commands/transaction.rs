@@ -58,7 +58,7 @@ pub(super) fn watch(
     let names: Vec<&[u8]> = argv.iter().skip(1).collect();
     for names in names.chunks(KEYS_AT_ONCE) {
         // While this is held nothing is applied: each change is before the watch or is seen by it.
-        let engine = replica.read();
+        let engine = replica.read_to_watch();
         let watching = cx
             .session
             .watching

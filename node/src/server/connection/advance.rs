@@ -33,6 +33,12 @@ pub(super) const SUBMIT_BYTES: usize = 1 << 20;
 const SCARCE_WRITES: u32 = 8;
 const SCARCE_BYTES: usize = 8 << 10;
 
+/// The bytes that a batch holds. One that fills its tenant's turn counts as full.
+#[inline]
+pub(super) fn weight_bytes(batch: &Batch) -> usize {
+    if batch.fills_turn() { SUBMIT_BYTES } else { batch.held_bytes() }
+}
+
 /// The state shared by all requests of one [`Connection::advance`].
 struct Pass<'g, 'r> {
     run: Run<'g>,
@@ -174,7 +180,7 @@ impl Connection {
             let mut batch = self.open_batch(scratch);
             batch.push_read(spec, self.session.db, argv, silent);
             return Ok(
-                (batch.held_bytes() >= SUBMIT_BYTES || pass.is_exact).then_some(Next::Submit)
+                (weight_bytes(&batch) >= SUBMIT_BYTES || pass.is_exact).then_some(Next::Submit)
             );
         }
         // The next key of database 0 is mostly another shard's.
@@ -254,7 +260,7 @@ impl Connection {
         if self.thread.shared.scrubbing.trusted.load(Ordering::Relaxed) {
             return None;
         }
-        let engine = self.replica()?.read();
+        let engine = self.replica()?.read_data();
         let found = keys::keys_of(spec, argv).find_map(|position| {
             let key = engine.hash(&argv[position]);
             engine.store().get(Db(db), &key).err()
@@ -278,7 +284,7 @@ impl Connection {
             false => batch.push_write(spec, db, argv, silent),
         }
         batch.name_last(self.session.once);
-        batch.held_bytes()
+        weight_bytes(&batch)
     }
 
     /// Whether the pending batch, which holds so many bytes, should not be wider where there is
@@ -295,7 +301,7 @@ impl Connection {
     fn may_serve_others(&self, spec: &'static Spec, argv: Argv<'_>) -> bool {
         let Some(replica) = self.replica() else { return false };
         let (waiters, db) = (&replica.waiters, self.session.db);
-        !waiters.is_idle() && waiters.may_be_served_by(&replica.read(), spec, db, argv)
+        !waiters.is_idle() && waiters.may_be_served_by(&replica.read_data(), spec, db, argv)
     }
 
     /// Whether the reply to the next command of the pending batch is never made. Where data are spread it is,

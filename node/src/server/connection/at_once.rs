@@ -90,6 +90,6 @@ impl Connection {
         let Some(op) = op.filter(|op| is_plain && op.command.spec().is_write()) else {
             return false;
         };
-        replica.waiters.finds_at_once(&replica.read(), &op, replica.wall_ms())
+        replica.waiters.finds_at_once(&replica.read_data(), &op, replica.wall_ms())
     }
 }

@@ -62,7 +62,7 @@ impl Connection {
         let pinned = right.and_then(|(replica, right)| {
             let pinned = replica.pin(&self.thread.stats).touching(self.session.touch);
             // What has gone to another shard since is read there.
-            let is_here = !replica.read().lacks(spec, Db(self.session.db), argv);
+            let is_here = !replica.read_data().lacks(spec, Db(self.session.db), argv);
             (is_here && right.holds(replica)).then_some(pinned)
         });
         let Some(pinned) = pinned else {
@@ -106,7 +106,7 @@ impl Connection {
         &self,
         read: PinnedRead,
     ) -> (Arc<PinnedRead>, (Vec<u8>, Option<Lent>)) {
-        let start = clock::now();
+        let (_turn, start) = (read.turn().await, clock::now());
         let (read, (reply, effects, lent)) = run_long(read, &self.thread).await;
         self.thread.stats.count_effects(&effects);
         note_failure(&self.thread, read.spec(), &reply);

@@ -46,7 +46,7 @@ pub(crate) fn is_needed(
 
 /// How many of so many keys find room to be deleted together, as far as this node's pool tells.
 fn fitting(replica: &Replica, mut count: usize) -> usize {
-    let engine = replica.read();
+    let engine = replica.read_data();
     let demand = |count| Estimate::of_deletes(count as u64).demand(engine.store());
     while count > 0 && !room::takes(engine.store(), &demand(count), Spare::AChange) {
         count /= 2;

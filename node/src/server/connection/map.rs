@@ -115,7 +115,7 @@ impl Connection {
         let (mapped, db) = (&self.thread.shared.mapped, Db(self.session.db));
         let still_holds = || right.is_none_or(|right| right.holds(replica));
         let (pool, now_ms) = {
-            let engine = replica.read();
+            let engine = replica.read_data();
             let now_ms = replica.wall_ms().max(engine.store().clock_ms());
             // STRLEN counts the key as used, and knows whether this shard still has it.
             let (words, at) = ([&b"STRLEN"[..], key], At { now_ms, seed: 0 });
@@ -152,7 +152,7 @@ impl Connection {
     ) -> Result<Look, Refusal> {
         let (pinned, db) = (replica.pin(&self.thread.stats), Db(self.session.db));
         let is_here = {
-            let engine = replica.read();
+            let engine = replica.read_data();
             engine.store().uuid() == pool && engine.has(db, key)
         };
         let (id, len_bytes) = match find(&pinned.view(), db, key, now_ms) {
@@ -173,10 +173,10 @@ impl Connection {
     /// Mapped values share the memory limit with the data, and the open files with the clients.
     fn reserve(&self, source: Source, len_bytes: u64) -> Result<Arc<MappedValue>, String> {
         let (shared, settings) = (&self.thread.shared, self.thread.settings());
-        let used = |router: &Arc<Router>| router.replica().read().store().usage().live_bytes;
+        let used = |router: &Arc<Router>| router.replica().read_data().store().usage().live_bytes;
         let limit_bytes = match shared.shards.is_spread() {
             true => settings.memory.unwrap_or_default(),
-            false => shared.first_replica().read().store().limit_bytes(),
+            false => shared.first_replica().read_data().store().limit_bytes(),
         };
         let bytes = limit_bytes.saturating_sub(shared.shards.here().iter().map(used).sum());
         let files = settings.maxclients.saturating_sub(shared.clients.len() as u64);

@@ -5,12 +5,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
-use cairn_engine::{At, Engine, Prefetch, fetch_members, member_of};
+use cairn_engine::{At, Prefetch, fetch_members, member_of};
 use cairn_protocol::WireError;
 use cairn_protocol::command::{AnsweredBy, Spec, resolve};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Key};
-use parking_lot::RwLockReadGuard;
 
 use super::tally::{note_call, note_failure};
 use super::{Connection, Requests};
@@ -20,11 +19,11 @@ use crate::raft::lease::Lease;
 use crate::server::commands::session::Session;
 use crate::server::connection::thread::{Scratch, Thread};
 use crate::shard::batch::{Ran, first_key, is_long};
-use crate::shard::replica::Replica;
+use crate::shard::replica::{DataGuard, Replica};
 
 /// Reads that run under one hold of the shard's lock.
 pub(super) struct Reading<'g> {
-    pub(super) engine: RwLockReadGuard<'g, Engine>,
+    pub(super) engine: DataGuard<'g>,
     pub(super) at: At,
     pub(super) start: Instant,
     /// Where their replies begin.
@@ -114,7 +113,7 @@ impl Run<'_> {
         }
         let Some(replica) = self.replica else { return false };
         let Some(right) = Right::of(replica, session) else { return false };
-        let engine = replica.read();
+        let engine = replica.read_data();
         // What the shard's clock has seen it never forgets, whatever the machine's says.
         let now_ms = replica.wall_ms().max(engine.store().clock_ms());
         let at = At { now_ms, seed: self.thread.next_seed() };

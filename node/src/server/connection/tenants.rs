@@ -161,7 +161,7 @@ impl Connection {
         let cursor = args.uint()?;
         let count = if args.keyword("COUNT") { args.uint()?.clamp(1, PAGE_MAX) } else { PAGE };
         args.expect_end()?;
-        let (mut users, engine) = (Rules::new(), self.thread.shared.first_replica().read());
+        let (mut users, engine) = (Rules::new(), self.thread.shared.first_replica().read_data());
         let next = records::read_some(engine.store().view(), cursor, count as usize, &mut users);
         let names = users
             .into_iter()

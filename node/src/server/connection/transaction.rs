@@ -27,6 +27,7 @@ use crate::server::clients::queue::{Queue, Watching};
 use crate::server::commands::{self, After};
 use crate::server::connection::thread::Scratch;
 use crate::shard::batch::{Ran, is_long};
+use crate::shard::tenant_turns::Turn;
 
 /// The replies of a transaction's commands that the engine answers.
 #[derive(Default)]
@@ -189,7 +190,7 @@ impl Connection {
         let mut batch = self.open_batch(scratch);
         batch.push_exec(queue.ops(), queue.commands(), silent);
         batch.name_last(self.session.once);
-        batch.held_bytes()
+        super::advance::weight_bytes(&batch)
     }
 
     /// EXEC, when all before it is answered.
@@ -350,7 +351,7 @@ impl Connection {
         let how = (self.session.proto, at);
         let mut parts = None;
         if !queue.is_long(is_long) {
-            let engine = replica.read();
+            let engine = replica.read_data();
             let start = clock::now();
             if is_broken(at.now_ms.max(engine.store().clock_ms())) {
                 return Some(Executed::Broken);
@@ -378,6 +379,7 @@ impl Connection {
             }
             let ops = queue.ops().to_vec();
             let read = move || Parts::read(&ops, how, |op, at, w| pinned.read(op, at, w));
+            let _turn = Turn::to_read(cairn_protocol::database::tenant(self.session.db)).await;
             parts = tokio::task::spawn_blocking(read).await.ok();
             if parts.as_ref().is_some_and(|parts| parts.effects.elsewhere > 0) {
                 return None;

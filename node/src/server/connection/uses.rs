@@ -37,7 +37,7 @@ impl Connection {
             |engine: &Engine| read.any(|db| engine.unlogged_uses(db, now_ms).count() > 0);
         match &run.reading {
             Some(reading) => lacks(&reading.engine),
-            None => lacks(&replica.read()),
+            None => lacks(&replica.read_data()),
         }
     }
 

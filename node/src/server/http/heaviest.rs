@@ -54,7 +54,7 @@ impl Heaviest {
             let (mut looked, mut next) = (0, None);
             let cursor = if replica.shard() == self.shard { self.cursor } else { 0 };
             // Scrubbing tells what is damaged.
-            let _ = replica.read().store().view().databases(cursor, &mut |db, view| {
+            let _ = replica.read_data().store().view().databases(cursor, &mut |db, view| {
                 self.add(db, view)?;
                 looked += 1;
                 next = (looked == DATABASES_A_HOLD).then(|| cursor_of(db) + 1);

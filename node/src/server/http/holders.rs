@@ -84,8 +84,10 @@ impl Holders {
             heaviest.go_on(replicas, AT_ONCE);
             walk.ended = Some(clock::now());
         }
-        let all =
-            replicas.iter().map(|shard| shard.replica().read().store().view().all_keys()).sum();
+        let all = replicas
+            .iter()
+            .map(|shard| shard.replica().read_data().store().view().all_keys())
+            .sum();
         let mut told = walk.whole.as_ref().unwrap_or(&walk.now).told(all);
         told["databases"] = heaviest.told();
         told
@@ -106,7 +108,7 @@ impl Walk {
                 (self.shard, self.db, self.cursor) = (replica.shard(), Db(0), 0);
             }
             let (mut looked, db) = (0, self.db);
-            let engine = replica.read();
+            let engine = replica.read_data();
             let next = engine.store().view().scan(db, self.cursor, &mut |record| {
                 looked += 1;
                 self.now.add(db.0, record)?;

@@ -71,6 +71,13 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
             "No data are lost. If it panicked, report the backtrace in this node's log.",
         );
     }
+    for work in s.long_work.iter().filter(|work| work.is_notable()) {
+        say(
+            if work.millis() >= 1000 { Level::Bad } else { Level::Warning },
+            format!("{work}."),
+            "SCRIPT KILL ends a script. For a tenant, lower TIMELIMIT (CAIRN.TENANT SET) or suspend it.",
+        );
+    }
     if !s.stopped.is_empty() {
         say(
             Level::Bad,

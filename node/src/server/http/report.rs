@@ -232,7 +232,7 @@ fn snapshots(shared: &Shared) -> Vec<Value> {
     here.retain(|shard| !shared.shards.is_spread() || shard.replica().leads());
     let told = here.iter().map(|shard| {
         // A damaged catalogue is told by CAIRN.SNAPSHOT LIST.
-        let all = shard.replica().read().store().snapshots().unwrap_or_default();
+        let all = shard.replica().read_data().store().snapshots().unwrap_or_default();
         let all = all.iter().rev().filter(|snapshot| !snapshot.name.starts_with(MOMENTS));
         let told = all.take(SNAPSHOTS).map(|snapshot| {
             json!({

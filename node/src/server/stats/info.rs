@@ -182,6 +182,8 @@ pub struct Snapshot {
     pub stopped: String,
     /// An operation that was void, and why: the last one of the first shard that has any.
     pub last_voided: String,
+    /// The scripts and long writes that other writes wait for.
+    pub long_work: Vec<crate::shard::replica::LongWork>,
     /// Why nobody should count on this node; None when it is ready.
     pub unready: Option<Unready>,
     /// The longest wait of a write that is not over.
@@ -275,6 +277,7 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
             .iter()
             .find_map(|at| at.replica().last_void())
             .unwrap_or_default(),
+        long_work: shared.shards.here().iter().filter_map(|at| at.replica().long_work()).collect(),
         unready: readiness::unready(shared),
         write_wait_ms: clock::millis(shared.waits.longest(clock::now())),
         troubles: shared.keeper.troubles(),
@@ -311,7 +314,7 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
 }
 
 fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
-    let engine = shared.first_replica().read();
+    let engine = shared.first_replica().read_data();
     let store = engine.store();
     let usage = store.usage();
     snapshot.used_memory = usage.live_bytes;
@@ -355,7 +358,7 @@ fn keys_of(view: &View<'_>, db: Db, now_ms: u64) -> Keys {
 /// The databases that a user with that home sees. A node that has no replica of them knows of no keys.
 pub fn keyspace_at(shared: &Shared, home: Db) -> Vec<Keys> {
     let of_replica = |router: &Arc<Router>| {
-        let engine = router.replica().read();
+        let engine = router.replica().read_data();
         let now_ms = router.replica().wall_ms().max(engine.store().clock_ms());
         let keys = |member| keys_of(&engine.store().view(), home.relative(member), now_ms);
         engine.has(home, b"").then(|| (0..Db::CLASSIC).map(keys).collect())
@@ -368,7 +371,7 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     for router in shared.shards.here().iter().skip(1) {
         let (replica, shard) = (router.replica(), router.replica().shard());
         let lag_entries = from_group(replica, snapshot);
-        let engine = replica.read();
+        let engine = replica.read_data();
         let (store, usage) = (engine.store(), engine.store().usage());
         snapshot.used_memory += usage.live_bytes;
         snapshot.dead_bytes += usage.dead_bytes;
@@ -855,6 +858,14 @@ fn cairn(s: &Snapshot, lines: &mut Lines) {
     lines.field("shards_down", s.troubles.down.len());
     lines.field("shards_short_of_replicas", s.troubles.short.len());
     lines.field("last_voided", plain(&s.last_voided));
+    for work in &s.long_work {
+        let (user, db, command, ms) =
+            (work.user.replace([',', '='], "_"), work.db, work.command, work.millis());
+        lines.field(
+            &format!("long_command{}", work.shard),
+            format!("user={user},db={db},command={command},ms={ms}"),
+        );
+    }
     tls(s, lines);
     peers(s, lines);
 }

@@ -33,7 +33,7 @@ pub fn replica_of(shared: &Shared, db: u64) -> Option<Arc<Replica>> {
 /// The bytes of those data; None without such a replica.
 pub fn bytes_here(shared: &Shared, db: u64) -> Option<u64> {
     let replica = replica_of(shared, db)?;
-    let engine = replica.read();
+    let engine = replica.read_data();
     engine.has(Db(db), b"").then(|| tenant_bytes(&engine.store().view(), Db(db)))
 }
 

@@ -200,7 +200,7 @@ pub fn id_of(shared: &Shared, node: NodeId) -> String {
     match &shared.peers {
         Some(_) => format!("{:016x}{:.24}", node.0, shared.identity.replication_id),
         None => {
-            let uuid = u128::from_be_bytes(shared.first_replica().read().store().uuid());
+            let uuid = u128::from_be_bytes(shared.first_replica().read_data().store().uuid());
             format!("{uuid:032x}{:08x}", node.0)
         }
     }

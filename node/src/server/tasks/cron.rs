@@ -62,7 +62,7 @@ pub fn keep_memory(shared: &Shared, stats: &Stats) {
             settings.memory.unwrap_or(0) / 100 * percent
         }
         ClientMemory::Percent(percent) => {
-            shared.first_replica().read().store().limit_bytes() / 100 * percent
+            shared.first_replica().read_data().store().limit_bytes() / 100 * percent
         }
     };
     if bytes_max > 0 {

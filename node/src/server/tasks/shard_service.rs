@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_protocol::cluster::pubsub::Channel;
+use cairn_protocol::database;
 use tokio::task::JoinSet;
 
 use crate::background::moving::Mover;
@@ -13,14 +14,17 @@ use crate::server::messages::notifications;
 use crate::server::{Shared, acl, commands};
 use crate::shard::replica::Replica;
 
+/// The time limit of a tenant that this node has not heard of yet.
+const UNKNOWN_TIME_LIMIT_MS: u64 = 250;
+
 /// Has a replica go by this node's options, users and subscribers, before clients reach it.
 pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     let settings = shared.config.get();
     replica.set_eviction(settings.eviction());
     replica.scripting.set_busy_after_ms(settings.busy_reply_threshold_ms);
     let counting = Arc::downgrade(shared);
-    replica.scripting.count_receivers_by(Box::new(move |is_sharded, channel| {
-        let channel = Channel { tenant: None, is_sharded, name: channel };
+    replica.scripting.count_receivers_by(Box::new(move |db, is_sharded, channel| {
+        let channel = Channel { tenant: database::tenant(db.0), is_sharded, name: channel };
         counting.upgrade().map_or(0, |shared| shared.pubsub.receivers(channel))
     }));
     let asked = Arc::downgrade(shared);
@@ -30,9 +34,14 @@ pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
             .map_or(Ok(None), |shared| acl::permit(&shared, view, user, command, is_tried))
     }));
     let asked = Arc::downgrade(shared);
-    replica.scripting.ask_server_by(Box::new(move |replica, spec, argv, proto| {
+    replica.scripting.ask_server_by(Box::new(move |replica, command, user, proto| {
         let shared = asked.upgrade()?;
-        commands::answer_script(&shared, replica, (spec, argv), proto)
+        commands::answer_script(&shared, replica, command, user, proto)
+    }));
+    let asked = Arc::downgrade(shared);
+    replica.read().time_limits().find_by(Box::new(move |name| {
+        let user = asked.upgrade().and_then(|shared| shared.acl.user(name, &shared.config.get()));
+        user.and_then(|user| Some(user.tenant()?.time_limit_ms)).unwrap_or(UNKNOWN_TIME_LIMIT_MS)
     }));
     let (asked, monitors) = (Arc::downgrade(shared), Arc::clone(&shared.monitors));
     replica.scripting.monitor_by(Box::new(move || {

@@ -20,7 +20,7 @@ pub enum Part {
 /// An answer before it is cut.
 #[derive(Debug)]
 pub struct Answer {
-    /// Commands that ran.
+    /// Commands that ran; for a tenant, the microseconds that they took.
     pub count: u32,
     /// What it says beside its replies.
     pub flags: u32,

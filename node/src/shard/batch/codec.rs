@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_engine::{At, Effects, Engine, Fatal, Touch, Transaction, is_wide};
-use cairn_protocol::cluster::forward::{BROKEN, Commands, ELSEWHERE, NUMBERED, UNLOGGED};
+use cairn_protocol::cluster::forward::{BROKEN, Commands, ELSEWHERE, NUMBERED, TIMED, UNLOGGED};
 use cairn_protocol::cluster::message::ForwardKind;
 use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
@@ -21,6 +21,7 @@ use cairn_protocol::resp::{Proto, Writer};
 use super::answer::{Answer, Part};
 use super::execute::{Located, lacks, read};
 use super::rehearsed::holds_scripts;
+use crate::ops::clock;
 use crate::raft::runtime::Instant;
 use crate::shard::batch::{
     Batch, Elsewhere, Guard, HOLD_READS, Source, Step, is_brief, seed_of_read, split_off,
@@ -72,7 +73,10 @@ impl Batch {
     /// Whether it is little, and answered as soon as it is agreed on: others may wait for its replies too.
     pub fn is_short(&self) -> bool {
         let is_brief = |spec: &&'static Spec| matches!(spec.effort, Effort::Short | Effort::Lent);
+        // A tenant's other commands may have to wait for their turn.
+        let is_get = |spec: &&'static Spec| spec.effort == Effort::Lent;
         self.split.is_none()
+            && (self.tenant.is_none() || self.commands.iter().all(is_get))
             && !self.wide
             && !self.scripts
             && self.held_bytes() <= SHORT_BYTES
@@ -165,6 +169,7 @@ impl Batch {
         if if is_read { !spec.accepts(op.argv().len()) } else { source == Source::Read } {
             return Err(unreadable(format_args!("{} is no read", spec.name)));
         }
+        self.note_database(op.db);
         if source == Source::Read {
             self.commands.push(spec);
             return Ok(());
@@ -184,6 +189,7 @@ impl Batch {
                 self.commands.push(spec);
                 self.inner_count += 1;
             }
+            self.note_transaction(op.argv().get(1).unwrap_or_default());
         }
         self.commands.push(spec);
         Ok(())
@@ -197,6 +203,18 @@ impl Batch {
     /// # Errors
     /// [`Fatal`], when the store is damaged.
     pub(crate) fn answer_reads(
+        &mut self,
+        engine: &Engine,
+        at: &At,
+        upto: &mut Upto,
+    ) -> Result<bool, Fatal> {
+        let start = self.tenant.is_some().then(clock::now);
+        let answered = self.answer_some_reads(engine, at, upto);
+        self.apply_nanos += start.map_or(0, clock::nanos_since);
+        answered
+    }
+
+    fn answer_some_reads(
         &mut self,
         engine: &Engine,
         at: &At,
@@ -280,11 +298,14 @@ impl Batch {
         may_number: impl FnOnce() -> bool,
         now: Instant,
     ) -> Answer {
-        let (count, ends, deferred) =
+        let (mut count, ends, deferred) =
             (self.commands.len(), self.take_parts(), self.take_deferred());
         let mut parts = VecDeque::new();
         let mut flags = if alone && ends.is_none() { BROKEN } else { 0 };
         flags |= if self.is_unlogged { UNLOGGED } else { 0 };
+        if self.tenant.is_some() {
+            (flags, count) = (flags | TIMED, self.apply_nanos().div_ceil(1000) as usize);
+        }
         if let Elsewhere::Steps(steps) = &self.elsewhere
             && !steps.is_empty()
         {

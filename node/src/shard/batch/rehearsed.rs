@@ -5,13 +5,15 @@
 //! is again what its client sent.
 //!
 //! A batch without scripts has a trial too, if only that can tell whether it stays within the memory limits and the
-//! pool. A step that does not is refused whole: the trial is taken back, and the batch is rehearsed again without it.
+//! pool, or within its [tenant's limits](super::tenant). A step that does not is refused whole: the trial is taken
+//! back, and the batch is rehearsed again without it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_engine::{
     Asks, At, Effects, Engine, Fatal, Kept, PANICKED, Prefetch, Rehearsal, SHORT_REPLY_BYTES,
@@ -20,6 +22,7 @@ use cairn_engine::{
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_protocol::fuel::{self, CutOff};
 use cairn_protocol::op::{OpRef, operations, set_once};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::{Db, StoreError};
@@ -37,6 +40,8 @@ pub(crate) struct Rehearsing<'a> {
     pub(crate) databases: u64,
     /// The newest engine that every member has.
     pub(crate) engine_version: u16,
+    /// For how long a short trial may hold the engine; None in a long one.
+    pub(crate) hold: Option<Duration>,
 }
 
 impl Rehearsing<'_> {
@@ -92,6 +97,8 @@ pub(crate) enum Ending {
     Whole,
     /// With a step that has to be refused. The trial is to be taken back, and the batch rehearsed again.
     Again,
+    /// With a step that needs a long trial.
+    Late,
 }
 
 /// What a batch keeps from one trial to the next.
@@ -105,7 +112,22 @@ pub(super) struct Trial {
     last_step: usize,
     /// The steps that found no room, with what they are answered.
     refused: BTreeMap<usize, WireError>,
+    /// Those of them that have met a limit of their tenant. Their reads are refused too.
+    cut_off: Vec<usize>,
+    /// The time that the writes of its last long trial took.
+    write_nanos: u64,
 }
+
+impl Trial {
+    pub(super) fn cut_off(&mut self, step: usize, refusal: WireError) {
+        self.is_asked_for = true;
+        self.refused.insert(step, refusal);
+        self.cut_off.push(step);
+    }
+}
+
+/// Writes that took so long on trial are applied aside.
+const SLOW_NANOS: u64 = 2_000_000;
 
 /// The answers that a batch's scripts have given on trial.
 #[derive(Debug, Default)]
@@ -192,6 +214,34 @@ impl Batch {
         self.trial.refused.insert(self.trial.last_step, refusal).is_none()
     }
 
+    /// Takes note of what the writes of a long trial took, and taking them back.
+    pub(crate) fn note_long_trial(&mut self, write_nanos: u64, undo_nanos: u64) {
+        self.trial.write_nanos = write_nanos;
+        self.rehearsal_nanos += undo_nanos;
+    }
+
+    /// Whether its trial has shown that applying it takes long.
+    pub(crate) fn was_slow(&self) -> bool {
+        self.trial.write_nanos >= SLOW_NANOS
+    }
+
+    /// Ends a trial whose last step was cut off. The second time all later steps that may be long are refused too, so
+    /// that a batch has few trials.
+    fn end_at(&mut self, why: CutOff, with: &Rehearsing<'_>) -> Ending {
+        let is_late = why == CutOff::Time && with.hold.is_some();
+        let Some(allowance) = self.allowance().filter(|_| !is_late) else { return Ending::Late };
+        let (refusal, meter, last) =
+            (allowance.refusal(why), self.meter(None), self.trial.last_step);
+        let is_hit = |step, op: &OpRef<'_>| {
+            step == last || step > last && !self.trial.cut_off.is_empty() && meter.counts(op)
+        };
+        let steps = self.steps_that_write().map(|(behind, op)| (behind - 1, op));
+        let steps: Vec<usize> =
+            steps.filter_map(|(step, op)| is_hit(step, &op).then_some(step)).collect();
+        steps.into_iter().for_each(|step| self.trial.cut_off(step, refusal.clone()));
+        Ending::Again
+    }
+
     /// Has `note` called with what its scripts read, if they are executed on this node.
     pub fn set_note_read(&mut self, note: Option<NoteRead>) {
         self.note_read = note;
@@ -217,7 +267,9 @@ impl Batch {
     /// # Errors
     /// As [`Rehearsal::execute`]; nothing has changed then.
     pub(crate) fn rehearse(&mut self, with: &mut Rehearsing<'_>, at: &At) -> Result<Ending, Fatal> {
+        let start = clock::now();
         let rehearsed = unless_panic(|| self.rehearse_steps(with, at));
+        self.rehearsal_nanos += clock::nanos_since(start);
         let ended = rehearsed.unwrap_or_else(|source| Err(Fatal { command: "script", source }));
         let refusal = match ended.as_ref().map_err(|fatal| &fatal.source) {
             Err(StoreError::Panicked(_)) => WireError::Static(PANICKED),
@@ -229,7 +281,7 @@ impl Batch {
     }
 
     fn rehearse_steps(&mut self, with: &mut Rehearsing<'_>, at: &At) -> Result<Ending, Fatal> {
-        let start = clock::now();
+        let mut meter = self.meter(with.hold);
         let mut made = Part {
             steps: Vec::with_capacity(self.steps.len()),
             writes: Vec::with_capacity(self.writes.len().min(KEEP_BYTES)),
@@ -251,6 +303,8 @@ impl Batch {
             let at = At { seed: at.seed.wrapping_add(made.write_count.into()), ..*at };
             self.trial.last_step = number;
             let refusal = self.trial.refused.get(&number);
+            let is_cut_off = self.trial.cut_off.contains(&number);
+            let counts = !is_cut_off && meter.counts(&op);
             if refusal.is_none() && !holds_scripts(&op) {
                 if let Some(staged) = self.staged {
                     // Its entry will drop the stage first, too.
@@ -260,7 +314,10 @@ impl Batch {
                     with.stage
                         .try_out(&OpRef::new(spec.id, Db::STAGE.0, Argv::from(&words)), &at)?;
                 }
-                let shortage = with.stage.try_out(&op, &at)?;
+                let shortage = match meter.run(counts, || with.stage.try_out(&op, &at)) {
+                    Ok(shortage) => shortage?,
+                    Err(why) => return Ok(self.end_at(why, with)),
+                };
                 if let Some(refusal) = with.refusal_for(shortage)? {
                     self.refuse_last_step(refusal);
                     return Ok(Ending::Again);
@@ -290,7 +347,12 @@ impl Batch {
             let now_us = with.scripts.moment_us(at.now_ms, clock::wall_us());
             let mut rehearsal =
                 Rehearsal::new(at, with.engine_version).by_clock(now_us).in_buffer(buffer);
-            self.tell(with, &mut rehearsal, &op, refusal, &mut told)?;
+            match meter.run(counts, || {
+                self.tell(with, &mut rehearsal, &op, (refusal, is_cut_off), &mut told)
+            }) {
+                Ok(told) => told?,
+                Err(why) => return Ok(self.end_at(why, with)),
+            }
             let is_transaction = op.command == CommandId::InternalExec;
             let shortage = rehearsal.shortage(with.stage.engine()?.store(), is_transaction)?;
             if let Some(refusal) = with.refusal_for(shortage)? {
@@ -345,7 +407,6 @@ impl Batch {
         self.engine_version = needed;
         self.told = told;
         self.sent = Some(made);
-        self.rehearsal_nanos = clock::nanos_since(start);
         Ok(Ending::Whole)
     }
 
@@ -360,13 +421,13 @@ impl Batch {
     }
 
     /// Executes a script, or a transaction with some, and notes what its client will be told. With a `refusal`
-    /// only its reads are executed.
+    /// only its reads are executed, unless it `is_cut_off`.
     fn tell(
         &self,
         with: &mut Rehearsing<'_>,
         rehearsal: &mut Rehearsal,
         op: &OpRef<'_>,
-        refusal: Option<&WireError>,
+        (refusal, is_cut_off): (Option<&WireError>, bool),
         told: &mut Told,
     ) -> Result<(), Fatal> {
         let Told { replies, ends, steps, .. } = told;
@@ -380,13 +441,17 @@ impl Batch {
         }
         let from = replies.len();
         for part in parts().chain((!is_transaction).then_some(*op)) {
-            match refusal.filter(|_| part.command.spec().answered_by != AnsweredBy::Read) {
+            fuel::check()?;
+            match refusal
+                .filter(|_| is_cut_off || part.command.spec().answered_by != AnsweredBy::Read)
+            {
                 Some(refusal) => {
                     with.drop_stages(rehearsal, &part)?;
                     Writer::new(replies, self.proto).error(refusal);
                 }
                 None => self.tell_one(with, rehearsal, &part, replies)?,
             }
+            fuel::hold(replies.len());
             ends.push(replies.len());
         }
         let (ends, effects) = (first..ends.len(), rehearsal.effects());
@@ -457,7 +522,6 @@ impl Batch {
         (self.write_count, self.inner_count) = (sent.write_count, sent.inner_count);
         (self.staged, self.estimate) = (sent.staged, None);
         self.told.clear();
-        self.rehearsal_nanos = 0;
     }
 
     /// The steps and the writes that its client sent.

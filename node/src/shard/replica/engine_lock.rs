@@ -1,17 +1,25 @@
 //! The lock around a replica's engine. It lets nobody in while an operation lies there half done.
+//!
+//! A long write or trial leaves a stand-in: an engine on a pinned root with the data from before it. Clients read that
+//! meanwhile. It is put up and withdrawn under the write lock, and nobody learns of the write before it is gone.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_engine::Engine;
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use cairn_store::Pin;
+use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// Between two looks whether the engine is whole again.
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
 
+/// An engine or its stand-in, held for reading.
+pub type DataGuard<'g> = MappedRwLockReadGuard<'g, Engine>;
+
 /// An engine and its lock.
 pub(super) struct EngineLock {
     lock: RwLock<Engine>,
+    stand_in: RwLock<Option<Box<(Engine, Pin)>>>,
     /// An operation has failed in its middle. The thread that takes it back may be another one, and a guard cannot
     /// be handed over. This is set and cleared under the write lock.
     is_torn: AtomicBool,
@@ -19,7 +27,11 @@ pub(super) struct EngineLock {
 
 impl EngineLock {
     pub(super) fn new(engine: Engine) -> EngineLock {
-        EngineLock { lock: RwLock::new(engine), is_torn: AtomicBool::new(false) }
+        EngineLock {
+            lock: RwLock::new(engine),
+            stand_in: RwLock::default(),
+            is_torn: AtomicBool::new(false),
+        }
     }
 
     #[inline]
@@ -27,19 +39,83 @@ impl EngineLock {
         self.whole(|| self.lock.read())
     }
 
-    /// The same for a caller that may hold it for reading already.
-    pub(super) fn read_recursive(&self) -> RwLockReadGuard<'_, Engine> {
-        self.whole(|| self.lock.read_recursive())
+    /// The same, or the stand-in.
+    #[inline]
+    pub(super) fn read_data(&self) -> DataGuard<'_> {
+        match self.try_read() {
+            Some(engine) => RwLockReadGuard::map(engine, |engine| engine),
+            None => {
+                // Readers that keep coming must not keep the stand-in from being withdrawn.
+                drop(self.stand_in.read());
+                self.await_data(&|| self.lock.try_read_for(LOOK_AGAIN))
+            }
+        }
     }
 
-    /// The same without a wait.
+    /// The same for a caller that may hold either for reading already.
+    pub(super) fn read_recursive(&self) -> DataGuard<'_> {
+        self.await_data(&|| self.lock.try_read_recursive_for(LOOK_AGAIN))
+    }
+
+    /// The writer that a reader waits for may put up a stand-in at any time.
+    fn await_data<'g>(
+        &'g self,
+        wait: &dyn Fn() -> Option<RwLockReadGuard<'g, Engine>>,
+    ) -> DataGuard<'g> {
+        loop {
+            if let Some(stand_in) = self.stand_in() {
+                return stand_in;
+            }
+            if let Some(engine) = self.whole(wait) {
+                return RwLockReadGuard::map(engine, |engine| engine);
+            }
+        }
+    }
+
+    pub(super) fn stand_in(&self) -> Option<DataGuard<'_>> {
+        let stand_in = self.stand_in.read_recursive();
+        RwLockReadGuard::try_map(stand_in, |it| it.as_ref().map(|it| &it.0)).ok()
+    }
+
+    /// Has `pin` take a root of the engine, or of the stand-in.
+    pub(super) fn pin<T>(&self, pin: impl FnOnce(&mut Engine) -> T) -> T {
+        // Readers get in again after each wait, so that has to outlast them in the end.
+        let mut wait = LOOK_AGAIN;
+        loop {
+            if let Some(stand_in) = &mut *self.stand_in.write() {
+                return pin(&mut stand_in.0);
+            }
+            if let Some(mut engine) = self.whole(|| self.lock.try_write_for(wait)) {
+                return pin(&mut engine);
+            }
+            wait += LOOK_AGAIN;
+        }
+    }
+
+    /// Puts up a stand-in for the engine as it is now, outside of a trial.
+    pub(super) fn put_up_stand_in(&self, engine: &mut Engine) {
+        let stand_in = Box::new(engine.stand_in());
+        *self.stand_in.write() = Some(stand_in);
+    }
+
+    /// Withdraws it once its readers are done. The caller holds the write lock.
+    pub(super) fn withdraw_stand_in(&self) {
+        *self.stand_in.write() = None;
+    }
+
+    /// The engine itself, without a wait.
+    #[inline]
     pub(super) fn try_read(&self) -> Option<RwLockReadGuard<'_, Engine>> {
         self.lock.try_read().filter(|_| !self.is_torn.load(Ordering::Relaxed))
     }
 
-    /// The same, which does not give way to a writer that waits.
-    pub(super) fn try_read_recursive(&self) -> Option<RwLockReadGuard<'_, Engine>> {
-        self.lock.try_read_recursive().filter(|_| !self.is_torn.load(Ordering::Relaxed))
+    /// The same or the stand-in. It does not give way to a writer that waits.
+    pub(super) fn try_read_recursive(&self) -> Option<DataGuard<'_>> {
+        let engine =
+            self.lock.try_read_recursive().filter(|_| !self.is_torn.load(Ordering::Relaxed));
+        engine
+            .map(|engine| RwLockReadGuard::map(engine, |engine| engine))
+            .or_else(|| self.stand_in())
     }
 
     /// Whether a reader gets in within that time.

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use cairn_protocol::ids::{LogIndex, Term};
-use cairn_store::Demand;
+use cairn_store::{Db, Demand};
 use parking_lot::Mutex;
 
 use super::Replica;
@@ -22,6 +22,8 @@ pub(super) struct Progress {
     pub(super) is_halfway: AtomicBool,
     /// What it may take of the pool, aside or not.
     pub(super) demand: Mutex<Demand>,
+    /// The long script or write that other writes wait for.
+    pub(super) long_work: super::long_work::Board,
 }
 
 impl Progress {
@@ -33,6 +35,7 @@ impl Progress {
             is_aside: AtomicBool::new(false),
             is_halfway: AtomicBool::new(false),
             demand: Mutex::default(),
+            long_work: Default::default(),
         }
     }
 }
@@ -70,6 +73,6 @@ impl Replica {
 
     /// Ends the script that takes long, if there is one, as SCRIPT KILL does.
     pub fn end_script(&self) {
-        self.read().running().kill();
+        self.read_data().running().kill(Db(0));
     }
 }

@@ -244,6 +244,7 @@ impl Replica {
             said_full: MessageThrottle::default(),
             eviction: Mutex::default(),
             waiters,
+            turns: Default::default(),
             scripting: Scripting::default(),
             stats,
             upkeep,

@@ -72,11 +72,12 @@ impl Replica {
     /// What is there now, held for a read that takes long and needs no lock; `stats` are the
     /// calling thread's.
     pub fn pin(&self, stats: &Stats) -> PinnedRoot {
-        let mut engine = self.engine.write();
-        let start = clock::now();
-        let pinned = PinnedRoot::of(&mut engine);
-        stats.hold(Hold::Write, clock::nanos_since(start));
-        pinned
+        self.engine.pin(|engine| {
+            let start = clock::now();
+            let pinned = PinnedRoot::of(engine);
+            stats.hold(Hold::Write, clock::nanos_since(start));
+            pinned
+        })
     }
 
     /// Hands the pool what a commit has made durable; false when that was another pool, whose place
@@ -101,6 +102,7 @@ impl Replica {
             "a pool replaced inside an entry"
         );
         let start = clock::now();
+        self.engine.withdraw_stand_in();
         let old = engine.replace_store(store);
         self.pool_room.note(&engine);
         let unused = self.replaced.lock().replace(committer);

@@ -314,6 +314,18 @@ impl Alloc {
         }
     }
 
+    /// One that has the same [usage](Self::usage), and knows no slab.
+    pub(crate) fn stand_in(&self) -> Alloc {
+        let (mem, committed) = (self.mem.clone(), self.committed.clone());
+        Alloc {
+            slabs_in_use: self.slabs_in_use,
+            extents_loaded: self.extents_loaded,
+            dead_bytes: self.dead_bytes,
+            kept_bytes: self.kept_bytes,
+            ..Alloc::new(mem, committed, self.extents(), self.live_bytes, self.capacity_bytes)
+        }
+    }
+
     /// Class and bitmap of a slab in use; `None` of one that is not, or not there.
     ///
     /// # Errors

@@ -64,6 +64,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     const INNER_MAX: usize = WORDS / (K + 2);
 
     fn node(mem: &Mem, at: Offset) -> Result<Node> {
+        cairn_protocol::fuel::burn(1);
         mem.verify(at, NODE_LEN)?;
         let head = crate::heap::head(mem, at)?;
         let leaf = match head.kind {
@@ -338,6 +339,7 @@ pub fn chunk_len(mem: &Mem, at: Offset) -> Result<usize> {
     if len > CHUNK_BYTES {
         return Err(StoreError::corrupt("a chunk longer than any can be", at));
     }
+    cairn_protocol::fuel::burn_bytes(len);
     mem.verify(at, HEADER + len)?;
     Ok(len)
 }

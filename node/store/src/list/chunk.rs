@@ -135,6 +135,7 @@ impl Chunk {
     #[inline]
     pub fn read(mem: &Mem, pointer: u64) -> Result<Chunk> {
         let (at, count) = (pointer & OFFSET_MASK, pointer >> OFFSET_BITS);
+        cairn_protocol::fuel::burn(8);
         mem.verify(at, layout::LEN)?;
         let head = expect(mem, at, kind::LIST_CHUNK, "a chunk of a list")?;
         let word = mem.word(at + layout::PLACE as u64)?;

@@ -570,6 +570,27 @@ impl Store {
         self.pin_root(self.root, self.catalogue)
     }
 
+    /// A handle on the data as they are now, for readers while this one is in a long write. It may be read and pinned
+    /// while the pin lives. It must not be written to, and knows nothing of the pool's slabs.
+    pub fn stand_in(&mut self) -> (Store, Pin) {
+        let pin = self.pin();
+        let heap = Heap::new(self.mem_arc(), self.heap.alloc.stand_in(), self.heap.epoch);
+        let store = Store {
+            heap: Heap { keep_upto: self.heap.keep_upto, ..heap },
+            membership: self.membership.clone(),
+            sealed: Vec::new(),
+            last_seal: self.last_seal.clone(),
+            dead: Dead::default(),
+            committed: self.committed.clone(),
+            pins: self.pins.clone(),
+            fruitless: None,
+            trial: None,
+            entered: None,
+            ..*self
+        };
+        (store, pin)
+    }
+
     /// Holds a root that is sealed: its blocks are not reused while the pin lives.
     pub(crate) fn pin_root(&self, root: u64, catalogue: u64) -> Pin {
         self.pin_at(self.heap.epoch - 1, root, catalogue)

@@ -102,6 +102,7 @@ fn leaf_word(leaf: Offset, index: usize) -> Cell {
 
 #[inline]
 fn leaf_count(mem: &Mem, leaf: Offset) -> Result<usize> {
+    cairn_protocol::fuel::burn(1);
     mem.verify(leaf, LEAF_LEN)?;
     let count = (expect(mem, leaf, kind::LEAF, "a trie leaf")?.count & OWN_MASK) as usize;
     if count <= LEAF_ENTRIES { Ok(count) } else { Err(too_full(leaf, count)) }

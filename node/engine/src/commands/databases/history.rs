@@ -144,7 +144,9 @@ fn free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outcome<u6
     let next = if is_final { MemberNumbers::of(&view, db)?.next(db, own) } else { own };
     let mut member = next.max(Db::CLASSIC);
     // The last number stays free, so that the count never comes round to 0.
-    while !is_final || member + more < MEMBERS - 1 {
+    // The one before it has a tenant's scripts.
+    let end = MEMBERS - 1 - u64::from(cairn_protocol::database::tenant(db.0).is_some());
+    while !is_final || member + more < end {
         if view.role(db.relative(member))?.or(view.role(db.relative(member + more))?).is_none() {
             return Ok(member);
         }

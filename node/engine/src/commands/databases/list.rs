@@ -47,8 +47,11 @@ impl Page<'_> {
                 return Ok(false);
             }
             self.steps += 1;
-            let is_listed =
-                |it: &Facts| db.is_in_table() && matches!(it.role, Role::Plain | Role::Branch);
+            let is_listed = |it: &Facts| {
+                db.is_in_table()
+                    && !database::is_hidden(db.0)
+                    && matches!(it.role, Role::Plain | Role::Branch)
+            };
             let Some(facts) = view.facts(db)?.filter(is_listed) else { return Ok(true) };
             let name = whole_name(view, db, &facts)?;
             if self

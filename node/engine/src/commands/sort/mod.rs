@@ -228,6 +228,7 @@ impl Chosen {
                 visit(Some(Value::Inline(element)))?;
             }
             for pattern in &options.get {
+                cairn_protocol::fuel::burn_bytes(element.len());
                 pattern.look_up(cx, element, &mut *visit)?;
             }
         }

@@ -21,7 +21,10 @@ pub(super) fn sorted(
     by: Option<&Pattern<'_>>,
     options: &Options<'_>,
 ) -> Outcome {
-    let directed = |order: Ordering| if options.descending { order.reverse() } else { order };
+    let directed = |order: Ordering| {
+        cairn_protocol::fuel::burn(1);
+        if options.descending { order.reverse() } else { order }
+    };
     let element = |place: u32| elements.get(place as usize);
     match (options.alphabetic, by) {
         (true, None) => places.sort_by(|&a, &b| directed(element(a).cmp(element(b)))),

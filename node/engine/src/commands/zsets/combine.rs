@@ -373,7 +373,10 @@ fn unite(inputs: &[Input<'_>], aggregate: Aggregate) -> Outcome<Vec<Member>> {
         })?;
     }
     // Stable: the scores of a member stay in the order of the inputs.
-    members.sort_by(|a, b| a.0.cmp(&b.0));
+    members.sort_by(|a, b| {
+        cairn_protocol::fuel::burn(1);
+        a.0.cmp(&b.0)
+    });
     members.dedup_by(|next, first| {
         let same = next.0 == first.0;
         if same {

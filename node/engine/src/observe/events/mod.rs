@@ -186,6 +186,8 @@ struct Pending {
     /// How often all were taken.
     taken: u64,
     origin: u64,
+    /// The count of all events when they began to be held back.
+    held_from: Option<u64>,
     /// Keys of the databases that the operation changes, when somebody last looked: one more means that one was made.
     keys: BTreeMap<Db, u64>,
 }
@@ -239,7 +241,8 @@ impl Events {
     /// Takes what has happened, but for the events of an operation that may still fail.
     pub fn take(&self) -> Happened {
         let mut pending = self.pending.lock();
-        let whole = pending.happenings.len().saturating_sub(self.open_count());
+        let held = pending.held_from.map_or(0, |from| self.count.load(Ordering::Relaxed) - from);
+        let whole = pending.happenings.len().saturating_sub(self.open_count().max(held as usize));
         let open = pending.happenings.split_off(whole);
         pending.bytes = open.iter().map(Noted::len_bytes).sum();
         pending.taken += 1;
@@ -278,6 +281,11 @@ impl Events {
     #[inline]
     pub(crate) fn open(&self) {
         self.open_from.store(self.count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    }
+
+    /// Holds all further events back, or lets them be taken.
+    pub(crate) fn hold(&self, is_held: bool) {
+        self.pending.lock().held_from = is_held.then(|| self.count.load(Ordering::Relaxed));
     }
 
     /// Lets the operation's events be taken.
@@ -412,7 +420,7 @@ impl Events {
         key: &Key<'_>,
         is_removed: bool,
     ) {
-        if db == Db::STAGE {
+        if cairn_protocol::database::is_hidden(db.0) {
             return;
         }
         let (wanted, named) = (self.wanted(), named.unwrap_or_else(|| Named::of(command)));
@@ -438,7 +446,7 @@ impl Events {
 
     /// A key's time had passed, and it was removed.
     pub(crate) fn note_expired(&self, store: &Store, db: Db, key: &[u8]) {
-        if db == Db::STAGE {
+        if cairn_protocol::database::is_hidden(db.0) {
             return;
         }
         let mut pending = self.pending.lock();

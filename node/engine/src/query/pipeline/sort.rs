@@ -58,6 +58,7 @@ pub(super) fn sort(
     }
     let mut places: Vec<usize> = (0..lines.len()).collect();
     places.sort_by(|one, other| {
+        cairn_protocol::fuel::burn(by.len());
         let pairs = keys[one * by.len()..].iter().zip(&keys[other * by.len()..]).zip(by);
         let mut orders = pairs.map(|((one, other), (_, descends))| compare(one, other, *descends));
         orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)

@@ -14,7 +14,7 @@ use cairn_protocol::{WireError, glob};
 use cairn_store::{Db, View};
 
 use super::payload::{self, Refused};
-use super::{Asks, Outcome, Scripts, is_flush, registry, rights};
+use super::{Asks, Interpreter, Outcome, is_flush, registry, rights};
 use crate::base::version::ENGINE_VERSION;
 use crate::commands::scripts::COUNTS;
 use crate::keyspace::system;
@@ -41,12 +41,15 @@ pub(super) struct Functions {
     libraries: BTreeMap<String, Known>,
     /// The library of each function, by its name in lower case: as in Redis, case tells none apart.
     owners: HashMap<String, String>,
+    /// About the bytes of all functions.
+    pub(super) heap_bytes: usize,
 }
 
 impl Functions {
     fn insert(&mut self, library: Library, code: Arc<[u8]>) {
         self.remove(&library.name);
         for function in &library.functions {
+            self.heap_bytes += function.heap_bytes() + library.name.len();
             self.owners.insert(function.name.to_ascii_lowercase(), library.name.clone());
         }
         self.libraries.insert(library.name, Known { code, functions: library.functions });
@@ -54,12 +57,11 @@ impl Functions {
 
     fn remove(&mut self, name: &str) -> bool {
         let Some(old) = self.libraries.remove(name) else { return false };
-        old.functions.iter().for_each(|function| self.disown(function));
+        for function in &old.functions {
+            self.heap_bytes -= function.heap_bytes() + name.len();
+            self.owners.remove(&function.name.to_ascii_lowercase());
+        }
         true
-    }
-
-    fn disown(&mut self, function: &Function) {
-        self.owners.remove(&function.name.to_ascii_lowercase());
     }
 
     /// Whether a library may be added, in the place of one of its name or not.
@@ -90,7 +92,7 @@ fn wrong_number(argv: Argv<'_>) -> WireError {
     ))
 }
 
-impl Scripts {
+impl Interpreter {
     pub(super) fn about_functions(
         &mut self,
         stage: &mut dyn Stage,
@@ -99,11 +101,14 @@ impl Scripts {
         out: &mut Vec<u8>,
     ) -> Outcome {
         if asks.spec.flags.contains(Flags::DENYOOM)
-            && let Some(refusal) = rehearsal.admit_functions(stage)?
+            && let Some(refusal) = rehearsal.admit_functions(stage, self.kept.db)?
         {
             return Err(refusal.into());
         }
-        self.find_functions(stage, rehearsal)?;
+        // Libraries that take too long to load can still be dropped.
+        if asks.spec.id != CommandId::FunctionFlush {
+            self.find_functions(stage, rehearsal)?;
+        }
         match asks.spec.id {
             CommandId::FCall | CommandId::FCallRo => {
                 return self.call_function(stage, rehearsal, asks, out);
@@ -148,7 +153,7 @@ impl Scripts {
             return Ok(());
         }
         let mut codes = Vec::new();
-        stage.look(&mut |view| codes.extend(library_codes(view)));
+        stage.look(&mut |view| codes.extend(library_codes(view, self.kept.db)));
         for code in codes {
             // It was run before it was kept. Where it fails now, who calls it is told that it is gone.
             if let Ok(library) = self.run_library(stage, rehearsal, &code, Duration::MAX)? {
@@ -174,7 +179,7 @@ impl Scripts {
     ) -> Outcome<Result<Library, String>> {
         let (databases, engine_version) = (Db::CLASSIC, ENGINE_VERSION);
         let rights = Rights { writes: false, is_admitted: false, databases, engine_version };
-        let mut host = Asked::new(stage, rehearsal, Db(0), rights, None).within(longest);
+        let mut host = Asked::new(stage, rehearsal, self.kept.db, rights, None).within(longest);
         let loaded = self.machine.load_library(&mut host, &Script::new(code));
         match host.fatal {
             Some(fatal) => Err(fatal.into()),
@@ -236,10 +241,30 @@ impl Scripts {
         }
         let library = self.run_library(stage, rehearsal, code, LOAD)??;
         self.functions.admit(&library, !options.is_empty())?;
+        self.admit_size(stage, &self.functions, &library, code.len())?;
         let name = library.name.clone();
         self.add(stage, rehearsal, library, code)?;
         self.note_counts(stage, rehearsal)?;
         Ok(name)
+    }
+
+    /// Refuses a tenant's library if its functions would take too much beside those that are there, or `code_bytes`
+    /// find no room.
+    fn admit_size(
+        &self,
+        stage: &mut dyn Stage,
+        there: &Functions,
+        library: &Library,
+        code_bytes: usize,
+    ) -> Outcome {
+        let bytes: usize =
+            library.functions.iter().map(|it| it.heap_bytes() + library.name.len()).sum();
+        if self.kept.db != Db::STAGE
+            && there.heap_bytes + bytes > self.machine.memory_limit_bytes() / 4
+        {
+            return Err(registry::NO_ROOM.into());
+        }
+        self.kept.admit(stage, code_bytes + library.name.len())
     }
 
     fn add(
@@ -255,8 +280,7 @@ impl Scripts {
     }
 
     fn drop_functions(&mut self, stage: &mut dyn Stage, rehearsal: &mut Rehearsal) -> Outcome {
-        let names: Vec<Vec<u8>> =
-            self.functions.libraries.keys().map(|name| stored(name)).collect();
+        let names = library_names(stage.engine()?.store.view(), self.kept.db);
         self.functions = Functions { is_found: true, ..Functions::default() };
         let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
         Ok(self.kept.remove(stage, rehearsal, &names)?)
@@ -264,6 +288,9 @@ impl Scripts {
 
     fn note_counts(&mut self, stage: &mut dyn Stage, rehearsal: &mut Rehearsal) -> Outcome {
         let Functions { libraries, owners, .. } = &self.functions;
+        if libraries.is_empty() {
+            return Ok(self.kept.remove(stage, rehearsal, &[COUNTS])?);
+        }
         let counts = format!("{} {}", libraries.len(), owners.len());
         Ok(self.kept.put(stage, rehearsal, COUNTS, counts.as_bytes())?)
     }
@@ -300,10 +327,12 @@ impl Scripts {
                 after.insert(library, Arc::clone(&known.code));
             }
         }
-        let mut added = Vec::new();
+        let (mut added, mut code_bytes) = (Vec::new(), 0);
         for code in codes {
             let library = self.run_library(stage, rehearsal, &code, LOAD)??;
             after.admit(&library, replaces)?;
+            code_bytes += code.len() + library.name.len() + registry::NAME_BYTES;
+            self.admit_size(stage, &after, &library, code_bytes)?;
             after.insert(library.clone(), code.as_slice().into());
             added.push((library, code));
         }
@@ -373,13 +402,17 @@ fn stored(name: &str) -> Vec<u8> {
 }
 
 /// The code of each library that is kept, by name.
-pub(crate) fn library_codes(view: View<'_>) -> Vec<Arc<[u8]>> {
+pub(crate) fn library_codes(view: View<'_>, db: Db) -> Vec<Arc<[u8]>> {
+    library_names(view, db).iter().filter_map(|name| system::read(view, db, name)).collect()
+}
+
+fn library_names(view: View<'_>, db: Db) -> Vec<Vec<u8>> {
     let mut names = Vec::new();
-    registry::for_each(view, &mut |name, _| {
+    registry::for_each(view, db, &mut |name, _| {
         if name.starts_with(LIBRARY) {
             names.push(name.to_vec());
         }
     });
     names.sort_unstable();
-    names.iter().filter_map(|name| system::read(view, name)).collect()
+    names
 }

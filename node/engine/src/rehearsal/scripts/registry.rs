@@ -4,21 +4,37 @@
 //! `{script}eval:SHA1` for one that came with EVAL. Of the latter so many are kept at most, as in Redis 7.4: programs that write
 //! their arguments into the script would fill the shard with them. What is here is a copy, made once a
 //! term: bodies come when they are asked for.
+//!
+//! A tenant's hidden database is a member of its family. So its scripts count under its limit, and move with its keys.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, View};
+use cairn_store::{Db, Record, View};
 
+use super::{Failed, Outcome};
 use crate::base::failure::Fatal;
+use crate::keyspace::admission::Gauge;
 use crate::keyspace::system::read;
 use crate::rehearsal::{Rehearsal, Stage};
 use crate::script::{Script, Sha};
 
 /// Scripts that came with EVAL and are kept at most.
 const EVALUATED_MAX: usize = 500;
+
+/// Those of a tenant take this part of its limit at most.
+const EVALUATED_PART: u64 = 16;
+/// A tenant has so many scripts and libraries at most. A new leader lists them within the tenant's time limit.
+const OF_TENANT_MAX: u64 = 10_000;
+/// A script takes less than so many bytes beside its source.
+pub(super) const NAME_BYTES: usize = 512;
+
+pub(super) const NO_ROOM: WireError = WireError::Static(
+    "OOM a tenant may keep 10000 scripts and libraries, in half of its MAXMEMORY: drop some (SCRIPT FLUSH, FUNCTION DELETE)",
+);
 
 const LOADED: &[u8] = b"{script}:";
 const EVALUATED: &[u8] = b"{script}eval:";
@@ -28,13 +44,16 @@ const EVALUATED: &[u8] = b"{script}eval:";
 struct Known {
     body: Option<Arc<[u8]>>,
     is_loaded: bool,
+    len_bytes: u64,
     /// When it was last used, by the count of uses.
     used: u64,
 }
 
 /// The scripts that are there.
 #[derive(Debug, Default)]
-pub(super) struct Registry {
+pub(crate) struct Registry {
+    /// The hidden database that has them.
+    pub(super) db: Db,
     /// Whether `scripts` is what there is.
     is_found: bool,
     /// Whether they are written to the hidden database.
@@ -43,11 +62,16 @@ pub(super) struct Registry {
     has_changed: bool,
     scripts: HashMap<Sha, Known>,
     evaluated: usize,
+    evaluated_bytes: u64,
     uses: u64,
 }
 
 impl Registry {
-    pub(super) fn set_shared(&mut self, is_shared: bool) {
+    pub(super) fn new(db: Db) -> Registry {
+        Registry { db, is_shared: db != Db::STAGE, ..Registry::default() }
+    }
+
+    pub(crate) fn set_shared(&mut self, is_shared: bool) {
         if is_shared && !self.is_shared {
             // What only this replica had is loaded again by whoever needs it.
             self.forget();
@@ -55,36 +79,69 @@ impl Registry {
         self.is_shared = is_shared;
     }
 
-    pub(super) fn has_changed(&self) -> bool {
+    pub(crate) fn has_changed(&self) -> bool {
         self.has_changed
     }
 
-    pub(super) fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         self.has_changed = false;
     }
 
     pub(super) fn forget(&mut self) {
-        *self = Registry { is_shared: self.is_shared, ..Registry::default() };
+        *self = Registry { is_shared: self.is_shared, ..Registry::new(self.db) };
     }
 
     /// Looks which scripts there are, unless that is known.
     pub(super) fn find(&mut self, stage: &mut dyn Stage) {
-        if std::mem::replace(&mut self.is_found, true) {
+        if self.is_found {
             return;
         }
-        let (scripts, evaluated) = (&mut self.scripts, &mut self.evaluated);
+        // An earlier look may have been cut off.
+        self.forget();
         stage.look(&mut |view| {
-            for_each(view, &mut |name, _| {
+            for_each(view, self.db, &mut |name, len_bytes| {
                 let (sha, is_loaded) = match name.strip_prefix(LOADED) {
                     Some(sha) => (sha, true),
                     None => (name.strip_prefix(EVALUATED).unwrap_or_default(), false),
                 };
                 if let Some(sha) = Sha::named(sha) {
-                    *evaluated += usize::from(!is_loaded);
-                    scripts.insert(sha, Known { body: None, is_loaded, used: 0 });
+                    self.insert(sha, Known { body: None, is_loaded, len_bytes, used: 0 });
                 }
             });
         });
+        self.is_found = true;
+    }
+
+    fn insert(&mut self, sha: Sha, known: Known) {
+        if !known.is_loaded {
+            self.evaluated += 1;
+            self.evaluated_bytes += known.len_bytes;
+        }
+        self.scripts.insert(sha, known);
+    }
+
+    /// The limit of the tenant whose scripts they are.
+    fn gauge(&self, stage: &mut dyn Stage) -> Result<Option<Gauge>, Fatal> {
+        Gauge::of_family(&stage.engine()?.store, self.db)
+            .map_err(|source| Fatal { command: "script", source })
+    }
+
+    /// Refuses a tenant a further source of that length, unless it finds room. Sources may take the margins of the
+    /// limits, since a full tenant may need a script to delete keys.
+    pub(super) fn admit(&self, stage: &mut dyn Stage, len_bytes: usize) -> Outcome {
+        if self.db == Db::STAGE {
+            return Ok(());
+        }
+        let (family, engine) = (self.gauge(stage)?, stage.engine()?);
+        let (view, bytes) = (engine.store.view(), (len_bytes + len_bytes / 4 + NAME_BYTES) as u64);
+        let most_bytes = family.map_or(u64::MAX, |it| it.limit_bytes / 2);
+        if view.len(self.db) >= OF_TENANT_MAX || view.content_bytes(self.db) + bytes > most_bytes {
+            return Err(NO_ROOM.into());
+        }
+        let mut gauges = family.into_iter().chain(engine.room.gauge(&engine.store));
+        gauges
+            .find(|gauge| !gauge.takes(bytes, 0))
+            .map_or(Ok(()), |full| Err(full.refusal().into()))
     }
 
     pub(super) fn has(&self, sha: &Sha) -> bool {
@@ -105,26 +162,32 @@ impl Registry {
         known.used = self.uses;
         if known.body.is_none() {
             let name = name(if known.is_loaded { LOADED } else { EVALUATED }, sha);
-            stage.look(&mut |view| known.body = read(view, &name));
+            stage.look(&mut |view| known.body = read(view, self.db, &name));
         }
         known.body.clone()
     }
 
-    /// Adds a script that came with EVAL.
+    /// Adds a script that came with EVAL, if it finds room.
     pub(super) fn evaluate(
         &mut self,
         stage: &mut dyn Stage,
         rehearsal: &mut Rehearsal,
         script: &Script<'_>,
     ) -> Result<(), Fatal> {
-        if self.evaluated >= EVALUATED_MAX {
+        let most_bytes = self.gauge(stage)?.map_or(u64::MAX, |it| it.limit_bytes / EVALUATED_PART);
+        let Some(others_bytes) = most_bytes.checked_sub(script.body.len() as u64) else {
+            return Ok(());
+        };
+        while self.evaluated >= EVALUATED_MAX || self.evaluated_bytes > others_bytes {
             let evaluated = self.scripts.iter().filter(|(_, known)| !known.is_loaded);
-            let oldest = evaluated.min_by_key(|(_, known)| known.used).map(|(sha, _)| *sha);
-            if let Some(oldest) = oldest {
-                self.drop_evaluated(stage, rehearsal, &oldest)?;
-            }
+            let Some((&oldest, _)) = evaluated.min_by_key(|(_, known)| known.used) else { break };
+            self.drop_evaluated(stage, rehearsal, &oldest)?;
         }
-        self.add(stage, rehearsal, script, false)
+        match self.admit(stage, script.body.len()) {
+            Ok(()) => self.add(stage, rehearsal, script, false),
+            Err(Failed::Reply(_)) => Ok(()),
+            Err(Failed::Fatal(fatal)) => Err(fatal),
+        }
     }
 
     /// Adds a script that is to stay.
@@ -133,13 +196,14 @@ impl Registry {
         stage: &mut dyn Stage,
         rehearsal: &mut Rehearsal,
         script: &Script<'_>,
-    ) -> Result<(), Fatal> {
+    ) -> Outcome {
         match self.scripts.get(&script.sha) {
             Some(known) if known.is_loaded => return Ok(()),
             Some(_) => self.drop_evaluated(stage, rehearsal, &script.sha)?,
             None => {}
         }
-        self.add(stage, rehearsal, script, true)
+        self.admit(stage, script.body.len())?;
+        Ok(self.add(stage, rehearsal, script, true)?)
     }
 
     fn add(
@@ -151,9 +215,8 @@ impl Registry {
     ) -> Result<(), Fatal> {
         let name = name(if is_loaded { LOADED } else { EVALUATED }, &script.sha);
         self.put(stage, rehearsal, &name, script.body)?;
-        self.evaluated += usize::from(!is_loaded);
-        let known = Known { body: Some(script.body.into()), is_loaded, used: self.uses };
-        self.scripts.insert(script.sha, known);
+        let (body, len_bytes) = (Some(script.body.into()), script.body.len() as u64);
+        self.insert(script.sha, Known { body, is_loaded, len_bytes, used: self.uses });
         Ok(())
     }
 
@@ -163,7 +226,7 @@ impl Registry {
         rehearsal: &mut Rehearsal,
         sha: &Sha,
     ) -> Result<(), Fatal> {
-        self.scripts.remove(sha);
+        self.evaluated_bytes -= self.scripts.remove(sha).map_or(0, |known| known.len_bytes);
         self.evaluated -= 1;
         self.remove(stage, rehearsal, &[&name(EVALUATED, sha)])
     }
@@ -178,7 +241,7 @@ impl Registry {
         let names: Vec<Vec<u8>> =
             self.scripts.iter().map(|(sha, known)| name(prefix(known), sha)).collect();
         self.scripts.clear();
-        self.evaluated = 0;
+        (self.evaluated, self.evaluated_bytes) = (0, 0);
         self.remove(stage, rehearsal, &names.iter().map(Vec::as_slice).collect::<Vec<_>>())
     }
 
@@ -219,7 +282,7 @@ impl Registry {
         if !self.is_shared {
             return Ok(());
         }
-        stage.execute(rehearsal, (spec, Db::STAGE, argv), &mut Writer::suppressed())
+        stage.execute(rehearsal, (spec, self.db, argv), &mut Writer::suppressed())
     }
 }
 
@@ -227,20 +290,25 @@ fn name(prefix: &[u8], sha: &Sha) -> Vec<u8> {
     [prefix, sha.as_bytes()].concat()
 }
 
-/// How many scripts every replica keeps.
+/// How many scripts every replica keeps, without those of tenants.
 pub fn count(view: View<'_>) -> u64 {
     let mut count = 0;
-    for_each(view, &mut |name, _| {
+    for_each(view, Db::STAGE, &mut |name, _| {
         let is_script = name.starts_with(LOADED) || name.starts_with(EVALUATED);
         count += u64::from(is_script);
     });
     count
 }
 
-/// Looks at all names in the hidden database, and at the length of each value.
-pub(super) fn for_each(view: View<'_>, look: &mut dyn FnMut(&[u8], u64)) {
-    let _ = crate::keyspace::system::scan_but_users(&view, &mut |record| {
+/// Looks at all names in a hidden database, and at the length of each value.
+pub(super) fn for_each(view: View<'_>, db: Db, look: &mut dyn FnMut(&[u8], u64)) {
+    let mut visit = |record: &Record<'_>| {
         look(&record.key()?, record.value().len());
         Ok(true)
-    });
+    };
+    // Damage is told by whoever scrubs.
+    let _ = match db {
+        Db::STAGE => crate::keyspace::system::scan_but_users(&view, &mut visit),
+        db => view.scan(db, 0, &mut visit).map(drop),
+    };
 }

@@ -2,6 +2,7 @@
 //! apart from what must not wait.
 
 pub(crate) mod paths;
+pub(crate) mod risk;
 mod streams;
 
 use std::borrow::Cow;
@@ -88,6 +89,37 @@ impl Engine {
     /// looks at its keys, not at what they hold.
     pub fn effort(&self, op: &OpRef<'_>) -> u64 {
         foresee(op, || self.effort_by_row(op))
+    }
+
+    /// The same, but rather too few: it leaves out commands that may stop early, such as LREM.
+    pub fn least_effort(&self, op: &OpRef<'_>) -> u64 {
+        use CommandId::{BitOp, SDiffStore, SInterStore, ZDiffStore, ZInterStore};
+        let (spec, argv) = (op.command.spec(), op.argv());
+        let beyond = || match (spec.effort, spec.space) {
+            (Effort::Operations, _) => {
+                let parts = operations(argv.get(1).unwrap_or_default()).flatten();
+                parts.map(|part| self.least_effort(&part)).fold(0, u64::saturating_add)
+            }
+            _ if risk::is_long_read(spec) => self.store.view().whole_bytes(Db(op.db)),
+            (Effort::Payload, _) => argv.total_bytes() as u64 + self.staged_bytes(op),
+            // A range of a large set may be short.
+            _ if spec.id == CommandId::ZRangeStore => 0,
+            _ if matches!(spec.id, SInterStore | ZInterStore | SDiffStore | ZDiffStore) => {
+                let sources = keys_of(spec, argv).filter(|at| *at > 1);
+                let sizes = sources.map(|at| self.content_bytes(Db(op.db), &argv[at]));
+                // A difference goes through its first set, and an intersection through its smallest.
+                let is_difference = matches!(spec.id, SDiffStore | ZDiffStore);
+                sizes.take(if is_difference { 1 } else { usize::MAX }).min().unwrap_or(0)
+            }
+            // Strings are copied much faster than elements.
+            _ if spec.id == BitOp || spec.space == Space::Copy => self.effort_beyond(op) / 4,
+            (Effort::Keys, Space::Made) => self.effort_beyond(op),
+            (Effort::Keys | Effort::Paths | Effort::Bits | Effort::Offset | Effort::Expired, _) => {
+                0
+            }
+            _ => self.effort_beyond(op),
+        };
+        foresee(op, beyond).saturating_add(argv.len() as u64 * EACH_BYTES / 2)
     }
 
     fn effort_by_row(&self, op: &OpRef<'_>) -> u64 {

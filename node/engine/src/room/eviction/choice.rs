@@ -259,6 +259,7 @@ impl<'e> Choice<'e, '_> {
     /// Keys of a database that may go.
     fn population(&self, db: Db) -> u64 {
         match self.rules.policy.only_expiring() {
+            _ if cairn_protocol::database::is_hidden(db.0) => 0,
             true => self.engine.store.expires(db),
             false => self.engine.store.len(db),
         }

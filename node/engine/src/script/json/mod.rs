@@ -16,7 +16,7 @@ const MAX_DEPTH: usize = 1000;
 
 /// The settings of one module. As in Redis, they outlast the script that changes them.
 #[derive(Clone, Copy, Debug)]
-struct Settings {
+pub(super) struct Settings {
     /// Write lists with many holes as objects, and do not refuse them.
     sparse_as_object: bool,
     /// A list has many holes when its last index is more than so many times its elements,
@@ -62,30 +62,35 @@ pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> 
     // The mark of a list. Scripts cannot reach it, so it stays as it is.
     let mark = lua.create_table()?;
     mark.raw_set("__metatable", false)?;
-    module(lua, context, &mark)
+    module(lua, context, &mark, &None)
 }
 
-fn module(lua: &Lua, context: &Arc<Context>, mark: &Table) -> mlua::Result<Table> {
+/// The settings of a module that a script has made. The global module has none: each user has its own.
+type Own = Option<Arc<Mutex<Settings>>>;
+
+fn module(lua: &Lua, context: &Arc<Context>, mark: &Table, settings: &Own) -> mlua::Result<Table> {
     let cjson = lua.create_table()?;
-    let settings = Arc::new(Mutex::new(Settings::default()));
-    let (of_encode, set) = (mark.clone(), Arc::clone(&settings));
-    let encode = move |call: &Call<'_>| encode::encode(call, &of_encode, copy_of(&set));
+    let (of_encode, set) = (mark.clone(), settings.clone());
+    let encode = move |call: &Call<'_>| encode::encode(call, &of_encode, copy_of(call, &set));
     cjson.raw_set("encode", native(lua, context, encode)?)?;
-    let (of_decode, set) = (mark.clone(), Arc::clone(&settings));
-    let decode = move |call: &Call<'_>| decode::decode(call, &of_decode, copy_of(&set));
+    let (of_decode, set) = (mark.clone(), settings.clone());
+    let decode = move |call: &Call<'_>| decode::decode(call, &of_decode, copy_of(call, &set));
     cjson.raw_set("decode", native(lua, context, decode)?)?;
     for (name, set) in SETTERS {
-        let settings = Arc::clone(&settings);
+        let settings = settings.clone();
         let change = move |call: &Call<'_>| {
-            let mut changed = copy_of(&settings);
+            let mut changed = copy_of(call, &settings);
             let answer = set(call, &mut changed)?;
-            *settings.lock() = changed;
+            match &settings {
+                Some(own) => *own.lock() = changed,
+                None => call.context.set_json(changed),
+            }
             Ok(answer)
         };
         cjson.raw_set(*name, native(lua, context, change)?)?;
     }
     let (of_new, mark) = (Arc::clone(context), mark.clone());
-    let new = move |call: &Call<'_>| module(call.lua, &of_new, &mark);
+    let new = move |call: &Call<'_>| module(call.lua, &of_new, &mark, &Some(Arc::default()));
     cjson.raw_set("new", native(lua, context, new)?)?;
     cjson.raw_set("null", Value::NULL)?;
     cjson.raw_set("_NAME", "cjson")?;
@@ -94,8 +99,8 @@ fn module(lua: &Lua, context: &Arc<Context>, mark: &Table) -> mlua::Result<Table
 }
 
 /// No lock is held while Lua runs: a finalizer might ask for it, too.
-fn copy_of(settings: &Mutex<Settings>) -> Settings {
-    *settings.lock()
+fn copy_of(call: &Call<'_>, settings: &Own) -> Settings {
+    settings.as_ref().map_or_else(|| call.context.json(), |own| *own.lock())
 }
 
 type Setter = fn(&Call<'_>, &mut Settings) -> mlua::Result<MultiValue>;

@@ -279,7 +279,10 @@ fn order(a: (f64, &[u8]), b: (f64, &[u8])) -> Ordering {
 
 /// Puts members into the order of sorted sets.
 pub(crate) fn sort(members: &mut [Member]) {
-    members.sort_by(|a, b| order((a.1, &a.0), (b.1, &b.0)));
+    members.sort_by(|a, b| {
+        cairn_protocol::fuel::burn(1);
+        order((a.1, &a.0), (b.1, &b.0))
+    });
 }
 
 /// Members and scores of a packed set, in order.

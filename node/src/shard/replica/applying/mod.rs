@@ -76,9 +76,9 @@ fn apply_operations(
     let applying = begin_entry(replica, id, operations.header())?;
     replica.scripting.overtake(replica);
     let own = replica.begin_applying(operations.header().seed);
-    let goes_aside = goes_aside(replica, own.as_ref(), &operations, payload.len() as u64);
+    let (goes_aside, is_long) = place_of(replica, own.as_ref(), &operations, payload.len() as u64);
     let source = own.map_or_else(|| Source::Foreign(payload.clone(), None), Source::own);
-    let mut run = Run::new(applying, source);
+    let mut run = Run { is_long, ..Run::new(applying, source) };
     if goes_aside {
         return Ok(Some(run.apply_aside(replica, Work::Begin(payload))));
     }
@@ -118,33 +118,34 @@ fn unfolded(replica: &Replica, id: LogId, payload: Bytes) -> Result<Bytes, Group
     Ok(whole.map_or(payload, Bytes::from))
 }
 
-/// Whether an entry takes so long, or may have to wait so long for room, that this group's
-/// heartbeats must not wait for it. A lone node has none.
-fn goes_aside(
+/// Whether an entry is applied aside, and whether readers get a stand-in meanwhile. The group's heartbeats must not
+/// wait for an entry that may take long, or has to wait for room. A lone node has none.
+fn place_of(
     replica: &Replica,
     own: Option<&InFlight>,
     operations: &Operations<'_>,
     bytes: u64,
-) -> bool {
-    if replica.is_medium_full() && !has_room(replica, operations) {
-        return true;
-    }
-    if replica.is_alone() {
-        return false;
-    }
+) -> (bool, bool) {
     if own.map_or_else(|| staged_for(operations), |own| own.staged).is_some() {
-        return true;
+        return (true, true);
+    }
+    // An entry that was proposed here has found room before.
+    let may_lack_room = replica.is_medium_full() || own.is_none() && !replica.is_alone();
+    if may_lack_room && !has_room(replica, operations) {
+        return (true, false);
     }
     let is_quick = match own {
-        // An entry that was proposed here has found room before.
         Some(own) => !own.may_take_long,
-        None if !has_room(replica, operations) => return true,
-        None => room::is_quick(&replica.engine.read(), operations, bytes),
+        None => replica.is_alone() || room::is_quick(&replica.engine.read(), operations, bytes),
     };
-    match is_quick {
-        true => replica.executor.sets_aside_at_will(),
-        false => room::takes_long(&replica.engine.read(), operations),
+    if is_quick {
+        return (!replica.is_alone() && replica.executor.sets_aside_at_will(), false);
     }
+    let was_slow =
+        own.and_then(|own| own.submissions.last()).is_some_and(|last| last.batch().was_slow());
+    let engine = replica.engine.read();
+    let is_long = was_slow || room::has_long_write(&engine, operations);
+    (is_long || !replica.is_alone() && room::takes_long(&engine, operations), is_long)
 }
 
 fn has_room(replica: &Replica, operations: &Operations<'_>) -> bool {
@@ -257,6 +258,10 @@ impl Run<'_> {
                     }
                     _ => {}
                 }
+                if self.is_long {
+                    replica
+                        .begin_long_work(&replica.read(), read_entry(replica, id, &payload)?.ops());
+                }
             }
             Work::GoOn => {}
         }
@@ -293,7 +298,17 @@ impl Run<'_> {
         let dead_before =
             self.dead_before.take().unwrap_or_else(|| engine.store().epoch_dead_bytes());
         let mut turn = WriteGuard::begin(engine, &replica.progress.is_halfway, &replica.stats);
+        turn.has_stand_in = std::mem::take(&mut self.is_long);
+        if turn.has_stand_in {
+            replica.engine.put_up_stand_in(turn.engine());
+            turn.engine().hold_events(true);
+        }
         let executed = unless_panic(|| self.execute(replica, &mut turn));
+        if turn.has_stand_in {
+            replica.engine.withdraw_stand_in();
+            turn.engine().hold_events(false);
+            replica.end_long_work();
+        }
         let (at, term) = (self.applying.position(), self.applying.term());
         let halted = match executed {
             Ok(Ok(())) => match self.finish(replica, turn, dead_before) {

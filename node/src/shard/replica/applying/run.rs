@@ -26,6 +26,8 @@ pub(crate) struct Run<'p> {
     pub(crate) size: (u64, u64),
     /// What had died in the epoch when the entry began, if that was before its first operation.
     pub(crate) dead_before: Option<u64>,
+    /// Readers get a stand-in while it is applied.
+    pub(crate) is_long: bool,
 }
 
 /// Where an entry's operations are at hand.
@@ -55,7 +57,7 @@ impl Source<'_> {
 
 impl<'p> Run<'p> {
     pub(crate) fn new(applying: Applying, source: Source<'p>) -> Run<'p> {
-        Run { applying, source, size: (0, 0), dead_before: None }
+        Run { applying, source, size: (0, 0), dead_before: None, is_long: false }
     }
 
     /// Executes the operations that are left.

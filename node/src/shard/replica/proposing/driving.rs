@@ -60,7 +60,8 @@ impl Replica {
         if !self.is_alone() {
             return self.drive_briefly();
         }
-        let has_unanswered = || !self.in_flight.lock().is_empty() || self.scripting.is_running();
+        let has_unanswered =
+            || !self.in_flight.lock().is_empty() || self.scripting.is_running() || self.is_aside();
         while self.has_queued() || self.executor.has_ready() && has_unanswered() {
             let Some(mut driver) = self.driver.try_lock() else { return };
             self.executor.within(|| driver.propose_queued(self));

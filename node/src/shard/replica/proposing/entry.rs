@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{ENGINE_VERSION_USUAL, Engine, Eviction};
+use cairn_engine::{ENGINE_VERSION_USUAL, Engine, Eviction, is_long_read};
 use cairn_store::Spare;
 
 use super::admission::{Admission, Doubt, doubt};
@@ -31,7 +31,7 @@ impl Proposer {
     pub(super) fn stamp(&mut self, replica: &Replica) -> Option<(InFlight, u32)> {
         let mut submissions = Vec::new();
         let (mut bytes, mut count, mut work, mut wide) = (0, 0u32, 0u32, false);
-        let mut engine_version = ENGINE_VERSION_USUAL;
+        let (mut engine_version, mut reads_long) = (ENGINE_VERSION_USUAL, false);
         let evicts = replica.eviction().is_on();
         let MadeRoom { evicting, mut foreseen, goes_alone } = self.make_room(replica)?;
         if let Some(evicting) = evicting {
@@ -149,13 +149,15 @@ impl Proposer {
             count += batch.write_count();
             work += batch.work();
             wide |= batch.is_wide();
+            reads_long |=
+                batch.has_transaction() && batch.commands().iter().any(|spec| is_long_read(spec));
             engine_version = engine_version.max(batch.engine_version());
             drop(batch);
             submissions.push(submission);
         }
         let (now_ms, seed) = (self.now_ms, self.seeds.next_seed());
         let sum_bytes = bytes as u64 + u64::from(work) * room::SHORT_BYTES;
-        let may_take_long = wide || sum_bytes >= room::SLOW_BYTES;
+        let may_take_long = wide || reads_long || sum_bytes >= room::SLOW_BYTES;
         if !evicts || bytes == 0 {
             // Under an evicting policy it is known better, unless none of the writes came along.
             foreseen.need = content_bytes(bytes, work);

@@ -4,6 +4,7 @@
 //! A trial begins at what is applied, so scripts wait until nothing is in flight. All that wait then are rehearsed one
 //! after the other in one trial, and become one entry. The trial is taken back, unless it is [kept](super::keep).
 
+use std::collections::{BTreeSet, VecDeque};
 use std::iter;
 use std::sync::Arc;
 
@@ -83,7 +84,7 @@ impl Proposer {
                 (Some(Stopped::Late), _) => {
                     drop(engine);
                     let evicts = (self.may_evict_for_script(replica), self.evicts_behind);
-                    if let Some(first) = self.taken.pop_front() {
+                    if let Some(first) = self.take_late() {
                         replica.scripting.run_aside(replica, first, at, evicts);
                     }
                     Some((entry(submissions), 0))
@@ -103,6 +104,16 @@ impl Proposer {
         }
         self.script_evictions = 0;
         Some(self.conclude(replica, engine, submissions, at, taken))
+    }
+
+    /// Takes the first batch, which needs a long trial. A tenant's lets all others go ahead once.
+    fn take_late(&mut self) -> Option<Arc<Submission>> {
+        let tenant = self.taken.front()?.batch().note_late();
+        match tenant {
+            Some(tenant) => put_last(&mut self.taken, tenant),
+            None => return self.taken.pop_front(),
+        }
+        None
     }
 
     /// Makes an entry of what was rehearsed, while nothing has changed since. What wrote nothing needs
@@ -162,7 +173,7 @@ impl Proposer {
                 submission.finish();
                 continue;
             }
-            if batch.may_exceed() {
+            if batch.needs_long_trial() {
                 held.stopped = Some(Stopped::Late);
                 drop(batch);
                 self.taken.push_front(submission);
@@ -172,12 +183,19 @@ impl Proposer {
             batch.fetch_keys(held.engine);
             let at = At { seed: at.seed.wrapping_add(written), ..at };
             let (databases, engine_version) = (Db::CLASSIC, replica.engine_version());
-            let mut with =
-                Rehearsing { scripts: &mut scripts, stage: &mut held, databases, engine_version };
+            let mut with = Rehearsing {
+                scripts: &mut scripts,
+                stage: &mut held,
+                databases,
+                engine_version,
+                hold: Some(HOLD),
+            };
             let rehearsed = batch.rehearse(&mut with, &at);
-            if matches!(rehearsed, Ok(Ending::Again)) {
-                held.stopped.get_or_insert(Stopped::Again);
-            }
+            held.stopped = held.stopped.or(match rehearsed {
+                Ok(Ending::Again) => Some(Stopped::Again),
+                Ok(Ending::Late) => Some(Stopped::Late),
+                _ => None,
+            });
             if rehearsed.is_err() || held.stopped.is_some() {
                 batch.unrehearse();
                 drop(batch);
@@ -221,9 +239,20 @@ impl Proposer {
 
     /// Proposes what a script came to that took long.
     pub(super) fn propose_script(&mut self, replica: &Arc<Replica>) {
-        let Some(Ended { submission, at, term, how }) = replica.scripting.take_ended() else {
-            return;
-        };
+        let Some(ended) = replica.scripting.take_ended() else { return };
+        let tenant = ended.submission.batch().tenant();
+        self.propose_ended(replica, ended);
+        if let Some(tenant) = tenant {
+            self.taken.append(&mut replica.queue.lock());
+            put_last(&mut self.taken, tenant);
+        }
+    }
+
+    fn propose_ended(
+        &mut self,
+        replica: &Arc<Replica>,
+        Ended { submission, at, term, how }: Ended,
+    ) {
         let leads = replica.is_alone() || term == replica.view.term() && replica.leads();
         let taken = match how {
             How::Refused(text) => return refuse(&submission, &text),
@@ -351,6 +380,17 @@ impl Proposer {
         }
         Some((InFlight::new(self.now_ms, 0, Vec::new()), 0))
     }
+}
+
+/// Puts a tenant's batches behind all others. Just ahead of them come other tenants that wait for a long trial.
+fn put_last(batches: &mut VecDeque<Arc<Submission>>, tenant: u64) {
+    let late: BTreeSet<u64> = batches.iter().filter_map(|it| it.batch().late_tenant()).collect();
+    batches.make_contiguous().sort_by_cached_key(|submission| {
+        submission
+            .batch()
+            .tenant()
+            .map_or((false, false), |own| (own == tenant, late.contains(&own)))
+    });
 }
 
 /// Answers what wrote nothing.

@@ -1,33 +1,38 @@
-//! A script that takes long: executed on a thread of its own, which lets go of the engine between its
-//! commands and every millisecond, so that readers go on with the data as they were before it, and
-//! heartbeats and votes do not wait.
+//! A trial that takes long: executed on a thread of its own. Readers go on with a stand-in, which has the data as they
+//! were before it. It lets go of the engine between its commands and every millisecond, so that heartbeats and votes
+//! do not wait.
 //!
-//! Nothing is proposed meanwhile: other writers wait, as in Redis. After `busy-reply-threshold` they are
-//! told that the shard is busy, and the script goes on until it ends or is killed. Whatever it did until
-//! then is on its branch alone, so that it can be ended at any moment, by another leader's entries too.
+//! Nothing is proposed meanwhile: other writers wait, as in Redis. A tenant's trial ends at its time limit. For any
+//! other they are told after `busy-reply-threshold` that the shard is busy, and the script goes on until it ends or is
+//! killed. Its writes are on its branch alone, so it can be ended at any moment, by another leader's entries too.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_engine::{At, Engine, Fatal, Rehearsal, Running, Shortage, Stage};
-use cairn_protocol::WireError;
 use cairn_protocol::command::{AnsweredBy, Spec};
 use cairn_protocol::ids::Term;
-use cairn_protocol::op::OpRef;
+use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::{WireError, fuel};
 use cairn_store::{Db, StoreError, View};
 use parking_lot::{Mutex, RwLockWriteGuard};
 
-use super::{HOLD, Scripting, Taken, Trace, lacks_room, log, why_not};
+use super::{HOLD, Scripting, Taken, Trace, lacks_room, why_not};
 use crate::ops::clock;
 use crate::shard::batch::Submission;
 use crate::shard::batch::rehearsed::{Ending, Rehearsing};
 use crate::shard::replica::Replica;
+use crate::shard::replica::long_work::with_user;
 use crate::shard::replica::refuse;
+use crate::shard::room::leaves;
 
 /// After so long others are told that the shard is busy, unless the operator says otherwise.
 const BUSY_AFTER: Duration = Duration::from_secs(5);
+
+/// After so long the log is told of a script that has not ended.
+const TOLD_AFTER: Duration = Duration::from_secs(1);
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 
@@ -86,6 +91,10 @@ struct InSlices<'r> {
     /// Since when it is held.
     since: Instant,
     began: Instant,
+    /// The time that its writes have taken.
+    write_nanos: u64,
+    /// The log has been told that it goes on.
+    is_told: bool,
     busy_after: Option<Duration>,
     /// Nothing that it would do is of use any more.
     is_overtaken: bool,
@@ -118,6 +127,14 @@ impl<'r> InSlices<'r> {
         }
     }
 
+    /// A write takes as long again when it is applied, so its time counts twice.
+    fn note_write(&mut self, start: Instant) -> Result<(), Fatal> {
+        let nanos = clock::nanos_since(start);
+        self.write_nanos += nanos;
+        fuel::shorten(nanos);
+        Ok(fuel::check()?)
+    }
+
     /// Lets others have the engine if it was held for long.
     fn give_way(&mut self) {
         if self.engine.is_some() && self.since.elapsed() >= HOLD {
@@ -133,13 +150,17 @@ impl Stage for InSlices<'_> {
         (spec, db, argv): (&'static Spec, Db, Argv<'_>),
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
-        rehearsal.execute(self.hold()?, spec, db, argv, w)?;
+        let (engine, start) = (self.hold()?, spec.is_write().then(clock::now));
+        rehearsal.execute(engine, spec, db, argv, w)?;
+        start.map(|start| self.note_write(start)).transpose()?;
         self.give_way();
         Ok(())
     }
 
     fn try_out(&mut self, op: &OpRef<'_>, at: &At) -> Result<Option<Shortage>, Fatal> {
-        let shortage = self.hold()?.try_out(op, at)?;
+        let (engine, start) = (self.hold()?, clock::now());
+        let shortage = engine.try_out(op, at)?;
+        self.note_write(start)?;
         self.give_way();
         Ok(shortage)
     }
@@ -181,7 +202,11 @@ impl Stage for InSlices<'_> {
         if self.is_overtaken || self.replica.stop_reason().is_some() {
             return Err("ERR the script was overtaken".to_owned());
         }
-        if self.busy_after.is_some_and(|after| self.began.elapsed() >= after) {
+        let elapsed = self.began.elapsed();
+        if elapsed >= TOLD_AFTER && !std::mem::replace(&mut self.is_told, true) {
+            self.replica.log_long_work();
+        }
+        if self.busy_after.is_some_and(|after| elapsed >= after) && !fuel::has_deadline() {
             self.let_go();
             tell_busy(self.replica);
         }
@@ -194,15 +219,16 @@ impl Stage for InSlices<'_> {
 
     fn ask_server(
         &mut self,
-        command: (&'static Spec, Argv<'_>),
+        command: (&'static Spec, Db, Argv<'_>),
+        user: Option<&[u8]>,
         w: &mut Writer<'_>,
     ) -> Result<bool, Fatal> {
         self.let_go();
-        Ok(self.replica.scripting.ask_server(self.replica, command, w))
+        Ok(self.replica.scripting.ask_server(self.replica, command, user, w))
     }
 
-    fn receivers(&mut self, is_sharded: bool, channel: &[u8]) -> usize {
-        self.replica.scripting.receivers(is_sharded, channel)
+    fn receivers(&mut self, db: Db, is_sharded: bool, channel: &[u8]) -> usize {
+        self.replica.scripting.receivers(db, is_sharded, channel)
     }
 
     fn permit(
@@ -226,8 +252,8 @@ impl Stage for InSlices<'_> {
         }
     }
 
-    fn log(&mut self, level: i64, text: &[u8]) {
-        log(level, text);
+    fn log(&mut self, who: Option<&[u8]>, level: i64, text: &[u8]) {
+        self.replica.scripting.log.write(who, level, text);
     }
 }
 
@@ -254,10 +280,8 @@ impl Scripting {
 
     /// Forgets what a script did so far: its data are about to be changed by others.
     pub(crate) fn overtake(&self, replica: &Replica) {
-        if self.is_running()
-            && let Err(damage) = replica.engine.write().end_trial()
-        {
-            replica.halt(format!("{damage}; this shard serves no more writes"));
+        if self.is_running() {
+            end_trial(replica);
         }
     }
 
@@ -296,6 +320,7 @@ impl Scripting {
         let (running, mut scripts, before) = {
             let mut engine = replica.engine.write();
             engine.set_evicts_behind(evicts_behind);
+            replica.engine.put_up_stand_in(&mut engine);
             engine.begin_trial(true);
             engine.set_trial_may_exceed(may_exceed);
             let before = Taken::of(&engine);
@@ -303,12 +328,12 @@ impl Scripting {
             (Arc::clone(engine.running()), self.scripts(replica, &engine), before)
         };
         let mut batch = submission.batch();
-        let asked = batch.ran();
-        let script = asked.iter().find(|ran| ran.spec.answered_by == AnsweredBy::Script);
-        if let Some(script) = script {
-            running.begin(script.spec, script.argv, at.now_ms);
+        replica.begin_long_work(&replica.read_data(), operations(batch.writes()));
+        let is_script = |op: &OpRef<'_>| op.command.spec().answered_by == AnsweredBy::Script;
+        if let Some((script, _)) = leaves(operations(batch.writes())).find(is_script).map(with_user)
+        {
+            running.begin((script.command.spec(), Db(script.db), script.argv()), at.now_ms);
         }
-        drop(asked);
         let busy_after_ms = self.long.busy_after_ms.load(Ordering::Relaxed);
         let began = clock::now();
         let mut stage = InSlices {
@@ -317,6 +342,8 @@ impl Scripting {
             engine: None,
             since: began,
             began,
+            write_nanos: 0,
+            is_told: false,
             busy_after: (busy_after_ms > 0).then(|| Duration::from_millis(busy_after_ms)),
             is_overtaken: false,
             evicts,
@@ -324,29 +351,28 @@ impl Scripting {
             trace: self.begin_trace(),
         };
         let (databases, engine_version) = (Db::CLASSIC, replica.engine_version());
-        let mut with =
-            Rehearsing { scripts: &mut scripts, stage: &mut stage, databases, engine_version };
+        let mut with = Rehearsing {
+            scripts: &mut scripts,
+            stage: &mut stage,
+            databases,
+            engine_version,
+            hold: None,
+        };
         let rehearsed = batch.rehearse(&mut with, &at);
         let taken = stage.hold().map_or(Taken::default(), |engine| before.since(engine));
         stage.let_go();
-        let (mut is_overtaken, is_full) = (stage.is_overtaken, stage.is_full);
         let is_killed = running.is_killed();
         running.end();
-        {
-            let mut engine = replica.engine.write();
-            is_overtaken |= !engine.is_on_trial();
-            if let Err(damage) = engine.end_trial() {
-                drop(engine);
-                replica.halt(format!("{damage}; this shard serves no more writes"));
-            }
-        }
+        let undoing = clock::now();
+        let (is_overtaken, is_full) = (!end_trial(replica) || stage.is_overtaken, stage.is_full);
+        batch.note_long_trial(stage.write_nanos, clock::nanos_since(undoing));
         let how = match rehearsed {
             _ if is_overtaken => How::Overtaken,
             Err(_) if is_full => How::Full(taken),
             // Nothing that it wrote remains.
             Ok(_) if is_killed => How::Refused(batch.last_error().unwrap_or(KILLED.to_owned())),
             Ok(Ending::Whole) => How::Rehearsed(taken),
-            Ok(Ending::Again) => How::Again,
+            Ok(Ending::Again | Ending::Late) => How::Again,
             Err(fatal) if lacks_room(&fatal) => How::NoRoom(taken),
             Err(fatal) => How::Refused(why_not(&fatal)),
         };
@@ -360,6 +386,19 @@ impl Scripting {
         }
         how
     }
+}
+
+/// Takes the long trial back; false if that was done before.
+fn end_trial(replica: &Replica) -> bool {
+    let mut engine = replica.engine.write();
+    let (was_on_trial, ended) = (engine.is_on_trial(), engine.end_trial());
+    replica.engine.withdraw_stand_in();
+    drop(engine);
+    replica.end_long_work();
+    if let Err(damage) = ended {
+        replica.halt(format!("{damage}; this shard serves no more writes"));
+    }
+    was_on_trial
 }
 
 /// Answers those who wait to write while a script goes on and on.

@@ -1,5 +1,6 @@
 //! Runs scripts on the engine's trial, and answers what they ask of the server.
 
+mod log;
 pub(super) mod long;
 pub(super) mod short;
 mod trace;
@@ -10,11 +11,13 @@ use std::time::Duration;
 use cairn_engine::{Engine, Fatal, PANICKED, Scripts};
 use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
+use cairn_protocol::fuel::{self, Bound};
 use cairn_protocol::ids::Term;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::{Db, StoreError, View};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
+use self::log::ScriptLog;
 use self::long::LongScript;
 use self::trace::{Monitor, Trace};
 use crate::shard::replica::Replica;
@@ -25,7 +28,7 @@ pub(super) const HOLD: Duration = Duration::from_millis(1);
 const MACHINE_BYTES: usize = 256 << 20;
 
 /// How many clients get what is published to a channel, or a shard channel.
-pub type CountReceivers = Box<dyn Fn(bool, &[u8]) -> usize + Send + Sync>;
+pub type CountReceivers = Box<dyn Fn(Db, bool, &[u8]) -> usize + Send + Sync>;
 /// Whether a user may execute a command in a script, which sees this view; the last word says that it is about
 /// to be.
 pub type Permit = Box<
@@ -34,9 +37,12 @@ pub type Permit = Box<
         + Sync,
 >;
 
-/// The server's reply to a command of its own that any client is answered alike; None when it is none such.
-pub type AskServer =
-    Box<dyn Fn(&Replica, &'static Spec, Argv<'_>, Proto) -> Option<Vec<u8>> + Send + Sync>;
+/// The server's reply to a command of its own for that restricted user, or for any other; None when it is none such.
+pub type AskServer = Box<
+    dyn Fn(&Replica, (&'static Spec, Db, Argv<'_>), Option<&[u8]>, Proto) -> Option<Vec<u8>>
+        + Send
+        + Sync,
+>;
 
 /// The bytes that a trial has taken, noted before it is taken back.
 #[derive(Clone, Copy, Debug, Default)]
@@ -69,14 +75,9 @@ pub(super) fn lacks_room(fatal: &Fatal) -> bool {
     matches!(fatal.source, StoreError::Full) || fatal.source.is_no_room()
 }
 
-/// Writes a script's line to the node's log.
-fn log(level: i64, text: &[u8]) {
-    let text = String::from_utf8_lossy(text);
-    match level {
-        0 => tracing::debug!("a script says: {text}"),
-        1 | 2 => tracing::info!("a script says: {text}"),
-        _ => tracing::warn!("a script says: {text}"),
-    }
+/// Does work of the server's for a script. Nothing cuts it off in its middle.
+fn uncut<T: Default>(work: impl FnOnce() -> T) -> T {
+    fuel::within(Bound::NONE, work).unwrap_or_default()
 }
 
 /// The interpreter of one replica, and the server as its scripts see it.
@@ -86,6 +87,7 @@ pub struct Scripting {
     machine: Mutex<Option<(Term, Scripts)>>,
     /// The script that takes long.
     long: LongScript,
+    log: ScriptLog,
     count_receivers: OnceLock<CountReceivers>,
     permit: OnceLock<Permit>,
     /// The server's replies to scripts.
@@ -123,10 +125,11 @@ impl Scripting {
     fn ask_server(
         &self,
         replica: &Replica,
-        (spec, argv): (&'static Spec, Argv<'_>),
+        command: (&'static Spec, Db, Argv<'_>),
+        user: Option<&[u8]>,
         w: &mut Writer<'_>,
     ) -> bool {
-        let answer = self.ask_server.get().and_then(|ask| ask(replica, spec, argv, w.proto()));
+        let answer = uncut(|| self.ask_server.get()?(replica, command, user, w.proto()));
         answer.map(|answer| w.raw(&answer)).is_some()
     }
 
@@ -143,8 +146,8 @@ impl Scripting {
         }
     }
 
-    fn receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
-        self.count_receivers.get().map_or(0, |count| count(is_sharded, channel))
+    fn receivers(&self, db: Db, is_sharded: bool, channel: &[u8]) -> usize {
+        self.count_receivers.get().map_or(0, |count| count(db, is_sharded, channel))
     }
 
     /// The interpreter, which knows which scripts there are.
@@ -185,6 +188,7 @@ impl Scripting {
 pub(super) fn why_not(fatal: &Fatal) -> String {
     match &fatal.source {
         StoreError::TooLong { .. } => format!("ERR {}; nothing of it was written", fatal.source),
+        StoreError::Refused(reply) => reply.clone(),
         StoreError::Panicked(_) => PANICKED.to_owned(),
         _ => format!("CORRUPT {fatal}"),
     }

@@ -9,7 +9,7 @@ use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, StoreError, View};
 
-use super::{Trace, log};
+use super::Trace;
 use crate::raft::runtime::Instant;
 use crate::shard::replica::Replica;
 use crate::shard::room::SLOW_BYTES;
@@ -106,15 +106,16 @@ impl Stage for Held<'_> {
 
     fn ask_server(
         &mut self,
-        _command: (&'static Spec, Argv<'_>),
+        _command: (&'static Spec, Db, Argv<'_>),
+        _user: Option<&[u8]>,
         _w: &mut Writer<'_>,
     ) -> Result<bool, Fatal> {
         // The server looks at the engine, which is held here.
         Err(self.stop(Stopped::Late))
     }
 
-    fn receivers(&mut self, is_sharded: bool, channel: &[u8]) -> usize {
-        self.replica.scripting.receivers(is_sharded, channel)
+    fn receivers(&mut self, db: Db, is_sharded: bool, channel: &[u8]) -> usize {
+        self.replica.scripting.receivers(db, is_sharded, channel)
     }
 
     fn permit(
@@ -130,7 +131,7 @@ impl Stage for Held<'_> {
         self.trace.add(command);
     }
 
-    fn log(&mut self, level: i64, text: &[u8]) {
-        log(level, text);
+    fn log(&mut self, who: Option<&[u8]>, level: i64, text: &[u8]) {
+        self.replica.scripting.log.write(who, level, text);
     }
 }

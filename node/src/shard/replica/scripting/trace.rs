@@ -38,7 +38,7 @@ impl Trace {
 
     pub(crate) fn show(&mut self) {
         if let Some(show) = &self.show {
-            operations(&self.ops).flatten().for_each(|op| show(&op));
+            super::uncut(|| operations(&self.ops).flatten().for_each(|op| show(&op)));
             self.ops.clear();
         }
     }

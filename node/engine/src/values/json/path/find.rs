@@ -39,6 +39,7 @@ impl Work {
 
     #[inline]
     pub(crate) fn spend(&mut self, looks: usize) -> Outcome {
+        cairn_protocol::fuel::burn(looks.min(1 << 20));
         match self.left.checked_sub(looks as u64) {
             Some(left) => self.left = left,
             None if self.defers => return Err(Failure::Deferred),

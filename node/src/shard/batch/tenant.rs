@@ -1,0 +1,187 @@
+//! A tenant's batch: how much of it makes one turn, and how far its commands may go on trial.
+//!
+//! Commands that may take long share the tenant's time limit with the others of their batch. Short ones are not timed.
+
+use std::time::Duration;
+
+use cairn_engine::{Allowance, FOURTH_ENGINE, Risk, can_be_tried};
+use cairn_protocol::command::CommandId;
+use cairn_protocol::fuel::{self, Bound, CutOff};
+use cairn_protocol::op::{OpRef, operations};
+use cairn_protocol::{WireError, database};
+
+use super::{Batch, Source, Step};
+use crate::ops::clock;
+
+/// Commands of one turn.
+const TURN_STEPS: usize = 256;
+/// Lua's compiler cannot be stopped, and takes about a millisecond for so many bytes.
+const LONG_SOURCE_BYTES: u32 = 32 << 10;
+/// Steps of work between two looks at the clock.
+pub(crate) const STEPS: isize = 2048;
+
+const DEFIES_TRIAL: WireError = WireError::Static(
+    "TIMELIMIT a tenant's transaction cannot have long commands and go on behind ROLLBACK, BRANCH or ADOPT: send \
+     that command by itself",
+);
+
+#[derive(Debug, Default)]
+pub(super) struct OfTenant {
+    family: u64,
+    /// That of all its writes.
+    risk: Risk,
+    /// One of them is too long for a short trial.
+    is_large: bool,
+    /// It has let others go ahead of its long trial.
+    is_late: bool,
+    /// The limits of its trials.
+    allowance: Option<Allowance>,
+}
+
+impl Batch {
+    /// The tenant whose commands it has; the first, if an operator has mixed several.
+    #[inline]
+    pub(crate) fn tenant(&self) -> Option<u64> {
+        self.tenant.as_ref().map(|tenant| tenant.family)
+    }
+
+    /// To be called with the database of the step that was added last.
+    #[inline]
+    pub(super) fn note_database(&mut self, db: u64) {
+        if let Some(family) = database::tenant(db) {
+            self.note_tenant(family);
+        }
+    }
+
+    /// The same with the operations of a transaction.
+    #[inline]
+    pub(super) fn note_transaction(&mut self, body: &[u8]) {
+        if (self.engine_version >= FOURTH_ENGINE || self.scripts)
+            && let Some(family) = tenant_in(body)
+        {
+            self.note_tenant(family);
+        }
+    }
+
+    fn note_tenant(&mut self, family: u64) {
+        let last = self.steps.last().filter(|step| step.source == Source::Write);
+        let bytes = last.map(|Step { len, .. }| &self.writes[self.writes.len() - *len as usize..]);
+        let op = bytes.and_then(|bytes| OpRef::decode(bytes).ok());
+        if op.is_some_and(|op| tenant_of(&op).is_none()) {
+            return;
+        }
+        let tenant = self.tenant.get_or_insert_with(|| OfTenant { family, ..OfTenant::default() });
+        let Some(op) = op else { return };
+        let risk = Risk::of(&op);
+        tenant.risk.0 += risk.0;
+        tenant.is_large |=
+            risk >= Risk::LONG && last.is_some_and(|step| step.len > LONG_SOURCE_BYTES);
+        if risk >= Risk::LONG && !self.scripts && Risk::defies_trial(&op) {
+            self.trial.cut_off(self.steps.len() - 1, DEFIES_TRIAL);
+        }
+    }
+
+    /// Whether further commands of its tenant have to wait for the next batch.
+    #[inline]
+    pub fn fills_turn(&self) -> bool {
+        let is_full =
+            |it: &OfTenant| it.risk >= Risk::TURN || self.steps.len() >= TURN_STEPS || self.forks;
+        self.tenant.as_ref().is_some_and(is_full)
+    }
+
+    /// Whether only a trial tells that it stays within its tenant's limits.
+    pub(crate) fn is_risky(&self) -> bool {
+        self.tenant.as_ref().is_some_and(|tenant| tenant.risk >= Risk::LONG)
+    }
+
+    pub(super) fn may_need_trial(&self) -> bool {
+        self.scripts || self.is_risky()
+    }
+
+    /// Has it tried within these limits.
+    pub(crate) fn limit_to(&mut self, allowance: Allowance) {
+        self.trial.is_asked_for |= self.scripts || can_be_tried(operations(&self.writes));
+        if let Some(tenant) = &mut self.tenant {
+            tenant.allowance = Some(allowance);
+        }
+    }
+
+    /// Whether a short trial would be in vain.
+    pub(crate) fn needs_long_trial(&self) -> bool {
+        self.may_exceed() || self.tenant.as_ref().is_some_and(|it| it.is_late || it.is_large)
+    }
+
+    /// Takes note that it needs a long trial. Returns its tenant if others are to go ahead first.
+    pub(crate) fn note_late(&mut self) -> Option<u64> {
+        let tenant = self.tenant.as_mut()?;
+        tenant.is_late = !tenant.is_late;
+        self.late_tenant()
+    }
+
+    /// Its tenant, while it lets others go ahead.
+    pub(crate) fn late_tenant(&self) -> Option<u64> {
+        self.tenant.as_ref().filter(|tenant| tenant.is_late).map(|tenant| tenant.family)
+    }
+
+    /// The meter for one trial. A short one has only the time of its `hold`.
+    pub(super) fn meter(&self, hold: Option<Duration>) -> Meter {
+        let allowance = self.allowance();
+        let limit_ms = allowance.map(|it| it.time_limit_ms).filter(|ms| *ms > 0);
+        let time = hold.or(limit_ms.map(Duration::from_millis));
+        Meter {
+            is_on: allowance.is_some(),
+            left_nanos: time.and_then(|time| time.as_nanos().try_into().ok()).unwrap_or(u64::MAX),
+            left_bytes: allowance.map_or(usize::MAX, |it| it.reply_bytes),
+        }
+    }
+
+    pub(super) fn allowance(&self) -> Option<&Allowance> {
+        self.tenant.as_ref()?.allowance.as_ref()
+    }
+}
+
+/// The tenant that has sent an operation. Keys that come from another shard, and a leader's chores, are nobody's.
+fn tenant_of(op: &OpRef<'_>) -> Option<u64> {
+    match op.command {
+        CommandId::InternalExec => tenant_in(op.argv().get(1)?),
+        CommandId::InternalAs => database::tenant(op.db),
+        command => database::tenant(op.db).filter(|_| !command.spec().is_internal()),
+    }
+}
+
+fn tenant_in(body: &[u8]) -> Option<u64> {
+    let mut parts =
+        operations(body).flatten().take_while(|part| part.command != CommandId::InternalUnits);
+    parts.find_map(|part| database::tenant(part.db))
+}
+
+/// The time and the bytes that are left to one trial of a batch.
+pub(super) struct Meter {
+    is_on: bool,
+    left_nanos: u64,
+    left_bytes: usize,
+}
+
+impl Meter {
+    /// Whether an operation counts.
+    #[inline]
+    pub(super) fn counts(&self, op: &OpRef<'_>) -> bool {
+        self.is_on && tenant_of(op).is_some() && Risk::of(op) > Risk(0)
+    }
+
+    /// Does a step within what is left, if it `counts`.
+    #[inline]
+    pub(super) fn run<T>(&mut self, counts: bool, step: impl FnOnce() -> T) -> Result<T, CutOff> {
+        if !counts {
+            return Ok(step());
+        }
+        let deadline = clock::boot_nanos().saturating_add(self.left_nanos);
+        let bound =
+            Bound { steps: STEPS, now: clock::boot_nanos, deadline, bytes: self.left_bytes };
+        fuel::within(bound, || {
+            let done = step();
+            (self.left_nanos, self.left_bytes) = (fuel::time_left(), fuel::bytes_left());
+            done
+        })
+    }
+}

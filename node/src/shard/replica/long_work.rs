@@ -1,0 +1,117 @@
+//! Names the script or the long write that a shard's other writes wait for.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use cairn_engine::{Allowance, Engine, Risk};
+use cairn_protocol::command::CommandId;
+use cairn_protocol::database;
+use cairn_protocol::ids::ShardId;
+use cairn_protocol::op::{OpRef, Ops, operations};
+use cairn_store::Db;
+use parking_lot::Mutex;
+
+use super::Replica;
+use crate::ops::clock;
+use crate::shard::message_throttle::MessageThrottle;
+use crate::shard::room::leaves;
+
+/// Work that has taken so long is worth a word to the operator.
+const NOTABLE: Duration = Duration::from_millis(100);
+
+/// A script or a write that is executed aside.
+#[derive(Clone, Debug)]
+pub struct LongWork {
+    /// Its shard.
+    pub shard: ShardId,
+    /// Its tenant, or the restricted user of a script; else empty.
+    pub user: String,
+    /// Its database.
+    pub db: u64,
+    /// Its command's name.
+    pub command: &'static str,
+    since: Instant,
+}
+
+impl LongWork {
+    /// For how long it has run.
+    pub fn millis(&self) -> u64 {
+        clock::millis(self.since.elapsed())
+    }
+
+    /// Whether that is worth a word.
+    pub fn is_notable(&self) -> bool {
+        self.since.elapsed() >= NOTABLE
+    }
+}
+
+impl fmt::Display for LongWork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ", self.command.to_uppercase().replace('|', " "))?;
+        match database::tenant(self.db) {
+            Some(_) => write!(f, "of tenant {}", self.user)?,
+            None if self.user.is_empty() => write!(f, "in database {}", self.db)?,
+            None => write!(f, "of user {} in database {}", self.user, self.db)?,
+        }
+        write!(f, " has held up the writes of shard {} for {} ms", self.shard, self.millis())
+    }
+}
+
+/// Shows the one that runs.
+#[derive(Debug, Default)]
+pub(super) struct Board {
+    now: Mutex<Option<LongWork>>,
+    said: MessageThrottle,
+}
+
+/// The script that an operation has executed for a user, and that user; else the operation itself.
+pub(super) fn with_user<'a>(op: OpRef<'a>) -> (OpRef<'a>, Option<&'a [u8]>) {
+    let inner = op.argv().get(2).filter(|_| op.command == CommandId::InternalAs);
+    let script = inner.and_then(|inner| operations(inner).flatten().next());
+    script.map_or((op, None), |script| (script, op.argv().get(1)))
+}
+
+impl Replica {
+    /// The script or write that is executed aside now. It never waits for the engine.
+    pub fn long_work(&self) -> Option<LongWork> {
+        self.progress.long_work.now.lock().clone()
+    }
+
+    /// Names the first of a client's operations that looks long, or else the first of all.
+    pub(super) fn begin_long_work(&self, engine: &Engine, ops: Ops<'_>) {
+        let all = || {
+            leaves(ops.clone()).map(with_user).filter(|(op, _)| !op.command.spec().is_internal())
+        };
+        let named = all().find(|(op, _)| Risk::of(op) >= Risk::LONG).or_else(|| all().next());
+        *self.progress.long_work.now.lock() = named.map(|(op, user)| {
+            let tenant = database::tenant(op.db)
+                .map(|db| Allowance::of(&engine.store().view(), Db(db)).name);
+            let user = tenant.as_deref().or(user).unwrap_or_default().escape_ascii().to_string();
+            LongWork {
+                shard: self.shard,
+                user,
+                db: op.db,
+                command: op.command.spec().name,
+                since: clock::now(),
+            }
+        });
+    }
+
+    /// Tells the log of it, unless that was done of late for its database.
+    pub(super) fn log_long_work(&self) {
+        let is_news = |work: &LongWork| {
+            self.progress
+                .long_work
+                .said
+                .is_news(self.executor.now(), &database::family(work.db).to_string())
+        };
+        if let Some(work) = self.long_work().filter(|work| work.is_notable() && is_news(work)) {
+            tracing::info!("{work}");
+        }
+    }
+
+    pub(super) fn end_long_work(&self) {
+        self.log_long_work();
+        *self.progress.long_work.now.lock() = None;
+    }
+}

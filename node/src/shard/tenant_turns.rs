@@ -1,0 +1,123 @@
+//! Tenants take turns. Each has a line of its own before a shard, and only some two milliseconds of its work are let in
+//! at a time. So the shard's queue stays short, however many connections a tenant has.
+//!
+//! Long reads have threads of their own. These serve all shards, so the process has one line for each tenant's.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_engine::Allowance;
+use cairn_store::Db;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::batch::Submission;
+use super::replica::Replica;
+use crate::raft::runtime::Instant;
+
+/// The work of one tenant that may be under way, ...
+const SHARE_US: u32 = 2048;
+/// ... and the least that an operation and a trial count as.
+const OPERATION_US: u32 = 4;
+const TRIAL_US: u32 = 128;
+/// A tenant whose batch took so long rests as long before its next one, if that waits already.
+const LONG: Duration = Duration::from_millis(10);
+const REST_MAX: Duration = Duration::from_secs(1);
+
+static LONG_READS: Turns = Turns(Mutex::new(Lines { all: BTreeMap::new(), swept_len: 0 }));
+
+/// The lines of all tenants.
+#[derive(Default)]
+pub(crate) struct Turns(Mutex<Lines>);
+
+#[derive(Default)]
+struct Lines {
+    all: BTreeMap<u64, Arc<Line>>,
+    /// How many were left when empty ones were last dropped.
+    swept_len: usize,
+}
+
+struct Line {
+    /// Held by the first in line, which thus goes by the time of the batches just before it.
+    front: tokio::sync::Mutex<()>,
+    share: Arc<Semaphore>,
+    /// The microseconds of the last batch, and until when the tenant rests.
+    last: Mutex<(u32, Option<Instant>)>,
+}
+
+/// A tenant's turn, until it is dropped.
+pub struct Turn {
+    line: Arc<Line>,
+    _share: Option<OwnedSemaphorePermit>,
+}
+
+impl Turns {
+    fn line(&self, tenant: u64) -> Arc<Line> {
+        let Lines { all, swept_len } = &mut *self.0.lock();
+        if all.len() > 2 * *swept_len + 2048 {
+            all.retain(|_, line| Arc::strong_count(line) > 1);
+            *swept_len = all.len();
+        }
+        Arc::clone(all.entry(tenant).or_insert_with(|| {
+            let share = Arc::new(Semaphore::new(SHARE_US as usize));
+            Arc::new(Line { front: Default::default(), share, last: Mutex::default() })
+        }))
+    }
+}
+
+impl Turn {
+    /// Waits until a tenant has no other long read.
+    pub async fn to_read(tenant: Option<u64>) -> Option<Turn> {
+        let line = LONG_READS.line(tenant?);
+        Some(Turn { _share: Arc::clone(&line.share).acquire_many_owned(SHARE_US).await.ok(), line })
+    }
+
+    /// Waits until a batch may be submitted, and gives it its tenant's limits.
+    pub(crate) async fn to_write(replica: &Replica, tenant: u64, submission: &Submission) -> Turn {
+        let (work, is_risky) = {
+            let batch = submission.batch();
+            (batch.work().max(batch.len() as u32), batch.is_risky())
+        };
+        let least_us =
+            work.saturating_mul(OPERATION_US).saturating_add(if is_risky { TRIAL_US } else { 0 });
+        let turn = Turn::take(replica, tenant, least_us).await;
+        if is_risky {
+            replica.stand_by_for_data().await;
+            let engine = replica.read_data();
+            let allowance = Allowance::of(&engine.store().view(), Db(tenant));
+            let limits = Arc::clone(engine.time_limits());
+            drop(engine);
+            let allowance = allowance.timed_by(&limits);
+            submission.batch().limit_to(allowance);
+        }
+        turn
+    }
+
+    async fn take(replica: &Replica, tenant: u64, least_us: u32) -> Turn {
+        let (line, executor) = (replica.turns.line(tenant), replica.executor());
+        let front = line.front.lock().await;
+        let weight = line.last.lock().0.max(least_us).min(SHARE_US);
+        let waits = line.share.available_permits() < weight as usize;
+        let share = Arc::clone(&line.share).acquire_many_owned(weight).await.ok();
+        let rests_until = line.last.lock().1.take();
+        match rests_until.map(|until| (until, executor.now())) {
+            Some((until, now)) if until > now => executor.rest(until - now).await,
+            // The thread looks for the requests of other clients first.
+            _ if waits => tokio::task::yield_now().await,
+            _ => {}
+        }
+        drop(front);
+        Turn { line, _share: share }
+    }
+
+    /// Ends the turn of a batch that is done.
+    pub(crate) fn end(self, replica: &Replica, submission: &Submission) {
+        let took = Duration::from_nanos(submission.batch().apply_nanos());
+        let (last_us, rests_until) = &mut *self.line.last.lock();
+        *last_us = took.as_micros().try_into().unwrap_or(u32::MAX);
+        if took >= LONG && self.line.front.try_lock().is_err() {
+            *rests_until = Some(replica.executor().now() + took.min(REST_MAX));
+        }
+    }
+}

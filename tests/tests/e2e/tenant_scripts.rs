@@ -1,0 +1,259 @@
+//! A tenant has scripts, functions and a state of Lua of its own.
+
+use std::net::SocketAddr;
+
+use cairn_tests::cluster::{Cluster, await_spread, insist, open};
+use cairn_tests::node::{Node, NodeOptions, lone_node};
+use cairn_tests::process::eventually;
+use cairn_tests::resp::{Conn, ask};
+use cairn_tests::scratch::{Medium, Scratch};
+
+use crate::backup::{back_up, restore, text};
+use crate::databases::{PATIENCE, pipeline};
+use crate::moving::cairn;
+use crate::shards::{check, said};
+
+pub(crate) const ENDLESS: &str = "repeat\tuntil(false)";
+const ENCODED: &str = "EVAL return(cjson.encode(123456)) 0";
+const RANDOM: &str = "EVAL return(math.random(1e9)) 0";
+
+pub(crate) struct Tenant {
+    name: String,
+    token: String,
+}
+
+impl Tenant {
+    /// One without limits of time, unless `limits` has them.
+    pub(crate) fn new(at: SocketAddr, name: &str, limits: &str) -> Tenant {
+        let line = format!("CAIRN.TENANT CREATE {name} CPU 0 TIMELIMIT 0 {limits}");
+        let mut token = None;
+        assert!(eventually(PATIENCE, || {
+            let made = insist(at, &line.split_whitespace().collect::<Vec<_>>());
+            token = made.field("token").map(|token| token.text());
+            token.is_some()
+        }));
+        Tenant { name: name.to_owned(), token: token.unwrap_or_default() }
+    }
+
+    pub(crate) fn at(&self, address: SocketAddr) -> Conn {
+        let mut conn = open(address, PATIENCE).expect("connected");
+        assert!(eventually(PATIENCE, || said(
+            &mut conn,
+            &format!("AUTH {} {}", self.name, self.token)
+        ) == "OK"));
+        conn
+    }
+}
+
+pub(crate) fn tenant(node: &Node, name: &str, limits: &str) -> Conn {
+    Tenant::new(node.address(), name, limits).at(node.address())
+}
+
+pub(crate) fn send(conn: &mut Conn, line: &str) {
+    conn.queue(&line.split(' ').collect::<Vec<_>>());
+    conn.flush().expect("sent");
+}
+
+/// The line of INFO that names a long command of the first shard; empty without one.
+pub(crate) fn long_command(conn: &mut Conn) -> String {
+    let info = said(conn, "INFO cairn");
+    info.lines().find_map(|line| line.strip_prefix("long_command0:")).unwrap_or_default().to_owned()
+}
+
+/// Loads a function `f` and a script that both answer `word`. Returns the command that runs the script.
+fn load(conn: &mut Conn, word: &str) -> String {
+    let code = format!(
+        "#!lua name=lib\nredis.register_function{{function_name='f', flags={{'no-writes'}}, \
+         callback=function() return '{word}' end}}"
+    );
+    assert_eq!(ask(conn, &["FUNCTION", "LOAD", "REPLACE", &code]).text(), "lib");
+    format!("EVALSHA {} 0", said(conn, &format!("SCRIPT LOAD return'{word}'")))
+}
+
+fn at_home(node: &Node, home: u64) -> Conn {
+    let mut conn = node.connect();
+    let made = format!("ACL SETUSER u{home} on nopass ~* +@all home={home}");
+    check(&mut conn, &[(&made, "OK"), (&format!("AUTH u{home} x"), "OK")]);
+    conn
+}
+
+#[test]
+fn nobody_else_sees_or_changes_them() {
+    let (_scratch, node) = lone_node();
+    let [a, b, operator] = &mut [tenant(&node, "a", ""), tenant(&node, "b", ""), node.connect()];
+    let of_a = load(a, "a");
+    let counts = |conn: &mut Conn| format!("{:?}", ask(conn, &["FUNCTION", "STATS"]));
+    assert_ne!(counts(a), counts(b));
+    for other in [&mut *b, &mut *operator] {
+        check(other, &[(&of_a, "NOSCRIPT*"), ("FCALL f 0", "ERR Function not found")]);
+        assert!(ask(other, &["FUNCTION", "LIST"]).items().is_empty());
+        let own = load(other, "other");
+        check(
+            other,
+            &[
+                (&own, "other"),
+                ("FCALL f 0", "other"),
+                ("SCRIPT FLUSH", "OK"),
+                ("FUNCTION FLUSH", "OK"),
+            ],
+        );
+        check(other, &[(&own, "NOSCRIPT*"), ("FCALL f 0", "ERR Function not found")]);
+        check(a, &[(&of_a, "a"), ("FCALL f 0", "a"), ("DBSIZE", "0")]);
+    }
+    check(operator, &[("CAIRN.IN @a FCALL f 0", "a")]);
+    let dump = ask(a, &["FUNCTION", "DUMP"]);
+    ask(b, &[&b"FUNCTION"[..], b"RESTORE", dump.bytes().expect("a payload")]);
+    check(b, &[("FCALL f 0", "a")]);
+    // The hidden database has no number that a client could use.
+    let family =
+        ask(a, &["CAIRN.DB", "INFO"]).field("db").and_then(|db| db.int()).expect("a number");
+    check(a, &[(&format!("SELECT {}", (((1 << 21) - 2) << 32) + family), "ERR*")]);
+    assert_eq!(ask(operator, &["CAIRN.DB", "LIST", "0"]).items()[1].items().len(), 2);
+}
+
+#[test]
+fn tenants_and_homes_keep_their_settings_and_their_running_scripts_to_themselves() {
+    let (_scratch, node) = lone_node();
+    let operator = &mut node.connect();
+    check(operator, &[("CAIRN.IN 7 SET k v", "OK")]);
+    let a = Tenant::new(node.address(), "a", "");
+    let tenants = [a.at(node.address()), a.at(node.address()), tenant(&node, "b", "")];
+    for (name, mut conns) in
+        [("a", tenants), ("u20", [20, 20, 21].map(|home| at_home(&node, home)))]
+    {
+        let [a, also_a, b] = &mut conns;
+        let set = "EVAL cjson.encode_number_precision(2);math.randomseed(5) 0";
+        let drawn = pipeline(a, [set, RANDOM, set])[1].text();
+        assert_ne!(said(b, RANDOM), drawn);
+        check(b, &[(ENCODED, "123456")]);
+        check(also_a, &[(ENCODED, "1.2e+05"), (RANDOM, &drawn)]);
+        let info = said(a, "EVAL return(redis.call('INFO','keyspace')) 0");
+        assert!(info.starts_with("# Keyspace") && !info.contains("db7"), "{info}");
+        for killer in [also_a, &mut node.connect()] {
+            send(a, &format!("EVAL {ENDLESS} 0"));
+            let sees = |conn: &mut Conn| !ask(conn, &["FUNCTION", "STATS"]).items()[1].is_null();
+            assert!(eventually(PATIENCE, || sees(killer)) && !sees(b));
+            assert!(long_command(operator).starts_with(&format!("user={name},")));
+            check(b, &[("SCRIPT KILL", "NOTBUSY*"), ("FUNCTION KILL", "NOTBUSY*")]);
+            check(killer, &[("SCRIPT KILL", "OK")]);
+            assert!(a.receive().expect("answered").text().contains("killed"));
+        }
+    }
+}
+
+#[test]
+fn they_count_under_the_limit_and_are_never_evicted() {
+    let (_scratch, node) = lone_node();
+    let padding = "x".repeat(20_000);
+    let held = |conn: &mut Conn| {
+        ask(conn, &["CAIRN.DB", "INFO"])
+            .field("family-bytes")
+            .and_then(|it| it.int())
+            .expect("told")
+    };
+    for policy in ["noeviction", "allkeys-random"] {
+        let a = &mut tenant(&node, policy, &format!("MAXMEMORY 1mb POLICY {policy}"));
+        let script = load(a, "kept");
+        (0..20)
+            .for_each(|n| check(a, &[(&format!("EVAL return({n})--{padding} 0"), &n.to_string())]));
+        assert!((20_000..80_000).contains(&held(a)));
+        let loaded = pipeline(a, (0..40).map(|n| format!("SCRIPT LOAD return(-{n})--{padding}")));
+        assert!(!loaded[10].is_error() && loaded[39].text().starts_with("OOM"));
+        let library =
+            format!("#!lua name=more\nredis.register_function('g', function() end)--{padding}");
+        assert!(
+            a.call(&["FUNCTION", "LOAD", &library]).expect("answered").text().starts_with("OOM")
+        );
+        (0..200).for_each(|n| drop(said(a, &format!("SET k{n} {padding}"))));
+        assert!(eventually(PATIENCE, || held(a) < 1_200_000));
+        check(
+            a,
+            &[
+                (&script, "kept"),
+                ("FCALL f 0", "kept"),
+                (&format!("EVALSHA {} 0", loaded[10].text()), "-10"),
+            ],
+        );
+        assert!(said(a, "EVAL return#string.rep('x',1e7) 0").contains("not enough memory"));
+        let deleting = format!("EVAL return(redis.call('FLUSHDB'))--{padding} 0");
+        check(a, &[(&deleting, "OK"), ("SCRIPT FLUSH", "OK"), ("FUNCTION FLUSH", "OK")]);
+        assert_eq!(held(a), 0);
+    }
+}
+
+#[test]
+fn they_outlive_all_but_their_tenant() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(&scratch.path().join("first")).start();
+    let a = Tenant::new(node.address(), "a", "");
+    let conn = &mut a.at(node.address());
+    pipeline(conn, ["SET k v", "CAIRN.DB SNAPSHOT s"]);
+    let script = load(conn, "kept");
+    let kept = [(&script[..], "kept"), ("FCALL f 0", "kept")];
+    for (line, keys) in [("FLUSHALL", "0"), ("CAIRN.DB ROLLBACK s", "1"), ("CAIRN.DB FORGET", "0")]
+    {
+        check(conn, &[(line, "OK"), ("DBSIZE", keys), kept[0], kept[1]]);
+    }
+    // The leader notices when they change behind its back.
+    ask(&mut node.connect(), &["CAIRN.SNAPSHOT", "CREATE", "all"]);
+    let later = load(conn, "later");
+    check(&mut node.connect(), &[("CAIRN.SNAPSHOT ROLLBACK all", "OK")]);
+    check(conn, &[(&later, "NOSCRIPT*"), kept[1]]);
+    let (backup, restored) =
+        (back_up(node.address(), scratch.path()), scratch.path().join("restored"));
+    restore(&["--from", text(&backup), "--dir", text(&restored)], &[]).expect("restored");
+    let restored = NodeOptions::new(&restored).start();
+    check(&mut a.at(restored.address()), &kept);
+    let node = node.kill9().start();
+    check(&mut a.at(node.address()), &kept);
+    ask(&mut node.connect(), &["CAIRN.TENANT", "DELETE", "a"]);
+    check(
+        &mut tenant(&node, "a", ""),
+        &[(&script, "NOSCRIPT*"), ("FCALL f 0", "ERR Function not found")],
+    );
+    for node in [node, restored] {
+        cairn(&["check", "--deep", "--dir", text(node.stop().0.dir())]).expect("the pool is sound");
+    }
+}
+
+#[test]
+fn they_move_with_their_slot_and_are_there_after_a_failover() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start(scratch.path());
+    let addresses = cluster.addresses();
+    let tenants = ["a", "b", "c", "d", "e"].map(|name| {
+        let tenant = Tenant::new(addresses[0], name, "");
+        (load(&mut tenant.at(addresses[1]), name), tenant)
+    });
+    insist(addresses[0], &["CAIRN.CLUSTER", "SHARDS", "3"]);
+    await_spread(addresses[0], 3, PATIENCE);
+    for (_, tenant) in &tenants {
+        let conn = &mut tenant.at(addresses[0]);
+        let replies = pipeline(conn, ["MULTI", "SET k v", "SCRIPT LOAD return(1)", "EXEC"]);
+        check(
+            conn,
+            &[
+                (&format!("EVALSHA {} 0", replies[3].items()[1].text()), "1"),
+                ("SCRIPT KILL", "NOTBUSY*"),
+            ],
+        );
+    }
+    cluster.kill9(0);
+    for (script, tenant) in &tenants {
+        let conn = &mut tenant.at(addresses[2]);
+        assert!(eventually(PATIENCE, || said(conn, "GET k") == "v"));
+        check(conn, &[(script, &tenant.name), ("FCALL f 0", &tenant.name)]);
+    }
+}
+
+#[test]
+fn a_script_can_neither_forge_nor_flood_the_log() {
+    let (_scratch, node) = lone_node();
+    ask(
+        &mut tenant(&node, "a", ""),
+        &["EVAL", r"for i = 1, 2000 do redis.log(3, 'again') end", "0"],
+    );
+    ask(&mut node.connect(), &["EVAL", r"redis.log(3, 'one\nforged')", "0"]);
+    assert!(node.comes_to_log(r"a script says: one\nforged"));
+    assert!((1..500).contains(&node.log().matches("a script of @a says: again").count()));
+}

@@ -1,0 +1,165 @@
+//! A tenant's commands end at its limits, and others go on beside them. The work that is cut off here would take
+//! minutes or more, so no test depends on the machine's speed.
+
+use cairn_tests::cluster::Cluster;
+use cairn_tests::http;
+use cairn_tests::node::{NodeOptions, lone_node};
+use cairn_tests::process::eventually;
+use cairn_tests::resp::{Conn, Reply, ask};
+use cairn_tests::scratch::{Medium, Scratch};
+
+use crate::backup::text;
+use crate::databases::{PATIENCE, pipeline};
+use crate::moving::cairn;
+use crate::shards::{check, said};
+use crate::tenant_scripts::{ENDLESS, Tenant, long_command, send, tenant};
+
+/// Makes the set `s` of 10,000 numbers by short commands.
+fn fill(conn: &mut Conn) {
+    let part = |part: u32| {
+        (0..500).fold("SADD s".to_owned(), |line, n| format!("{line} {}", part * 500 + n))
+    };
+    assert!(pipeline(conn, (0..20).map(part)).iter().all(|added| added.int() == Some(500)));
+}
+
+/// The replies of a transaction that sets `k` and then has a command so many times.
+fn transaction(conn: &mut Conn, command: &str, times: usize) -> Vec<Reply> {
+    let lines = ["MULTI", "SET k changed"].into_iter().chain(std::iter::repeat_n(command, times));
+    let replies = pipeline(conn, lines.chain(["EXEC"]));
+    replies[times + 2].items().to_vec()
+}
+
+#[track_caller]
+fn assert_all(replies: &[Reply], code: &str) {
+    let is_refused = |reply: &Reply| reply.is_error() && reply.text().starts_with(code);
+    assert!(
+        !replies.is_empty() && replies.iter().all(is_refused),
+        "{:.300}",
+        format!("{:?}", replies.first())
+    );
+}
+
+fn cut_off_long_work(a: &mut Conn) {
+    fill(a);
+    check(a, &[("SET k kept", "OK")]);
+    let union = format!("ZINTERSTORE k 5000{}", " s".repeat(5000));
+    check(
+        a,
+        &[(&union, "TIMELIMIT*"), (&format!("SUNIONSTORE k{}", " s".repeat(5000)), "TIMELIMIT*")],
+    );
+    for script in [
+        ENDLESS,
+        "while true do pcall(function() while true do end end) end",
+        "pcall(string.find, string.rep('a', 200), string.rep('a*', 30) .. 'b')",
+        "local s = string.rep('a', 5e5) while true do s:upper() end",
+        "redis.pcall(unpack(ARGV)) return 1",
+    ] {
+        let script = format!("redis.call('SET', 'k', 'changed') {script}");
+        let words: Vec<&str> = ["EVAL", &script, "0"].into_iter().chain(union.split(' ')).collect();
+        assert_all(&[a.call(&words).expect("answered")], "TIMELIMIT");
+    }
+    for command in ["SORT s STORE l", "COPY s t REPLACE", "SINTERCARD 2 s s"] {
+        assert_all(&transaction(a, command, 3000), "TIMELIMIT");
+    }
+    // Short commands of the same pipeline are executed, each once.
+    let endless = format!("EVAL {ENDLESS} 0");
+    let replies = pipeline(a, ["INCR n", &endless, &endless, &endless, "INCR n"]);
+    assert_all(&replies[1..4], "TIMELIMIT");
+    check(a, &[("GET n", "2"), ("GET k", "kept"), ("DBSIZE", "3")]);
+}
+
+#[test]
+fn long_work_is_undone_and_refused() {
+    let (_scratch, node) = lone_node();
+    let a = &mut tenant(&node, "a", "TIMELIMIT 30");
+    cut_off_long_work(a);
+    let long = "a".repeat(400_000);
+    check(a, &[(&format!("SET {long} v"), "OK")]);
+    check(
+        a,
+        &[
+            (&format!("KEYS *{}b", &long[..200_000]), "TIMELIMIT*"),
+            (&format!("SCAN 0 MATCH *{}b", &long[..200_000]), "TIMELIMIT*"),
+        ],
+    );
+    let replies = pipeline(
+        a,
+        ["CAIRN.DB SNAPSHOT s", "MULTI", "CAIRN.DB ROLLBACK s", "SORT s STORE l", "EXEC"],
+    );
+    assert_all(replies[4].items(), "TIMELIMIT");
+    check(&mut node.connect(), &[("CAIRN.TENANT SET a TIMELIMIT 60000", "OK")]);
+    check(a, &[("SORT s STORE l", "10000"), ("LINDEX l -1", "9999")]);
+    assert!(!node.log().contains("panic"));
+    cairn(&["check", "--deep", "--dir", text(node.stop().0.dir())]).expect("the pool is sound");
+}
+
+#[test]
+fn the_leader_decides_and_the_clients_node_learns_the_time() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start(scratch.path());
+    let follower = cluster.node((cluster.leader() + 1) % 3);
+    let a = &mut tenant(follower, "a", "TIMELIMIT 30");
+    check(a, &[(&format!("EVAL {ENDLESS} 0"), "TIMELIMIT*")]);
+    let slow = ask(a, &["SLOWLOG", "GET", "1"]);
+    assert!(slow.items()[0].items()[2].int() >= Some(30_000), "{slow:?}");
+    cut_off_long_work(a);
+    check(&mut follower.connect(), &[("CAIRN.TENANT SET a TIMELIMIT 60000", "OK")]);
+    assert!(eventually(PATIENCE, || said(a, "SORT s STORE l") == "10000"));
+    cluster.assert_equal();
+}
+
+#[test]
+fn no_reply_is_far_longer_than_the_memory_limit() {
+    let (_scratch, node) = lone_node();
+    let (a, value) = (&mut tenant(&node, "a", "MAXMEMORY 2mb"), "v".repeat(200_000));
+    pipeline(a, [format!("SET k {value}"), format!("SADD s {value}"), format!("HSET h f {value}")]);
+    for line in [
+        format!("MGET{}", " k".repeat(500)),
+        format!("HMGET h{}", " f".repeat(500)),
+        format!("SORT s ALPHA{}", " GET #".repeat(400)),
+        format!("EVAL return(redis.pcall('MGET',unpack(ARGV))) 0{}", " k".repeat(500)),
+        "EVAL local\tv,t=redis.call('GET','k'),{};for\ti=1,500\tdo\tt[i]=v\tend;return(t) 0"
+            .to_owned(),
+        "SRANDMEMBER s -500".to_owned(),
+    ] {
+        assert_all(&pipeline(a, [line]), "OOM");
+    }
+    assert_all(&transaction(a, "HGET h f", 500), "OOM");
+    assert_eq!(ask(a, &["MGET", "k", "k", "k"]).items()[2].text(), value);
+}
+
+#[test]
+fn a_write_does_not_wait_for_all_scripts_of_another_tenant() {
+    let (_scratch, node) = lone_node();
+    let (a, b) = (Tenant::new(node.address(), "a", "TIMELIMIT 300"), &mut tenant(&node, "b", ""));
+    check(&mut node.connect(), &[("CONFIG SET busy-reply-threshold 1", "OK")]);
+    let mut conns: Vec<Conn> = (0..200).map(|_| a.at(node.address())).collect();
+    conns.iter_mut().for_each(|conn| send(conn, &format!("EVAL {ENDLESS} 0")));
+    assert!(node.comes_to_log("EVAL of tenant a has held up the writes of shard 0"));
+    check(b, &[("SET k v", "OK"), ("INCR n", "1")]);
+    // Its scripts take a minute together, and most of them are still to come.
+    assert!(eventually(PATIENCE, || long_command(&mut node.connect()).contains("command=eval")));
+    assert!(node.number("total_error_replies") < 100);
+}
+
+#[test]
+fn readers_go_on_beside_a_long_write_and_the_operator_is_told_whose_it_is() {
+    let scratch = Scratch::new(Medium::Memory);
+    for (user, named) in [("a", "ZINTERSTORE of tenant a"), ("", "ZINTERSTORE in database 0")] {
+        let node = NodeOptions::new(&scratch.path().join(named)).set("http-port", "0").start();
+        let (mut writer, reader) = (node.connect(), &mut node.connect());
+        if !user.is_empty() {
+            writer = tenant(&node, user, "");
+            check(reader, &[("SELECT @a", "OK")]);
+        }
+        fill(&mut writer);
+        check(&mut writer, &[("SET k old", "OK"), ("MULTI", "OK"), ("SET k new", "QUEUED")]);
+        pipeline(&mut writer, vec![format!("ZINTERSTORE z 1000{}", " s".repeat(1000)); 300]);
+        send(&mut writer, "EXEC");
+        assert!(eventually(PATIENCE, || http::get(node.console(), "/api/status", &[])
+            .is_ok_and(|it| it.body.contains(named))));
+        check(reader, &[("GET k", "old"), ("SINTERCARD 2 s s", "10000")]);
+        assert!(long_command(&mut node.connect()).starts_with(&format!("user={user},")));
+        node.kill9();
+    }
+}
