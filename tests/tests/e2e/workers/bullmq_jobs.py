@@ -9,7 +9,7 @@ from bullmq import Queue, Worker
 
 CONCURRENCY = 4
 
-connection = {"host": common.HOST, "port": common.PORT}
+connection = {"host": common.HOST, "port": common.PORT, **common.LOGIN}
 
 
 async def work(job, _token):

@@ -1,9 +1,10 @@
 """What the programs of this folder share. Each is run as
 
-    PROGRAM HOST:PORT [TASKS [calm|trouble]]
+    PROGRAM [USER:PASSWORD@]HOST:PORT [TASKS [calm|trouble|paired]]
 
 against an empty server of its own, and ends with 0 or says what went wrong. It prints `half way` in the
-midst of its work. With `trouble`, that is when the server may go away and come back.
+midst of its work. With `trouble`, that is when the server may go away and come back. With `paired`
+it waits there for a line of input, so that two programs are sure to be at work at once.
 """
 
 import asyncio
@@ -15,12 +16,13 @@ import sys
 import tempfile
 import threading
 import time
+import urllib.parse
 
 import redis
 
 if "WORKERS_TOLD" not in os.environ:
     if len(sys.argv) < 2:
-        sys.exit(f"usage: {sys.argv[0]} HOST:PORT [TASKS [calm|trouble]]")
+        sys.exit(f"usage: {sys.argv[0]} [USER:PASSWORD@]HOST:PORT [TASKS [calm|trouble|paired]]")
     folder = tempfile.TemporaryDirectory()
     told = [sys.argv[1], "200", "calm", folder.name]
     told[1 : len(sys.argv) - 1] = sys.argv[2:4]
@@ -28,8 +30,9 @@ if "WORKERS_TOLD" not in os.environ:
     os.environ["WORKERS_TOLD"] = " ".join(told)
 
 ADDRESS, TASKS, MOOD, FOLDER = os.environ["WORKERS_TOLD"].split()
-HOST, PORT = ADDRESS.rsplit(":", 1)
-PORT, TASKS, TROUBLE = int(PORT), int(TASKS), MOOD == "trouble"
+SERVER = urllib.parse.urlsplit(f"//{ADDRESS}")
+HOST, PORT, TASKS, TROUBLE = SERVER.hostname, SERVER.port, int(TASKS), MOOD == "trouble"
+LOGIN = {"username": SERVER.username, "password": SERVER.password} if SERVER.username else {}
 JOURNAL = os.path.join(FOLDER, "ran")
 
 # So long may something take on a busy machine before it counts as never.
@@ -44,11 +47,13 @@ def url(database=0):
 
 
 def client(**options):
-    return redis.Redis(HOST, PORT, **options)
+    return redis.Redis(HOST, PORT, **LOGIN, **options)
 
 
 def half_way():
     print("half way", flush=True)
+    if MOOD == "paired":
+        sys.stdin.readline()
 
 
 def wait_for(condition, what):

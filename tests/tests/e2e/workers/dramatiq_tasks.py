@@ -12,6 +12,7 @@ THREADS = 4
 # What a worker took comes back once that worker has been silent for so long.
 silence_ms = 3_000 if common.TROUBLE else 60_000
 broker = RedisBroker(
+    **common.LOGIN,
     host=common.HOST,
     port=common.PORT,
     heartbeat_timeout=silence_ms,

@@ -7,6 +7,7 @@ THREADS = 4
 
 huey = PriorityRedisHuey(
     "workers",
+    **common.LOGIN,
     host=common.HOST,
     port=common.PORT,
     # Longer than any wait for a result: redis-py takes a server for dead that is silent for so long.
