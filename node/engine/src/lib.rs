@@ -41,7 +41,6 @@ pub use chores::slices::Slice;
 pub use commands::artifacts::ArtifactStep;
 pub use commands::databases::internal::DatabaseChange;
 pub use commands::databases::names::{NamesChange, UNKNOWN_NAME, VACANT_NAME};
-pub use commands::databases::tenants::tenant_bytes;
 pub use commands::internal::{
     Piece, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict, encode_expire,
     encode_expire_fields, encode_fill_limit, encode_limits, encode_memory, encode_reclaim,
@@ -63,11 +62,12 @@ pub use keyspace::census::Census;
 pub use keyspace::fetch::{Member, Prefetch, WINDOW, fetch_members, first_key, member_of};
 pub use keyspace::names;
 pub use keyspace::policy::EvictionPolicy;
-pub use keyspace::receipts::{Kept, SHORT_REPLY_BYTES};
+pub use keyspace::receipts::{Kept, SHORT_REPLY_BYTES, tenant_receipt_bytes};
 pub use keyspace::rules::may_use_by_reading;
 pub use keyspace::shard_map::{decode_shard_map, encode_shard_map, read_shard_map};
 pub use keyspace::staged::LOST_STAGE;
 pub use keyspace::system;
+pub use keyspace::tenants::tenant_bytes;
 pub use keyspace::units::{
     Holding, Units, UnitsChange, are_all, databases_in, encode_put, encode_units, reaches_beyond,
 };

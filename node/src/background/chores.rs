@@ -11,6 +11,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::abandoned_moments::drop_moments;
 use super::abandoned_stages::{self, AbandonedStages, drop_abandoned};
+use super::homes::Homes;
 use super::{databases, eviction, expiry, indexing, names};
 use crate::ops::metrics::Shard as Stats;
 use crate::routing::client::ShardClient;
@@ -36,7 +37,14 @@ struct Chores {
 
 impl Chores {
     /// Does what is due at that tick, one every [`expiry::EVERY`]; `expires` says whether keys are reclaimed.
-    async fn tick(&mut self, router: &Arc<Router>, stats: &Stats, expires: bool, tick: u64) {
+    async fn tick(
+        &mut self,
+        router: &Arc<Router>,
+        stats: &Stats,
+        homes: &mut Homes,
+        expires: bool,
+        tick: u64,
+    ) {
         let replica = router.replica();
         let mut way = ShardClient::new(router, 0, stats, &mut self.submission);
         self.read.append(&mut replica.read().recency().take_databases());
@@ -44,7 +52,7 @@ impl Chores {
             databases::note_uses(&mut way, &mut self.read).await;
             // A database must not go for a read that could not be noted.
             if self.read.is_empty() {
-                databases::tend(&mut way, stats, expires).await;
+                databases::tend(&mut way, stats, homes, expires).await;
             }
             if expires {
                 self.reclaimer.reclaim(&mut way, stats).await;
@@ -72,12 +80,17 @@ impl Chores {
 }
 
 /// Does them for ever.
-pub async fn keep(router: Arc<Router>, stats: Arc<Stats>, expires: Arc<AtomicBool>) {
+pub async fn keep(
+    router: Arc<Router>,
+    stats: Arc<Stats>,
+    mut homes: Homes,
+    expires: Arc<AtomicBool>,
+) {
     let (mut chores, mut ticks) = (Chores::default(), interval(expiry::EVERY));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for tick in 1u64.. {
         ticks.tick().await;
         router.replica().stand_by().await;
-        chores.tick(&router, &stats, expires.load(Ordering::Relaxed), tick).await;
+        chores.tick(&router, &stats, &mut homes, expires.load(Ordering::Relaxed), tick).await;
     }
 }

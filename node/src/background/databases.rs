@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_engine::DatabaseChange;
+use cairn_engine::{DatabaseChange, names};
 use cairn_protocol::command::CommandId;
 use cairn_store::Db;
 
 use super::expiry;
+use super::homes::Homes;
 use crate::ops::metrics::Shard as Stats;
 use crate::ops::{clock, entropy};
 use crate::routing::client::ShardClient;
@@ -45,7 +46,7 @@ pub async fn note_uses(way: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
 }
 
 /// Sees to the databases that are due, as far as there is time. `expires` says whether keys are reclaimed.
-pub async fn tend(way: &mut ShardClient<'_>, stats: &Stats, expires: bool) {
+pub async fn tend(way: &mut ShardClient<'_>, stats: &Stats, homes: &mut Homes, expires: bool) {
     let (start, mut last) = (clock::now(), Vec::new());
     while start.elapsed() < AT_MOST && !way.is_lost() {
         let replica = way.replica();
@@ -73,10 +74,31 @@ pub async fn tend(way: &mut ShardClient<'_>, stats: &Stats, expires: bool) {
         // One family gives up keys at a time. All stay due meanwhile, since others may have to.
         match &victims {
             Some(victims) => push_evictions(&mut way.batch(), victims),
-            None => due.iter().for_each(|db| push(way, &DatabaseChange::Tend, *db)),
+            None => push_tends(way, homes, &due).await,
         }
         expiry::run_pushed(way, stats).await;
         last = due;
+    }
+}
+
+async fn push_tends(way: &mut ShardClient<'_>, homes: &mut Homes, due: &[Db]) {
+    // Users know a home by its name, or else by its number.
+    let mortal: Vec<Option<Vec<u8>>> = {
+        let engine = way.replica().read();
+        let name = |db: Db| {
+            let name = names::name_of(&engine.store().view(), db).ok().flatten();
+            name.unwrap_or_else(|| db.0.to_string().into_bytes())
+        };
+        due.iter().map(|db| engine.may_lose_rules(*db).then(|| name(*db))).collect()
+    };
+    if mortal.iter().any(Option::is_some) {
+        homes.refresh().await;
+    }
+    for (db, name) in due.iter().zip(mortal) {
+        match name.is_some_and(|name| homes.contains(&name)) {
+            true => push(way, &DatabaseChange::TendHome, *db),
+            false => push(way, &DatabaseChange::Tend, *db),
+        }
     }
 }
 

@@ -36,10 +36,26 @@ pub(crate) fn check_key(ty: Type, key: &[u8]) -> Result<()> {
     Err(StoreError::TooLong { what: "the key of an artifact", len_bytes, max_bytes })
 }
 
+/// The block at `at`, if it is the blob of an artifact's key.
+pub(crate) fn blob_at(mem: &Mem, at: Offset) -> Result<Option<Record<'_>>> {
+    let [.., block_kind, aux] = mem.word(at)?.to_le_bytes();
+    let is_one = block_kind == kind::BLOB && aux & TYPE_MASK == Type::Artifact as u8;
+    is_one.then(|| Record::read(mem, at)).transpose()
+}
+
 impl Record<'_> {
     /// The artifact that the key names; None if it has another type.
     pub fn artifact(&self) -> Option<Artifact> {
         Artifact::decode(self.value().as_inline().filter(|_| self.ty() == Type::Artifact)?)
+    }
+
+    /// The length of that artifact; 0 without one.
+    #[inline]
+    pub fn file_bytes(&self) -> u64 {
+        match self.ty() {
+            Type::Artifact => self.artifact().map_or(0, |artifact| artifact.len_bytes),
+            _ => 0,
+        }
     }
 }
 
@@ -141,11 +157,7 @@ impl Store {
     }
 
     fn reference_at(&self, at: Offset) -> Result<Option<Reference>> {
-        let [.., block_kind, aux] = self.heap.mem.word(at)?.to_le_bytes();
-        if block_kind != kind::BLOB || aux & TYPE_MASK != Type::Artifact as u8 {
-            return Ok(None);
-        }
-        let record = Record::read(&self.heap.mem, at)?;
+        let Some(record) = blob_at(&self.heap.mem, at)? else { return Ok(None) };
         let artifact =
             record.artifact().ok_or(StoreError::corrupt("an artifact without an id", at))?;
         Ok(Some(Reference { artifact, is_staged: record.has_key(artifact.id.stage())?, at }))

@@ -97,6 +97,9 @@ pub fn from_home(home: u64, command: CommandId, argv: Argv<'_>) -> Option<Vec<Ve
             let modes = words().into_iter().skip(1);
             Some([b"FLUSHDB".to_vec()].into_iter().chain(modes).chain([FAMILY.to_vec()]).collect())
         }
+        CommandId::DbForget if argv.len() == 2 => {
+            Some([words(), vec![b"KEEPRULES".to_vec()]].concat())
+        }
         CommandId::Select | CommandId::In => None,
         _ => {
             relative.peek()?;

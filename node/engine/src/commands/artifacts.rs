@@ -6,9 +6,10 @@ use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::artifacts::value_of;
-use cairn_store::{Db, Encoding, Meta, Store, Type};
+use cairn_store::{Db, Encoding, Key, Meta, Store, Type};
 
 use crate::base::failure::Outcome;
+use crate::keyspace::admission::Gauge;
 use crate::keyspace::{ReadContext, Touch, WriteContext};
 
 const META: Meta = Meta { ty: Type::Artifact, encoding: Encoding::Raw, deadline_ms: None };
@@ -62,6 +63,7 @@ pub(super) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let cost = Store::cost(key.bytes.len(), value.len() as u64);
     match step {
         ArtifactStep::Stage => {
+            admit_file(cx, &key, &artifact)?;
             cx.reserve(cost)?;
             cx.store.put_record(&stage, META, &value)?;
         }
@@ -79,7 +81,9 @@ pub(super) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
                 w.null();
                 return Ok(());
             }
+            admit_file(cx, &key, &artifact)?;
             cx.reserve(cost)?;
+            cx.room.reserved_bytes = artifact.len_bytes.saturating_add(cost);
             cx.put(&key, META, &value)?;
         }
         ArtifactStep::Arrive(deadline_ms) => {
@@ -89,6 +93,17 @@ pub(super) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     }
     w.ok();
     Ok(())
+}
+
+/// Makes sure that a tenant has room for the file, in the place of the one that the key names.
+fn admit_file(cx: &WriteContext<'_>, key: &Key<'_>, artifact: &Artifact) -> Outcome {
+    if !cx.db.is_of_tenant() {
+        return Ok(());
+    }
+    let freed_bytes = cx.store.get(cx.db, key)?.map_or(0, |record| record.file_bytes());
+    let short =
+        Gauge::of_family(&cx.store, cx.db)?.filter(|it| !it.takes(artifact.len_bytes, freed_bytes));
+    short.map_or(Ok(()), |gauge| Err(gauge.refusal().into()))
 }
 
 /// _ARTIFACTOF key

@@ -14,7 +14,7 @@ use crate::base::failure::Outcome;
 use crate::keyspace::member_numbers::MemberNumbers;
 use crate::keyspace::shard_map::read_shard_map;
 use crate::keyspace::system::{SystemRecord, scan_but_users};
-use crate::keyspace::{ReadContext, WriteContext};
+use crate::keyspace::{ReadContext, WriteContext, tenants};
 use crate::values::limits::Limits;
 
 /// Snapshots at once: so many are gone through under the shard's lock.
@@ -72,6 +72,7 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
     cx.may_fork()?;
     let users =
         if cx.version >= KEEPS_USERS { changed_users(&cx.store, name)? } else { Users::new() };
+    let tenants = tenants::rules_of_all(&cx.store.view())?;
     match cx.store.roll_back(name, drop_later)? {
         SnapshotOutcome::NoSuch => return Err(no_such(name)),
         SnapshotOutcome::Later(_) => return Err(later(name, &cx.store.snapshots()?)),
@@ -80,6 +81,7 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
     // Arguments that were on their way when it was taken: nobody will name them any more.
     drop_staged(cx)?;
     keep_users(cx, &users)?;
+    cx.keep_tenants(tenants)?;
     *cx.limits = Limits::of(&cx.store.view());
     cx.room.forget();
     cx.watches.touch_every_one();

@@ -3,14 +3,16 @@
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Space;
 use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::op::OpRef;
 use cairn_store::{Db, StoreError};
 
 use crate::entry::engine::Engine;
-use crate::keyspace::admission::limit_of;
+use crate::keyspace::admission::{Gauge, limit_of};
 use crate::keyspace::policy::EvictionPolicy;
 use crate::keyspace::rules::{
     TTL_PARTS, check_exists, check_writable, deadline_ms, is_about_selected, renew, with_family,
 };
+use crate::keyspace::tenants::{held_bytes, may_evict};
 
 /// Bytes given up ahead of need, so that not every entry evicts: a part of the limit, up to so many bytes.
 const AHEAD_PART: u64 = 32;
@@ -30,15 +32,15 @@ impl Engine {
     }
 
     /// The refusal of a write in a database that may have a root block.
-    pub(crate) fn before_write(
-        &self,
-        spec: &Spec,
-        db: Db,
-    ) -> Result<Option<WireError>, StoreError> {
+    pub(crate) fn before_write(&self, op: &OpRef<'_>) -> Result<Option<WireError>, StoreError> {
+        let (spec, db) = (op.command.spec(), Db(op.db));
         match spec.id {
             _ if self.puts.is_some() || !is_about_selected(spec) => Ok(None),
             CommandId::DbBranch | CommandId::DbForget => check_exists(&self.store.view(), db),
-            _ => check_writable(&self.store.view(), db),
+            _ => match check_writable(&self.store.view(), db)? {
+                None => Gauge::check_growth(&self.store, op),
+                refusal => Ok(refusal),
+            },
         }
     }
 
@@ -80,7 +82,10 @@ impl Engine {
         let limit =
             limit_of(&view, db)?.filter(|(_, policy)| *policy != EvictionPolicy::NoEviction);
         let Some((limit_bytes, policy)) = limit else { return Ok(None) };
-        let excess = view.family_bytes(db)?.saturating_sub(limit_bytes);
+        if !may_evict(view.history(db)?.weighed_bytes, limit_bytes) {
+            return Ok(None);
+        }
+        let excess = held_bytes(&view, db)?.saturating_sub(limit_bytes);
         Ok((excess > 0).then(|| (excess + (limit_bytes / AHEAD_PART).min(AHEAD_BYTES), policy)))
     }
 
@@ -88,6 +93,14 @@ impl Engine {
     #[inline]
     pub fn is_crowded(&self) -> bool {
         !self.crowded.is_empty()
+    }
+
+    /// Whether a database that is due may lose its rules with its deadline, unless it is a home.
+    pub fn may_lose_rules(&self, db: Db) -> bool {
+        let is_mortal = |rules: cairn_store::Rules| rules.ttl_ms > 0 && rules.limit_bytes == 0;
+        self.store.has_fourth_engine()
+            && db.member() == 0
+            && self.store.view().facts(db).ok().flatten().is_some_and(|it| is_mortal(it.rules))
     }
 
     /// The databases of this shard that are due at `now_ms`, and `most` at most.

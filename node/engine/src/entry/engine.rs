@@ -155,6 +155,7 @@ impl Engine {
         self.limits = Limits::of(&self.store.view());
         self.room.forget();
         self.receipts.discard();
+        self.forget_tenant_sizes();
         self.follow_units();
         self.follow_indexes();
     }
@@ -310,7 +311,16 @@ impl Engine {
                     CommandId::InternalShardMap => self.change_shard_map(argv, w),
                     CommandId::InternalRecall => Ok(self.recall(op, w)),
                     CommandId::InternalReceipts => self.change_receipts(argv, w),
-                    _ => self.change_units(argv, w),
+                    _ => {
+                        let before = (Arc::clone(&self.units), self.store.view().totals());
+                        let changed = self.change_units(argv, w);
+                        if !Arc::ptr_eq(&before.0, &self.units)
+                            || before.1 != self.store.view().totals()
+                        {
+                            self.forget_tenant_sizes();
+                        }
+                        changed
+                    }
                 };
                 return changed.map_err(|source| Fatal { command: spec.name, source });
             }
@@ -337,7 +347,7 @@ impl Engine {
         let may_have_block = self.store.view().may_have_block(db);
         let mut refusal = self.refuses(spec, db, argv);
         if may_have_block && refusal.is_none() {
-            refusal = self.before_write(spec, db).map_err(fatal)?;
+            refusal = self.before_write(op).map_err(fatal)?;
         }
         if refusal.is_none() {
             refusal = self.admit(op).map_err(fatal)?;
@@ -345,6 +355,8 @@ impl Engine {
         let is_executed = !is_elsewhere && refusal.is_none() && !is_denied;
         let (start, evicts) = (w.position(), self.evicts());
         let has_unit = !may_have_block || self.has(db, b"");
+        let tenant =
+            db.is_of_tenant().then(|| self.before_tenant_write(op)).transpose().map_err(fatal)?;
         let mut cx = self.context(op.command, db, At { now_ms, ..*at });
         (cx.has_unit, cx.hashed, cx.op) = (has_unit, key, Some(*op));
         cx.staged = (op.has_staged() && spec.space.adopts_values()).then_some(*op);
@@ -364,10 +376,17 @@ impl Engine {
         cx.settle().map_err(fatal)?;
         let mut effects = cx.effects;
         if may_have_block && is_executed {
+            if let Some(before) = tenant {
+                self.after_tenant_write(op, before, &effects, now_ms).map_err(fatal)?;
+            }
             self.after_write(spec, db, now_ms).map_err(fatal)?;
         }
         match op.command {
-            CommandId::SnapshotRollback => self.follow_units(),
+            CommandId::SnapshotRollback => {
+                self.follow_units();
+                self.forget_tenant_sizes();
+            }
+            CommandId::FlushAll => self.forget_tenant_sizes(),
             CommandId::InternalClock => self.follow_clock().map_err(fatal)?,
             _ => {}
         }

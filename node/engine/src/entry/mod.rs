@@ -9,6 +9,7 @@ pub(crate) mod long;
 pub(crate) mod observers;
 pub(crate) mod once;
 pub(crate) mod read;
+mod tenants;
 pub(crate) mod transaction;
 pub(crate) mod units;
 pub(crate) mod unread;

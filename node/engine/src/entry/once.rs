@@ -7,7 +7,7 @@ use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::error::{Retry, code_of, retry_of};
 use cairn_protocol::once::{Once, SenderKind};
-use cairn_protocol::op::{OpRef, encode_op, set_once};
+use cairn_protocol::op::{OpRef, encode_op, operations, set_once};
 use cairn_protocol::resp::frame::{elements, reply_end};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::Unit;
@@ -62,6 +62,12 @@ fn told_by<'a>(op: &OpRef<'a>) -> Option<Kept<'a>> {
         _ => return None,
     };
     Some(Kept::decode(*op.argv().get(at)?.first()?, op.argv().get(at + 1)?))
+}
+
+/// The database of an operation; of a transaction, that of its first part.
+fn database_of(op: &OpRef<'_>) -> Db {
+    let body = op.argv().get(1).filter(|_| op.command == CommandId::InternalExec);
+    Db(body.and_then(|body| operations(body).next()?.ok()).map_or(op.db, |first| first.db))
 }
 
 /// Whether a client is meant to send its command again after this outcome.
@@ -143,6 +149,12 @@ impl Engine {
             if !self.receipts.is_open_for(&once) {
                 self.with_receipts(|receipts, door| receipts.open(door, &once))?;
             }
+            let kept = match once.kind {
+                SenderKind::Client => {
+                    self.receipts.within_share(&self.store, (&once, database_of(op)), kept)
+                }
+                SenderKind::Node => kept,
+            };
             // A pool that denies a write may have no room for its receipt either.
             self.receipts.add(&self.store, &once, kept, !is_denied);
         }

@@ -8,6 +8,7 @@ use crate::base::failure::{Failure, Outcome};
 use crate::base::version::FOURTH_ENGINE;
 use crate::keyspace::member_numbers::MemberNumbers;
 use crate::keyspace::rules::{check_writable, renew};
+use crate::keyspace::tenants::has_tenants;
 
 impl WriteContext<'_> {
     /// The database that an argument names.
@@ -132,22 +133,27 @@ impl WriteContext<'_> {
         relatives.map(|(other, _)| other).try_for_each(|db| self.forget_one(db))
     }
 
-    /// As [`forget`](Self::forget), but a family with a memory limit keeps its rules, and a tenant its scripts. Nobody
-    /// must lose the limit by forgetting the database, or by staying away.
-    pub(crate) fn forget_but_limit(&mut self, db: Db) -> Outcome {
+    /// As [`forget`](Self::forget), but a home or a family with a memory limit keeps its rules, and a tenant its
+    /// scripts too. No user must shed them by forgetting the database, or by staying away.
+    pub(crate) fn forget_but_rules(&mut self, db: Db, is_home: bool) -> Outcome {
         let Facts { rules, next_member, .. } = self.facts(db)?;
-        let scripts = Db(database::of_scripts(db.0));
-        if db.member() == 0 && self.store.view().role(scripts)?.is_some() {
-            // The first root block counts its relatives, so it stays as long as one does.
-            self.forget_relatives(db, Some(scripts))?;
+        if db.member() == 0 && db.is_of_tenant() {
+            self.forget_relatives(db, Some(Db(database::of_scripts(db.0))))?;
             self.clear(db)?;
         } else {
             self.forget(db)?;
-            if rules.limit_bytes == 0 {
+            if rules.limit_bytes == 0
+                && !(is_home && db.member() == 0 && rules != Default::default())
+            {
                 return Ok(());
             }
         }
         self.put_facts(db, &Facts { rules, next_member, used_ms: self.now_ms, ..Facts::default() })
+    }
+
+    /// Has a database be due at that time, or never.
+    pub(crate) fn set_due(&mut self, db: Db, due_ms: Option<u64>) -> Outcome {
+        Ok(self.store.inner.set_due(db, due_ms)?)
     }
 
     /// Deletes one database alone, and a branch with its base.
@@ -164,7 +170,7 @@ impl WriteContext<'_> {
         Ok(self.store.inner.forget_db(db)?)
     }
 
-    /// Deletes all keys of all databases, and all that has a root block.
+    /// Deletes all keys of all databases, and all that has a root block. Tenants stay.
     pub(crate) fn clear_all(&mut self) -> Outcome {
         let view = self.store.view();
         if view.database_from(0)?.is_none() {
@@ -174,6 +180,9 @@ impl WriteContext<'_> {
         self.effects.changed = self.effects.changed.saturating_add(keys.max(1));
         self.watches.touch_every_one();
         self.store.forget_all_indexes();
+        if has_tenants(&self.store.view())? {
+            return self.forget_all_but_tenants();
+        }
         Ok(self.store.inner.forget_all()?)
     }
 }

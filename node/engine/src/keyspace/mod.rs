@@ -31,6 +31,7 @@ pub(crate) mod staged;
 mod streams;
 mod strings;
 pub mod system;
+pub(crate) mod tenants;
 pub(crate) mod units;
 mod zsets;
 

@@ -16,7 +16,7 @@ use cairn_protocol::slot::{SlotId, slot_of};
 use cairn_store::{Db, Role, Store, StoreError, View};
 
 use crate::base::failure::{Failure, Outcome};
-use crate::keyspace::system::NAMES;
+use crate::keyspace::system::{HAS_TENANTS, NAMES};
 use crate::keyspace::{RECORD, WriteContext};
 
 /// A name stays for so long at least after it was found without a mark.
@@ -218,6 +218,9 @@ pub(crate) fn record_name(slot: SlotId) -> [u8; NAMES.len() + 2] {
 impl WriteContext<'_> {
     /// Writes a directory.
     pub(crate) fn put_directory(&mut self, directory: &Directory<'_>) -> Outcome {
+        if directory.entries().any(|entry| entry.db.is_of_tenant()) {
+            self.store.put_record(&self.store.key(HAS_TENANTS), RECORD, b"")?;
+        }
         let name = record_name(directory.slot);
         let key = self.store.key(&name);
         self.room.forget();

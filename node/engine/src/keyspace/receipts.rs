@@ -10,6 +10,8 @@
 //! tag, sender (8)      time_us (8); for each operation: step (1), part (2), form (1), length (4), reply
 //! ```
 
+use std::collections::BTreeMap;
+
 use cairn_protocol::once::{Once, SenderKind, WINDOW_US};
 use cairn_protocol::resp::Proto;
 use cairn_store::{Db, Demand, Key, Result, Spare, Store};
@@ -17,8 +19,11 @@ use cairn_store::{Db, Demand, Key, Result, Spare, Store};
 use crate::keyspace::Door;
 use crate::keyspace::shard::RECORD;
 
-/// A reply up to this length is always kept.
+/// A reply up to this length is always kept, unless it is a tenant's.
 pub const SHORT_REPLY_BYTES: usize = 128;
+/// The same for a tenant: any integer fits.
+const TINY_REPLY_BYTES: usize = 24;
+const TENANT_BYTES_MIN: u64 = 256 << 10;
 /// Each kind of senders may take this part of the memory limit on top of it, and at least so many bytes.
 const BUDGET_PART: u64 = 32;
 const BUDGET_BYTES_MIN: u64 = 2 << 20;
@@ -29,6 +34,43 @@ const TIME_BYTES: usize = 8;
 /// The room for the receipts of one kind of senders.
 pub(crate) fn budget_bytes(store: &Store) -> u64 {
     (store.limit_bytes() / BUDGET_PART).max(BUDGET_BYTES_MIN)
+}
+
+/// The room of a tenant with that limit for its ids on a node, and again for its longer replies in a shard.
+pub fn tenant_receipt_bytes(limit_bytes: u64) -> u64 {
+    if limit_bytes == 0 { u64::MAX } else { (limit_bytes / BUDGET_PART / 2).max(TENANT_BYTES_MIN) }
+}
+
+/// The longer replies that this replica has kept for tenants since its start.
+#[derive(Debug, Default)]
+struct TenantReplies {
+    by_sender: BTreeMap<u64, (Db, u64)>,
+    by_tenant: BTreeMap<Db, u64>,
+}
+
+impl TenantReplies {
+    /// Counts a reply if its tenant has room for it. Long ones leave a quarter of that to short ones.
+    fn take(&mut self, store: &Store, (tenant, sender): (Db, u64), len: usize) -> bool {
+        let facts = store.view().facts(tenant).ok().flatten().unwrap_or_default();
+        let room_bytes = tenant_receipt_bytes(facts.rules.limit_bytes);
+        let sum = self.by_tenant.get(&tenant).unwrap_or(&0) + len as u64;
+        let fits = sum <= if len > SHORT_REPLY_BYTES { room_bytes / 4 * 3 } else { room_bytes };
+        if fits {
+            // An operator's request may be about several tenants, and counts for the first.
+            let (tenant, bytes) = self.by_sender.entry(sender).or_insert((tenant, 0));
+            *bytes += len as u64;
+            *self.by_tenant.entry(*tenant).or_default() += len as u64;
+        }
+        fits
+    }
+
+    fn release(&mut self, sender: u64) {
+        if let Some((tenant, bytes)) = self.by_sender.remove(&sender)
+            && let Some(sum) = self.by_tenant.remove(&tenant).filter(|sum| *sum > bytes)
+        {
+            self.by_tenant.insert(tenant, sum - bytes);
+        }
+    }
 }
 
 /// The outcome of an operation, as far as a receipt has it.
@@ -147,6 +189,7 @@ pub(crate) struct Receipts {
     is_changed: bool,
     /// Copies of these records, by kind.
     horizons: [Option<Horizon>; 2],
+    of_tenants: TenantReplies,
 }
 
 impl Receipts {
@@ -258,6 +301,25 @@ impl Receipts {
                 || store.has_plenty(&Demand::of_nodes(own_bytes), Spare::Deletes))
     }
 
+    /// The part of a client's outcome in `db` that a tenant has room for.
+    pub(crate) fn within_share<'k>(
+        &mut self,
+        store: &Store,
+        (once, db): (&Once, Db),
+        kept: Kept<'k>,
+    ) -> Kept<'k> {
+        if time_of(&self.bytes) != once.time_us {
+            self.of_tenants.release(once.sender);
+        }
+        let len = kept.encode().1.len();
+        let is_free = len <= TINY_REPLY_BYTES || !db.is_of_tenant() || store.is_on_trial();
+        if is_free || self.of_tenants.take(store, (db.family(), once.sender), len) {
+            kept
+        } else {
+            Kept::Nothing
+        }
+    }
+
     /// Adds an operation that nothing has [barred](Self::bar). Without `must_store` it lasts only if the receipt is
     /// stored for another one.
     pub(crate) fn add(&mut self, store: &Store, once: &Once, kept: Kept<'_>, must_store: bool) {
@@ -309,6 +371,7 @@ impl Receipts {
             if time_of(&self.bytes) < before_us {
                 newest_us = newest_us.max(time_of(&self.bytes));
                 self.sender = None;
+                self.of_tenants.release(sender);
                 door.remove_record(&door.key(&name_of((kind, sender))))?;
             }
         }

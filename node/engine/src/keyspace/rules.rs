@@ -8,9 +8,9 @@ use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Role, Store, StoreError, View};
 
 use crate::index::cache::IndexCache;
-use crate::keyspace::admission::limit_of;
 use crate::keyspace::backlog;
 use crate::keyspace::names::name_of;
+use crate::keyspace::tenants::WEIGH_WITHIN_MS;
 
 /// A use in the log stands for the reads in this part of the database's time to live. A later read waits until its own
 /// use is there. Reads are noted in the background from half that time on, so those of a busy database never wait.
@@ -113,14 +113,17 @@ pub(crate) fn with_family(db: Db) -> impl Iterator<Item = Db> {
 pub(crate) fn renew(store: &mut Store, indexes: &IndexCache, db: Db) -> Result<(), StoreError> {
     let view = store.view().knowing(db);
     let Some(facts) = view.facts(db)?.filter(|it| it.role != Role::Base) else { return Ok(()) };
-    // A limit outlives the deadline. Where nothing else is left, the next write starts the time again.
-    let has_only_rules =
-        view.family_bytes(db)? == 0 && view.relatives(db)?.0 == 0 && limit_of(&view, db)?.is_some();
+    // Rules may outlive the deadline. Where nothing else is left, the next write starts the time again.
+    let has_limit = view.facts(db.family())?.is_some_and(|first| first.rules.limit_bytes > 0);
+    let has_only_rules = view.family_bytes(db)? == 0 && view.relatives(db)?.0 == 0 && has_limit;
     let mut times =
         vec![deadline_ms(facts.used_ms, facts.rules.ttl_ms).filter(|_| !has_only_rules)];
     // A period that has begun stays due until the leader has seen to it.
     let seen_ms = view.due_ms(db)?.map_or(u64::MAX, |due_ms| due_ms - 1).min(store.clock_ms());
     times.push(facts.rules.schedule.next_after(seen_ms));
+    if db.member() == 0 && view.history(db)?.unweighed_bytes() > 0 {
+        times.push(Some(store.clock_ms() + WEIGH_WITHIN_MS));
+    }
     let is_snapshot = facts.role == Role::Snapshot;
     if db.is_in_table() && !is_snapshot {
         // Damage is told by whoever reclaims: the database stays due for that.

@@ -29,6 +29,8 @@ pub const SCRIPTS: &[u8] = b"{script}";
 pub(crate) const NUMBERS: &[u8] = b"{numbers}";
 /// The same of the names of databases.
 pub(crate) const NAMES: &[u8] = b"{names}";
+/// An empty record among those says that the shard has had a tenant.
+pub(crate) const HAS_TENANTS: &[u8] = b"{names}tenants";
 /// Under which name the map of the shards lies.
 pub const SHARD_MAP: &[u8] = b"{cluster}shards";
 /// Under which name lies which keys the shard has.

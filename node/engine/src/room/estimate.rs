@@ -9,14 +9,15 @@ use cairn_protocol::command::spec::{Categories, KeyFlags, Space, ValueType};
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, databases};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::{OpRef, Ops, operations};
-use cairn_store::databases::WAY_BYTES;
+use cairn_store::databases::{RELATIVE_BYTES, WAY_BYTES};
 use cairn_store::{Db, Demand, Spare, Store};
 
 use crate::base::failure::foresee;
 use crate::commands::bits;
 use crate::entry::engine::Engine;
 use crate::index::catalogue;
-use crate::keyspace::names;
+use crate::keyspace::admission::limit_of;
+use crate::keyspace::{names, tenants};
 use crate::room::effort::{is_wide_with, paths, renames};
 use crate::values::string;
 
@@ -149,6 +150,11 @@ impl Estimate {
             Evicted => self.keys += 4 + args / 4,
             Deleted | Indexed => self.keys += args.saturating_sub(1),
             DeletedIf | Tables => self.keys += 4,
+            All if tenants::has_tenants(&engine.store.view()).unwrap_or(false) => {
+                let totals = engine.store.view().totals();
+                self.own = self.own.and(Store::demand_of_drop());
+                add(&mut self.copied_bytes, (totals.databases + totals.snapshots) * RELATIVE_BYTES);
+            }
             All | Database => self.own = self.own.and(Store::demand_of_drop()),
             Family => self.family(engine, op),
             Merged => self.merge(engine, op),
@@ -176,6 +182,14 @@ impl Estimate {
     fn family(&mut self, engine: &Engine, op: &OpRef<'_>) {
         let (relatives, _) = engine.store.view().relatives(Db(op.db)).unwrap_or_default();
         add(&mut self.copied_bytes, WAY_BYTES + relatives * WAY_TO_KEY_BYTES);
+        let (view, db) = (engine.store.view(), Db(op.db));
+        if matches!(op.command, CommandId::DbBranch | CommandId::DbRollback | CommandId::DbAdopt)
+            && matches!(limit_of(&view, db), Ok(Some(_)))
+        {
+            // No trial follows a fork, and later commands may copy any relative's keys.
+            let sizes = view.family(db).into_iter().flatten().map(|(db, _)| view.whole_bytes(db));
+            self.unseen_bytes = sizes.fold(self.unseen_bytes, u64::max);
+        }
     }
 
     /// Adds a merge, which may copy each key that its branch has changed.

@@ -36,6 +36,10 @@ pub fn state_hash(view: View<'_>) -> Result<u64, StoreError> {
         let mut facts = Vec::new();
         DatabaseChange::Put(view.facts(db)?.unwrap_or_default()).encode(&mut facts, db);
         state.bytes(&facts);
+        if db.is_of_tenant() {
+            state.word(view.file_bytes(db)?);
+            view.history(db)?.to_words().into_iter().for_each(|word| state.word(word));
+        }
         if db.is_in_table() {
             state.database(view, db, db.0)?;
             state.database(view, db.derived(), db.derived().0)?;

@@ -93,6 +93,14 @@ pub fn read_some(view: View<'_>, cursor: u64, most: usize, rules: &mut Rules) ->
     next.unwrap_or(0)
 }
 
+/// The homes of a thousand users from a cursor on, as their rules name them, and the cursor to go on from.
+pub fn homes(view: View<'_>, cursor: u64) -> (Vec<Vec<u8>>, u64) {
+    let mut users = Rules::new();
+    let next = read_some(view, cursor, 1000, &mut users);
+    let words = users.values().flat_map(|rules| rules.split(|byte| *byte == b' '));
+    (words.filter_map(|word| word.strip_prefix(b"home=")).map(<[u8]>::to_vec).collect(), next)
+}
+
 /// Adds the operations that make a change, and count it.
 pub fn push(batch: &mut Batch, change: &UserChange) {
     for user in &change.put {

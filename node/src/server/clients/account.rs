@@ -56,6 +56,7 @@ pub struct Account {
     kept_bytes: AtomicU64,
     client_bytes: AtomicU64,
     cursor_bytes: AtomicU64,
+    pub(super) holdings: super::holdings::Holdings,
 }
 
 #[derive(Debug)]
@@ -85,6 +86,7 @@ impl Account {
             kept_bytes,
             client_bytes,
             cursor_bytes,
+            holdings: Default::default(),
         }
     }
 

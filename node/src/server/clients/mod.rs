@@ -3,6 +3,7 @@
 pub mod account;
 pub mod accounts;
 pub mod cursors;
+pub mod holdings;
 pub mod mapped;
 pub mod outbox;
 pub mod pace;

@@ -44,6 +44,8 @@ pub struct OwnDraft {
     pub key: Vec<u8>,
     /// Its file.
     pub draft: Arc<Draft>,
+    /// Its bytes in a tenant's account.
+    pub held: Option<crate::server::clients::holdings::HeldDraft>,
 }
 
 /// A backup on its way to a connection's client.

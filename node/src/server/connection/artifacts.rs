@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use cairn_engine::ArtifactStep;
+use cairn_engine::{ArtifactStep, EvictionPolicy};
 use cairn_protocol::artifact::{Artifact, KEY_MAX};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::number::parse_u64;
@@ -19,6 +19,7 @@ use super::whole::Refusal;
 use super::{Connection, Gone};
 use crate::artifacts::{Draft, aside};
 use crate::ops::clock;
+use crate::server::clients::holdings::HeldDraft;
 use crate::server::commands::session::OwnDraft;
 use crate::server::connection::thread::Scratch;
 use crate::shard::batch::Batch;
@@ -71,6 +72,7 @@ impl Connection {
     async fn create_draft(&mut self, scratch: &mut Scratch, argv: Argv<'_>) -> Result<(), Refusal> {
         let (key, len_bytes) = (checked_key(&argv[1])?, number(&argv[2])?);
         self.session.draft = None;
+        let held = self.hold_draft(len_bytes).await?;
         let shelf = Arc::clone(&self.thread.shared.artifacts.shelf);
         let passes = self.client.unixsocket.is_some() && !self.session.is_silent();
         let made = aside(move || {
@@ -79,12 +81,23 @@ impl Connection {
         });
         let (file, draft) = made.await?;
         self.session.draft =
-            Some(Box::new(OwnDraft { db: self.session.db, key: key.to_vec(), draft }));
+            Some(Box::new(OwnDraft { db: self.session.db, key: key.to_vec(), draft, held }));
         self.writer(&mut scratch.out).ok();
         if let Some(file) = file {
             self.socket.flush_with(&mut scratch.out, file.as_fd()).await?;
         }
         Ok(())
+    }
+
+    /// Counts a tenant's draft beside its data. A tenant that evicts gets room when it seals.
+    async fn hold_draft(&self, len_bytes: u64) -> Result<Option<HeldDraft>, WireError> {
+        let limited = self.session.user.tenant().filter(|tenant| tenant.memory_bytes > 0);
+        let Some((account, tenant)) = self.session.account().zip(limited) else { return Ok(None) };
+        let data_bytes = match tenant.policy {
+            EvictionPolicy::NoEviction => self.read_family_bytes(tenant.db).await?,
+            _ => 0,
+        };
+        account.hold_draft(len_bytes, tenant.memory_bytes.saturating_sub(data_bytes)).map(Some)
     }
 
     fn draft_for(&self, key: &[u8]) -> Result<Arc<Draft>, String> {
@@ -106,7 +119,7 @@ impl Connection {
     async fn seal_draft(&mut self, out: &mut Vec<u8>, argv: Argv<'_>) -> Result<(), Refusal> {
         let (step, draft) = (last_step(argv, 2)?, self.draft_for(&argv[1])?);
         let artifact = aside(move || draft.seal()).await?;
-        self.session.draft = None;
+        let _held = self.session.draft.take().map(|own| own.held);
         let is_set = self.set_artifact(&argv[1], artifact, step).await?;
         self.answer_set(out, is_set);
         Ok(())
@@ -115,7 +128,7 @@ impl Connection {
     /// CAIRN.ADOPT key path [NX]
     async fn adopt_file(&mut self, out: &mut Vec<u8>, argv: Argv<'_>) -> Result<(), Refusal> {
         let (key, step) = (checked_key(&argv[1])?, last_step(argv, 3)?);
-        if !self.client.is_own_user {
+        if !self.client.is_own_user || self.session.user.tenant().is_some() {
             return Err(NOT_OWN_USER.to_owned().into());
         }
         let shelf = Arc::clone(&self.thread.shared.artifacts.shelf);

@@ -142,6 +142,8 @@ impl Connection {
         if self.session.is_restricted
             && let Some(home) = self.session.user.home()
             && let Some(words) = databases::from_home(home, spec.id, argv)
+            // An older build knows no KEEPRULES.
+            && (spec.id != CommandId::DbForget || self.thread.shared.first_replica().all_have_fourth_engine())
         {
             return Err(Next::Instead(words).into());
         }

@@ -74,6 +74,13 @@ impl Connection {
             "ERR the time of CAIRN.ONCE must be microseconds since 1970, with an optional -step",
         ))?;
         check_receipts(&self.thread.shared)?;
+        if let Some((account, tenant)) = self.session.account().zip(self.session.user.tenant()) {
+            account.hold_receipt(
+                siphash13(&[self.session.user.name_hash(), 0], &whole[1]),
+                step,
+                tenant.memory_bytes,
+            )?;
+        }
         // No user gets another's replies. A long pipeline has several receipts, so that each stays short.
         let key = [self.session.user.name_hash(), (step >> 8).into()];
         Ok(Once {

@@ -217,6 +217,11 @@ impl Connection {
         }
     }
 
+    /// The bytes that a tenant's limit counts, as the leader has them.
+    pub(super) async fn read_family_bytes(&self, db: u64) -> Result<u64, WireError> {
+        Ok(count_in(&field(&self.read_family(db).await?.0, "family-bytes")))
+    }
+
     /// The reply of CAIRN.DB INFO, and the keys of the first sixteen databases.
     async fn read_family(&self, db: u64) -> Result<(Value, Vec<u64>), WireError> {
         let fill = |batch: &mut Batch| {

@@ -6,10 +6,12 @@ use cairn_protocol::cluster::pubsub::Channel;
 use cairn_protocol::database;
 use tokio::task::JoinSet;
 
+use crate::background::homes::{Homes, UserRecords};
 use crate::background::moving::Mover;
-use crate::background::{chores, recency};
+use crate::background::{chores, recency, weighing};
 use crate::ops::clock;
 use crate::routing::router::Router;
+use crate::server::acl::records;
 use crate::server::messages::notifications;
 use crate::server::{Shared, acl, commands};
 use crate::shard::replica::Replica;
@@ -66,7 +68,10 @@ pub fn attend(shared: &Arc<Shared>, router: Arc<Router>, tasks: &mut JoinSet<()>
     let mover = Mover::new(Arc::clone(&router), shared.shards.clone(), metrics);
     tasks.spawn(mover.keep());
     let stats = shared.metrics.shard();
-    tasks.spawn(chores::keep(Arc::clone(&router), stats, Arc::clone(&shared.active_expire)));
+    let users = UserRecords { changes: records::changes, homes: records::homes };
+    let homes = Homes::new(shared.shards.clone(), users);
+    tasks.spawn(weighing::keep(Arc::clone(&router), Arc::clone(&stats)));
+    tasks.spawn(chores::keep(Arc::clone(&router), stats, homes, Arc::clone(&shared.active_expire)));
     let (pending, stats) = (Arc::clone(&router), shared.metrics.shard());
     tasks.spawn(async move { pending.keep_pending(&stats).await });
     tasks.spawn(async move { router.keep_line().await });

@@ -430,7 +430,7 @@ impl Alloc {
         if let Some(next) = next {
             // Its lines were last used long ago: they come while this one is being written.
             let next = start + next as u64 * bytes;
-            (0..bytes.min(FETCHED_BYTES)).step_by(64).for_each(|at| self.mem.prefetch(next + at));
+            self.mem.prefetch_bytes(next, bytes.min(FETCHED_BYTES) as usize);
         }
         self.live_bytes += bytes;
         self.epoch_bytes += bytes;

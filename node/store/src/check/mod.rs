@@ -708,7 +708,7 @@ impl<'a> Walk<'a> {
             return if matches!(seen, Seen::Descendant) { self.inherit(at) } else { Ok(()) };
         }
         self.has_unsorted |= self.dropping && (kind_of(what) == dropped::BLOCK);
-        let Some(piece) = self.store.piece(pointer, what)? else { return Ok(()) };
+        let Some(piece) = self.store.view().piece(pointer, what)? else { return Ok(()) };
         if !self.enter(&piece, seen)? {
             return Ok(());
         }

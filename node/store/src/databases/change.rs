@@ -1,7 +1,7 @@
 //! Changing root blocks. Every change of a database's keys passes [`Store::within`], which keeps the table right.
 
 use super::facts::role_at;
-use super::{Due, Facts, Role, States, TableSums, Unsettled, place_of, state_len};
+use super::{Due, Facts, Role, States, TableSums, Unsettled, fixed_len, place_of, state_len};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Offset};
 use crate::keyspace::{Db, Pile};
@@ -15,6 +15,8 @@ pub(crate) struct Entered {
     pub(crate) at: Offset,
     /// The earliest deadline that the change has given.
     pub(crate) due_ms: u64,
+    /// The bytes by which it has changed the artifacts that keys name.
+    pub(crate) file_bytes: i64,
     before: TableSums,
     unsorted: u64,
 }
@@ -44,7 +46,7 @@ impl Store {
         let word = |index| self.heap.get(Cell::new(at, index));
         let (shared_upto, unsorted) = (word(state::PARENT_EPOCH)?, word(state::UNSORTED)?);
         let before = self.view_of(db, at).tally(db)?;
-        self.entered = Some(Entered { db, at, due_ms: u64::MAX, before, unsorted });
+        self.entered = Some(Entered { db, at, due_ms: u64::MAX, file_bytes: 0, before, unsorted });
         self.heap.shared_upto = shared_upto;
         Ok(())
     }
@@ -52,10 +54,12 @@ impl Store {
     #[inline(never)]
     fn leave_database(&mut self) -> Result<()> {
         self.heap.shared_upto = 0;
-        let Some(Entered { db, at, due_ms, before, unsorted }) = self.entered.take() else {
+        let Some(Entered { db, at, due_ms, file_bytes, before, unsorted }) = self.entered.take()
+        else {
             return Ok(());
         };
         self.note_left(at)?;
+        self.count_files(db, file_bytes.cast_unsigned())?;
         let word = |store: &Store, index| store.heap.get(Cell::new(at, index));
         if unsorted == 0 && word(self, state::UNSORTED)? != 0 {
             self.unsettle(place_of(db))?;
@@ -150,10 +154,11 @@ impl Store {
     }
 
     fn make_block(&mut self, db: Db, role: Role, name: &[u8]) -> Result<Offset> {
-        let len = state::LEN + name.len();
-        let at = self.heap.make_zeroed(kind::DATABASE, role as u8, name.len() as u32, len)?;
+        let len = fixed_len(db) + name.len();
+        let at =
+            self.heap.make_zeroed(kind::DATABASE, role as u8, (len - state::LEN) as u32, len)?;
         self.heap.set(Cell::new(at, state::NUMBER), db.0)?;
-        self.heap.mem.store(at + state::LEN as u64, name)?;
+        self.heap.mem.store(at + fixed_len(db) as u64, name)?;
         self.put_in_table(place_of(db), at, len)?;
         self.mark_classic(db, true)?;
         self.recount(db, TableSums::default(), self.view().tally(db)?)?;
@@ -218,6 +223,7 @@ impl Store {
             return if db.is_in_table() { Ok(()) } else { self.drop_db(db) };
         }
         let before = self.view().tally(db)?;
+        self.set_file_bytes(db, 0)?;
         self.discard_state(db)?;
         self.set_due(db, None)?;
         let at = self.own_block(db)?;

@@ -2,7 +2,7 @@
 
 use cairn_protocol::database::MEMBERS;
 
-use super::{Due, OF_DATABASE, States, cursor_of, place_of, state_len};
+use super::{Due, OF_DATABASE, States, cursor_of, fixed_len, place_of, state_len};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Offset, head};
 use crate::keyspace::{Db, View};
@@ -270,10 +270,10 @@ impl<'a> View<'a> {
         let Some(at) = self.block_of(db)? else { return Ok(None) };
         let word = |index| self.mem.word(Cell::new(at, index).at);
         let (members, counts) = (word(state::MEMBERS)?, word(state::COUNTS)?);
-        let name_len = state_len(self.mem, at)?.saturating_sub(state::LEN);
+        let name_len = state_len(self.mem, at)?.saturating_sub(fixed_len(db));
         Ok(Some(Facts {
             role: role_at(self.mem, at)?,
-            name: self.mem.bytes(at + state::LEN as u64, name_len)?.to_vec(),
+            name: self.mem.bytes(at + fixed_len(db) as u64, name_len)?.to_vec(),
             origin: members % MEMBERS,
             made_ms: word(state::MADE_MS)?,
             used_ms: word(state::USED_MS)?,
@@ -344,7 +344,7 @@ impl<'a> View<'a> {
         Ok((word >> OFFSET_BITS, word & OFFSET_MASK))
     }
 
-    /// The size of a database's family under its limit.
+    /// The content of a database's family.
     ///
     /// # Errors
     /// As [`View::shared_upto`].

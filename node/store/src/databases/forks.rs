@@ -84,6 +84,7 @@ impl Store {
             State { rows: state.rows, parent: fork.place, parent_epoch, ..State::default() };
         self.put_state(source, child)?;
         self.put_state(target, child)?;
+        self.set_file_bytes(to, self.view().file_bytes(from)?)?;
         self.recount(to, before, self.view().tally(to)?)?;
         self.tidy(to)?;
         self.tidy(from)
@@ -109,6 +110,9 @@ impl Store {
         let states = [self.take_state(holders[0])?, self.take_state(holders[1])?];
         self.put_state(holders[0], states[1])?;
         self.put_state(holders[1], states[0])?;
+        let file_bytes = [self.view().file_bytes(a)?, self.view().file_bytes(b)?];
+        self.set_file_bytes(a, file_bytes[1])?;
+        self.set_file_bytes(b, file_bytes[0])?;
         self.recount(a, before[0], self.view().tally(a)?)?;
         self.recount(b, before[1], self.view().tally(b)?)?;
         self.tidy(a)?;

@@ -9,13 +9,19 @@
 //! | `facts` | reads what is known of a database, and goes through the table |
 //! | `change` | changes root blocks, and keeps the table's sums right |
 //! | `forks` | lets databases share blocks, and frees those that none sees any more |
+//! | `tenants` | keeps the counts that only a tenant's root blocks have |
+//! | `weighing` | measures the blocks that only a family's snapshots and branches keep |
 
 mod change;
 mod facts;
 mod forks;
+mod tenants;
+mod weighing;
 
 pub(crate) use change::Entered;
 pub use facts::{Facts, Role, Rules, Schedule, TableSums};
+pub use tenants::History;
+pub use weighing::{RELATIVE_BYTES, Weight};
 
 use cairn_protocol::slot_map::Unit;
 
@@ -58,12 +64,17 @@ pub(crate) fn place_of(db: Db) -> u64 {
     OF_DATABASE | cursor_of(db)
 }
 
+/// The length of a database's root block without its name.
+fn fixed_len(db: Db) -> usize {
+    if db.is_of_tenant() { state::TENANT_LEN } else { state::LEN }
+}
+
 /// The length of the root block or fork at `at`, which is checked.
 #[inline]
 pub(crate) fn state_len(mem: &Mem, at: Offset) -> Result<usize> {
     let head = head(mem, at)?;
     let len = match (head.kind, head.count as usize) {
-        (kind::DATABASE, name @ ..=state::NAME_MAX) => state::LEN + name,
+        (kind::DATABASE, more @ ..=state::COUNT_MAX) => state::LEN + more,
         (kind::FORK, _) => state::FORK_LEN,
         _ => return Err(StoreError::corrupt("another block where a database should be", at)),
     };

@@ -69,6 +69,12 @@ impl Db {
         Db(database::relative(self.0, member))
     }
 
+    /// Whether it belongs to a tenant.
+    #[inline]
+    pub const fn is_of_tenant(self) -> bool {
+        database::tenant(self.0).is_some()
+    }
+
     /// Whether its rows lie in a root block of its own.
     #[inline]
     pub const fn is_in_table(self) -> bool {

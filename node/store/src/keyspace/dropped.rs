@@ -4,22 +4,12 @@
 //! The list of them hangs under the root like everything else: a crash forgets no piece. What is
 //! on it is no longer content, so when it is worked off differs between replicas and may.
 
-use super::expiry::Deadlines;
-use super::{Cell, Db, Store, View, trees_of_row};
+use super::{Cell, Store};
 use crate::alloc::Leaked;
 use crate::alloc::room::SLABS_FOR_SNAPSHOTS;
-use crate::blob::{Chunks, Record, Value};
-use crate::btree::chunk_len;
-use crate::databases;
 use crate::error::{Result, StoreError};
-use crate::heap::{Offset, expect};
-use crate::layout::pool::{
-    self as layout, BIRTH_MASK, HEADER, OFFSET_BITS, OFFSET_MASK, btree, derived, dropped, kind,
-    root, slots, state,
-};
-use crate::list::{self, Sequence};
-use crate::order::Order;
-use crate::trie;
+use crate::heap::Offset;
+use crate::layout::pool::{BIRTH_MASK, HEADER, OFFSET_MASK, dropped, kind, root, state};
 
 /// Pages that the notes of a node and of all that hangs below it take at most.
 const NOTE_PAGES: usize = 8;
@@ -129,15 +119,6 @@ impl Store {
         self.heap.set_count(page, count as u32 + 1)
     }
 
-    fn page_count(&self, page: Offset) -> Result<usize> {
-        self.mem().verify(page, dropped::LEN)?;
-        let head = expect(self.mem(), page, kind::DROPPED, "a page of dropped trees")?;
-        if head.count as usize > dropped::ENTRIES {
-            return Err(StoreError::corrupt("an overfull page of dropped trees", page));
-        }
-        Ok(head.count as usize)
-    }
-
     /// Owns the first page of a list; `None` when there is none. A damaged one leaks with all that is
     /// on it and behind it, for nobody can say what that is.
     fn own_counted_page(&mut self, pile: Pile, cell: Cell) -> Result<Option<(Offset, usize)>> {
@@ -146,7 +127,7 @@ impl Store {
             return Ok(None);
         }
         let owned = self.own_page(pile, cell);
-        match owned.and_then(|page| Ok((page, self.page_count(page)?))) {
+        match owned.and_then(|page| Ok((page, self.view().page_count(page)?))) {
             Ok((page, count)) if count > 0 => Ok(Some((page, count))),
             Ok(_) | Err(StoreError::Corrupt(_)) => {
                 self.heap.alloc.leaked.note(at);
@@ -214,7 +195,7 @@ impl Store {
         let at = pointer & OFFSET_MASK;
         let piece = match self.is_older(pile.since.max(since_of(what)), at) {
             Ok(true) => return cut.older.push((pointer, what)),
-            is_older => is_older.and_then(|_| self.piece(pointer, what)),
+            is_older => is_older.and_then(|_| self.view().piece(pointer, what)),
         };
         let piece = match piece {
             Ok(Some(piece)) => piece,
@@ -350,7 +331,7 @@ impl Store {
 
     /// Frees a block and puts what hangs below it on the list.
     pub(crate) fn free_piece(&mut self, pointer: u64, what: u64) -> Result<()> {
-        let Some(piece) = self.piece(pointer, what)? else { return Ok(()) };
+        let Some(piece) = self.view().piece(pointer, what)? else { return Ok(()) };
         self.heap.free(piece.at, piece.len)?;
         for (pointer, what) in piece.below {
             match is_small(what) {
@@ -366,146 +347,6 @@ impl Store {
         self.free_piece(at, dropped::BLOB)
     }
 
-    /// What a pointer leads to, and what hangs below that; `None` when it leads nowhere.
-    ///
-    /// Lists are worked off from their end. The births of a fork's blocks are read while its descendants are taken
-    /// apart, so a fork stands before them, and older pages stand before the trees on a newer one.
-    pub(crate) fn piece(&self, pointer: u64, what: u64) -> Result<Option<Piece>> {
-        let (mem, at) = (self.mem(), pointer & OFFSET_MASK);
-        if at == 0 {
-            return Ok(None);
-        }
-        let mut below = Vec::new();
-        let (since, what) = (since_of(what), kind_of(what));
-        let len = match what {
-            dropped::ROOT => self.below_root(at, &mut below)?,
-            dropped::BLOCK => {
-                let len = (pointer >> OFFSET_BITS) as usize;
-                if !(HEADER..=layout::BLOCK_MAX).contains(&len) {
-                    return Err(StoreError::corrupt("a block of a length that none has", at));
-                }
-                len
-            }
-            dropped::TABLE..=dropped::UNSETTLED => databases::piece(mem, at, what, &mut below)?,
-            dropped::PAGES => self.below_page(at, &mut below)?,
-            dropped::BARE_PAGES => {
-                self.page_count(at)?;
-                below.push((self.heap.get(Cell::new(at, HEADER / 8))?, what));
-                dropped::LEN
-            }
-            dropped::SLOTS_HIGH => {
-                mem.verify(at, slots::HIGH_LEN)?;
-                expect(mem, at, kind::SLOTS_HIGH, "a block of slots")?;
-                self.below_slots(at, 1, dropped::SLOTS_LOW, &mut below)?;
-                slots::HIGH_LEN
-            }
-            dropped::SLOTS_LOW => {
-                mem.verify(at, slots::LOW_LEN)?;
-                expect(mem, at, kind::SLOTS_LOW, "a block of slots")?;
-                self.below_slots(at, slots::ENTRY_WORDS, dropped::KEYS, &mut below)?;
-                slots::LOW_LEN
-            }
-            dropped::KEYS => {
-                let Some(node) = trie::node(mem, pointer)? else { return Ok(None) };
-                below.extend(node.nodes.into_iter().map(|node| (node, dropped::KEYS)));
-                below.extend(node.entries.into_iter().map(|blob| (blob, dropped::BLOB)));
-                node.len
-            }
-            dropped::BLOB => {
-                let record = Record::read(mem, at)?;
-                if record.key_tree() != 0 {
-                    below.push((record.key_tree(), dropped::CHUNKS));
-                }
-                match record.value() {
-                    Value::Inline(_) => {}
-                    Value::Chunked(chunks) => below.push((chunks.tree, dropped::CHUNKS)),
-                    Value::Tree(roots) => roots.trees(record.ty(), &mut below)?,
-                }
-                record.len()
-            }
-            dropped::CHUNK => HEADER + chunk_len(mem, at)?,
-            dropped::CHUNKS => {
-                let (mut nodes, mut chunks) = (Vec::new(), Vec::new());
-                Chunks::children(mem, at, &mut nodes, &mut chunks)?;
-                below.extend(chunks.into_iter().map(|[chunk]| (chunk, dropped::CHUNK)));
-                below.extend(nodes.into_iter().map(|node| (node, what)));
-                btree::NODE_LEN
-            }
-            dropped::EXPIRY => {
-                let mut nodes = Vec::new();
-                Deadlines::children(mem, at, &mut nodes, &mut Vec::new())?;
-                below.extend(nodes.into_iter().map(|node| (node, what)));
-                btree::NODE_LEN
-            }
-            dropped::ORDER => {
-                let mut nodes = Vec::new();
-                Order::children(mem, at, &mut nodes, &mut Vec::new())?;
-                below.extend(nodes.into_iter().map(|node| (node, what)));
-                btree::NODE_LEN
-            }
-            dropped::LIST => {
-                let (mut nodes, mut chunks) = (Vec::new(), Vec::new());
-                Sequence::children(mem, at, &mut nodes, &mut chunks)?;
-                below.extend(chunks.into_iter().map(|[chunk]| (chunk, dropped::LIST_CHUNK)));
-                below.extend(nodes.into_iter().map(|node| (node, what)));
-                btree::NODE_LEN
-            }
-            dropped::LIST_CHUNK => {
-                list::each_blob(mem, pointer, &mut |blob| {
-                    below.push((blob, dropped::BLOB));
-                    Ok(())
-                })?;
-                layout::list::LEN
-            }
-            _ => return Err(StoreError::corrupt("a dropped tree of a kind nobody knows", at)),
-        };
-        below.retain(|&(pointer, _)| pointer & OFFSET_MASK != 0);
-        if since > 0 {
-            below.iter_mut().for_each(|(_, what)| *what |= since << dropped::KIND_BITS);
-        }
-        Ok(Some(Piece { at, len, below }))
-    }
-
-    /// Trees of all databases, and those dropped under a root.
-    fn below_root(&self, at: Offset, below: &mut Vec<(u64, u64)>) -> Result<usize> {
-        self.mem().verify(at, root::LEN)?;
-        expect(self.mem(), at, kind::ROOT, "the root of all databases")?;
-        below.push((self.heap.get(Cell::new(at, root::TABLE))?, dropped::TABLE));
-        let view = View::new(self.mem(), at, self.hash_key);
-        for db in Db::fixed() {
-            let Some(row) = view.row(db)? else { continue };
-            let since = view.shared_upto(db)? << dropped::KIND_BITS;
-            below.extend(trees_of_row(self.mem(), row)?.map(|(tree, what)| (tree, what | since)));
-        }
-        let derived = self.heap.get(Cell::new(at, root::DERIVED))?;
-        below.push((derived | (derived::LEN as u64) << OFFSET_BITS, dropped::BLOCK));
-        below.push((self.heap.get(Cell::new(at, root::DROPPED))?, dropped::PAGES));
-        Ok(root::LEN)
-    }
-
-    fn below_page(&self, page: Offset, below: &mut Vec<(u64, u64)>) -> Result<usize> {
-        let count = self.page_count(page)?;
-        below.push((self.heap.get(Cell::new(page, HEADER / 8))?, dropped::PAGES));
-        for index in 0..count {
-            let pointer = self.heap.get(entry_cell(page, index, 0))?;
-            below.push((pointer, self.heap.get(entry_cell(page, index, 1))?));
-        }
-        Ok(dropped::LEN)
-    }
-
-    fn below_slots(
-        &self,
-        at: Offset,
-        width: usize,
-        what: u64,
-        below: &mut Vec<(u64, u64)>,
-    ) -> Result<()> {
-        for index in 0..slots::FANOUT {
-            below.push((self.heap.get(Cell::new(at, HEADER / 8 + index * width))?, what));
-        }
-        Ok(())
-    }
-
     /// The pages of a list and the trees on it.
     #[allow(clippy::type_complexity)]
     pub(crate) fn dropped_trees(&self, first: u64) -> Result<(Vec<Offset>, Vec<(u64, u64)>)> {
@@ -513,7 +354,7 @@ impl Store {
         let mut page = first & OFFSET_MASK;
         while page != 0 {
             let first = trees.len();
-            self.below_page(page, &mut trees)?;
+            self.view().below_page(page, &mut trees)?;
             pages.push(page);
             // The first one leads to the next page.
             page = trees.remove(first).0 & OFFSET_MASK;
@@ -538,13 +379,6 @@ struct Cut {
     older: Vec<(u64, u64)>,
 }
 
-/// A block of a tree that is taken apart, and the pointers in it with what they lead to.
-pub(crate) struct Piece {
-    pub(crate) at: Offset,
-    pub(crate) len: usize,
-    pub(crate) below: Vec<(u64, u64)>,
-}
-
-fn entry_cell(page: Offset, index: usize, word: usize) -> Cell {
+pub(super) fn entry_cell(page: Offset, index: usize, word: usize) -> Cell {
     Cell::new(page, HEADER / 8 + 1 + index * 2 + word)
 }

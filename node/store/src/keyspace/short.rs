@@ -17,7 +17,7 @@ struct Replaced {
     deadline_ms: Option<u64>,
     /// The expiry tree knows it by this too, for its fields' sake.
     of_fields: Option<u64>,
-    /// Nothing hangs below the blob.
+    /// Nothing hangs below the blob, and it names no file.
     is_short: bool,
 }
 
@@ -57,6 +57,7 @@ impl Store {
             keys: 1,
             deadlines: deadline.into(),
             bytes: content_bytes(key.bytes.len(), value.len() as u64, deadline) as i64,
+            file_bytes: 0,
         };
         if let Some(old) = &old {
             delta.subtract(old.delta);
@@ -77,7 +78,7 @@ impl Store {
         let [deadline_ms, of_fields] = self.deadlines_of(&record)?;
         let mut delta = Delta::default();
         delta.add(&record, 1);
-        let is_short = !record.is_nested() && record.key_tree() == 0;
+        let is_short = !record.is_nested() && record.key_tree() == 0 && delta.file_bytes == 0;
         Ok(Replaced { at, len: record.len(), delta, deadline_ms, of_fields, is_short })
     }
 }

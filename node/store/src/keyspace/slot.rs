@@ -120,6 +120,7 @@ impl Store {
         let counts = self.heap.get(Cell { at: entry.trie.at + 8 })?;
         let bytes = self.heap.get(Cell { at: entry.trie.at + 16 })?;
         let delta = Delta {
+            file_bytes: 0,
             keys: -((counts & 0xffff_ffff) as i64),
             deadlines: -((counts >> 32) as i64),
             bytes: -(bytes as i64),

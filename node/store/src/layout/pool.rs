@@ -426,6 +426,10 @@ pub mod table {
 ///           192 origin u24, next member u24, policy u8
 ///           200 snapshots to keep u16, branches at most u16, scheduled snapshots to keep u10, their period in seconds u22
 ///           208 name
+/// tenant's  header: count = 48 + length of the name
+///           208 bytes of its artifacts; in the first of the family: 216 those of the members 0 to 15
+///           224 history: bytes at most    232 bytes as weighed    240 bytes replaced    248 the same at the weighing
+///           256 name
 /// ```
 /// In the row of a family from 16 on, a trie stands in the place of the slots.
 pub mod state {
@@ -456,6 +460,14 @@ pub mod state {
     pub const LEN: usize = 208;
     pub const NAME_MAX: usize = 255;
     const _: () = assert!(UNSORTED + 1 == NUMBER && (COUNTS + 1) * 8 == LEN);
+
+    pub const FILE_BYTES: usize = 26;
+    pub const FAMILY_FILE_BYTES: usize = 27;
+    pub const HISTORY: usize = 28;
+    pub const TENANT_LEN: usize = 256;
+    /// The highest count in a header.
+    pub const COUNT_MAX: usize = TENANT_LEN - LEN + NAME_MAX;
+    const _: () = assert!(FILE_BYTES * 8 == LEN && (HISTORY + 4) * 8 == TENANT_LEN);
 }
 
 /// Slots of a database, 128 x 128.

@@ -22,7 +22,7 @@ use cairn_protocol::ids::{LogIndex, Term};
 use std::sync::Arc;
 
 /// How much of a block: nodes on the way to a key are mostly shorter.
-const FETCHED_BYTES: u64 = 192;
+const FETCHED_BYTES: usize = 192;
 
 /// An epoch that no longer changes, on its way to the medium.
 pub struct Sealed {
@@ -344,7 +344,7 @@ impl Committer {
             && what & event::TAG == event::ALLOC
         {
             let offset = what & crate::layout::pool::OFFSET_MASK;
-            (0..FETCHED_BYTES).step_by(64).for_each(|at| self.mem.prefetch(offset + at));
+            self.mem.prefetch_bytes(offset, FETCHED_BYTES);
         }
     }
 

@@ -173,7 +173,8 @@ pub(super) const ROWS: &[Spec] = &[
     read(Id::DbInfo, "cairn.db|info", 2, Effort::Short)
         .reply(Reply::Map)
         .summary("Returns the database's size, last use and rules, and its branches."),
-    write(Id::DbForget, "cairn.db|forget", 2, ChangedKeys::Any)
+    write(Id::DbForget, "cairn.db|forget", -2, ChangedKeys::Any)
+        .args(&[Arg::flag("keeprules", "KEEPRULES").optional()])
         .acl(Categories::DANGEROUS)
         .summary("Deletes the database with its snapshots, and a family with its branches."),
     of_container(Spec::read(

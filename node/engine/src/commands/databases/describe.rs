@@ -10,6 +10,7 @@ use crate::keyspace::census::Census;
 use crate::keyspace::names::name_of;
 use crate::keyspace::policy::EvictionPolicy;
 use crate::keyspace::rules::check_exists;
+use crate::keyspace::tenants::held_bytes;
 
 /// Begins the map that describes a database; `more` fields follow.
 pub(super) fn describe(view: &View<'_>, db: Db, now_ms: u64, more: usize, w: &mut Writer<'_>) {
@@ -74,7 +75,7 @@ pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>
     describe(view, db, cx.now_ms, 18, w);
     describe_use(&facts, w);
     field(w, "origin", if facts.role == Role::Plain { db } else { db.relative(facts.origin) }.0);
-    field(w, "family-bytes", view.family_bytes(db)?);
+    field(w, "family-bytes", held_bytes(view, db)?);
     field(w, "maxmemory", rules.limit_bytes);
     w.bulk(b"policy");
     w.bulk(EvictionPolicy::of_number(rules.policy).name().as_bytes());

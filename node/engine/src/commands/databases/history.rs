@@ -118,6 +118,9 @@ fn make(cx: &mut WriteContext<'_>, from: Db, facts: Facts, going: u64) -> Outcom
              one first, or set a rule (CAIRN.DB SET KEEP)"
         )));
     }
+    if going == 0 {
+        cx.admit_relative(from, facts.role)?;
+    }
     let mut first = cx.facts(from.family())?;
     let has_base = facts.role == Role::Branch && cx.version >= FOURTH_ENGINE;
     let member = free_member(cx, from, first.next_member, has_base.into())?;
@@ -168,7 +171,9 @@ pub(crate) fn drop_one(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
 
 /// CAIRN.DB ROLLBACK name
 pub(crate) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    cx.fork(snapshot_named(&cx.store.view(), cx.db, &argv[2])?, cx.db)?;
+    let from = snapshot_named(&cx.store.view(), cx.db, &argv[2])?;
+    cx.admit_states(&[(cx.db, from)])?;
+    cx.fork(from, cx.db)?;
     w.ok();
     Ok(())
 }
@@ -191,6 +196,7 @@ pub(crate) fn adopt(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
              those of both",
         ));
     }
+    cx.admit_states(&[(cx.db, from)])?;
     cx.fork(from, cx.db)?;
     // Either of the two may be a branch of the other.
     cx.renew_base(from, cx.db)?;
@@ -199,9 +205,12 @@ pub(crate) fn adopt(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     Ok(())
 }
 
-/// CAIRN.DB FORGET
-pub(crate) fn forget(cx: &mut WriteContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    cx.forget_but_limit(cx.db)?;
+/// CAIRN.DB FORGET [KEEPRULES]
+pub(crate) fn forget(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let mut args = Args::new(argv, 2);
+    let keeps_rules = cx.version >= FOURTH_ENGINE && args.keyword("KEEPRULES");
+    args.expect_end()?;
+    cx.forget_but_rules(cx.db, keeps_rules)?;
     w.ok();
     Ok(())
 }

@@ -28,6 +28,15 @@ pub enum DatabaseChange {
     Forget,
     /// These rows say which numbers the families of arriving units have given. They belong to no one database.
     Numbers(Vec<u8>),
+    /// As `Tend`, for a user's home: its rules stay.
+    TendHome,
+    /// A tenant's history was weighed.
+    Weighed {
+        /// The result.
+        bytes: u64,
+        /// The family's count of replaced bytes at that moment.
+        at: u64,
+    },
 }
 
 impl DatabaseChange {
@@ -39,6 +48,8 @@ impl DatabaseChange {
             DatabaseChange::Fork(member) => (vec![3, *member], b""),
             DatabaseChange::Forget => (vec![4], b""),
             DatabaseChange::Numbers(rows) => (vec![6], rows),
+            DatabaseChange::TendHome => (vec![7], b""),
+            DatabaseChange::Weighed { bytes, at } => (vec![8, *bytes, *at], b""),
             DatabaseChange::Put(facts) => {
                 let Facts { role, origin, made_ms, used_ms, inherited_bytes, next_member, .. } =
                     *facts;
@@ -86,6 +97,8 @@ impl DatabaseChange {
                 })
             }
             [6] => DatabaseChange::Numbers(argv.get(2)?.to_vec()),
+            [7] => DatabaseChange::TendHome,
+            [8, bytes, at] => DatabaseChange::Weighed { bytes, at },
             _ => return None,
         })
     }
@@ -96,7 +109,9 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let db = cx.db;
     match DatabaseChange::read(argv).filter(|_| db != Db::STAGE).ok_or(WireError::Syntax)? {
         DatabaseChange::Use => cx.note_use(db)?,
-        DatabaseChange::Tend => tend(cx)?,
+        DatabaseChange::Tend => tend(cx, false)?,
+        DatabaseChange::TendHome => tend(cx, true)?,
+        DatabaseChange::Weighed { bytes, at } => cx.note_weight(bytes, at)?,
         DatabaseChange::Put(facts) => cx.put_facts(db, &facts)?,
         DatabaseChange::Fork(member) => cx.fork(db.relative(member), db)?,
         DatabaseChange::Forget if db.member() == 0 => cx.forget(db)?,
@@ -114,7 +129,7 @@ fn take_over_numbers(cx: &mut WriteContext<'_>, rows: &MemberNumbers) -> Outcome
     cx.put_numbers(&numbers)
 }
 
-fn tend(cx: &mut WriteContext<'_>) -> Outcome {
+fn tend(cx: &mut WriteContext<'_>, is_home: bool) -> Outcome {
     let (db, mut facts) = (cx.db, cx.facts(cx.db)?);
     if deadline_ms(facts.used_ms, facts.rules.ttl_ms).is_none_or(|at_ms| at_ms > cx.now_ms) {
         if cx.has_unit {
@@ -127,5 +142,10 @@ fn tend(cx: &mut WriteContext<'_>) -> Outcome {
         facts.used_ms = cx.now_ms;
         return cx.put_facts(db, &facts);
     }
-    cx.forget_but_limit(db)
+    cx.forget_but_rules(db, is_home)?;
+    if is_home && facts.rules.schedule.seconds == 0 {
+        // The next write starts the time again.
+        cx.set_due(db, None)?;
+    }
+    Ok(())
 }

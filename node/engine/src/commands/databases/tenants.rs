@@ -3,18 +3,13 @@
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{WireError, database, database_name};
-use cairn_store::{Db, Facts, View};
+use cairn_store::{Db, Facts};
 
 use super::rules;
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
 use crate::keyspace::names::Directory;
-
-/// All that a tenant's memory limit counts in its shard.
-pub fn tenant_bytes(view: &View<'_>, db: Db) -> u64 {
-    // Damage is told by whoever scrubs.
-    view.family_bytes(db).unwrap_or(0)
-}
+use crate::keyspace::tenants::held_bytes;
 
 /// _TENANT PUT @name [rule ...] | _TENANT DELETE @name. The reply is the family's number, or 0 if there was none.
 pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -29,6 +24,7 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         b"delete" if is_name => delete(cx, name)?,
         _ => return Err(WireError::Syntax.into()),
     };
+    cx.room.tenants.get_mut().note_resized(db);
     w.int(db.0 as i64);
     Ok(())
 }
@@ -46,6 +42,10 @@ fn put(cx: &mut WriteContext<'_>, name: &[u8], args: Args<'_>) -> Outcome<Db> {
     rules::change(cx, &mut facts.rules, args)?;
     longer.iter().try_for_each(|longer| cx.put_directory(longer))?;
     cx.put_facts(db, &facts)?;
+    if (1..held_bytes(&cx.store.view(), db)?).contains(&facts.rules.limit_bytes) {
+        // The leader evicts down to the lower limit.
+        cx.set_due(db, Some(cx.now_ms))?;
+    }
     Ok(db)
 }
 

@@ -4,7 +4,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::database;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, Store};
+use cairn_store::{Db, Key, Store};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
@@ -14,7 +14,7 @@ pub(crate) fn rename(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let (from, to) = (cx.key(&argv[1]), cx.key(&argv[2]));
     require_existing(cx, &argv[1])?;
     if from.bytes != to.bytes {
-        cx.rename(&from, cx.db, &to)?;
+        move_within_grace(cx, &from, cx.db, &to)?;
     }
     w.ok();
     Ok(())
@@ -26,10 +26,24 @@ pub(crate) fn renamenx(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
     require_existing(cx, &argv[1])?;
     let free = from.bytes != to.bytes && !cx.exists(&to)?;
     if free {
-        cx.rename(&from, cx.db, &to)?;
+        move_within_grace(cx, &from, cx.db, &to)?;
     }
     w.int(free.into());
     Ok(())
+}
+
+/// Moves a key that exists. Its name may grow, an index may take it in, and a branch may have had it for free.
+fn move_within_grace(cx: &mut WriteContext<'_>, from: &Key<'_>, db: Db, to: &Key<'_>) -> Outcome {
+    if cx.store.view().may_have_block(db) {
+        let may_be_indexed = !cx.store.is_empty(db.derived());
+        let mut bytes =
+            to.bytes.len().saturating_sub(from.bytes.len()) as u64 + u64::from(may_be_indexed);
+        if db != cx.db && cx.db.member() >= Db::CLASSIC {
+            bytes += cx.store.get(cx.db, from)?.map_or(0, |record| record.bytes());
+        }
+        cx.admit_growth(db, bytes)?;
+    }
+    cx.rename(from, db, to)
 }
 
 fn require_existing(cx: &mut WriteContext<'_>, name: &[u8]) -> Outcome {
@@ -50,7 +64,7 @@ pub(crate) fn move_key(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
             let bytes = cx.store.get(cx.db, &key)?.map(|record| cx.store.cost_of(&record));
             cx.admit_to_family(target, bytes.unwrap_or(0))?;
         }
-        cx.rename(&key, target, &key)?;
+        move_within_grace(cx, &key, target, &key)?;
     }
     w.int(moves.into());
     Ok(())
@@ -71,6 +85,11 @@ pub(crate) fn copy(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     let taken = cx.exists_in(target, &to)?;
     let copies = match cost {
         Some(cost) if replace || !taken => {
+            if target.is_of_tenant() {
+                let file_bytes =
+                    cx.store.get(cx.db, &from)?.map_or(0, |record| record.file_bytes());
+                cx.admit_growth(target, file_bytes)?;
+            }
             cx.reserve_in(target, cost)?;
             cx.copy((cx.db, &from), target, &to)?;
             true
@@ -112,7 +131,13 @@ pub(crate) fn swapdb(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
             "ERR SWAPDB exchanges two of the databases 0 to 15, or two from 16 on: they are stored differently",
         ));
     }
+    if database::tenant(first.0) != database::tenant(second.0) {
+        return Err(Failure::reply(
+            "ERR SWAPDB exchanges a tenant's database only with another of that tenant",
+        ));
+    }
     if first != second {
+        cx.admit_states(&[(first, second), (second, first)])?;
         cx.swap(first, second)?;
     }
     cx.effects.changed += 1;

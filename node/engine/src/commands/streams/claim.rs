@@ -5,6 +5,7 @@ use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
+use super::room::admit_consumer;
 use super::{Replies, check_name, has_group, no_group, refusal, text};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
@@ -168,6 +169,11 @@ pub(crate) fn xclaim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let ids: Vec<StreamId> = ids.collect();
     let last = claim.parse(Args::new(argv, 5 + ids.len()))?;
     check_name(consumer)?;
+    admit_consumer(
+        cx,
+        (&argv[1], group, consumer),
+        if claim.is_forced { ids.len() as u64 } else { 0 },
+    )?;
     let (key, mut out) = (cx.key(&argv[1]), Replies::new(w));
     let is_new = cx.change_stream(&key, Growth::Unasked, |edit| {
         let Some(mut ledger) = Ledger::open(edit, group)? else { return Ok((false, false)) };
@@ -216,6 +222,7 @@ pub(crate) fn xautoclaim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
         return Err(no_group(&argv[1], group));
     }
     check_name(consumer)?;
+    admit_consumer(cx, (&argv[1], group, consumer), 0)?;
     let (key, mut out) = (cx.key(&argv[1]), Replies::new(w));
     let (is_new, next, deleted) = cx.change_stream(&key, Growth::Unasked, |edit| {
         let mut deleted = Vec::new();

@@ -11,6 +11,7 @@ mod range;
 mod read;
 mod references;
 mod remove;
+mod room;
 #[cfg(test)]
 mod tests;
 

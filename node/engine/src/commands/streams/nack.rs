@@ -97,6 +97,9 @@ pub(crate) fn xnack(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         return Err(no_group(&argv[1], group));
     }
     let request = Request::parse(argv)?;
+    if request.is_forced {
+        super::room::admit_pending(cx, request.ids.len())?;
+    }
     let count = cx.change_stream(&key, Growth::Unasked, |edit| {
         let Some(mut ledger) = Ledger::open(edit, group)? else { return Ok((0, false)) };
         let mut count = 0;

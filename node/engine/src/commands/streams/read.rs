@@ -7,6 +7,7 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
 use super::caps::Caps;
+use super::room::admit_consumer;
 use super::{Replies, check_name, has_group, int, refusal, shown, text};
 use crate::base::failure::{Failure, Outcome};
 use crate::base::version::FOURTH_ENGINE;
@@ -279,6 +280,13 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
         if !caps.has_room() {
             break;
         }
+        let adds = start == Start::New && !request.no_ack;
+        let count = match admit_consumer(cx, (name, group, consumer), adds.into()) {
+            // The client must get the entries that are pending for it by now.
+            Err(Failure::Reply(_)) if streams.count > 0 => break,
+            most if adds => most?.min(request.count),
+            admitted => admitted.map(|_| request.count)?,
+        };
         let (key, now_ms, engine_version) = (cx.key(name), cx.now_ms, cx.version);
         let mut entries = Replies::new(w);
         let (is_new, left) = cx.change_stream(&key, Growth::Unasked, |edit| {
@@ -287,7 +295,7 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
             };
             let is_new = ledger.serve(consumer, now_ms)?;
             entries.clear();
-            let Request { count, claim_ms, no_ack, .. } = request;
+            let Request { claim_ms, no_ack, .. } = request;
             let mut delivery =
                 Delivery { now_ms, engine_version, count, caps, no_ack, beside: &[] };
             match start {

@@ -9,8 +9,11 @@
 //!
 //! A limit under which keys are evicted refuses only what it could never hold. Its leader evicts behind the writes.
 //!
+//! Commands that a full family still executes may [grow](growth) it a little further.
+//!
 //! Replicas decide alike, since they count the same content under the same limits. No estimate has a say here.
 
+mod growth;
 mod reserve;
 
 use cairn_protocol::WireError;
@@ -20,11 +23,15 @@ use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Store, StoreError, View};
 
 use crate::keyspace::policy::EvictionPolicy;
+use crate::keyspace::tenants::{self, TenantNotes};
 
 /// A limit may be overshot by this part of it, within these bounds. The pool keeps more than twice as much free.
 pub(crate) const MARGIN_PART: u64 = 16;
 const MARGIN_BYTES_MIN: u64 = 32 << 10;
 const MARGIN_BYTES_MAX: u64 = 16 << 20;
+/// Eviction may lag so far behind twice a family's limit. More than that are data which the policy cannot evict.
+const LAG_BYTES: u64 = 64 << 20;
+const TENANT_LAG_BYTES: u64 = 4 << 20;
 
 /// A limit, and the content that it counts.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +70,13 @@ impl Gauge {
             EvictionPolicy::NoEviction => false,
             policy => !policy.only_expiring() || view.expires(db) > 0,
         };
-        let gauge = Gauge::new(store, limit_bytes, view.family_bytes(db)?);
+        let kept_bytes = tenants::presumed_bytes(&view.history(db)?, limit_bytes);
+        let gauge = Gauge::new(store, limit_bytes, view.live_bytes(db)?.saturating_add(kept_bytes));
+        let lag_bytes = if db.is_of_tenant() { TENANT_LAG_BYTES } else { LAG_BYTES };
+        let keeps_up = gauge.held_bytes.saturating_sub(lag_bytes) / 2 <= limit_bytes;
+        let evicts = evicts
+            && tenants::may_evict(kept_bytes, limit_bytes)
+            && (keeps_up || !store.has_fourth_engine());
         Ok(Some(Gauge { family: Some(db.family()), evicts, ..gauge }))
     }
 
@@ -106,6 +119,11 @@ impl Gauge {
     pub(crate) fn refusal(&self) -> WireError {
         match self.family {
             None => WireError::OutOfMemory,
+            Some(family) if family.is_of_tenant() => WireError::Custom(format!(
+                "OOM this database may hold {} bytes with its snapshots, branches and artifacts, and the write needs \
+                 more: delete some, or have the tenant's MAXMEMORY raised",
+                self.limit_bytes
+            )),
             Some(_) => WireError::Custom(format!(
                 "OOM this database may hold {} bytes, and the write needs more: delete keys, or raise its limit \
                  (CAIRN.DB SET MAXMEMORY)",
@@ -170,6 +188,9 @@ pub(crate) struct Room {
     pub(crate) evicts_behind: bool,
     /// The pool may grow beyond its limit for the trial that is under way.
     pub(crate) trial_may_exceed: bool,
+    /// The bytes that a tenant's command has reserved so far.
+    pub(crate) reserved_bytes: u64,
+    pub(crate) tenants: parking_lot::Mutex<TenantNotes>,
 }
 
 impl Room {

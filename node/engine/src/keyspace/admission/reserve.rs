@@ -26,6 +26,7 @@ impl WriteContext<'_> {
     pub(crate) fn reserve_in(&mut self, db: Db, bytes: u64) -> Outcome {
         if self.store.view().may_have_block(db) {
             self.admit_to_family(db, bytes)?;
+            self.room.reserved_bytes = self.room.reserved_bytes.saturating_add(bytes);
         }
         match self.room.ahead_bytes.checked_sub(bytes) {
             Some(left_bytes) => {

@@ -17,7 +17,7 @@ use crate::keyspace::policy::EvictionPolicy;
 use crate::observe::recency::in_db;
 
 /// Keys of one choice: a few milliseconds.
-const KEYS_MAX: usize = 2048;
+pub(super) const KEYS_MAX: usize = 2048;
 /// Keys that one round of sampling is to find.
 const ROUND_KEYS: u64 = 128;
 /// Databases with a root block that one round looks at.
@@ -73,7 +73,7 @@ impl Engine {
         bytes: u64,
         (now_ms, seed): (u64, u64),
         but: &Going,
-        among: Among,
+        (among, must_free): (Among, bool),
     ) -> Result<Victims, StoreError> {
         let mut choice = Choice {
             engine: self,
@@ -83,9 +83,10 @@ impl Engine {
             but,
             bytes,
             among,
+            must_free,
             databases: Vec::new(),
             is_sampled: false,
-            keys_left: if among == Among::Freeing { FREEING_KEYS_MAX } else { u64::MAX },
+            keys_left: if must_free { FREEING_KEYS_MAX } else { u64::MAX },
             weights: BTreeMap::new(),
             victims: Victims::default(),
         };
@@ -93,7 +94,7 @@ impl Engine {
         match rules.policy {
             EvictionPolicy::NoEviction => {}
             // Those whose places would be free may have the last deadlines of all.
-            EvictionPolicy::VolatileTtl if among != Among::Freeing && !choice.is_sampled => {
+            EvictionPolicy::VolatileTtl if !must_free && !choice.is_sampled => {
                 choice.by_deadline();
             }
             _ => {
@@ -109,9 +110,8 @@ impl Engine {
 /// Among which keys a choice is made.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Among {
-    All,
-    /// Those whose places will be free when they are gone.
-    Freeing,
+    /// All but those of tenants. The table has so many that may go.
+    Shared(u64),
     /// Those of this database's family.
     Family(Db),
 }
@@ -145,6 +145,8 @@ struct Choice<'e, 'b> {
     but: &'b Going,
     bytes: u64,
     among: Among,
+    /// Only keys go whose places will be free when they are gone.
+    must_free: bool,
     /// The databases to choose from, in order.
     databases: Vec<Source>,
     /// There are too many to look at, so some were drawn.
@@ -173,6 +175,9 @@ impl<'e> Choice<'e, '_> {
     /// The content that goes with a key. A document takes its share of the indexes along, which may be most of it.
     fn freed_bytes(&self, db: Db, record: &Record<'_>) -> u64 {
         let (store, bytes) = (&self.engine.store, Store::counted_bytes(record));
+        if record.ty() == Type::Artifact && db.is_of_tenant() {
+            return bytes + record.file_bytes();
+        }
         // Before the fourth engine a write is refused if its victims free less than was thought.
         if record.ty() == Type::String || !store.may_have_derived() || !store.has_fourth_engine() {
             return bytes;
@@ -190,7 +195,7 @@ impl<'e> Choice<'e, '_> {
         let view = self.engine.store.view();
         let (totals, mut found) = (view.totals(), Vec::new());
         let count = totals.databases + totals.snapshots;
-        self.is_sampled = count > DATABASES_DRAWN && !matches!(self.among, Among::Family(_));
+        self.is_sampled = count > DATABASES_DRAWN && matches!(self.among, Among::Shared(1..));
         let largest = if self.is_sampled { self.largest_databases()? } else { Vec::new() };
         if let Among::Family(db) = self.among {
             found.extend(view.family(db)?.into_iter().map(|(db, _)| db));
@@ -201,7 +206,7 @@ impl<'e> Choice<'e, '_> {
             found.extend(&largest);
             found.sort_unstable();
             found.dedup();
-        } else {
+        } else if self.among != Among::Shared(0) {
             view.databases(0, &mut |db, _| {
                 found.push(db);
                 Ok(true)
@@ -233,16 +238,15 @@ impl<'e> Choice<'e, '_> {
     /// The databases with the most keys that may go, as far as they have been found: a draw would miss one among
     /// thousands. Each call looks at some more, and on until it has one.
     fn largest_databases(&self) -> Result<Vec<Db>, StoreError> {
-        let (view, only_expiring) = (self.engine.store.view(), self.rules.policy.only_expiring());
+        let view = self.engine.store.view();
         let (cursor, largest) = &mut *self.engine.recency.largest().lock();
-        let keys = if only_expiring { view.totals().expires } else { view.totals().keys };
         let has_some =
             |db: &Db| self.population(*db) > 0 && view.tally(*db).is_ok_and(|it| it.bytes > 0);
         largest.retain(has_some);
         let mut seen = 0;
         view.databases(std::mem::take(cursor), &mut |db, _| {
             seen += 1;
-            if seen > DATABASES_DRAWN && (keys == 0 || !largest.is_empty()) {
+            if seen > DATABASES_DRAWN && !largest.is_empty() {
                 *cursor = cursor_of(db);
                 return Ok(false);
             }
@@ -258,6 +262,9 @@ impl<'e> Choice<'e, '_> {
 
     /// Keys of a database that may go.
     fn population(&self, db: Db) -> u64 {
+        if db.is_of_tenant() && matches!(self.among, Among::Shared(_)) {
+            return 0;
+        }
         match self.rules.policy.only_expiring() {
             _ if cairn_protocol::database::is_hidden(db.0) => 0,
             true => self.engine.store.expires(db),
@@ -297,7 +304,11 @@ impl<'e> Choice<'e, '_> {
     /// Sweeps for the keys that are needed, if they are many. It may find fewer.
     fn by_hand(&mut self) -> Result<(), StoreError> {
         let wanted = self.keys_wanted().min(KEYS_MAX as u64);
-        if self.among != Among::All || self.is_sampled || wanted < SWEPT_KEYS_LEAST {
+        if matches!(self.among, Among::Family(_))
+            || self.must_free
+            || self.is_sampled
+            || wanted < SWEPT_KEYS_LEAST
+        {
             return Ok(());
         }
         if self.databases.is_empty() || !self.databases.iter().all(Source::is_dense) {
@@ -431,8 +442,7 @@ impl<'e> Choice<'e, '_> {
     fn may_go(&self, candidate: &Candidate<'_>) -> bool {
         (candidate.record.deadline_ms().is_some() || !self.rules.policy.only_expiring())
             && !self.is_going(candidate.db, candidate.hash)
-            && (self.among != Among::Freeing
-                || self.engine.store.frees_room(candidate.db)(&candidate.record))
+            && (!self.must_free || self.engine.store.frees_room(candidate.db)(&candidate.record))
     }
 
     /// All keys of a database that may go.
@@ -461,7 +471,7 @@ impl<'e> Choice<'e, '_> {
         let slot = weights.slot_of(rank) << CURSOR_HASH_BITS;
         let cursor = slot | self.draws.bits() >> (u64::BITS - CURSOR_HASH_BITS);
         self.keys_left = self.keys_left.saturating_sub(DRAW_KEYS);
-        if self.among == Among::Freeing && is_dense {
+        if self.must_free && is_dense {
             // Such keys may be rare, so all neighbours are looked at. After damage the next draw falls elsewhere.
             let frees_room = store.frees_room(db);
             let _ = view.sweep(db, cursor, |hash, record| {

@@ -5,6 +5,7 @@
 
 mod choice;
 pub(crate) mod families;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod victims;
@@ -37,13 +38,10 @@ impl Engine {
     /// Whether the shard has any key that this policy gives up.
     pub fn has_victims(&self, policy: EvictionPolicy) -> bool {
         let view = self.store.view();
-        match policy {
-            EvictionPolicy::NoEviction => false,
-            _ if policy.only_expiring() => {
-                Db::classic().any(|db| view.expires(db) > 0) || view.totals().expires > 0
-            }
-            _ => Db::classic().any(|db| view.len(db) > 0) || view.totals().keys > 0,
-        }
+        let has_some =
+            |db| if policy.only_expiring() { view.expires(db) > 0 } else { view.len(db) > 0 };
+        policy != EvictionPolicy::NoEviction
+            && (Db::classic().any(has_some) || self.has_victims_in_table(policy))
     }
 
     /// Chooses keys that hold `bytes` of content at least, as far as there are such, and none of
@@ -58,7 +56,7 @@ impl Engine {
         (now_ms, seed): (u64, u64),
         but: &Going,
     ) -> Result<Victims, StoreError> {
-        self.choose(rules, bytes, (now_ms, seed), but, Among::All)
+        self.choose_by_shares(rules, bytes, (now_ms, seed), but, false)
     }
 
     /// The same for room in the pool itself: none is chosen that a snapshot sees, or somebody who holds a
@@ -73,7 +71,7 @@ impl Engine {
         draw: (u64, u64),
         but: &Going,
     ) -> Result<Victims, StoreError> {
-        self.choose(rules, bytes, draw, but, Among::Freeing)
+        self.choose_by_shares(rules, bytes, draw, but, true)
     }
 
     /// The same among the keys of a database's family.
@@ -84,6 +82,6 @@ impl Engine {
         bytes: u64,
         draw: (u64, u64),
     ) -> Result<Victims, StoreError> {
-        self.choose(rules, bytes, draw, &Going::default(), Among::Family(db))
+        self.choose(rules, bytes, draw, &Going::default(), (Among::Family(db), false))
     }
 }

@@ -151,7 +151,10 @@ impl<'a> Sender<'a, '_> {
                 self.change(db, &DatabaseChange::Put(facts.unwrap_or_default()))?;
             }
         }
-        Ok(())
+        match self.view.history(first[0])?.weighed_bytes {
+            0 => Ok(()),
+            bytes => self.change(first[0], &DatabaseChange::Weighed { bytes, at: 0 }),
+        }
     }
 
     /// Makes `db` what it is here. The other shard has `old`: that database as it was, or a relative as it is.

@@ -1,0 +1,89 @@
+//! Keeps the account of a tenant's [history](crate::keyspace::tenants) around each of its writes.
+
+use std::collections::BTreeSet;
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::command::spec::Space;
+use cairn_protocol::op::OpRef;
+use cairn_store::databases::History;
+use cairn_store::{Db, StoreError};
+
+use crate::base::effects::Effects;
+use crate::entry::engine::Engine;
+use crate::keyspace::tenants::{WEIGH_WITHIN_MS, history_bytes_max};
+
+/// A tenant's family before a write.
+#[derive(Clone, Copy)]
+pub(super) struct Before {
+    has_history: bool,
+    live_bytes: u64,
+    /// The write's arguments.
+    sent_bytes: u64,
+}
+
+impl Engine {
+    #[inline(never)]
+    pub(super) fn before_tenant_write(&mut self, op: &OpRef<'_>) -> Result<Before, StoreError> {
+        self.room.reserved_bytes = 0;
+        let (view, db) = (self.store.view().knowing(Db(op.db).family()), Db(op.db));
+        Ok(Before {
+            has_history: view.history(db)?.bytes_max > 0,
+            live_bytes: view.live_bytes(db)?,
+            sent_bytes: op.argv().total_bytes() as u64 + self.staged_bytes(op),
+        })
+    }
+
+    #[inline(never)]
+    pub(super) fn after_tenant_write(
+        &mut self,
+        op: &OpRef<'_>,
+        before: Before,
+        effects: &Effects,
+        now_ms: u64,
+    ) -> Result<(), StoreError> {
+        let (db, space) = (Db(op.db).family(), op.command.spec().space);
+        self.room.tenants.get_mut().note_resized(db);
+        let may_fork = matches!(space, Space::Family | Space::Merged);
+        if !before.has_history && !may_fork {
+            return Ok(());
+        }
+        let view = self.store.view().knowing(db);
+        let (mut history, live_bytes) = (view.history(db)?, view.live_bytes(db)?);
+        if space == Space::Family {
+            // A rollback takes its keys out of the history.
+            history.weighed_bytes =
+                history.weighed_bytes.saturating_sub(live_bytes.saturating_sub(before.live_bytes));
+        }
+        if may_fork || op.command == CommandId::InternalArtifact {
+            history.bytes_max = history_bytes_max(&view, db)?;
+            history.weighed_bytes = history.weighed_bytes.min(history.bytes_max);
+        }
+        if effects.changed > 0 || live_bytes != before.live_bytes || space == Space::Indexed {
+            // Bytes that were written and did not make the family larger have replaced others.
+            let written_bytes = before.sent_bytes.max(self.room.reserved_bytes);
+            let bytes = before.live_bytes.saturating_add(written_bytes).saturating_sub(live_bytes);
+            // A family that arrives brings its weight along.
+            let bytes = if self.puts.is_some() { 0 } else { bytes.min(history.bytes_max) };
+            history.replaced_bytes = history.replaced_bytes.saturating_add(bytes.max(1));
+        }
+        if history.bytes_max == 0 {
+            history = History { weighed_at: history.replaced_bytes, ..history };
+        }
+        self.store.put_history(db, history)?;
+        if history.unweighed_bytes() == 0 {
+            return Ok(());
+        }
+        self.room.tenants.get_mut().unweighed.insert(db);
+        self.store.hasten(db, now_ms + WEIGH_WITHIN_MS)
+    }
+
+    /// The tenants whose history has changed since the last call.
+    pub fn take_unweighed(&self) -> BTreeSet<Db> {
+        std::mem::take(&mut self.room.tenants.lock().unweighed)
+    }
+
+    /// To be called when any tenant may have changed.
+    pub(super) fn forget_tenant_sizes(&mut self) {
+        self.room.tenants.get_mut().resized = None;
+    }
+}

@@ -1,0 +1,97 @@
+//! The bound on commands that a full family still executes, although they take room: deliveries, renames, moves,
+//! deadlines of fields, rollbacks.
+//!
+//! Workers need them to empty a full queue. So they have a *grace* beyond the limit, which no other write can use up.
+//! The bound holds in transactions and scripts too.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::command::spec::Space;
+use cairn_protocol::op::OpRef;
+use cairn_store::{Db, Role, Store, StoreError};
+
+use super::Gauge;
+use crate::base::failure::Outcome;
+use crate::keyspace::WriteContext;
+
+/// The grace is so many margins.
+const GRACE_MARGINS: u64 = 4;
+
+impl Gauge {
+    /// That of a database's family, with the grace as its margin. None without a limit, and before the fourth engine.
+    pub(crate) fn with_grace(store: &Store, db: Db) -> Result<Option<Gauge>, StoreError> {
+        let gauge = Gauge::of_family(store, db)?.filter(|_| store.has_fourth_engine());
+        Ok(gauge.map(|it| Gauge { margin_bytes: it.margin_bytes * GRACE_MARGINS, ..it }))
+    }
+
+    /// The refusal of a command whose row and arguments tell that it may pass the grace. Others ask by themselves.
+    pub(crate) fn check_growth(
+        store: &Store,
+        op: &OpRef<'_>,
+    ) -> Result<Option<WireError>, StoreError> {
+        let (spec, db) = (op.command.spec(), Db(op.db));
+        let bytes = match spec.space {
+            Space::Moved | Space::FieldDeadlines if spec.id != CommandId::HPersist => {
+                op.argv().total_bytes() as u64
+            }
+            Space::Deleted | Space::Database | Space::Family | Space::Merged => return Ok(None),
+            // Even a removal from a value copies the blocks that a branch shares.
+            _ if db.is_of_tenant()
+                && db.member() >= Db::CLASSIC
+                && !spec.is_upkeep()
+                && store.view().role(db)? == Some(Role::Branch) =>
+            {
+                0
+            }
+            _ => return Ok(None),
+        };
+        Ok(Gauge::with_grace(store, db)?.filter(|it| !it.takes(bytes, 0)).map(|it| it.refusal()))
+    }
+}
+
+impl WriteContext<'_> {
+    /// [`Gauge::with_grace`]; None for keys that come from another shard.
+    pub(crate) fn grace(&self, db: Db) -> Outcome<Option<Gauge>> {
+        Ok(Gauge::with_grace(&self.store, db)?.filter(|_| !self.is_arriving))
+    }
+
+    /// Makes sure that `bytes` more stay within the grace of a database's family.
+    pub(crate) fn admit_growth(&self, db: Db, bytes: u64) -> Outcome {
+        let short = self.grace(db)?.filter(|gauge| bytes > 0 && !gauge.takes(bytes, 0));
+        short.map_or(Ok(()), |gauge| Err(gauge.refusal().into()))
+    }
+
+    /// The same where the first database of each pair gets all keys of the second. A tenant's history is left out,
+    /// since the keys may come from there.
+    pub(crate) fn admit_states(&self, pairs: &[(Db, Db)]) -> Outcome {
+        let view = self.store.view();
+        for (db, _) in pairs {
+            let Some(gauge) = self.grace(*db)? else { continue };
+            let (mut coming_bytes, mut going_bytes) = (0, 0);
+            for (to, from) in pairs.iter().filter(|(to, _)| to.family() == db.family()) {
+                let inherited_bytes = self.facts(*to)?.inherited_bytes;
+                coming_bytes += view.whole_bytes(*from).saturating_sub(inherited_bytes);
+                going_bytes += view.whole_bytes(*to).saturating_sub(inherited_bytes);
+            }
+            let gauge = Gauge { held_bytes: view.family_bytes(*db)?, ..gauge };
+            if coming_bytes > going_bytes && !gauge.takes(coming_bytes, going_bytes) {
+                return Err(gauge.refusal().into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes sure that the family may have one more snapshot or branch of `from`.
+    pub(crate) fn admit_relative(&self, from: Db, role: Role) -> Outcome {
+        let Some(gauge) = self.grace(from)? else { return Ok(()) };
+        // An inheritance is free, so each branch of a branch could else add a whole limit.
+        let is_too_large = role == Role::Branch
+            && from.member() >= Db::CLASSIC
+            && self.store.view().whole_bytes(from)
+                > gauge.ceiling_bytes().saturating_add(gauge.limit_bytes);
+        match is_too_large || from.is_of_tenant() && !gauge.takes(0, 0) {
+            true => Err(gauge.refusal().into()),
+            false => Ok(()),
+        }
+    }
+}

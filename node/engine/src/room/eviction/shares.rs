@@ -1,0 +1,129 @@
+//! Whose keys a full shard evicts.
+//!
+//! Each tenant is a party, and all other data together are one more. The largest party gives up keys, so the large
+//! ones come to equal shares and a smaller one loses nothing. A tenant's own policy says which of its keys may go.
+
+use cairn_protocol::database;
+use cairn_store::{Db, StoreError};
+use parking_lot::MutexGuard;
+
+use super::choice::{Among, KEYS_MAX};
+use super::{Eviction, Going, Victims};
+use crate::entry::engine::Engine;
+use crate::keyspace::policy::EvictionPolicy;
+use crate::keyspace::tenants::{Size, TenantNotes, rules_of_all};
+
+/// The tenants that one choice looks at.
+const TENANTS_AT_ONCE: usize = 256;
+
+impl Engine {
+    /// Whether a database with a root block has a key that the shard may evict. The next choice tells of damage.
+    pub(super) fn has_victims_in_table(&self, policy: EvictionPolicy) -> bool {
+        self.tenant_sizes()
+            .is_ok_and(|it| !it.evictable.is_empty() || self.shared_keys(&it, policy) > 0)
+    }
+
+    pub(super) fn choose_by_shares(
+        &self,
+        rules: Eviction,
+        bytes: u64,
+        draw: (u64, u64),
+        but: &Going,
+        must_free: bool,
+    ) -> Result<Victims, StoreError> {
+        let mut victims = Victims::default();
+        if !rules.is_on() {
+            return Ok(victims);
+        }
+        for among in self.largest_parties(rules.policy)? {
+            let policy = match among {
+                Among::Family(db) => self.policy_of(db)?,
+                Among::Shared(_) => rules.policy,
+            };
+            let (rules, lacking_bytes) = (Eviction { policy, ..rules }, bytes - victims.bytes());
+            victims.join(self.choose(rules, lacking_bytes, draw, but, (among, must_free))?);
+            if victims.bytes() >= bytes || victims.len() >= KEYS_MAX {
+                break;
+            }
+        }
+        Ok(victims)
+    }
+
+    fn largest_parties(&self, policy: EvictionPolicy) -> Result<Vec<Among>, StoreError> {
+        let notes = self.tenant_sizes()?;
+        let largest = notes.evictable.iter().rev().take(TENANTS_AT_ONCE);
+        let mut parties: Vec<Among> = largest.clone().map(|(_, db)| Among::Family(*db)).collect();
+        // Users and stages are nobody's keys.
+        let view = self.store.view();
+        let all_bytes =
+            Db::classic().map(|db| view.whole_bytes(db)).sum::<u64>() + view.totals().bytes;
+        let shared_bytes = all_bytes.saturating_sub(notes.sum.bytes);
+        let place = largest.take_while(|(bytes, _)| *bytes > shared_bytes).count();
+        parties.insert(place, Among::Shared(self.shared_keys(&notes, policy)));
+        Ok(parties)
+    }
+
+    /// The keys in the table that may go and are no tenant's.
+    fn shared_keys(&self, notes: &TenantNotes, policy: EvictionPolicy) -> u64 {
+        let totals = self.store.view().totals();
+        match policy.only_expiring() {
+            true => totals.expires.saturating_sub(notes.sum.expires),
+            false => totals.keys.saturating_sub(notes.sum.keys),
+        }
+    }
+
+    fn policy_of(&self, db: Db) -> Result<EvictionPolicy, StoreError> {
+        Ok(EvictionPolicy::of_number(self.store.view().facts(db)?.unwrap_or_default().rules.policy))
+    }
+
+    /// Brings the sizes up to date. Only the first call looks at all tenants.
+    fn tenant_sizes(&self) -> Result<MutexGuard<'_, TenantNotes>, StoreError> {
+        let mut notes = self.room.tenants.lock();
+        let resized = match notes.resized.take() {
+            Some(resized) => resized,
+            None => {
+                (notes.sizes, notes.sum, notes.evictable) = Default::default();
+                rules_of_all(&self.store.view())?.into_keys().collect()
+            }
+        };
+        for db in resized.into_iter().filter(|db| db.is_of_tenant()) {
+            let (new, has_victims) = self.size_of_tenant(db)?;
+            let old = if new.bytes > 0 || new.keys > 0 {
+                notes.sizes.insert(db, new)
+            } else {
+                notes.sizes.remove(&db)
+            };
+            let (old, sum) = (old.unwrap_or_default(), notes.sum);
+            notes.sum = Size {
+                bytes: sum.bytes + new.bytes - old.bytes,
+                keys: sum.keys + new.keys - old.keys,
+                expires: sum.expires + new.expires - old.expires,
+            };
+            notes.evictable.remove(&(old.bytes, db));
+            if has_victims {
+                notes.evictable.insert((new.bytes, db));
+                self.recency.serve_databases();
+            }
+        }
+        notes.resized = Some(Default::default());
+        Ok(notes)
+    }
+
+    /// A tenant's size, and whether its policy lets any key go.
+    fn size_of_tenant(&self, db: Db) -> Result<(Size, bool), StoreError> {
+        let (view, policy) = (self.store.view(), self.policy_of(db)?);
+        let (mut size, mut has_victims) = (Size::default(), false);
+        for (member, _) in view.family(db)?.into_iter().filter(|(_, it)| !it.role.is_frozen()) {
+            let tally = view.tally(member)?;
+            size.bytes += tally.bytes;
+            size.keys += tally.keys;
+            size.expires += tally.expires;
+            let keys = if policy.only_expiring() { tally.expires } else { tally.keys };
+            has_victims |= keys > 0 && tally.bytes > 0 && !database::is_hidden(member.0);
+        }
+        Ok((
+            size,
+            has_victims && policy != EvictionPolicy::NoEviction && self.units.shows_family(db),
+        ))
+    }
+}

@@ -1,0 +1,96 @@
+//! A leader weighs the snapshots and branches of tenants that have written, and puts the results into the log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_engine::DatabaseChange;
+use cairn_protocol::command::CommandId;
+use cairn_store::{Db, StoreError, View};
+
+use crate::ops::clock;
+use crate::ops::metrics::Shard as Stats;
+use crate::routing::client::ShardClient;
+use crate::routing::router::Router;
+
+/// The pause between two rounds, and the time that a round may take.
+const PAUSE: Duration = Duration::from_millis(100);
+const AT_MOST: Duration = Duration::from_millis(10);
+/// A history with more blocks is weighed in another thread, without the lock.
+const BLOCKS_IN_PLACE: u64 = 2000;
+/// A tenant rests for so many times the time of its weighing, unless its writes are about to be refused for that.
+const REST_TIMES: u32 = 50;
+/// That is so once it has replaced this part of its limit.
+const URGENT_PART: u64 = 8;
+
+/// Weighs for ever.
+pub async fn keep(router: Arc<Router>, stats: Arc<Stats>) {
+    let (replica, mut submission) = (router.replica(), Arc::default());
+    let (mut waiting, mut resting, mut last) = (BTreeSet::new(), BTreeMap::new(), Db(0));
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        replica.stand_by().await;
+        waiting.append(&mut replica.read().take_unweighed());
+        if waiting.is_empty() || !replica.leads() {
+            waiting.clear();
+            continue;
+        }
+        let (mut way, start) =
+            (ShardClient::new(&router, 0, &stats, &mut submission), clock::now());
+        resting.retain(|_, until| *until > start);
+        let (mut turns, others): (Vec<Db>, Vec<Db>) = {
+            let engine = replica.read();
+            waiting.retain(|db| engine.has(*db, b""));
+            let in_turn = waiting.range(Db(last.0 + 1)..).chain(waiting.range(..=last));
+            in_turn.partition(|db| is_urgent(&engine.store().view(), **db).unwrap_or(false))
+        };
+        let urgent = turns.len();
+        turns.extend(others.into_iter().filter(|db| !resting.contains_key(db)));
+        for (number, db) in turns.into_iter().enumerate() {
+            let begun = clock::now();
+            if let Some(change) = weigh(&router, &stats, db).await {
+                way.batch()
+                    .push_encoded(CommandId::InternalDatabase.spec(), |out| change.encode(out, db));
+            }
+            waiting.remove(&db);
+            resting.insert(db, begun + begun.elapsed() * REST_TIMES);
+            // One of the others has its turn in any case.
+            if number >= urgent {
+                last = db;
+                if start.elapsed() > AT_MOST {
+                    break;
+                }
+            }
+        }
+        if !way.batch().is_empty() {
+            way.run().await;
+            // After a failure they are due again within a second.
+            way.batch().take_replies(&mut Vec::new());
+        }
+    }
+}
+
+fn is_urgent(view: &View<'_>, db: Db) -> Result<bool, StoreError> {
+    let view = view.knowing(db);
+    let limit_bytes = view.facts(db)?.unwrap_or_default().rules.limit_bytes;
+    Ok(limit_bytes > 0 && view.history(db)?.unweighed_bytes() > limit_bytes / URGENT_PART)
+}
+
+/// None after damage, of which the scrubber tells.
+async fn weigh(router: &Router, stats: &Stats, db: Db) -> Option<DatabaseChange> {
+    let replica = router.replica();
+    replica.stand_by().await;
+    let short = weigh_within(&replica.read().store().view(), db, BLOCKS_IN_PLACE);
+    if short.is_some() {
+        return short;
+    }
+    let root = replica.pin(stats);
+    tokio::task::spawn_blocking(move || weigh_within(&root.view(), db, u64::MAX)).await.ok()?
+}
+
+fn weigh_within(view: &View<'_>, db: Db, blocks_max: u64) -> Option<DatabaseChange> {
+    let (history, weight) = (view.history(db).ok()?, view.weigh(db, blocks_max).ok()??);
+    // One byte stays unweighed while blocks are being freed, so that the family has another turn.
+    let at = history.replaced_bytes.saturating_sub((!weight.is_settled).into());
+    Some(DatabaseChange::Weighed { bytes: weight.bytes, at })
+}

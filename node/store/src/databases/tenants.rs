@@ -1,0 +1,108 @@
+//! The counts that only a tenant's root blocks have: the bytes of its artifacts, and those of its history.
+
+use crate::error::Result;
+use crate::heap::Cell;
+use crate::keyspace::{Db, View};
+use crate::layout::pool::state;
+use crate::pool::Store;
+
+/// The account of the bytes that only a tenant's snapshots and branches keep. All replicas agree on it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct History {
+    /// They would keep so much if they shared nothing.
+    pub bytes_max: u64,
+    /// A leader has [weighed](View::weigh) them, and found so much.
+    pub weighed_bytes: u64,
+    /// All that writes may ever have replaced or deleted under them.
+    pub replaced_bytes: u64,
+    /// The same at the moment of that weighing.
+    pub weighed_at: u64,
+}
+
+impl History {
+    /// The bytes that were replaced since the weighing.
+    pub fn unweighed_bytes(&self) -> u64 {
+        self.replaced_bytes.saturating_sub(self.weighed_at)
+    }
+
+    /// The form that the pool has.
+    pub fn to_words(self) -> [u64; 4] {
+        [self.bytes_max, self.weighed_bytes, self.replaced_bytes, self.weighed_at]
+    }
+}
+
+impl View<'_> {
+    fn tenant_word(&self, db: Db, word: usize) -> Result<u64> {
+        if db.is_of_tenant() { self.block_word(db, word) } else { Ok(0) }
+    }
+
+    /// The bytes of the artifacts that a database's keys name; 0 unless it is a tenant's.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn file_bytes(&self, db: Db) -> Result<u64> {
+        self.tenant_word(db, state::FILE_BYTES)
+    }
+
+    /// The content of a database's family, with a tenant's artifacts in the members 0 to 15.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn live_bytes(&self, db: Db) -> Result<u64> {
+        let view = self.knowing(db.family());
+        let file_bytes = view.tenant_word(db.family(), state::FAMILY_FILE_BYTES)?;
+        Ok(view.family_bytes(db)?.saturating_add(file_bytes))
+    }
+
+    /// That of a database's family; all zeros unless it is a tenant's.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    #[inline]
+    pub fn history(&self, db: Db) -> Result<History> {
+        let block = if db.is_of_tenant() { self.block_of(db.family())? } else { None };
+        let Some(at) = block else { return Ok(History::default()) };
+        let word = |index| self.mem.word(Cell::new(at, state::HISTORY + index).at);
+        Ok(History {
+            bytes_max: word(0)?,
+            weighed_bytes: word(1)?,
+            replaced_bytes: word(2)?,
+            weighed_at: word(3)?,
+        })
+    }
+}
+
+impl Store {
+    /// Changes the account of a database's family, if that is a tenant's and has a root block.
+    ///
+    /// # Errors
+    /// As [`Store::forget_db`].
+    pub fn put_history(&mut self, db: Db, history: History) -> Result<()> {
+        if db.is_of_tenant()
+            && let Some(at) = self.own_state(super::place_of(db.family()))?
+        {
+            for (index, word) in (state::HISTORY..).zip(history.to_words()) {
+                self.heap.set(Cell::new(at, index), word)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn set_file_bytes(&mut self, db: Db, bytes: u64) -> Result<()> {
+        self.count_files(db, bytes.wrapping_sub(self.view().file_bytes(db)?))
+    }
+
+    /// Adds to the artifacts' bytes of a database that is not entered. The sums wrap.
+    #[inline]
+    pub(super) fn count_files(&mut self, db: Db, more: u64) -> Result<()> {
+        if more == 0 || !db.is_of_tenant() {
+            return Ok(());
+        }
+        if db.member() < Db::CLASSIC {
+            let first = self.own_block(db.family())?;
+            self.add_to(Cell::new(first, state::FAMILY_FILE_BYTES), more)?;
+        }
+        let own = self.own_block(db)?;
+        self.add_to(Cell::new(own, state::FILE_BYTES), more)
+    }
+}

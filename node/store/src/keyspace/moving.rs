@@ -1,0 +1,112 @@
+//! Moving and copying a value to another key.
+
+use super::{Db, Key, Store};
+use crate::artifacts;
+use crate::blob::{self, Body, Meta, Record, Value};
+use crate::error::Result;
+
+impl Store {
+    /// Moves a key to another name, database or both, with type, encoding and deadline, replacing
+    /// what is there; says whether there was something to move. Copies a long value only if it
+    /// changes its database, and either of the two descends from a fork.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when not even the reserve has room.
+    pub fn rename(&mut self, db: Db, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Result<bool> {
+        if db == to_db {
+            return self.within(db, |store| store.move_key(db, from, db, to));
+        }
+        if self.view().shared_upto(db)? | self.view().shared_upto(to_db)? == 0 {
+            return self.move_key(db, from, to_db, to);
+        }
+        // A block's birth says which forks see it only while it stays in its database.
+        Ok(self.copy(db, from, to_db, to)? && self.remove(db, from)?)
+    }
+
+    fn move_key(&mut self, db: Db, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Result<bool> {
+        self.check_lengths(to, 0)?;
+        let Some(record) = self.get(db, from)? else { return Ok(false) };
+        if db == to_db && from.bytes == to.bytes {
+            return Ok(true);
+        }
+        let (meta, at) = (record.meta, record.at);
+        artifacts::check_key(meta.ty, to.bytes)?;
+        if meta.ty == blob::Type::Json && !blob::is_inline(to.bytes.len(), record.value().len()) {
+            // The longer key leaves no room for the document, which changes its form for that.
+            self.copy(db, from, to_db, to)?;
+            return self.remove(db, from);
+        }
+        let new = self.write_again(at, to, meta)?;
+        let shared = Record::read(self.mem(), at)?.is_nested();
+        self.ensure_or_give_back(new, shared)?;
+        if let Some(old) = self.place(to_db, to, new)? {
+            self.free_blob(old)?;
+        }
+        let Some(left) = self.within(db, |store| store.take(db, from))? else { return Ok(true) };
+        if shared {
+            self.free_block(left)?;
+        } else {
+            self.free_blob(left)?;
+        }
+        Ok(true)
+    }
+
+    /// Moves the value of `from` into `to` as a whole new value with `meta`; says whether `from`
+    /// was there. This is how a staged argument becomes a value without being copied.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when not even the reserve has room.
+    pub fn adopt(
+        &mut self,
+        db: Db,
+        from: &Key<'_>,
+        to_db: Db,
+        to: &Key<'_>,
+        meta: Meta,
+    ) -> Result<bool> {
+        if !self.rename(db, from, to_db, to)? {
+            return Ok(false);
+        }
+        let Some(record) = self.get(to_db, to)? else { return Ok(false) };
+        let at = record.at;
+        self.within(to_db, |store| store.rewrite(to_db, to, at, meta))?;
+        Ok(true)
+    }
+
+    /// Copies a key with its type, encoding and deadline, replacing what is there; says whether
+    /// there was something to copy.
+    ///
+    /// # Errors
+    /// [`StoreError::Full`], and then nothing has changed; [`StoreError::Corrupt`].
+    pub fn copy(&mut self, db: Db, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Result<bool> {
+        self.within(to_db, |store| store.copy_within(db, from, to_db, to))
+    }
+
+    fn copy_within(&mut self, db: Db, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Result<bool> {
+        let mem = self.heap.mem.clone();
+        let Some(record) = self.get(db, from)? else { return Ok(false) };
+        let source = Record::read(&mem, record.at)?;
+        let (meta, value) = (record.meta, source.value());
+        self.check_lengths(to, value.len())?;
+        artifacts::check_key(meta.ty, to.bytes)?;
+        if let Value::Tree(_) = value {
+            return self.copy_collection(&source, to_db, to).map(|()| true);
+        }
+        let Some(inline) = value.as_inline() else {
+            let body = Body::Chunks { tree: 0, len: value.len() };
+            let at = self.write_blob(to, meta, &body)?;
+            self.fill_long(at, |heap, writing| {
+                let (mut offset, mut failed) = (0, Ok(()));
+                value.read(0..value.len(), |piece| {
+                    if failed.is_ok() {
+                        failed = writing.write(heap, offset, piece);
+                    }
+                    offset += piece.len() as u64;
+                })?;
+                failed
+            })?;
+            return self.install(to_db, to, at).map(|()| true);
+        };
+        self.put(to_db, to, meta, inline).map(|()| true)
+    }
+}

@@ -1,0 +1,322 @@
+//! Putting a blob in the place of its key, and taking it out again.
+
+use super::{Db, Delta, Key, Pile, SlotEntry, Store};
+use crate::blob::{self, Body, Meta, Record, Value, Writing};
+use crate::collection::numbered;
+use crate::error::{Result, StoreError};
+use crate::heap::{Cell, Heap, Offset};
+use crate::layout::pool;
+use crate::layout::pool::blob::{KEY_INLINE_MAX, PACKED_MAX};
+use crate::{artifacts, trie};
+
+impl Store {
+    /// A value of this type is about to be written: the pool is marked with types that older builds do not know.
+    pub(crate) fn note_type(&mut self, ty: blob::Type) {
+        self.features |= ty.feature();
+        if ty == blob::Type::Artifact {
+            self.artifact_puts += 1;
+        }
+    }
+
+    /// Inserts a key, or replaces its value, type, encoding and deadline.
+    ///
+    /// # Errors
+    /// [`StoreError::Full`] or [`StoreError::TooLong`], and then nothing has changed.
+    pub fn put(&mut self, db: Db, key: &Key<'_>, meta: Meta, value: &[u8]) -> Result<()> {
+        self.within(db, |store| store.put_within(db, key, meta, value))
+    }
+
+    fn put_within(&mut self, db: Db, key: &Key<'_>, meta: Meta, value: &[u8]) -> Result<()> {
+        self.check_lengths(key, value.len() as u64)?;
+        self.note_type(meta.ty);
+        if meta.ty == blob::Type::Json {
+            if !blob::is_inline(key.bytes.len(), value.len() as u64) {
+                // Only strings lie in chunks. A document that does not fit beside its key is a list of one element.
+                return self.build(db, key, meta, |edit| edit.list_push_back(value));
+            }
+        } else if meta.ty == blob::Type::Artifact {
+            artifacts::check_key(meta.ty, key.bytes)?;
+            // The short way would not count its file.
+            let at = self.write_blob(key, meta, &Body::Inline(value))?;
+            return self.install(db, key, at);
+        } else if meta.ty != blob::Type::String && value.len() > PACKED_MAX {
+            return Err(StoreError::TooLong {
+                what: "a packed collection",
+                len_bytes: value.len() as u64,
+                max_bytes: PACKED_MAX as u64,
+            });
+        }
+        self.recycle(16);
+        if blob::is_inline(key.bytes.len(), value.len() as u64) {
+            if key.bytes.len() <= KEY_INLINE_MAX {
+                return self.put_short(db, key, meta, value);
+            }
+            let at = self.write_blob(key, meta, &Body::Inline(value))?;
+            return self.install(db, key, at);
+        }
+        let body = Body::Chunks { tree: 0, len: value.len() as u64 };
+        let at = self.write_blob(key, meta, &body)?;
+        self.fill_long(at, |heap, writing| writing.write(heap, 0, value))?;
+        self.install(db, key, at)
+    }
+
+    /// Writes a key's blob, which nothing leads to yet.
+    #[inline]
+    pub(crate) fn write_blob(
+        &mut self,
+        key: &Key<'_>,
+        meta: Meta,
+        body: &Body<'_>,
+    ) -> Result<Offset> {
+        if key.bytes.len() <= KEY_INLINE_MAX {
+            return blob::write(&mut self.heap, key.bytes, meta, body);
+        }
+        self.write_overflowing(key, meta, body)
+    }
+
+    #[cold]
+    fn write_overflowing(&mut self, key: &Key<'_>, meta: Meta, body: &Body<'_>) -> Result<Offset> {
+        self.features |= pool::OVERFLOWING_KEYS;
+        let at = blob::write_overflowing(&mut self.heap, key.bytes.len(), key.hash, meta, body)?;
+        let record = Record::read(&self.heap.mem, at)?;
+        let (len, cell) = (record.len(), record.key_cell());
+        let written = Writing { cell }.write(&mut self.heap, 0, key.bytes);
+        self.heap.seal(at, len)?;
+        if written.is_err() {
+            // The value may be another blob's, too.
+            self.free_block(at)?;
+        }
+        written.map(|()| at)
+    }
+
+    /// Writes into the tree of a fresh long blob and renews the blob's CRC.
+    pub(crate) fn fill_long(
+        &mut self,
+        at: Offset,
+        fill: impl FnOnce(&mut Heap, &Writing) -> Result<()>,
+    ) -> Result<()> {
+        let record = Record::read(&self.heap.mem, at)?;
+        let (len, cell) = (record.len(), Cell { at: record.fields_at() });
+        let done = fill(&mut self.heap, &Writing { cell });
+        self.heap.seal(at, len)?;
+        if done.is_err() {
+            self.free_blob(at)?;
+        }
+        done
+    }
+
+    /// Makes sure that the place of a blob that nothing leads to yet can be changed, or frees it.
+    pub(crate) fn ensure_or_free(&mut self, at: Offset) -> Result<()> {
+        let ensured = self.heap.alloc.ensure();
+        if ensured.is_err() {
+            self.free_blob(at)?;
+        }
+        ensured
+    }
+
+    /// Puts a finished blob in the place of its key, and frees what was there.
+    pub(crate) fn install(&mut self, db: Db, key: &Key<'_>, at: Offset) -> Result<()> {
+        self.ensure_or_free(at)?;
+        match self.place(db, key, at) {
+            Ok(Some(old)) => self.free_blob(old),
+            Ok(None) => Ok(()),
+            Err(e) => {
+                // The blob was never reachable; its tree, if any, is freed with it.
+                self.free_blob(at)?;
+                Err(e)
+            }
+        }
+    }
+
+    /// Puts a blob in the place of its key; returns the one that was there.
+    pub(super) fn place(&mut self, db: Db, key: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
+        self.within(db, |store| store.place_within(db, key, at))
+    }
+
+    fn place_within(&mut self, db: Db, key: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
+        let entry = self.own_slot(db, key.slot)?;
+        let entries = self.by_key(key);
+        let [new_ms, of_new_fields] = self.deadlines_of(&Record::read(&self.heap.mem, at)?)?;
+        let place = trie::upsert(&mut self.heap, entry.trie, key.hash, &entries)?;
+        place.fill(&mut self.heap, at)?;
+        let mut delta = Delta::default();
+        delta.add(&Record::read(&self.heap.mem, at)?, 1);
+        let mut old_deadlines = [None; 2];
+        if let Some(old) = place.old {
+            let record = Record::read(&self.heap.mem, old)?;
+            delta.add(&record, -1);
+            old_deadlines = self.deadlines_of(&record)?;
+        }
+        self.count(db, entry, delta)?;
+        let [old_ms, of_old_fields] = old_deadlines;
+        self.redate((db, key, entry), old_ms, new_ms)?;
+        self.redate_fields(db, key, of_old_fields, of_new_fields)?;
+        Ok(place.old)
+    }
+
+    /// Owns the blob of a key that is there, and the path to it.
+    pub(crate) fn own_blob(&mut self, db: Db, key: &Key<'_>) -> Result<(SlotEntry, Offset)> {
+        let entry = self.own_slot(db, key.slot)?;
+        let entries = self.by_key(key);
+        let place = trie::upsert(&mut self.heap, entry.trie, key.hash, &entries)?;
+        let Some(old) = place.old else {
+            return Err(StoreError::corrupt("a key that went while it was changed", entry.trie.at));
+        };
+        let len = Record::read(&self.heap.mem, old)?.len();
+        let at = self.heap.own(old, len)?;
+        if at != old {
+            place.fill(&mut self.heap, at)?;
+        }
+        Ok((entry, at))
+    }
+
+    /// The same, where the blob is known to be at `at`. To one of this epoch only blocks of this epoch lead.
+    #[inline]
+    pub(crate) fn own_blob_at(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        at: Offset,
+    ) -> Result<(SlotEntry, Offset)> {
+        if self.heap.stays(at)?
+            && !db.is_flat()
+            && let Some(trie) = self.view().slot_entry(db, key.slot)?
+        {
+            return Ok((SlotEntry { trie }, at));
+        }
+        self.own_blob(db, key)
+    }
+
+    /// Counts that a key's content grew by `bytes`. The path must be owned.
+    pub(crate) fn count_bytes(&mut self, db: Db, entry: SlotEntry, bytes: i64) -> Result<()> {
+        self.count(db, entry, Delta { bytes, ..Delta::default() })
+    }
+
+    /// Takes a key out of its slot; the caller frees its blob.
+    pub(super) fn take(&mut self, db: Db, key: &Key<'_>) -> Result<Option<Offset>> {
+        let root = self.view().trie_of(db, key.slot)?;
+        if trie::find(self.mem(), root, key.hash, &self.by_key(key))?.is_none() {
+            return Ok(None);
+        }
+        self.recycle(16);
+        let entry = self.own_slot(db, key.slot)?;
+        let entries = self.by_key(key);
+        let old = trie::take(&mut self.heap, entry.trie, key.hash, &entries)?;
+        let record = Record::read(&self.heap.mem, old)?;
+        let mut delta = Delta::default();
+        delta.add(&record, -1);
+        let [deadline_ms, of_fields] = self.deadlines_of(&record)?;
+        self.count(db, entry, delta)?;
+        self.redate((db, key, entry), deadline_ms, None)?;
+        self.redate_fields(db, key, of_fields, None)?;
+        Ok(Some(old))
+    }
+
+    /// Deletes a key; says whether it was there. Large values are freed later, piece by piece.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when not even the reserve has room.
+    pub fn remove(&mut self, db: Db, key: &Key<'_>) -> Result<bool> {
+        if db.is_in_table() && self.get(db, key)?.is_none() {
+            return Ok(false);
+        }
+        self.within(db, |store| match store.take(db, key)? {
+            Some(old) => store.free_blob(old).map(|()| true),
+            None => Ok(false),
+        })
+    }
+
+    /// Sets or clears a key's deadline; says whether the key was there.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when not even the reserve has room.
+    pub fn set_deadline(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        deadline_ms: Option<u64>,
+    ) -> Result<bool> {
+        self.within(db, |store| store.set_deadline_within(db, key, deadline_ms))
+    }
+
+    fn set_deadline_within(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        deadline_ms: Option<u64>,
+    ) -> Result<bool> {
+        let Some(record) = self.get(db, key)? else { return Ok(false) };
+        let meta = Meta { deadline_ms, ..record.meta };
+        let at = record.at;
+        self.recycle(16);
+        self.rewrite(db, key, at, meta)?;
+        Ok(true)
+    }
+
+    /// Writes the value at `at` again under its key with `meta`; a long value's tree moves over.
+    pub(super) fn rewrite(&mut self, db: Db, key: &Key<'_>, at: Offset, meta: Meta) -> Result<()> {
+        let new = self.write_again(at, key, meta)?;
+        let moved = Record::read(self.mem(), at)?.is_nested();
+        self.ensure_or_give_back(new, moved)?;
+        match self.place(db, key, new)? {
+            Some(old) if moved => self.free_block(old),
+            Some(old) => self.free_blob(old),
+            None => Ok(()),
+        }
+    }
+
+    /// As [`ensure_or_free`](Self::ensure_or_free), for a blob that may share another's tree.
+    pub(crate) fn ensure_or_give_back(&mut self, at: Offset, shared: bool) -> Result<()> {
+        if !shared {
+            return self.ensure_or_free(at);
+        }
+        let ensured = self.heap.alloc.ensure();
+        if ensured.is_err() {
+            self.free_block(at)?;
+        }
+        ensured
+    }
+
+    /// Frees a blob whose value, if it lies in trees, lives on elsewhere.
+    pub(crate) fn free_block(&mut self, at: Offset) -> Result<()> {
+        let record = Record::read(&self.heap.mem, at)?;
+        let (len, key_tree) = (record.len(), record.key_tree());
+        self.heap.free(at, len)?;
+        match key_tree {
+            0 => Ok(()),
+            tree => self.drop_tree(Pile::LIVE, tree, pool::dropped::CHUNKS),
+        }
+    }
+
+    /// Writes a blob with the value at `from`: inline values are copied, trees shared.
+    pub(crate) fn write_again(
+        &mut self,
+        from: Offset,
+        key: &Key<'_>,
+        meta: Meta,
+    ) -> Result<Offset> {
+        let mem = self.heap.mem.clone();
+        let record = Record::read(&mem, from)?;
+        match record.value() {
+            Value::Chunked(chunks) => {
+                let body = Body::Chunks { tree: chunks.tree, len: record.value().len() };
+                self.write_blob(key, meta, &body)
+            }
+            Value::Tree(roots) => {
+                let body = Body::Tree(roots, record.stream_fields(&mem)?);
+                let at = self.write_blob(key, meta, &body)?;
+                numbered::take_over(&mut self.heap, at, numbered::next_number(&mem, &record))?;
+                Ok(at)
+            }
+            Value::Inline(bytes) if blob::is_inline(key.bytes.len(), bytes.len() as u64) => {
+                self.write_blob(key, meta, &Body::Inline(bytes))
+            }
+            Value::Inline(bytes) => {
+                let body = Body::Chunks { tree: 0, len: bytes.len() as u64 };
+                let at = self.write_blob(key, meta, &body)?;
+                self.fill_long(at, |heap, writing| writing.write(heap, 0, bytes))?;
+                Ok(at)
+            }
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Reading under a root: the way to a key, and the counts of a database.
+
+use cairn_protocol::once::SenderKind;
+use cairn_protocol::slot::{SlotId, slot_of};
+
+use super::{ByKey, Db, KEY_BYTES, Key, low_cell, row_bytes, word_of};
+use crate::blob::{Record, Type, Value};
+use crate::error::Result;
+use crate::hash::siphash13;
+use crate::heap::{Cell, Offset, expect};
+use crate::layout::pool::{HEADER, derived, kind, root, slots, state};
+use crate::persist::Mem;
+use crate::trie;
+
+/// Ways to keys whose cache misses overlap.
+const FETCHED_TOGETHER: usize = 16;
+
+/// A root to read from: the live one under the shard's lock, or a pinned one without.
+#[derive(Clone, Copy)]
+pub struct View<'a> {
+    pub(crate) mem: &'a Mem,
+    pub(crate) root: Offset,
+    /// A database whose root block was looked up before, and that block; or 0.
+    pub(crate) known: (Db, Offset),
+    /// The catalogue of snapshots; 0 when there is none to be seen from here.
+    pub(crate) catalogue: Offset,
+    pub(crate) hash_key: [u64; 2],
+    /// Fields of hashes whose deadline is at or before it are not shown; 0 shows all that is stored.
+    pub(crate) now_ms: u64,
+}
+
+impl<'a> View<'a> {
+    /// Reads from `root`.
+    pub(crate) fn new(mem: &'a Mem, root: Offset, hash_key: [u64; 2]) -> View<'a> {
+        View { mem, root, known: (Db::STAGE, 0), catalogue: 0, hash_key, now_ms: 0 }
+    }
+
+    /// A view of the same pool in which all databases are empty.
+    #[must_use]
+    pub fn emptied(self) -> View<'a> {
+        View::new(self.mem, 0, self.hash_key)
+    }
+
+    /// The same with the snapshots that there were.
+    pub(crate) fn with_catalogue(self, catalogue: Offset) -> View<'a> {
+        View { catalogue, ..self }
+    }
+
+    /// A key's slot and hash.
+    #[inline]
+    pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        Key { bytes, slot: slot_of(bytes), hash: siphash13(&self.hash_key, bytes) }
+    }
+
+    pub(crate) fn by_key<'k>(&self, key: &Key<'k>) -> ByKey<'k> {
+        ByKey { key: key.bytes, hash_key: self.hash_key }
+    }
+
+    /// A word of what is known of a database; 0 where it has never had anything.
+    pub(crate) fn row_word(&self, db: Db, word: usize) -> Result<u64> {
+        self.verified_row(db)?.map_or(Ok(0), |row| self.mem.word(word_of(row, word).at))
+    }
+
+    /// As [`row`](Self::row), where the root may be missing or damaged.
+    #[inline]
+    pub(super) fn verified_row(&self, db: Db) -> Result<Option<Cell>> {
+        if self.root == 0 {
+            return Ok(None);
+        }
+        self.mem.verify(self.root, root::LEN)?;
+        self.row(db)
+    }
+
+    /// Where that begins which is known of a database.
+    #[inline]
+    pub(crate) fn row(&self, db: Db) -> Result<Option<Cell>> {
+        match db.0 < Db::CLASSIC {
+            true => Ok(Some(Cell::new(self.root, root::row(db.0 as usize)))),
+            false => self.other_row(db),
+        }
+    }
+
+    #[inline(never)]
+    fn other_row(&self, db: Db) -> Result<Option<Cell>> {
+        if db == Db::STAGE {
+            return Ok(Some(Cell::new(self.root, root::row(Db::CLASSIC as usize))));
+        }
+        if db.is_in_table() {
+            let row = if db.is_derived() { state::DERIVED_ROW } else { state::KEYS_ROW };
+            return Ok(self.block_of(db.of_keys())?.map(|at| Cell::new(at, row)));
+        }
+        let Db(origin @ ..Db::CLASSIC) = db.of_keys() else { return Ok(None) };
+        let derived = self.mem.word(Cell::new(self.root, root::DERIVED).at)?;
+        if derived == 0 {
+            return Ok(None);
+        }
+        self.mem.verify(derived, derived::LEN)?;
+        expect(self.mem, derived, kind::DERIVED, "what follows from databases")?;
+        Ok(Some(Cell::new(derived, derived::row(origin as usize))))
+    }
+
+    /// The trie that has the keys of a slot; 0 when there is none.
+    #[inline]
+    pub(crate) fn trie_of(&self, db: Db, slot: SlotId) -> Result<u64> {
+        if db.is_flat() {
+            return self.row_word(db, root::SLOTS);
+        }
+        match self.slot_entry(db, slot)? {
+            Some(entry) => self.mem.word(entry.at),
+            None => Ok(0),
+        }
+    }
+
+    /// A slot's entry; `None` when neither it nor a neighbour ever had a key.
+    #[inline]
+    pub(super) fn slot_entry(&self, db: Db, slot: SlotId) -> Result<Option<Cell>> {
+        let high = self.row_word(db, root::SLOTS)?;
+        if high == 0 {
+            return Ok(None);
+        }
+        let slot = slot.get() as usize;
+        self.mem.verify(high, slots::HIGH_LEN)?;
+        let low = self.mem.word(Cell::new(high, HEADER / 8 + slot / slots::FANOUT).at)?;
+        if low != 0 {
+            self.mem.verify(low, slots::LOW_LEN)?;
+        }
+        Ok((low != 0).then(|| low_cell(low, slot % slots::FANOUT)))
+    }
+
+    /// Looks a key up, whether or not its deadline has passed.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    #[inline]
+    pub fn get(&self, db: Db, key: &Key<'_>) -> Result<Option<Record<'a>>> {
+        let root = self.trie_of(db, key.slot)?;
+        match trie::find(self.mem, root, key.hash, &self.by_key(key))? {
+            Some(at) => Record::read(self.mem, at).map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Fetches what looking these keys up will touch, all of them a step at a time, so that their
+    /// cache misses overlap. Changes nothing; damage is left for `get` to report.
+    pub fn prefetch(&self, keys: &[(Db, Key<'_>)]) {
+        for keys in keys.chunks(FETCHED_TOGETHER) {
+            let root =
+                |(db, key): &(Db, Key<'_>)| Some((self.trie_of(*db, key.slot).ok()?, key.hash));
+            self.fetch_together(keys.iter().map(root));
+        }
+    }
+
+    /// The same for members of the collection at a key, if they have a trie of their own.
+    pub fn prefetch_members(&self, db: Db, key: &Key<'_>, names: &[&[u8]]) {
+        let Ok(Some(record)) = self.get(db, key) else { return };
+        let Value::Tree(roots) = record.value() else { return };
+        if !matches!(record.ty(), Type::Hash | Type::Set | Type::ZSet) {
+            return;
+        }
+        for names in names.chunks(FETCHED_TOGETHER) {
+            let root = |name: &&[u8]| Some((roots.tree, siphash13(&self.hash_key, name)));
+            self.fetch_together(names.iter().map(root));
+        }
+    }
+
+    /// Goes down tries, each from its root to where a hash belongs, a step in each at a time.
+    #[inline]
+    fn fetch_together(&self, ways: impl Iterator<Item = Option<(u64, u64)>>) {
+        let mut steps: [Option<(trie::Step, u64)>; FETCHED_TOGETHER] = [None; FETCHED_TOGETHER];
+        for (step, way) in steps.iter_mut().zip(ways) {
+            *step = way.map(|(root, hash)| (trie::Step::new(self.mem, root, hash), hash));
+        }
+        let mut busy = true;
+        while busy {
+            busy = false;
+            for slot in &mut steps {
+                let Some((step, hash)) = slot else { continue };
+                match trie::step(self.mem, *hash, step) {
+                    Ok(true) => busy = true,
+                    _ => *slot = None,
+                }
+            }
+        }
+    }
+
+    /// Setting `number` of the shard, where it is not the default; there are
+    /// [`SETTINGS_MAX`](root::SETTINGS_MAX).
+    pub fn setting(&self, number: usize) -> Option<u64> {
+        if self.root == 0 || number >= root::SETTINGS_MAX {
+            return None;
+        }
+        let given = self.mem.word(Cell::new(self.root, root::SETTINGS_GIVEN).at).ok()?;
+        let value = self.mem.word(Cell::new(self.root, root::SETTINGS + number).at).ok()?;
+        (given >> number & 1 == 1).then_some(value)
+    }
+
+    /// Keys in a database, expired ones that were not reclaimed yet included.
+    pub fn len(&self, db: Db) -> u64 {
+        self.row_word(db, root::KEYS).unwrap_or(0)
+    }
+
+    /// Whether a database has no keys.
+    pub fn is_empty(&self, db: Db) -> bool {
+        self.len(db) == 0
+    }
+
+    /// Keys with a deadline in a database.
+    pub fn expires(&self, db: Db) -> u64 {
+        self.row_word(db, root::EXPIRES).unwrap_or(0) & !root::UNLISTED
+    }
+
+    /// The size of a database's content.
+    pub fn content_bytes(&self, db: Db) -> u64 {
+        self.verified_row(db).ok().flatten().map_or(0, |row| self.bytes_in(row))
+    }
+
+    /// The bytes of the receipts for one kind of senders, counted as content is.
+    pub fn receipt_bytes(&self, kind: SenderKind) -> u64 {
+        let bytes = |entry: Cell| -> Result<u64> {
+            let count = self.mem.word(entry.at + 8)? & u64::from(u32::MAX);
+            Ok(self.mem.word(entry.at + 16)?.saturating_add(count * KEY_BYTES))
+        };
+        let entry = self.slot_entry(Db::STAGE, kind.slot()).ok().flatten();
+        entry.and_then(|entry| bytes(entry).ok()).unwrap_or(0)
+    }
+
+    #[inline]
+    pub(super) fn bytes_in(&self, row: Cell) -> u64 {
+        match self.mem.word(word_of(row, root::SLOTS).at) {
+            Ok(1..) => row_bytes(self.mem, row).unwrap_or(0),
+            _ => 0,
+        }
+    }
+
+    /// Keys in a slot of a database. In a family from 16 on, all count as being in slot 0.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] when a slot block is not where it should be.
+    pub fn slot_len(&self, db: Db, slot: SlotId) -> Result<u64> {
+        if db.is_flat() {
+            return Ok(if slot.get() == 0 { self.len(db) } else { 0 });
+        }
+        match self.slot_entry(db, slot)? {
+            Some(entry) => Ok(self.mem.word(entry.at + 8)? & 0xffff_ffff),
+            None => Ok(0),
+        }
+    }
+}
