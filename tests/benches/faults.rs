@@ -95,6 +95,9 @@ fn run(name: String, rounds: u64, all_rounds: impl FnOnce() -> Result<Report, St
     println!("{}", line(&row));
     match &row.result {
         Ok(report) => {
+            if report.follower_reads > 0 {
+                println!("    followers answered {} reads or more", report.follower_reads);
+            }
             report.notes.iter().for_each(|note| println!("    {note}"));
             report.errors.iter().for_each(|error| println!("    answered: {error}"));
             if let Some(longest) = longest(&report.gaps) {

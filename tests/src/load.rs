@@ -90,7 +90,12 @@ struct Count {
 ///
 /// # Panics
 /// When a connection breaks or a reply is wrong: what follows would measure something else.
-pub fn run(address: SocketAddr, pids: &[u32], open: Open, shape: Shape) -> Sample {
+pub fn run(
+    address: SocketAddr,
+    pids: &[u32],
+    open: impl FnMut(SocketAddr, Shape) -> OpenFuture,
+    shape: Shape,
+) -> Sample {
     run_until(address, pids, open, shape, &AtomicBool::new(false))
 }
 
@@ -101,7 +106,7 @@ pub fn run(address: SocketAddr, pids: &[u32], open: Open, shape: Shape) -> Sampl
 pub fn run_until(
     address: SocketAddr,
     pids: &[u32],
-    open: Open,
+    mut open: impl FnMut(SocketAddr, Shape) -> OpenFuture,
     shape: Shape,
     enough: &AtomicBool,
 ) -> Sample {
@@ -177,6 +182,8 @@ struct Resp {
     shape: Shape,
     /// Ends each batch with `WAIT 1 0`.
     waits: bool,
+    /// The numbers of its keys, if not all are its server's.
+    among: Option<Rc<[u64]>>,
     out: Vec<u8>,
     input: Vec<u8>,
     value: Vec<u8>,
@@ -184,17 +191,22 @@ struct Resp {
 
 /// To Cairn, and to a Redis that acknowledges by itself.
 pub fn resp(address: SocketAddr, shape: Shape) -> OpenFuture {
-    Box::pin(Resp::open(address, shape, &[], false))
+    Box::pin(Resp::open(address, shape, &[], false, None))
 }
 
 /// To a follower that is to answer reads by itself, as old as it may be.
 pub fn stale_resp(address: SocketAddr, shape: Shape) -> OpenFuture {
-    Box::pin(Resp::open(address, shape, b"READONLY", false))
+    Box::pin(Resp::open(address, shape, b"READONLY", false, None))
 }
 
 /// To a Redis, waiting behind each batch until one replica has it.
 pub fn waiting_resp(address: SocketAddr, shape: Shape) -> OpenFuture {
-    Box::pin(Resp::open(address, shape, &[], true))
+    Box::pin(Resp::open(address, shape, &[], true, None))
+}
+
+/// To a server that has the keys with these numbers.
+pub fn resp_among(address: SocketAddr, shape: Shape, keys: Rc<[u64]>) -> OpenFuture {
+    Box::pin(Resp::open(address, shape, &[], false, Some(keys)))
 }
 
 const OK: &[u8] = b"+OK\r\n";
@@ -208,6 +220,7 @@ impl Resp {
         shape: Shape,
         first: &'static [u8],
         waits: bool,
+        among: Option<Rc<[u64]>>,
     ) -> io::Result<Box<dyn Client>> {
         let mut stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -220,13 +233,16 @@ impl Resp {
             assert_eq!(reply, OK, "{} is refused", first.escape_ascii());
         }
         let (out, input, value) = (Vec::new(), Vec::new(), value(1, 1));
-        Ok(Box::new(Resp { stream, shape, waits, out, input, value }))
+        Ok(Box::new(Resp { stream, shape, waits, among, out, input, value }))
     }
 
     async fn exchange(&mut self, rng: &mut Rng) -> io::Result<()> {
         self.out.clear();
         for _ in 0..self.shape.pipeline {
-            let key = key(rng.below(self.shape.keys));
+            let key = key(match &self.among {
+                Some(among) => *rng.pick(among),
+                None => rng.below(self.shape.keys),
+            });
             match self.shape.command {
                 Command::Set => {
                     push_request(&mut self.out, &[b"SET".as_slice(), &key, &self.value]);

@@ -17,6 +17,8 @@ use crate::shard::replica::Replica;
 
 /// Between two looks at the number of keys.
 const LOOK: Duration = Duration::from_millis(100);
+/// Between two reports of a follower's reads to its leader.
+const REPORTED_EVERY: Duration = Duration::from_millis(100);
 /// Between two rounds of a follower, and two copies on a disk: so long at the least, ...
 const LEARNED_EVERY: Duration = Duration::from_millis(500);
 const SAVED_EVERY: Duration = Duration::from_secs(2);
@@ -28,6 +30,16 @@ const LATE_MS: u64 = 50;
 
 /// Does that for as long as the replica is there.
 pub async fn keep(router: Arc<Router>) {
+    let report = async {
+        while !router.replica().is_alone() && router.replica().stop_reason().is_none() {
+            sleep(REPORTED_EVERY).await;
+            router.report_uses().await;
+        }
+    };
+    tokio::join!(keep_record(&router), report);
+}
+
+async fn keep_record(router: &Router) {
     let replica = router.replica();
     let mut keeper = Keeper::new(Arc::clone(replica));
     let (mut learned_ms, mut learns_at) = (0, clock::now());

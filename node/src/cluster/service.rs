@@ -216,6 +216,14 @@ impl Handler for Service {
                 if matches!(ask, Ask::Standing | Ask::Order(_)) {
                     return Box::pin(Service::ask_keeper(self.keeper.get().cloned(), ask));
                 }
+                if let Ask::ReadIndex(asked) = ask {
+                    let shards = self.shards.get().cloned();
+                    return Box::pin(async move {
+                        let shards =
+                            shards.ok_or_else(|| refused(RefusedCode::Unavailable, "not yet"))?;
+                        Ok(Reply::Forward(shards.tell_read_indexes(from, &asked).await))
+                    });
+                }
                 let first = self.replica();
                 let is_member = || first.is_some_and(|first| first.has_member(from));
                 if let Ask::Artifacts(question) = ask {

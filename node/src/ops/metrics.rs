@@ -80,6 +80,8 @@ counters! {
     evicted_keys_idle_ms,
     /// Connections closed because all held more than `maxmemory-clients`.
     evicted_clients,
+    /// Reads that this node answered as a follower, as fresh as the leader's.
+    follower_reads,
     /// Batches that were in doubt, and were answered after they had been sent again.
     repeated_batches,
     /// Batches that stayed in doubt: their clients were disconnected.

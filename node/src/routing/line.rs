@@ -102,6 +102,11 @@ impl Line<'_> {
         self.near.timeouts().allow(FAREWELL, 2)
     }
 
+    /// Whether a node has said that it knows a feature.
+    pub fn has_feature(&self, node: NodeId, feature: u64) -> bool {
+        self.near.transport().is_some_and(|transport| transport.has_feature(node, feature))
+    }
+
     pub async fn send(&self, to: NodeId, class: Class, ask: Ask) -> Result<Forwarded, CallError> {
         if let Ask::Several(mut own) = ask {
             // A client has one batch at a time.

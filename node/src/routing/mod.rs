@@ -3,7 +3,7 @@
 //!
 //! [`Shards`] knows the way to each shard, and which has which keys. A [`client::ShardClient`] hands batches to a
 //! [`router::Router`], which has them executed where the shard is led; [`blocking`] has clients wait there.
-//! [`repeat`] sends again what may have been executed.
+//! [`repeat`] sends again what may have been executed. [`follower_reads`] saves reads the way to the leader.
 //! [`together`] sends the short ones of several clients at once, [`serve`] answers what other nodes forward,
 //! [`serve_waits`] has their clients wait, [`feed`] tells them what happens to keys, [`remote_watch`] remembers what
 //! their clients watch, [`reply_parts`] keeps what of a reply is too long for one message.
@@ -13,6 +13,7 @@
 pub mod blocking;
 pub mod client;
 pub mod feed;
+pub mod follower_reads;
 mod line;
 pub mod names;
 mod recency;

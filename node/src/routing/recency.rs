@@ -1,7 +1,9 @@
-//! A follower learns from its leader which keys were read, since no read is in the log.
+//! A leader and its followers tell each other which keys were read, since no read is in the log.
 
 use std::sync::Arc;
 
+use cairn_engine::Recency;
+use cairn_protocol::cluster::envelope::TELLS_READ_INDEX;
 use cairn_protocol::cluster::forward::{Ask, RECENCY};
 use cairn_protocol::cluster::message::Forwarded;
 
@@ -10,8 +12,29 @@ use crate::shard::replica::Role;
 
 /// The clocks of two members may differ by that.
 const CLOCKS_MS: u64 = 2000;
+/// Uses in one report: the leader counts them in some tenths of a millisecond.
+const USES_AT_ONCE: usize = 8192;
 
 impl Router {
+    pub(super) async fn recency(&self) -> Arc<Recency> {
+        self.replica.stand_by().await;
+        Arc::clone(self.replica.read().recency())
+    }
+
+    /// Tells the leader of the keys that were read here in its place. A report that fails is not repeated.
+    pub async fn report_uses(&self) {
+        let _alone = self.reporting.lock().await;
+        let uses = self.recency().await.take_unreported();
+        let Role::Follower(Some(leader)) = self.replica.role() else { return };
+        for some in uses.chunks(USES_AT_ONCE) {
+            let ask = Ask::Uses(some.concat().into());
+            let knows = self.line().has_feature(leader, TELLS_READ_INDEX);
+            if !knows || self.ask_leader(leader, ask).await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// The leader's answer to [`Ask::Recency`].
     pub(super) fn tell_recency(&self, since_ms: u64, from: u64) -> Forwarded {
         let (recency, now_ms) = (Arc::clone(self.replica.read().recency()), self.replica.wall_ms());
@@ -34,9 +57,7 @@ impl Router {
             let (now_ms, rest) = payload.split_first_chunk()?;
             let (next, told) = rest.split_first_chunk()?;
             let began_ms = *began_ms.get_or_insert(u64::from_le_bytes(*now_ms));
-            self.replica.stand_by().await;
-            let recency = Arc::clone(self.replica.read().recency());
-            recency.hear(told, self.replica.wall_ms());
+            self.recency().await.hear(told, self.replica.wall_ms());
             match u64::from_le_bytes(*next) {
                 next if next > from => from = next,
                 _ => return Some(began_ms),

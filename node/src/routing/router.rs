@@ -61,6 +61,8 @@ pub struct Router {
     pub(super) pending: PendingReplies,
     /// The last uses of databases that the log did not take in time.
     pub(super) late_uses: Mutex<Option<Arc<Submission>>>,
+    /// Held while uses of keys are on their way to the leader.
+    pub(super) reporting: tokio::sync::Mutex<()>,
 }
 
 /// Places for batches on their way to the leader; who finds none waits until it is its turn.
@@ -93,6 +95,7 @@ impl Router {
             serving: AtomicUsize::new(0),
             pending: PendingReplies::default(),
             late_uses: Mutex::default(),
+            reporting: Default::default(),
         })
     }
 
@@ -170,7 +173,7 @@ impl Router {
                 (Role::Leader, _) if !self.has_majority().await => Err(Again::Soon),
                 (Role::Leader, _) => self.run_here(submission, stats).await,
                 (Role::Follower(Some(leader)), _) => {
-                    self.run_there(leader, submission, session).await
+                    self.run_there(leader, submission, session, stats).await
                 }
                 // It will not hear of a leader by waiting here.
                 (Role::Follower(None), Some(stopped)) => {
@@ -291,7 +294,7 @@ impl Router {
 
     /// Answers reads under this node's lease, or after a round to its peers.
     async fn read_here(&self, submission: &Arc<Submission>, stats: &Stats) -> Result<(), Again> {
-        let lease = self.replica.lease();
+        let (lease, term) = (self.replica.lease(), self.replica.view().term());
         if lease.is_none() && !self.replica.confirm().await {
             return Err(Again::Soon);
         }
@@ -301,14 +304,13 @@ impl Router {
             .executor()
             .may_pause(PausePoint::AfterRead { by_lease: lease.is_some() })
             .await;
-        match lease {
-            Some(lease) if !self.replica.still_holds(lease) => {
-                // What was read may be old: the next answer must not come behind it.
-                submission.batch().unanswer();
-                Err(Again::Soon)
-            }
-            _ => Ok(()),
+        // A leader that has become a follower since its round may be ahead of the next one.
+        if lease.map_or_else(|| self.replica.term() <= term, |it| self.replica.still_holds(it)) {
+            return Ok(());
         }
+        // The next answer must not come behind this one.
+        submission.batch().unanswer();
+        Err(Again::Soon)
     }
 
     async fn run_there(
@@ -316,7 +318,16 @@ impl Router {
         leader: NodeId,
         submission: &Arc<Submission>,
         session: u64,
+        stats: &Stats,
     ) -> Result<(), Again> {
+        let is_clients_read = session != 0 && submission.batch().is_read_only();
+        if is_clients_read && Box::pin(self.read_as_follower(submission, stats)).await {
+            return Ok(());
+        }
+        let is_about_use = submission.batch().commands().iter().any(|spec| spec.is_about_use);
+        if is_about_use && !self.replica.is_aside() {
+            Box::pin(self.report_uses()).await;
+        }
         let len_bytes = submission.batch().held_bytes();
         let place = tokio::select! {
             biased;
@@ -493,12 +504,8 @@ impl Router {
 
     /// Waits until the replica has applied all that was acknowledged before; false if it has not in time.
     pub async fn catch_up(&self) -> bool {
-        let start = self.now();
         let Ok(upto) = self.find_acknowledged().await else { return false };
-        while self.replica.applied() < upto && self.now() - start < CAUGHT_UP_WITHIN {
-            self.rest(Duration::from_millis(1)).await;
-        }
-        self.replica.is_filled() && self.replica.applied() >= upto
+        self.replica.applies_within(upto, CAUGHT_UP_WITHIN).await && self.replica.is_filled()
     }
 
     /// Up to where all lies that was acknowledged before this call, by whichever node; None: nobody

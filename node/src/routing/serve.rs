@@ -116,6 +116,10 @@ impl Router {
                 self.replica.stand_by().await;
                 Ok(self.tell_recency(since_ms, from))
             }
+            Ask::Uses(uses) => {
+                self.recency().await.count_reported(&uses, self.replica.wall_ms());
+                Ok(done())
+            }
             Ask::Remove { node } => {
                 let why_not = self.replica.remove(node).await.err().unwrap_or_default();
                 Ok(Forwarded::Done { count: 0, flags: REMOVE, payload: why_not.into() })
@@ -141,7 +145,7 @@ impl Router {
             Ask::Report | Ask::Standing | Ask::Order(_) | Ask::Artifacts(_) | Ask::Feed { .. } => {
                 Ok(done())
             }
-            Ask::Deliveries { .. } | Ask::Withdraw { .. } => Ok(done()),
+            Ask::Deliveries { .. } | Ask::Withdraw { .. } | Ask::ReadIndex(_) => Ok(done()),
             Ask::Commands(commands) => self.serve_commands(from, commands, &stats).await,
             Ask::Several(all) => {
                 let each = all.into_iter();
@@ -254,7 +258,7 @@ impl Router {
             Box::pin(self.fetch_pages(&submission)).await;
         }
         self.run_here(&submission, stats).await?;
-        let may_number = || self.knows_of(from, KEEPS_DELIVERIES);
+        let may_number = || self.line().has_feature(from, KEEPS_DELIVERIES);
         let answer = submission.batch().answer(commands.is_alone, may_number, self.now());
         Ok(Some(answer))
     }
@@ -269,46 +273,57 @@ impl Router {
         wanted.fetch().await;
     }
 
-    /// Whether a node has said that it knows a feature.
-    fn knows_of(&self, node: NodeId, feature: u64) -> bool {
-        let Some(transport) = self.replica.transport() else { return false };
-        let peer = transport.peers().into_iter().find(|peer| peer.node == node);
-        peer.and_then(|peer| peer.hello).is_some_and(|hello| hello.features & feature != 0)
-    }
-
     /// Answers reads, under as many holds of the lock as a connection's own thread takes, and lets
     /// others have their turn in between: this may be the thread that carries what is replicated.
     pub(super) async fn answer_reads(&self, submission: &Submission, stats: &Stats) {
-        self.answer_or_pin(submission, stats).await;
+        if let Err(fatal) = self.try_reads(submission, None, stats).await {
+            submission.batch().fail(&format!("CORRUPT {fatal}"));
+        }
+    }
+
+    /// The same at the time `now_ms`, or else at this node's. It ends at damage.
+    pub(super) async fn try_reads(
+        &self,
+        submission: &Submission,
+        now_ms: Option<u64>,
+        stats: &Stats,
+    ) -> Result<(), Fatal> {
+        self.answer_or_pin(submission, now_ms, stats).await?;
         // Keys may be given to another shard between the look at a read and its pin, which would not show them.
         let lacks = |op: &OpRef<'_>| {
             self.replica.read_data().lacks(op.command.spec(), Db(op.db), op.argv())
         };
         while submission.batch().defers_any(lacks) {
-            self.answer_or_pin(submission, stats).await;
+            self.answer_or_pin(submission, now_ms, stats).await?;
         }
+        Ok(())
     }
 
-    async fn answer_or_pin(&self, submission: &Submission, stats: &Stats) {
+    async fn answer_or_pin(
+        &self,
+        submission: &Submission,
+        now_ms: Option<u64>,
+        stats: &Stats,
+    ) -> Result<(), Fatal> {
         submission.batch().unanswer();
         let mut upto = Upto::default();
         loop {
             self.replica.stand_by_for_data().await;
-            let answered = self.answer_some(&mut submission.batch(), &mut upto);
-            match answered {
-                Ok(true) => break,
-                Ok(false) => yield_now().await,
-                Err(fatal) => return submission.batch().fail(&format!("CORRUPT {fatal}")),
+            let now_ms = now_ms.unwrap_or_else(|| self.replica.wall_ms());
+            if self.answer_some(&mut submission.batch(), now_ms, &mut upto)? {
+                break;
             }
+            yield_now().await;
         }
         let pin = |(start, read)| (start, read, self.replica.pin(stats));
         let put_off = upto.put_off.into_iter().map(pin).collect();
         submission.batch().defer(put_off);
+        Ok(())
     }
 
-    fn answer_some(&self, batch: &mut Batch, upto: &mut Upto) -> Result<bool, Fatal> {
+    fn answer_some(&self, batch: &mut Batch, now_ms: u64, upto: &mut Upto) -> Result<bool, Fatal> {
         let engine = self.replica.read_data();
-        let now_ms = self.replica.executor().wall_ms().max(engine.store().clock_ms());
+        let now_ms = now_ms.max(engine.store().clock_ms());
         // Draws of reads are not to be repeated by anybody.
         let at = At { now_ms, seed: entropy::random_u64() };
         batch.answer_reads(&engine, &at, upto)

@@ -31,10 +31,10 @@ pub enum Target {
 /// # Errors
 /// What its client is told, if no shard could do it alone and it cannot be divided.
 pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireError> {
-    let units = || keys_of(spec, argv).map(|at| Unit::of(db, &argv[at]));
+    let mut units = keys_of(spec, argv).map(|at| Unit::of(db, &argv[at]));
     // Without keys: in database 0 any shard will do.
-    let first = units().next().unwrap_or(Unit::of(db, b""));
-    let is_one = || units().all(|unit| unit == first);
+    let first = units.next().unwrap_or_else(|| Unit::of(db, b""));
+    let is_one = units.all(|unit| unit == first);
     match spec.shards {
         Shards::Node => Ok(Target::Node),
         _ if is_about_own_scripts(spec, db) => Ok(Target::Unit(first)),
@@ -48,9 +48,9 @@ pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireEr
             if let Some(refusal) = reaches_beyond(spec, db, argv) {
                 return Err(refusal);
             }
-            if is_one() { Ok(Target::Unit(first)) } else { Err(WireError::CrossSlot) }
+            if is_one { Ok(Target::Unit(first)) } else { Err(WireError::CrossSlot) }
         }
-        Shards::Split(_) if is_one() => Ok(Target::Unit(first)),
+        Shards::Split(_) if is_one => Ok(Target::Unit(first)),
         Shards::Split(merge) => Ok(Target::Keys(merge)),
         // The server sees to those itself.
         Shards::All(_) if spec.answered_by == AnsweredBy::Server => Ok(Target::Node),

@@ -21,6 +21,7 @@ mod classify;
 mod cold;
 mod direct;
 mod fan_out;
+mod follower_reads;
 mod lent;
 mod long;
 pub(crate) mod many_deletes;
@@ -415,6 +416,7 @@ impl Connection {
         requests: Requests<'_>,
     ) -> Result<(), Gone> {
         let mut at = 0;
+        let mut may_ask = true;
         loop {
             if self.has_used_turn()
                 && let Some(account) = self.session.account()
@@ -423,7 +425,17 @@ impl Connection {
             {
                 self.await_turn(account, scratch, 0, 0).await?;
             }
-            match self.advance(scratch, requests, &mut at) {
+            if may_ask && self.needs_read_indexes(scratch, requests, at) {
+                self.ask_read_indexes(scratch).await;
+            }
+            let next = self.advance(scratch, requests, &mut at);
+            // The reads behind a long reply need new answers: their client may be slow to take it.
+            may_ask = !scratch.read_indexes.is_empty()
+                && matches!(next, Next::Flush | Next::PinnedRead(_));
+            if scratch.is_busy() || !matches!(next, Next::Turn | Next::PinnedRead(_)) {
+                scratch.read_indexes.clear();
+            }
+            match next {
                 Next::Done => {
                     self.settle(scratch).await?;
                     return Ok(());

@@ -211,6 +211,11 @@ impl Batch {
         self.writes.len() + self.reads.len() + self.raw.len()
     }
 
+    /// Bytes that its buffers take, used or not.
+    pub fn capacity_bytes(&self) -> usize {
+        [&self.writes, &self.reads, &self.raw, &self.replies].map(Vec::capacity).iter().sum()
+    }
+
     /// Operations it adds to an entry.
     pub fn write_count(&self) -> u32 {
         self.write_count + self.hand_overs.iter().map(|next| next.count).sum::<u32>()
@@ -323,6 +328,11 @@ impl Batch {
     /// The protocol that replies are written in.
     pub fn proto(&self) -> Proto {
         self.proto
+    }
+
+    /// Whether its reads count as uses of their keys.
+    pub fn touch(&self) -> Touch {
+        self.touch
     }
 
     /// Sets whether its reads count as uses of their keys.

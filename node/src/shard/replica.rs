@@ -32,6 +32,7 @@ mod peer_requests;
 mod pool_room;
 mod progress;
 pub(crate) mod proposing;
+mod read_index;
 mod scripting;
 mod start;
 #[cfg(test)]
@@ -73,6 +74,8 @@ pub use self::members::{GroupMember, GroupStatus};
 use self::pool_room::PoolRoom;
 use self::progress::Progress;
 use self::proposing::Proposer;
+pub(crate) use self::read_index::Asking;
+use self::read_index::FollowerReads;
 use self::scripting::Scripting;
 pub use self::start::{ReplicaConfig, ReplicaParts};
 use super::backup::Backups;
@@ -104,6 +107,7 @@ pub struct Replica {
     shard: ShardId,
     /// How far entries have been applied.
     progress: Progress,
+    follower_reads: FollowerReads,
     engine: EngineLock,
     /// Operations that could not be applied.
     pub(crate) failures: Failures,

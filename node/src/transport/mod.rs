@@ -366,6 +366,12 @@ pub trait Transport: Send + Sync + 'static {
     /// All peers.
     fn peers(&self) -> Vec<PeerStatus>;
 
+    /// Whether a peer's Hello has a feature.
+    fn has_feature(&self, node: NodeId, feature: u64) -> bool {
+        let peer = self.peers().into_iter().find(|peer| peer.node == node);
+        peer.and_then(|peer| peer.hello).is_some_and(|hello| hello.features & feature != 0)
+    }
+
     /// HOST:PORT at which clients are to reach a node, this one or a peer, where it says so.
     fn client_address(&self, _node: NodeId) -> Option<String> {
         None

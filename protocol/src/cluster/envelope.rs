@@ -33,14 +33,21 @@ pub const MAGIC: [u8; 4] = *b"CRNP";
 pub const VERSION: u16 = 1;
 /// The features that this build knows, a bit each. A sender sets those without which the message
 /// would be misread, and only towards peers whose Hello names them.
-pub const FEATURES: u64 =
-    ENGINE_2 | TELLS_CLIENT_ADDRESS | CARRIES_MESSAGES | KEEPS_DELIVERIES | ENGINE_3 | ENGINE_4;
+pub const FEATURES: u64 = ENGINE_2
+    | TELLS_CLIENT_ADDRESS
+    | CARRIES_MESSAGES
+    | KEEPS_DELIVERIES
+    | ENGINE_3
+    | ENGINE_4
+    | TELLS_READ_INDEX;
 /// The engine applies entries of version 2. A leader proposes none before every member says so.
 pub const ENGINE_2: u64 = 1;
 /// The same of version 3.
 pub const ENGINE_3: u64 = 64;
 /// The same of version 4.
 pub const ENGINE_4: u64 = 128;
+/// The node knows [`Ask::ReadIndex`](super::forward::Ask::ReadIndex) and [`Ask::Uses`](super::forward::Ask::Uses).
+pub const TELLS_READ_INDEX: u64 = 1024;
 /// A Hello may say behind the peers' address, with a blank between them, where clients reach the
 /// speaker.
 pub const TELLS_CLIENT_ADDRESS: u64 = 2;

@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use super::deliveries::{LineId, Received};
 use super::message::{Forward, ForwardKind};
-use super::several;
-use crate::ids::{LogIndex, NodeId};
+use super::{read_index, several};
+use crate::ids::{LogIndex, NodeId, ShardId};
 
 /// The batch is one transaction, whose replies are wanted one by one.
 const ALONE: u32 = 1;
@@ -29,6 +29,10 @@ pub const REMOVE: u32 = 256;
 const PROVEN: u32 = 512;
 /// [`Ask::Report`], and in the answer of a build that knows it.
 pub const REPORT: u32 = 1 << 16;
+/// [`Ask::ReadIndex`], and in its answer. Sent only to nodes that know it.
+pub const READ_INDEX: u32 = 1 << 17;
+/// [`Ask::Uses`]. Sent only to nodes that know it.
+const USES: u32 = 1 << 18;
 
 /// [`Ask::Wait`] and [`Ask::StillWait`], and in the answer of a build that knows them. One that does not
 /// executes the operation as it would any, and keeps no line.
@@ -135,6 +139,10 @@ pub enum Ask {
     /// Execute what several clients ask, each for itself. The answer tells what came of each
     /// ([`several`]), once all are answered.
     Several(Vec<Commands>),
+    /// Tell the state that reads of these shards must see, whichever shard the message is for ([`read_index`]).
+    ReadIndex(Vec<ShardId>),
+    /// Count these keys as used: a follower has read them. `node/engine/src/observe/recency/table.rs` has the form.
+    Uses(Bytes),
     /// Remember that a client watches keys.
     Watch {
         /// The client's connection.
@@ -283,6 +291,12 @@ impl From<Ask> for Forward {
             Ask::Several(all) => {
                 Forward { count: 0, ..note(0, SEVERAL, several::encode_commands(all)) }
             }
+            Ask::ReadIndex(shards) => Forward {
+                kind: ForwardKind::Read,
+                count: 0,
+                ..note(0, READ_INDEX, read_index::encode_shards(&shards))
+            },
+            Ask::Uses(uses) => Forward { count: 0, ..note(0, USES, uses) },
             Ask::Watch { session, keys, is_first } => {
                 note(session, WATCH | flag(is_first, FORGET), keys)
             }
@@ -366,6 +380,8 @@ impl From<Forward> for Ask {
                     received,
                 )
             }
+            () if has(READ_INDEX) => Ask::ReadIndex(read_index::decode_shards(&payload)),
+            () if has(USES) => Ask::Uses(payload),
             () if has(REPORT) => Ask::Report,
             () if has(STANDING) => Ask::Standing,
             () if has(ARTIFACTS) => Ask::Artifacts(payload),
@@ -452,6 +468,8 @@ mod tests {
             (Ask::InStep { upto, is_proven: true }, 32 | 512, 0),
             (Ask::Remove { node: NodeId(4) }, 256, 4),
             (Ask::Report, 1 << 16, 0),
+            (Ask::ReadIndex(vec![ShardId(3), ShardId(0)]), 1 << 17, 0),
+            (Ask::Uses(Bytes::from_static(b"one use.")), 1 << 18, 0),
             (Ask::Standing, 1 << 22, 0),
             (Ask::Artifacts(Bytes::from_static(b"question")), 1 << 29, 0),
             (Ask::Order(Bytes::from_static(b"shards 16")), 1 << 23, 0),

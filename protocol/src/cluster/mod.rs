@@ -15,6 +15,7 @@ pub mod feed;
 pub mod forward;
 pub mod message;
 pub mod pubsub;
+pub mod read_index;
 pub mod several;
 pub mod wire;
 

@@ -659,6 +659,8 @@ pub struct Spec {
     pub group: Group,
     /// The type of its keys' values, which the table sets for a whole family of rows.
     pub value_type: ValueType,
+    /// It is about the record of use, which only the leader has whole.
+    pub is_about_use: bool,
     /// Who answers it.
     pub answered_by: AnsweredBy,
     /// What space it takes in the pool.
@@ -788,6 +790,7 @@ impl Spec {
             reply: Reply::Any,
             group: Group::Internal,
             value_type: ValueType::Any,
+            is_about_use: false,
             answered_by,
             space: Space::Nothing,
             effort: Effort::Short,
@@ -1037,6 +1040,22 @@ impl Spec {
     #[inline]
     pub const fn short_name(&self) -> &'static str {
         self.name.split_at(self.short_from as usize).1
+    }
+
+    /// Says that it is about the record of use.
+    #[must_use]
+    pub const fn about_use(mut self) -> Self {
+        self.is_about_use = true;
+        self
+    }
+
+    /// Whether it reads only keys or documents, which are the same in every replica.
+    #[must_use]
+    pub const fn is_read_at_any_replica(&self) -> bool {
+        let is_about_data = !self.keys.is_empty()
+            || matches!(self.group, Group::Generic)
+            || matches!(self.effort, Effort::Documents);
+        matches!(self.answered_by, AnsweredBy::Read) && is_about_data && !self.is_about_use
     }
 
     /// Whether it goes through the log.

@@ -4,7 +4,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use cairn_node::shard::replica::Replica;
 use cairn_protocol::cluster::forward::Commands;
+use cairn_protocol::cluster::message::{Forwarded, LogId};
+use cairn_protocol::cluster::read_index::{ReadIndex, decode_answers, encode_answers};
 use cairn_protocol::op::set_once;
 use cairn_store::layout::log::{kind, record};
 use cairn_store::layout::pool::{SUPERBLOCK, SUPERBLOCK_AT};
@@ -32,11 +35,15 @@ pub enum Bug {
     PauseUnseen,
     /// A leader takes a batch that comes again for a new one.
     RepetitionUnseen,
+    /// A follower reads its own state although the leader's is newer.
+    FollowerBehind,
+    /// A follower reads an entry that its leader has yet to apply.
+    FollowerAhead,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 8] = [
+    pub const ALL: [Bug; 10] = [
         Bug::SyncIgnored,
         Bug::VoteNotSynced,
         Bug::LeaseLookedAtBefore,
@@ -45,6 +52,8 @@ impl Bug {
         Bug::EpochReused,
         Bug::PauseUnseen,
         Bug::RepetitionUnseen,
+        Bug::FollowerBehind,
+        Bug::FollowerAhead,
     ];
 }
 
@@ -70,6 +79,20 @@ pub fn without_names(commands: Commands) -> Commands {
         steps.extend([&[source][..], &(op.len() as u32).to_le_bytes(), &op].concat());
     }
     Commands { steps: steps.into(), ..commands }
+}
+
+/// Has a read index name the state of the follower that asked, where the bug wants that.
+pub fn misled(told: Forwarded, bug: Bug, follower: &Replica) -> Forwarded {
+    let Forwarded::Done { count, flags, payload } = told else { return told };
+    let own = LogId { term: follower.term(), index: follower.applied() };
+    let mislead = |answer: ReadIndex| match (bug, own.index < answer.applied.index) {
+        (Bug::FollowerBehind, true) | (Bug::FollowerAhead, false) => {
+            ReadIndex { applied: own, ..answer }
+        }
+        _ => answer,
+    };
+    let answers: Vec<_> = decode_answers(&payload).map(|answer| answer.map(mislead)).collect();
+    Forwarded::Done { count, flags, payload: encode_answers(&answers) }
 }
 
 /// A medium that syncs what is written at once, but for batches that begin with a vote.

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 
 use super::bugs::Bug;
 use super::invariants::Reading;
+use super::invariants::Violation;
 use super::machine::{CAPACITY_BYTES, Machine};
 use super::world::{Trap, World};
 
@@ -229,8 +230,10 @@ impl runtime::Machine for Surroundings {
     /// One thread stands still, or all of the machine at that place: heartbeats too, so that others
     /// may come to lead meanwhile.
     fn pause(&self, at: PausePoint) -> Duration {
-        if let PausePoint::AfterRead { by_lease } = at {
-            self.note_reading(by_lease);
+        match at {
+            PausePoint::BeforeRead => {}
+            PausePoint::AfterRead { by_lease } => self.note_reading(by_lease),
+            PausePoint::AfterFollowerRead => self.note_follower_reading(),
         }
         if self.world.plan().bug == Some(Bug::LeaseLookedAtBefore) && self.look_only_before(at) {
             return Duration::ZERO;
@@ -276,6 +279,21 @@ impl Surroundings {
         });
     }
 
+    /// The same at a follower. A history shows only by luck that it was ahead of its leader.
+    fn note_follower_reading(&self) {
+        self.note_reading(false);
+        self.world.count("reads at followers");
+        let own = self.world.member(self.machine.id).and_then(|it| it.host.replica(self.shard));
+        let leader = self.world.leader_of(self.shard).filter(|it| it.group.lease().is_some());
+        let Some((own, leader)) = own.zip(leader) else { return };
+        let (read, applied) = (own.group.applied(), leader.group.applied());
+        if read > applied {
+            let what =
+                format!("{} has read entry {read}, the leader has {applied}", self.machine.id);
+            self.world.violated(Violation { invariant: "no read is ahead of the leader", what });
+        }
+    }
+
     /// The bug: the look at the lease after a read is shown what the clock showed at the one before.
     /// Says whether it is.
     fn look_only_before(&self, at: PausePoint) -> bool {
@@ -287,6 +305,7 @@ impl Surroundings {
                 self.looked_at.lock().insert(operation, now);
                 false
             }
+            PausePoint::AfterFollowerRead => false,
             PausePoint::AfterRead { by_lease } => {
                 let then = self.looked_at.lock().remove(&operation).filter(|_| by_lease);
                 let show = |[then, counted]: &[u64; 2]| {

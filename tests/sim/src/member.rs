@@ -21,7 +21,7 @@ use cairn_protocol::cluster::{Reply, Request, several};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 use futures_util::future::join_all;
 
-use super::bugs::{Bug, without_names};
+use super::bugs::{Bug, misled, without_names};
 use super::host::{HASH_KEY, Host};
 use super::machine::{CAPACITY_BYTES, Machine};
 use super::shards::REPLICAS;
@@ -202,6 +202,13 @@ impl Handler for Answers {
                     };
                     match Ask::from(forward) {
                         Ask::Standing => Ok(member.keeper.tell_standing()),
+                        Ask::ReadIndex(shards) => {
+                            let told = member.shards.tell_read_indexes(from, &shards).await;
+                            Ok(Reply::Forward(match world.plan().bug.zip(world.member(from)) {
+                                Some((bug, follower)) => misled(told, bug, &follower.group),
+                                None => told,
+                            }))
+                        }
                         // It is judged for each client who has read.
                         Ask::Several(all) => {
                             let each = all.into_iter();

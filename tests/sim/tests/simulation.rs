@@ -137,6 +137,30 @@ fn a_leader_that_hands_over_does_not_spin() {
     run_all(|_| vec![9], 1, |seed| Plan { tail_bytes: 0, ..counting(seed) });
 }
 
+/// Clients hurry to one key, so that reads at different nodes follow a write closely.
+fn crowded(seed: u64) -> Plan {
+    let chaos = Duration::from_millis(1500);
+    Plan {
+        members: 3,
+        clients: 8,
+        keys: 1,
+        tail_bytes: 0,
+        think_us: 20_000,
+        chaos,
+        ..Plan::calm(seed)
+    }
+}
+
+// Promise: consistency.md#reads
+#[test]
+fn followers_answer_reads_as_their_leader_would() {
+    for seed in fixed(wanted().unwrap_or(2)) {
+        let outcome = run(crowded(seed));
+        assert_eq!(outcome.failure, None);
+        assert!(outcome.counts.get("reads at followers") > Some(&10), "{:?}", outcome.counts);
+    }
+}
+
 fn counting(seed: u64) -> Plan {
     Plan { workload: Some(Workload::Counters), ..Plan::draw(seed) }
 }
@@ -183,7 +207,7 @@ fn is_caught(bug: Bug, runs: u64, by: &str) {
 fn scene(bug: Bug) -> Option<Scene> {
     match bug {
         // Whatever goes wrong shows it.
-        Bug::SyncIgnored | Bug::RepetitionUnseen => None,
+        Bug::SyncIgnored | Bug::RepetitionUnseen | Bug::FollowerBehind | Bug::FollowerAhead => None,
         Bug::VoteNotSynced => Some(Scene::DoubleVote),
         Bug::LeaseLookedAtBefore => Some(Scene::LateRead),
         Bug::LeaseForgotten => Some(Scene::ForgottenLease),
@@ -195,7 +219,11 @@ fn scene(bug: Bug) -> Option<Scene> {
 
 /// The runs of a bug: those of its scene, or any.
 fn plan(bug: Bug, seed: u64) -> Plan {
-    let any = if bug == Bug::RepetitionUnseen { counting } else { Plan::draw };
+    let any = match bug {
+        Bug::RepetitionUnseen => counting,
+        Bug::FollowerBehind | Bug::FollowerAhead => crowded,
+        _ => Plan::draw,
+    };
     scene(bug).map_or_else(|| any(seed), |scene| Plan::staged(seed, scene))
 }
 
@@ -207,6 +235,16 @@ fn a_sync_that_is_ignored_is_caught() {
 #[test]
 fn a_repetition_that_is_executed_is_caught() {
     is_caught(Bug::RepetitionUnseen, 30, "each command is executed once");
+}
+
+#[test]
+fn a_follower_that_reads_behind_its_leader_is_caught() {
+    is_caught(Bug::FollowerBehind, 10, "current when it was read");
+}
+
+#[test]
+fn a_follower_that_reads_ahead_of_its_leader_is_caught() {
+    is_caught(Bug::FollowerAhead, 30, "ahead of the leader");
 }
 
 #[test]

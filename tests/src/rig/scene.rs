@@ -57,6 +57,8 @@ pub struct Setup {
 pub struct Report {
     /// Operations that were judged.
     pub operations: usize,
+    /// Reads that followers answered meanwhile, as the nodes count them since their last start.
+    pub follower_reads: u64,
     /// Requests answered with an error.
     pub failed: u64,
     /// Requests not answered.
@@ -73,6 +75,7 @@ impl Report {
     /// Takes in what another scene came to.
     pub fn add(&mut self, other: Report) {
         self.operations += other.operations;
+        self.follower_reads += other.follower_reads;
         self.failed += other.failed;
         self.unknown += other.unknown;
         self.gaps.extend(other.gaps);
@@ -413,6 +416,8 @@ impl Scene {
             ));
         }
         let epochs = self.watch.judge()?;
+        let nodes = self.cluster.nodes.iter().flatten();
+        let follower_reads = nodes.map(|node| node.number("follower_reads")).sum();
         let recorded = self.clients.take().expect("they are at work").finish()?;
         let history = recorded.history();
         linearize::check(&history).map_err(|violation| violation.to_string())?;
@@ -433,7 +438,15 @@ impl Scene {
             }
         }
         let notes = std::mem::take(&mut self.notes);
-        Ok(Report { operations: history.len(), failed, unknown, gaps, errors, notes })
+        Ok(Report {
+            operations: history.len(),
+            follower_reads,
+            failed,
+            unknown,
+            gaps,
+            errors,
+            notes,
+        })
     }
 
     /// Waits until the cluster has come to rest by itself: all lies where it is to be, and nothing has been

@@ -73,6 +73,7 @@ fn a_cluster_stays_linearizable_when_its_leader_is_killed_cut_off_and_paused() {
     scene.pause_for(500..501);
     let report = scene.judge().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     println!("{report:?}");
+    assert!(report.follower_reads > 0, "seed {seed}: no read at a follower was judged");
     // Elections take half a second; the machine that runs this may be busy.
     let longest = report.gaps.iter().max().expect("two were measured");
     assert!(*longest < Duration::from_secs(10), "seed {seed}: no writes for {longest:?}");

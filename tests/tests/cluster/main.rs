@@ -9,6 +9,7 @@ mod blocking;
 mod dev;
 mod disk;
 mod faults;
+mod follower_reads;
 mod healing;
 mod identity;
 mod logs;

@@ -360,18 +360,20 @@ fn a_pipeline_of_long_values_through_a_follower_needs_little_memory() {
                 std::thread::sleep(Duration::from_millis(2));
             }
         });
-        for _ in 0..gets {
-            conn.queue(&["GET", "long"]);
-            conn.queue(&["GET", "none"]);
-        }
-        let answered = (|| {
-            conn.flush()?;
-            for _ in 0..gets {
-                assert!(conn.receive()?.text() == long, "another value");
-                assert!(conn.receive()?.is_null());
-            }
-            Ok::<(), std::io::Error>(())
-        })();
+        // The follower answers the first pipeline itself, and forwards the second.
+        let answered =
+            [&["GET", "none"][..], &["OBJECT", "IDLETIME", "none"]].iter().try_for_each(|short| {
+                for _ in 0..gets {
+                    conn.queue(&["GET", "long"]);
+                    conn.queue(short);
+                }
+                conn.flush()?;
+                for _ in 0..gets {
+                    assert!(conn.receive()?.text() == long, "another value");
+                    assert!(conn.receive()?.is_null());
+                }
+                Ok::<(), std::io::Error>(())
+            });
         stop.store(true, Ordering::Relaxed);
         answered.expect("answered");
     });
@@ -452,7 +454,7 @@ fn a_read_too_long_to_be_sent_on_is_refused_at_once() {
     let cluster = Cluster::start(scratch.path());
     let follower = cluster.node((cluster.leader() + 1) % 3);
     let mut conn = open(follower.address(), PATIENCE).expect("opens");
-    let mut words = vec!["MGET".to_owned()];
+    let mut words = vec!["TOUCH".to_owned()];
     words.extend((0..900_000).map(|at| format!("a-key-with-a-name-{at:08}")));
     let since = Instant::now();
     let reply = conn.call(&words).expect("answered");

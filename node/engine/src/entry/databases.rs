@@ -10,7 +10,8 @@ use crate::entry::engine::Engine;
 use crate::keyspace::admission::{Gauge, limit_of};
 use crate::keyspace::policy::EvictionPolicy;
 use crate::keyspace::rules::{
-    TTL_PARTS, check_exists, check_writable, deadline_ms, is_about_selected, renew, with_family,
+    TTL_PARTS, check_exists, check_writable, deadline_ms, is_about_selected, is_use_due, renew,
+    with_family,
 };
 use crate::keyspace::tenants::{held_bytes, may_evict};
 
@@ -29,6 +30,13 @@ impl Engine {
                 ttl_ms > 0 && now_ms > used_ms.saturating_add(ttl_ms / TTL_PARTS)
             })
         })
+    }
+
+    /// Whether the log is to learn of a read of `db` at `now_ms`, before it or soon after.
+    pub fn is_use_due(&self, db: Db, now_ms: u64) -> bool {
+        let (view, now_ms) = (self.store.view(), now_ms.max(self.store.clock_ms()));
+        let mut rules = with_family(db).filter_map(|db| view.used_and_ttl_ms(db).ok().flatten());
+        rules.any(|rule| is_use_due(rule, now_ms))
     }
 
     /// The refusal of a write in a database that may have a root block.

@@ -73,6 +73,8 @@ pub enum Touch {
     /// It does.
     #[default]
     Use,
+    /// It does, and the leader is to learn of it: a follower reads in its place.
+    Report,
     /// It does not: the command is about the key, not about its value, or its client asked for that
     /// (`CLIENT NO-TOUCH`).
     Peek,
@@ -224,8 +226,12 @@ impl<'a> ReadContext<'a> {
         match self.view.get(self.db, key)? {
             Some(record) if self.exists(&record)? => {
                 self.effects.hits += 1;
-                if touch == Touch::Use && self.touch == Touch::Use {
-                    self.recency.touch(in_db(self.db, key.hash), self.now_ms);
+                if touch == Touch::Use && self.touch != Touch::Peek {
+                    let hash = in_db(self.db, key.hash);
+                    self.recency.touch(hash, self.now_ms);
+                    if self.touch == Touch::Report {
+                        self.recency.keep_for_leader(hash, self.now_ms);
+                    }
                 }
                 Ok(Some(record))
             }

@@ -81,6 +81,12 @@ pub(crate) fn deadline_ms(used_ms: u64, ttl_ms: u64) -> Option<u64> {
     (ttl_ms > 0).then(|| used_ms.saturating_add(ttl_ms).saturating_add(ttl_ms / TTL_PARTS))
 }
 
+/// Whether a read at `now_ms` is to be noted in the log.
+pub(crate) fn is_use_due((used_ms, ttl_ms): (u64, u64), now_ms: u64) -> bool {
+    let every_ms = if ttl_ms > 0 { ttl_ms / TTL_PARTS / 2 } else { NOTED_EVERY_MS };
+    now_ms > used_ms.saturating_add(every_ms)
+}
+
 /// Before a read: its refusal, or None. Notes the use of the database for the leader.
 pub(crate) fn before_read(
     cx: &super::ReadContext<'_>,
@@ -92,8 +98,7 @@ pub(crate) fn before_read(
     if cx.touch == super::Touch::Use && spec.parent != Some(CommandId::Db) {
         for db in with_family(cx.db) {
             let Some((used_ms, ttl_ms)) = cx.view.used_and_ttl_ms(db)? else { continue };
-            let every_ms = if ttl_ms > 0 { ttl_ms / TTL_PARTS / 2 } else { NOTED_EVERY_MS };
-            if cx.now_ms > used_ms.saturating_add(every_ms) {
+            if is_use_due((used_ms, ttl_ms), cx.now_ms) {
                 cx.recency.note_database(db, ttl_ms > 0);
             }
         }

@@ -17,16 +17,18 @@ use crate::raft::runtime::{Clock, Executor, Task};
 /// The wall clock of a simulated machine when its other clock stands at zero.
 const SIMULATED_START_MS: u64 = 1_700_000_000_000;
 
-/// Where a machine may stand still while a leader answers reads.
+/// Where a machine may stand still while it answers reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PausePoint {
-    /// It leads, by all it knows, and is about to read.
+    /// It may read, by all it knows, and is about to.
     BeforeRead,
     /// It has read, and answers if it still leads.
     AfterRead {
         /// It is by a lease that it knows, and not by a round to its peers before it read.
         by_lease: bool,
     },
+    /// It has read as a follower, and will answer.
+    AfterFollowerRead,
 }
 
 /// The rest of a simulated machine, which moves by hand too.

@@ -63,7 +63,10 @@ pub async fn take_lane(
             replies.extend_from_slice(&reply.map_err(|_| Lost)?);
         }
     }
-    replies.extend_from_slice(&known[from..]);
+    match replies.is_empty() {
+        true => replies = known,
+        false => replies.extend_from_slice(&known[from..]),
+    }
     way.fetch_all(rest, &mut replies).await.map_err(|_| Lost)?;
     // Each command has one reply: others would be taken for the next one's.
     let ends = ends(&replies, &silent).ok_or(Lost)?;

@@ -171,7 +171,7 @@ impl Connection {
         if is_long(spec) && self.reads_here() {
             return Err(Next::PinnedRead(spec).into());
         }
-        if scratch.is_busy() || !pass.run.open(&self.session, scratch.out.len()) {
+        if scratch.is_busy() || !pass.run.open(&self.session, scratch) {
             // It may be too long to be sent on: then it is refused alone.
             if scratch.is_busy() && staging::is_needed(argv) {
                 return Err(Next::Submit.into());

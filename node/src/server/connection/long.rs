@@ -14,6 +14,7 @@ use super::run::Right;
 use super::tally::{note_call, note_failure};
 use super::{Connection, FLUSH_BYTES, Gone, Requests};
 use crate::ops::clock;
+use crate::ops::metrics::Counter;
 use crate::server::connection::thread::{Scratch, Thread};
 use crate::shard::batch::{Ran, Ticket};
 use crate::shard::pinned_read::{PinnedRead, PinnedReply};
@@ -53,23 +54,25 @@ impl Connection {
         self.last_command = spec.id;
         let start = clock::now();
         let command = (spec, self.session.db, requests.argv(at));
-        let now_ms = self.thread.shared.first_replica().wall_ms();
         let argv = requests.argv(at);
-        let time = At { now_ms, seed: self.thread.next_seed() };
         let (proto, silent) = (self.session.proto, self.session.is_silent());
-        let replica = self.replica();
-        let right = replica.and_then(|replica| Some((replica, Right::of(replica, &self.session)?)));
-        let pinned = right.and_then(|(replica, right)| {
-            let pinned = replica.pin(&self.thread.stats).touching(self.session.touch);
+        let pinned = self.replica().and_then(|replica| {
+            // A follower that has just met damage leaves the read to its leader.
+            let right = Right::at_hand(replica, &self.session, scratch)
+                .filter(|right| !right.is_index() || replica.leader_to_ask().is_some())?;
+            let time = At { now_ms: right.now_ms(replica), seed: self.thread.next_seed() };
+            let pinned = replica.pin(&self.thread.stats).touching(right.touch(&self.session));
             // What has gone to another shard since is read there.
             let is_here = !replica.read_data().lacks(spec, Db(self.session.db), argv);
-            (is_here && right.holds(replica)).then_some(pinned)
+            (is_here && right.holds(replica)).then_some((pinned, time, right))
         });
-        let Some(pinned) = pinned else {
+        scratch.read_indexes.clear();
+        let Some((pinned, time, right)) = pinned else {
             let (db, argv) = (self.session.db, requests.argv(at));
             self.open_batch(scratch).push_read(spec, db, argv, silent);
             return self.settle(scratch).await;
         };
+        self.thread.stats.count(Counter::follower_reads, right.is_index().into());
         let read = PinnedRead::new(pinned, command, time, proto, silent);
         self.answer_long(scratch, read).await?;
         note_call(&self.thread, spec, clock::nanos_since(start));

@@ -3,22 +3,24 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use cairn_engine::{At, Prefetch, fetch_members, member_of};
+use cairn_engine::{At, Prefetch, Touch, fetch_members, member_of};
 use cairn_protocol::WireError;
 use cairn_protocol::command::{AnsweredBy, Spec, resolve};
+use cairn_protocol::resp::frame::reply_end;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Key};
 
 use super::tally::{note_call, note_failure};
 use super::{Connection, Requests};
 use crate::ops::clock;
-use crate::ops::metrics::Hold;
+use crate::ops::metrics::{Counter, Hold};
 use crate::raft::lease::Lease;
+use crate::routing::follower_reads::{is_confirmed, reported};
 use crate::server::commands::session::Session;
 use crate::server::connection::thread::{Scratch, Thread};
-use crate::shard::batch::{Ran, first_key, is_long};
+use crate::shard::batch::{Batch, Ran, first_key, is_long};
 use crate::shard::replica::{DataGuard, Replica};
 
 /// Reads that run under one hold of the shard's lock.
@@ -37,6 +39,8 @@ pub(super) struct Reading<'g> {
 pub(super) enum Right {
     /// It leads.
     Lease(Lease),
+    /// It follows, and has the state that its leader had at this time.
+    Index { now_ms: u64 },
     /// The client does with what may be old.
     Readonly,
 }
@@ -51,10 +55,35 @@ impl Right {
         }
     }
 
+    /// The same for the requests at hand, about which the leader may have been asked.
+    pub(super) fn at_hand(
+        replica: &Replica,
+        session: &Session,
+        scratch: &Scratch,
+    ) -> Option<Right> {
+        let by_index = || Some(Right::Index { now_ms: scratch.read_indexes.now_ms(replica)? });
+        Right::of(replica, session).or_else(by_index)
+    }
+
+    /// The time by which keys expire.
+    pub(super) fn now_ms(self, replica: &Replica) -> u64 {
+        if let Right::Index { now_ms } = self { now_ms } else { replica.wall_ms() }
+    }
+
+    pub(super) fn is_index(self) -> bool {
+        matches!(self, Right::Index { .. })
+    }
+
+    /// Whether, and where, a read counts as a use.
+    pub(super) fn touch(self, session: &Session) -> Touch {
+        if self.is_index() { reported(session.touch) } else { session.touch }
+    }
+
     /// Whether what was read meanwhile may be sent.
     pub(super) fn holds(self, replica: &Replica) -> bool {
         match self {
             Right::Lease(lease) => replica.still_holds(lease),
+            Right::Index { .. } => is_confirmed(replica),
             Right::Readonly => true,
         }
     }
@@ -70,6 +99,9 @@ pub(in crate::server) struct Answered {
     /// Where its reply lies.
     pub(super) reply: Range<usize>,
 }
+
+/// Damage at a follower counts as a miss of that length.
+const DAMAGE_COSTS: Duration = Duration::from_secs(1);
 
 /// Requests looked at together, so that the cache misses of their keys overlap.
 const AHEAD: usize = 16;
@@ -105,17 +137,16 @@ pub(super) struct Run<'g> {
 }
 
 impl Run<'_> {
-    /// Opens it, unless it is, with replies from `from` on; false when this node may not answer reads
-    /// by itself.
-    pub(super) fn open(&mut self, session: &Session, from: usize) -> bool {
+    /// Opens it, unless it is; false when this node may not answer reads by itself.
+    pub(super) fn open(&mut self, session: &Session, scratch: &Scratch) -> bool {
         if self.reading.is_some() {
             return true;
         }
         let Some(replica) = self.replica else { return false };
-        let Some(right) = Right::of(replica, session) else { return false };
-        let engine = replica.read_data();
+        let Some(right) = Right::at_hand(replica, session, scratch) else { return false };
+        let (engine, from) = (replica.read_data(), scratch.out.len());
         // What the shard's clock has seen it never forgets, whatever the machine's says.
-        let now_ms = replica.wall_ms().max(engine.store().clock_ms());
+        let now_ms = right.now_ms(replica).max(engine.store().clock_ms());
         let at = At { now_ms, seed: self.thread.next_seed() };
         self.reading = Some(Reading { engine, at, start: clock::now(), from, right });
         true
@@ -164,8 +195,8 @@ impl Run<'_> {
         let from = out.len();
         let db = Db(session.db);
         let mut writer = Writer::new(out, session.proto);
-        let Reading { engine, at, .. } = reading;
-        match engine.read_or_defer(spec, db, argv, key, session.touch, at, &mut writer) {
+        let Reading { engine, at, right, .. } = reading;
+        match engine.read_or_defer(spec, db, argv, key, right.touch(session), at, &mut writer) {
             Ok(effects) if effects.deferred => return false,
             Ok(effects) if effects.elsewhere > 0 => {
                 // Who goes the long way is sent on.
@@ -173,6 +204,12 @@ impl Run<'_> {
                 return false;
             }
             Ok(effects) => self.thread.stats.count_effects(&effects),
+            // The leader's pool may lack this damage.
+            Err(_) if right.is_index() => {
+                out.truncate(from);
+                self.replica.inspect(|replica| replica.note_read_missed(DAMAGE_COSTS));
+                return false;
+            }
             Err(fatal) => {
                 out.truncate(from);
                 let text = fatal.to_string();
@@ -211,6 +248,9 @@ impl Connection {
             })
         });
         let count = scratch.run.len();
+        if right.is_index() {
+            self.thread.stats.count(Counter::follower_reads, count as u64);
+        }
         for Answered { spec, .. } in scratch.run.drain(..) {
             note_call(&self.thread, spec, nanos / count as u64);
         }
@@ -222,13 +262,25 @@ impl Connection {
         let (begin, run) = (from, std::mem::take(&mut scratch.run));
         let replies = scratch.out.split_off(begin);
         let between = |from: usize, to: usize| &replies[from - begin..to - begin];
+        if run.is_empty() {
+            return scratch.out.extend_from_slice(&replies);
+        }
         let mut batch = self.open_batch(scratch);
         for Answered { spec, db, at, reply } in run {
-            batch.push_reply(false, |out| out.extend_from_slice(between(from, reply.start)));
+            push_replies(&mut batch, between(from, reply.start));
             // Every reply has bytes, but one that is not to be sent.
             batch.push_read(spec, db, requests.argv(at), reply.is_empty());
             from = reply.end;
         }
-        batch.push_reply(false, |out| out.extend_from_slice(between(from, begin + replies.len())));
+        push_replies(&mut batch, between(from, begin + replies.len()));
+    }
+}
+
+/// Adds known replies one by one: the steps of a lane are told apart by their replies.
+fn push_replies(batch: &mut Batch, mut replies: &[u8]) {
+    while !replies.is_empty() {
+        let (reply, rest) = replies.split_at(reply_end(replies).unwrap_or(replies.len()));
+        batch.push_reply(false, |out| out.extend_from_slice(reply));
+        replies = rest;
     }
 }

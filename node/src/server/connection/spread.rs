@@ -18,8 +18,8 @@ use crate::routing::several::{LaneReplies, PATIENCE, PAUSE, take_lane};
 use crate::routing::target::{self, Target};
 use crate::routing::{Table, Way};
 use crate::server::connection::thread::{Lane, Scratch};
+use crate::shard::batch::Batch;
 use crate::shard::batch::replies::Sent;
-use crate::shard::batch::{Batch, Submission};
 
 /// What a client is told whose keys were nowhere for too long.
 pub(super) fn on_the_move() -> WireError {
@@ -201,20 +201,13 @@ impl Connection {
         let (mut lanes, order) =
             (std::mem::take(&mut scratch.lanes), std::mem::take(&mut scratch.order));
         let (start, session, stats) = (clock::now(), self.number(), &self.thread.stats);
-        let run = |lane: &mut Lane| {
-            let (way, submission) = (lane.way.clone(), &mut lane.submission);
-            let mut own = std::mem::replace(submission, Submission::new());
-            async move {
-                let ran = way.run(&mut own, session, stats).await;
-                ran.map(|()| own)
-            }
-        };
         self.client.note_shard_wait(Some(start));
-        let ran = join_all(lanes.iter_mut().map(run)).await;
+        let each = lanes.iter_mut().map(|lane| lane.way.run(&mut lane.submission, session, stats));
+        let ran = join_all(each).await;
         self.client.note_shard_wait(None);
         self.thread.stats.wait(clock::nanos_since(start));
-        for (lane, ran) in lanes.iter_mut().zip(ran) {
-            lane.submission = ran.map_err(|_| Gone)?;
+        if ran.iter().any(Result::is_err) {
+            return Err(Gone);
         }
         self.assemble(scratch, lanes, order).await
     }
@@ -247,6 +240,7 @@ impl Connection {
             }
             *taken = upto;
         }
+        lanes.into_iter().for_each(|lane| scratch.keep_spare(lane.submission));
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use crate::ops::config::Settings;
 use crate::ops::entropy::Seeds;
 use crate::ops::metrics::Shard as Stats;
 use crate::routing::Way;
+use crate::routing::follower_reads::ReadIndexes;
 use crate::server::Shared;
 use crate::server::clients::registry::Client;
 use crate::server::clients::wake_list::WakeList;
@@ -20,6 +21,10 @@ use crate::shard::batch::Submission;
 
 /// Capacity above which a buffer does not stay with its set.
 const KEEP_BYTES: usize = 1 << 20;
+
+/// The lanes that a set keeps for later pipelines, and the bytes of each.
+const KEEP_LANES: usize = 16;
+const KEEP_LANE_BYTES: usize = 8 << 10;
 
 /// How many idle sets of buffers a thread keeps.
 const KEEP_SCRATCHES: usize = 64;
@@ -63,6 +68,10 @@ pub(crate) struct Scratch {
     pub lanes: Vec<Lane>,
     /// In which order the replies are wanted: of which lane, and up to which of its commands.
     pub order: Vec<(usize, usize)>,
+    /// Empty submissions for the next lanes, with the room that earlier ones needed.
+    spare: Vec<Arc<Submission>>,
+    /// The leaders' answers for the reads at hand.
+    pub read_indexes: ReadIndexes,
     /// Reads of the run that is being timed.
     pub(super) run: Vec<Answered>,
 }
@@ -87,7 +96,7 @@ impl Scratch {
     pub fn park(&mut self, current: &Way) {
         let at = self.lanes.iter().position(|lane| lane.way.shard() == current.shard());
         let at = at.unwrap_or_else(|| {
-            let (way, submission) = (current.clone(), Submission::new());
+            let (way, submission) = (current.clone(), self.spare.pop().unwrap_or_default());
             self.lanes.push(Lane { way, submission, muted: Vec::new() });
             self.lanes.len() - 1
         });
@@ -112,6 +121,13 @@ impl Scratch {
         }
     }
 
+    /// Keeps the submission of a lane whose replies were taken, if it is small.
+    pub fn keep_spare(&mut self, submission: Arc<Submission>) {
+        if self.spare.len() < KEEP_LANES && submission.batch().capacity_bytes() <= KEEP_LANE_BYTES {
+            self.spare.push(submission);
+        }
+    }
+
     fn fresh() -> Box<Scratch> {
         Box::new(Scratch { input: Vec::with_capacity(READ_BYTES), ..Scratch::default() })
     }
@@ -128,6 +144,7 @@ impl Scratch {
         self.input.reserve(READ_BYTES);
         self.frames.clear();
         self.run.clear();
+        self.read_indexes.clear();
         self.pending = false;
         self.muted.clear();
         self.lanes.clear();

@@ -653,6 +653,7 @@ fn stats(s: &Snapshot, lines: &mut Lines) {
     count(lines, C::evicted_keys);
     count(lines, C::evicted_clients);
     count(lines, C::evicted_keys_idle_ms);
+    count(lines, C::follower_reads);
     count(lines, C::repeated_batches);
     count(lines, C::lost_batches);
     count(lines, C::room_waits);

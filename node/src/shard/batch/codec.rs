@@ -277,6 +277,11 @@ impl Batch {
             .collect();
     }
 
+    /// How many of its reads are put off.
+    pub(crate) fn deferred_count(&self) -> usize {
+        self.deferred.len()
+    }
+
     /// Whether one of the reads that are put off is such.
     pub(crate) fn defers_any(&self, is_such: impl Fn(&OpRef<'_>) -> bool) -> bool {
         self.deferred.iter().any(|(_, read)| is_such(&read.operation()))

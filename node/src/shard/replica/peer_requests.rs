@@ -96,6 +96,7 @@ impl Replica {
         let shard = self.shard;
         let is_promise = matches!(request, Request::Append(_) | Request::Vote(_));
         let (agreed, is_whole) = agreed_by(&request);
+        let request = self.hold_back_commit(request);
         let task = async move { consensus.answer(shard, request).await };
         let answer = self.executor.within(|| self.executor.spawn(task));
         // Here and now, rather than by a thread that would have to be woken.

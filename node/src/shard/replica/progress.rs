@@ -1,10 +1,12 @@
 //! How far a replica has applied what its group has agreed on, for those who do not want to wait for the engine.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::{Db, Demand};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::Replica;
 use super::scripting::HOLD;
@@ -16,6 +18,10 @@ pub(super) struct Progress {
     pub(super) term: AtomicU64,
     /// The index of that entry.
     pub(super) index: AtomicU64,
+    /// The index of the last entry whose operations have begun: readers may have seen a part of it.
+    pub(super) begun: AtomicU64,
+    /// Tells that `index` has risen.
+    risen: Notify,
     /// The next one is being applied aside, or none may be applied yet.
     pub(super) is_aside: AtomicBool,
     /// Whoever applies it has let go of the engine in the middle of it.
@@ -32,6 +38,8 @@ impl Progress {
         Progress {
             term: AtomicU64::new(term.0),
             index: AtomicU64::new(index.0),
+            begun: AtomicU64::new(index.0),
+            risen: Notify::new(),
             is_aside: AtomicBool::new(false),
             is_halfway: AtomicBool::new(false),
             demand: Mutex::default(),
@@ -57,12 +65,36 @@ impl Replica {
         // A thread that sees an entry applied also sees its deliveries for clients that wait.
         let has_found = self.waiters.note_applied(index);
         self.progress.index.store(index.0, Ordering::Release);
+        self.progress.risen.notify_waiters();
         if has_found {
             self.waiters.tell();
         }
         if before != term.0 {
             self.give_back_older(term);
             self.waiters.begin_term(term);
+        }
+    }
+
+    /// The last entry of which a reader may have seen anything here.
+    pub(super) fn visible(&self) -> LogIndex {
+        LogIndex(self.progress.begun.load(Ordering::Acquire)).max(self.applied())
+    }
+
+    /// Waits until the entry `upto` is applied; false if that takes longer than `patience`.
+    pub(crate) async fn applies_within(&self, upto: LogIndex, patience: Duration) -> bool {
+        let applied = async {
+            loop {
+                let risen = self.progress.risen.notified();
+                if self.applied() >= upto {
+                    return;
+                }
+                risen.await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = applied => true,
+            () = self.executor.rest(patience) => false,
         }
     }
 

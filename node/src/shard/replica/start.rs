@@ -208,6 +208,7 @@ impl Replica {
             itself: Weak::clone(itself),
             shard,
             progress: Progress::new((term, index)),
+            follower_reads: Default::default(),
             engine: EngineLock::new(engine),
             failures: Failures::new(Entries { log: &log, shard }.end()),
             filling: Filling::new(location.is_filling()),

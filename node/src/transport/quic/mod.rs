@@ -864,6 +864,11 @@ impl Transport for QuicTransport {
         peers.iter().map(status).collect()
     }
 
+    fn has_feature(&self, node: NodeId, feature: u64) -> bool {
+        let Some(peer) = self.net.peer(node) else { return false };
+        peer.hello.lock().as_ref().is_some_and(|hello| hello.features & feature != 0)
+    }
+
     fn client_address(&self, node: NodeId) -> Option<String> {
         if node == self.net.node {
             return Some(self.net.client_advertise.clone()).filter(|own| !own.is_empty());

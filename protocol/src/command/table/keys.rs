@@ -259,6 +259,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::flag("replace", "REPLACE").optional(),
         ]),
     Spec::read(Id::Touch, "touch", -2, Effort::Short, Shards::Split(Merge::Sum))
+        .about_use()
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO)])
@@ -413,6 +414,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::ObjectFreq, "object|freq", 3, Effort::Short, Shards::One)
+        .about_use()
         .within(Id::Object)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO)])
@@ -431,6 +433,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::read(Id::ObjectIdleTime, "object|idletime", 3, Effort::Short, Shards::One)
+        .about_use()
         .within(Id::Object)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO)])

@@ -3,8 +3,8 @@
 //!
 //! Stricter than linearizability, which lets a read take effect at any moment between its question
 //! and its answer: one that is made after its lease was looked at, and long after, may see what was
-//! there at the look. Reads for which a leader asked its peers hold what had been acknowledged when
-//! the client asked.
+//! there at the look. Reads for which a leader asked its peers, or a follower its leader, hold what had been
+//! acknowledged when the client asked.
 
 use std::collections::BTreeMap;
 

@@ -19,12 +19,14 @@ use cairn_store::{Bucket, Cells, Db};
 use parking_lot::Mutex;
 
 use self::mark::{IDLE_MS_MAX, Mark, USES_INITIAL};
-use self::table::{BUCKETS, Found, Table, place_of};
+use self::table::{BUCKETS, Found, Table, encode_use, place_of};
 
 pub use self::mark::RecencyPolicy;
 
 /// Databases without a deadline whose reads wait to be noted in the log, at most.
 const READ_DATABASES_MAX: usize = 1024;
+/// Uses of keys that wait to be reported to the leader, at most: 2 MiB.
+const UNREPORTED_MAX: usize = 1 << 18;
 /// The buckets of a shard with few keys, or without eviction: a megabyte.
 const BUCKETS_LEAST: usize = 1 << 14;
 const CELLS_A_BUCKET: u64 = 8;
@@ -57,6 +59,8 @@ struct Lasting {
     largest: Mutex<(u64, Vec<Db>)>,
     /// Databases that were read, long after the last use that the log knows of.
     read_databases: Mutex<BTreeSet<Db>>,
+    /// Uses by reads that this follower has answered.
+    unreported: Mutex<Vec<[u8; 8]>>,
 }
 
 /// The state of the sweep for victims.
@@ -151,6 +155,24 @@ impl Recency {
             Found::Own(own) => Some(own.used(policy, hash, now_ms)).filter(|new| *new != own),
             _ => Some(Mark::first(policy, now_ms)),
         });
+    }
+
+    /// Keeps a use for the next report to the leader.
+    pub(crate) fn keep_for_leader(&self, hash: u64, now_ms: u64) {
+        let (mut unreported, used) = (self.lasting.unreported.lock(), encode_use(hash, now_ms));
+        if unreported.len() < UNREPORTED_MAX && unreported.last() != Some(&used) {
+            unreported.push(used);
+        }
+    }
+
+    /// Takes the uses that were kept for the leader.
+    pub fn take_unreported(&self) -> Vec<[u8; 8]> {
+        std::mem::take(&mut self.lasting.unreported.lock())
+    }
+
+    /// Counts the uses that a follower has [reported](Self::take_unreported), by this node's policy.
+    pub fn count_reported(&self, uses: &[u8], now_ms: u64) {
+        self.table.count_uses(uses.as_chunks().0, self.policy(), now_ms);
     }
 
     /// The key's mark, or the warmest that it can have.

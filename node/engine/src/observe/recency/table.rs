@@ -9,6 +9,7 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use cairn_store::persist::prefetch;
 use cairn_store::{Bucket, Cells};
 
 use super::mark::{MARK_BITS, Mark, RecencyPolicy};
@@ -22,6 +23,10 @@ pub(super) const BUCKETS: Range<usize> =
     1 << (PLACE_BITS - TAG_BITS)..1 << (u64::BITS - PLACE_BITS - 1);
 /// A mark travels below its place, in so many bytes, little-endian.
 const TRAVEL_BYTES: usize = 10;
+/// A single use travels as its place above these bits of its time in milliseconds, in 8 bytes, little-endian.
+const USE_MS_MASK: u64 = u64::MAX >> PLACE_BITS;
+/// Uses whose buckets are fetched together.
+const USES_AHEAD: usize = 16;
 
 /// The first bucket holds no marks. Its words are the format, ...
 const MAGIC: u64 = u64::from_le_bytes(*b"CAIRNRC1");
@@ -44,6 +49,10 @@ pub(super) struct Table(pub(super) Cells);
 #[inline]
 pub(super) fn place_of(hash: u64) -> u64 {
     hash >> (u64::BITS - PLACE_BITS)
+}
+
+pub(super) fn encode_use(hash: u64, now_ms: u64) -> [u8; 8] {
+    (hash & !USE_MS_MASK | now_ms & USE_MS_MASK).to_le_bytes()
 }
 
 #[inline]
@@ -200,6 +209,26 @@ impl Table {
             }
         }
         if end == self.buckets() { 0 } else { self.start_of(end) }
+    }
+
+    /// Counts uses that have happened at another node a moment ago.
+    pub(super) fn count_uses(&self, uses: &[[u8; 8]], policy: RecencyPolicy, now_ms: u64) {
+        for some in uses.chunks(USES_AHEAD) {
+            let some = some.iter().copied().map(u64::from_le_bytes);
+            some.clone().for_each(|used| prefetch(self.bucket(place_of(used))));
+            for used in some {
+                // A time in the future is from an earlier leader's clock.
+                let ago_ms = now_ms.wrapping_sub(used) & USE_MS_MASK;
+                let ago_ms = if ago_ms > USE_MS_MASK / 2 { 0 } else { ago_ms.min(now_ms) };
+                self.update((place_of(used), policy, now_ms), |found| match found {
+                    Found::Own(own) => {
+                        let uses = own.used(policy, used & !USE_MS_MASK, now_ms - ago_ms).uses();
+                        Some(Mark::new(now_ms - ago_ms.min(own.idle_ms(now_ms)), uses))
+                    }
+                    _ => Some(Mark::first(policy, now_ms - ago_ms)),
+                });
+            }
+        }
     }
 
     /// Takes the marks that another table has [told](Self::tell).

@@ -297,6 +297,7 @@ impl Run<'_> {
     ) -> Result<Option<Failure>, GroupError> {
         let dead_before =
             self.dead_before.take().unwrap_or_else(|| engine.store().epoch_dead_bytes());
+        replica.progress.begun.store(self.applying.position().entry.0, Ordering::Release);
         let mut turn = WriteGuard::begin(engine, &replica.progress.is_halfway, &replica.stats);
         turn.has_stand_in = std::mem::take(&mut self.is_long);
         if turn.has_stand_in {

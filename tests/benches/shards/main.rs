@@ -1,7 +1,9 @@
 //! What it costs to spread data over shards, and what another node adds.
 //!
 //! `cargo bench -p cairn-tests --bench shards`; `CAIRN_BENCH_KEYS` (1,000,000),
-//! `CAIRN_BENCH_ONLY` (`spread`, `restart`, `ports` or `grow`).
+//! `CAIRN_BENCH_ONLY` (`spread`, `restart`, `ports`, `grow` or [`cost`]).
+
+mod cost;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,6 +40,9 @@ fn main() {
     }
     if is_wanted("grow") {
         grow();
+    }
+    if is_wanted("cost") {
+        cost::run();
     }
 }
 

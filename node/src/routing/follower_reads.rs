@@ -1,0 +1,229 @@
+//! Fresh reads at a follower. The clients of a thread share one question a turn to each leading node, for all its
+//! shards. A question is sent after their reads have arrived, and serves no later ones. Whatever goes wrong, the reads
+//! are forwarded instead.
+
+use std::cell::RefCell;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use cairn_engine::Touch;
+use cairn_protocol::cluster::envelope::TELLS_READ_INDEX;
+use cairn_protocol::cluster::forward::{Ask, READ_INDEX};
+use cairn_protocol::cluster::message::Forwarded;
+use cairn_protocol::cluster::read_index::{ReadIndex, decode_answers, encode_answers};
+use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_store::Db;
+use futures_util::FutureExt;
+use futures_util::future::{Shared, join_all};
+use parking_lot::Mutex;
+
+use super::Shards;
+use super::line::Line;
+use super::router::Router;
+use crate::ops::metrics::{Counter, Shard as Stats};
+use crate::raft::runtime::PausePoint;
+use crate::shard::batch::Submission;
+use crate::shard::replica::{Asking, Replica};
+use crate::shard::turn::let_others_go_first;
+use crate::transport::{BoxFuture, Class};
+
+/// The answer for each replica; None where its reads are to be forwarded.
+type Answers = Arc<[(Asking, Option<ReadIndex>)]>;
+
+#[derive(Debug)]
+struct Question {
+    /// The asking node: in a simulation a thread has many.
+    from: NodeId,
+    to: NodeId,
+    replicas: Mutex<Vec<Arc<Replica>>>,
+    sent: OnceLock<Shared<BoxFuture<Answers>>>,
+}
+
+thread_local! {
+    /// The questions of this turn.
+    static OPEN: RefCell<Vec<Weak<Question>>> = RefCell::default();
+}
+
+impl Question {
+    /// This thread's question that is not sent yet.
+    fn open(from: NodeId, to: NodeId) -> Arc<Question> {
+        OPEN.with_borrow_mut(|open| {
+            open.retain(|it| it.upgrade().is_some_and(|it| it.sent.get().is_none()));
+            let mut all = open.iter().filter_map(Weak::upgrade);
+            all.find(|it| (it.from, it.to) == (from, to)).unwrap_or_else(|| {
+                let (replicas, sent) = Default::default();
+                let question = Arc::new(Question { from, to, replicas, sent });
+                open.push(Arc::downgrade(&question));
+                question
+            })
+        })
+    }
+
+    fn send(&self) -> Shared<BoxFuture<Answers>> {
+        let send = || ask(self.to, std::mem::take(&mut self.replicas.lock())).boxed().shared();
+        self.sent.get_or_init(send).clone()
+    }
+}
+
+/// Asks a node about the shards of these replicas, and waits a moment for them to apply what it says.
+async fn ask(leader: NodeId, replicas: Vec<Arc<Replica>>) -> Answers {
+    let Some(near) = replicas.first().cloned() else { return Arc::new([]) };
+    let line = Line { near: &near, shard: ShardId::FIRST };
+    let ask = Ask::ReadIndex(replicas.iter().map(|replica| replica.shard()).collect());
+    let (start, asking) = (line.now(), Vec::from_iter(replicas.into_iter().map(Asking::begin)));
+    let said = match line.has_feature(leader, TELLS_READ_INDEX) {
+        false => None,
+        true => tokio::select! {
+            biased;
+            said = line.send(leader, Class::Replication, ask) => said.ok(),
+            () = line.rest(line.farewell()) => None,
+        },
+    };
+    let mut answers = decode_answers(match &said {
+        Some(Forwarded::Done { flags: READ_INDEX, payload, .. }) => payload,
+        _ => &[],
+    });
+    let round_trip = line.now() - start;
+    let each = asking.into_iter().map(|it| reach(it, leader, answers.next().flatten(), round_trip));
+    join_all(each).await.into()
+}
+
+/// Brings a replica to the state of an answer. It waits no longer than forwarding would take from here on.
+async fn reach(
+    asking: Asking,
+    leader: NodeId,
+    answer: Option<ReadIndex>,
+    round_trip: Duration,
+) -> (Asking, Option<ReadIndex>) {
+    let (replica, mut waited) = (asking.replica(), Duration::ZERO);
+    if let Some(ReadIndex { applied, .. }) = answer {
+        replica.follow_read_index(leader, applied);
+        if replica.applied() < applied.index {
+            let start = replica.executor().now();
+            replica.applies_within(applied.index, round_trip).await;
+            waited = replica.executor().now() - start;
+        }
+    }
+    let answer = answer.filter(|answer| {
+        replica.applied() >= answer.applied.index && replica.is_covered_by_leader()
+    });
+    match answer {
+        None => replica.note_read_missed(round_trip + waited),
+        Some(_) if waited > round_trip / 2 => replica.note_read_missed(waited),
+        Some(_) => replica.note_read_in_time(),
+    }
+    (asking, answer)
+}
+
+/// The questions for the reads that one client has at hand. Their replicas put commits off until this is cleared.
+#[derive(Debug, Default)]
+pub struct ReadIndexes(Vec<Arc<Question>>);
+
+impl ReadIndexes {
+    /// Has `leader` asked about a replica's shard, too.
+    pub fn add(&mut self, replica: &Arc<Replica>, leader: NodeId) {
+        let Some(transport) = replica.transport() else { return };
+        let at = self.0.iter().position(|question| question.to == leader).unwrap_or_else(|| {
+            self.0.push(Question::open(transport.node(), leader));
+            self.0.len() - 1
+        });
+        let mut replicas = self.0[at].replicas.lock();
+        if !replicas.iter().any(|known| Arc::ptr_eq(known, replica)) {
+            replicas.push(Arc::clone(replica));
+        }
+    }
+
+    /// Whether nothing is asked.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Sends the questions at the end of this turn, and waits for their answers.
+    pub async fn ask(&self) {
+        let_others_go_first().await;
+        match &self.0[..] {
+            [only] => drop(only.send().await),
+            all => drop(join_all(all.iter().map(|question| question.send())).await),
+        }
+    }
+
+    /// The leader's time, if the replica has reached its answer. A read counts if [`is_confirmed`] says so afterwards.
+    pub fn now_ms(&self, replica: &Replica) -> Option<u64> {
+        let answered = self.0.iter().filter_map(|question| question.sent.get()?.peek());
+        let mut all = answered.flat_map(|answers| answers.iter());
+        let (_, answer) = all.find(|(asking, _)| std::ptr::eq(&**asking.replica(), replica))?;
+        answer.map(|answer| answer.now_ms)
+    }
+
+    /// Forgets the answers: they are too old for a read that has to see anything later.
+    #[inline]
+    pub fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
+/// Whether the reads that a follower has just made may be answered.
+pub fn is_confirmed(replica: &Replica) -> bool {
+    let is_covered = replica.is_covered_by_leader();
+    if !is_covered {
+        replica.note_read_missed(Duration::ZERO);
+    }
+    is_covered
+}
+
+/// A client's `touch` for a read at a follower.
+pub fn reported(touch: Touch) -> Touch {
+    if touch == Touch::Use { Touch::Report } else { touch }
+}
+
+/// Whether a read of these databases is left to the leader, which logs their use.
+pub fn is_use_due(replica: &Replica, read: &[Db], now_ms: u64) -> bool {
+    read.iter().any(|db| replica.read().is_use_due(*db, now_ms))
+}
+
+impl Router {
+    /// Answers a client's batch of reads in this replica; false if it is to be forwarded.
+    pub(super) async fn read_as_follower(&self, submission: &Submission, stats: &Stats) -> bool {
+        let replica = &self.replica;
+        if !submission.batch().commands().iter().all(|spec| spec.is_read_at_any_replica()) {
+            return false;
+        }
+        let read = submission.batch().databases_read();
+        let may_read = |now_ms: &u64| !is_use_due(replica, &read, *now_ms);
+        let leader = replica.leader_to_ask().filter(|_| may_read(&replica.wall_ms()));
+        let Some(leader) = leader else { return false };
+        let mut indexes = ReadIndexes::default();
+        indexes.add(replica, leader);
+        indexes.ask().await;
+        let Some(now_ms) = indexes.now_ms(replica).filter(may_read) else { return false };
+        replica.executor().may_pause(PausePoint::BeforeRead).await;
+        let touch = submission.batch().touch();
+        submission.batch().set_touch(reported(touch));
+        let start = self.now();
+        // The leader's pool may lack damage that this one has.
+        let is_read = self.try_reads(submission, Some(now_ms), stats).await.is_ok();
+        submission.batch().set_touch(touch);
+        // Several long replies would be copied for a slow client. The leader hands them out as they are taken.
+        let is_too_long = submission.batch().deferred_count() > 1;
+        if !is_read || is_too_long || !is_confirmed(replica) {
+            submission.batch().unanswer();
+            return false;
+        }
+        submission.batch().set_apply_nanos((self.now() - start).as_nanos() as u64);
+        stats.count(Counter::follower_reads, submission.batch().commands().len() as u64);
+        replica.executor().may_pause(PausePoint::AfterFollowerRead).await;
+        true
+    }
+}
+
+impl Shards {
+    /// The answer to [`Ask::ReadIndex`].
+    pub async fn tell_read_indexes(&self, from: NodeId, shards: &[ShardId]) -> Forwarded {
+        let each = shards.iter().map(|shard| async move {
+            let router = self.by_id(*shard).filter(|router| router.replica.has_member(from))?;
+            router.replica.read_index().await
+        });
+        let payload = encode_answers(&join_all(each).await);
+        Forwarded::Done { count: 0, flags: READ_INDEX, payload }
+    }
+}

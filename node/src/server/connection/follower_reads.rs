@@ -1,0 +1,93 @@
+//! Requests that only read keys are answered in place at a follower, too, once its leaders have been asked. Any other
+//! read takes the router's way to [the same end](crate::routing::follower_reads).
+
+use std::sync::Arc;
+
+use cairn_protocol::command::resolve;
+use cairn_protocol::slot_map::Unit;
+use cairn_store::Db;
+
+use super::thread::Scratch;
+use super::{Connection, Requests};
+use crate::routing::follower_reads::is_use_due;
+use crate::routing::target::{self, Target};
+use crate::shard::batch::is_long;
+use crate::shard::replica::Replica;
+
+impl Connection {
+    /// Whether this node can answer all requests from `from` on after some questions, which it puts into `scratch`.
+    #[inline]
+    pub(super) fn needs_read_indexes(
+        &mut self,
+        scratch: &mut Scratch,
+        requests: Requests<'_>,
+        from: usize,
+    ) -> bool {
+        let (shared, session) = (&self.thread.shared, &self.session);
+        let first = shared.first_replica();
+        let leads_all = first.is_alone() || first.leads() && !shared.shards.is_spread();
+        // A tracked key must be remembered before the question: its change may be told by another node.
+        let is_plain =
+            session.authenticated && session.queue.is_none() && session.tracked.is_none();
+        if leads_all || !is_plain || session.readonly || session.is_direct || scratch.is_busy() {
+            return false;
+        }
+        self.follow_table();
+        if self.add_questions(scratch, requests, from).is_none() {
+            scratch.read_indexes.clear();
+        }
+        !scratch.read_indexes.is_empty()
+    }
+
+    fn add_questions(
+        &self,
+        scratch: &mut Scratch,
+        requests: Requests<'_>,
+        from: usize,
+    ) -> Option<()> {
+        let mut last = None;
+        for at in from..requests.len() {
+            let replica = self.reader_of(requests, at)?;
+            if last.replace(replica.shard()) != Some(replica.shard()) && !replica.leads() {
+                scratch.read_indexes.add(replica, replica.leader_to_ask()?);
+            }
+        }
+        (!self.leaves_use_to_leader(|replica| Some(replica.wall_ms()))).then_some(())
+    }
+
+    /// This node's replica for a request that is a plain read of keys.
+    fn reader_of(&self, requests: Requests<'_>, at: usize) -> Option<&Arc<Replica>> {
+        let argv = requests.argv(at);
+        let spec = resolve(argv).ok().filter(|spec| spec.is_read_at_any_replica())?;
+        if spec.keys.is_empty() || is_long(spec) || requests.has_prefix(at) {
+            return None;
+        }
+        if self.table.is_none() {
+            return Some(self.thread.shared.first_replica());
+        }
+        let Ok(Target::Unit(unit)) = target::of(spec, self.session.db, argv) else { return None };
+        self.replica_of(unit)
+    }
+
+    fn replica_of(&self, unit: Unit) -> Option<&Arc<Replica>> {
+        let Some(table) = self.table() else { return Some(self.thread.shared.first_replica()) };
+        table.way(table.holder(unit))?.replica()
+    }
+
+    /// Whether the log is to learn of a read of the selected database.
+    fn leaves_use_to_leader(&self, now_ms: impl Fn(&Replica) -> Option<u64>) -> bool {
+        let db = self.session.db;
+        let is_due = |replica: &Arc<Replica>| {
+            now_ms(replica).is_none_or(|now_ms| is_use_due(replica, &[Db(db)], now_ms))
+        };
+        db != 0 && self.replica_of(Unit::of(db, b"")).is_none_or(is_due)
+    }
+
+    /// Waits for the answers to those questions.
+    pub(super) async fn ask_read_indexes(&self, scratch: &mut Scratch) {
+        scratch.read_indexes.ask().await;
+        if self.leaves_use_to_leader(|replica| scratch.read_indexes.now_ms(replica)) {
+            scratch.read_indexes.clear();
+        }
+    }
+}
