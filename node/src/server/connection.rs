@@ -432,7 +432,7 @@ impl Connection {
             // The reads behind a long reply need new answers: their client may be slow to take it.
             may_ask = !scratch.read_indexes.is_empty()
                 && matches!(next, Next::Flush | Next::PinnedRead(_));
-            if scratch.is_busy() || !matches!(next, Next::Turn | Next::PinnedRead(_)) {
+            if scratch.is_busy() || !matches!(next, Next::PinnedRead(_)) {
                 scratch.read_indexes.clear();
             }
             match next {
@@ -441,8 +441,6 @@ impl Connection {
                     return Ok(());
                 }
                 Next::Submit => self.settle(scratch).await?,
-                // The next request is another shard's.
-                Next::Turn => {}
                 Next::FanOut(spec, target) => {
                     self.settle(scratch).await?;
                     self.show(spec, requests.argv(at));

@@ -17,8 +17,8 @@ use super::tally::{note_call, note_failure};
 use super::{Connection, FLUSH_BYTES, Requests};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
-use crate::routing::staging;
 use crate::routing::target::Target;
+use crate::routing::{Way, staging};
 use crate::server::acl::selector::is_search;
 use crate::server::connection::classify::{Detour, Next};
 use crate::server::connection::many_deletes;
@@ -59,7 +59,7 @@ impl Connection {
     ) -> Next {
         let thread = Rc::clone(&self.thread);
         self.follow_table();
-        let current = self.current.clone();
+        let (current, table) = (self.current.clone(), self.table.clone());
         let replica = match &current {
             None => Some(thread.shared.first_replica()),
             Some(current) => current.replica(),
@@ -75,8 +75,15 @@ impl Connection {
         self.session.follow(&thread.shared.acl, &thread.settings());
         while next.is_none() && *at < requests.len() {
             let known = pass.ahead.spec(*at);
-            let taken =
-                self.classify(scratch, (requests, *at), known, is_attended).and_then(|spec| {
+            let taken = self.classify(scratch, (requests, *at), known, is_attended).and_then(
+                |(spec, turn)| {
+                    if let (Some(way), Some((_, table))) = (turn, &table) {
+                        self.close(&mut pass.run, scratch, requests);
+                        pass.run.replica = table.way(way.shard()).and_then(Way::replica);
+                        pass.ahead.forget();
+                        checked_db = 0;
+                        self.turn_to(scratch, way);
+                    }
                     if self.lacks_use(&pass.run, spec, &mut checked_db) {
                         return Err(Next::LogUses.into());
                     }
@@ -89,16 +96,13 @@ impl Connection {
                     }
                     self.last_command = spec.id;
                     Ok(())
-                });
+                },
+            );
             if let Err(detour) = taken {
                 self.close(&mut pass.run, scratch, requests);
                 match detour {
                     Detour::Stop(next) if self.session.once.is_none() => return next,
                     Detour::Stop(next) => return self.claim_before(next, requests.argv(*at)),
-                    Detour::Turn(way) => {
-                        self.turn_to(scratch, way);
-                        return Next::Turn;
-                    }
                     Detour::Queue(spec) => self.enqueue(scratch, spec, requests.argv(*at)),
                     Detour::Refuse(spec, refusal) => self.refuse(scratch, spec, &refusal),
                 }

@@ -32,8 +32,6 @@ pub(super) enum Next {
     Done,
     /// The pending batch is to be submitted, then go on.
     Submit,
-    /// Go on: the request at hand is another shard's than the one before.
-    Turn,
     /// A command of several shards.
     FanOut(&'static Spec, Target),
     /// Replies are to be sent, then go on.
@@ -79,8 +77,6 @@ pub(super) enum Sought {
 pub(super) enum Detour {
     /// Something else comes first, and the request stays at hand.
     Stop(Next),
-    /// It is for another shard than the one before.
-    Turn(Way),
     /// It waits for EXEC.
     Queue(&'static Spec),
     Refuse(Option<&'static Spec>, WireError),
@@ -93,7 +89,8 @@ impl From<Next> for Detour {
 }
 
 impl Connection {
-    /// The row of a request that is to be executed now, in the current shard. A look ahead may have made it `known`.
+    /// The row of a request that is to be executed now, and its shard if that is not the current one. A look ahead
+    /// may have made the row `known`.
     #[inline]
     pub(super) fn classify(
         &mut self,
@@ -101,7 +98,7 @@ impl Connection {
         (requests, at): (Requests<'_>, usize),
         known: Option<&'static Spec>,
         is_attended: bool,
-    ) -> Result<&'static Spec, Detour> {
+    ) -> Result<(&'static Spec, Option<Way>), Detour> {
         let (argv, mut entered, mut resolved) = (requests.argv(at), Ok(()), None);
         if self.session.lacks_numbers
             && self.session.authenticated
@@ -162,11 +159,11 @@ impl Connection {
             return Err(Detour::Queue(spec));
         }
         if self.table.is_none() {
-            return Ok(spec);
+            return Ok((spec, None));
         }
         match self.locate(scratch, spec, argv) {
-            Ok(Located::Here) => Ok(spec),
-            Ok(Located::There(way)) => Err(Detour::Turn(way)),
+            Ok(Located::Here) => Ok((spec, None)),
+            Ok(Located::There(way)) => Ok((spec, Some(way))),
             Ok(Located::Several(target)) => {
                 if is_attended {
                     self.remember_keys(spec, argv);

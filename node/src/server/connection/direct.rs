@@ -49,8 +49,8 @@ impl Connection {
             return Some(CROSS_SLOT);
         }
         let way = match self.table() {
-            None => Way::Here(shared.shards.first().clone()),
-            Some(table) => table.way(table.holder(Unit::of_slot(db, slot)))?.clone(),
+            None => &Way::Here(shared.shards.first().clone()),
+            Some(table) => table.way(table.holder(Unit::of_slot(db, slot)))?,
         };
         if let Some(replica) = way.replica() {
             let may_stay = match spec.answered_by {
@@ -62,7 +62,7 @@ impl Connection {
                 return None;
             }
         }
-        let leader = shared.keeper.leader(&way)?;
+        let leader = shared.keeper.leader(way)?;
         if leader == shared.first_replica().status().node {
             return None;
         }

@@ -119,6 +119,11 @@ impl<'a> Ahead<'a> {
         self.reads.get(at.wrapping_sub(self.first))?.as_ref()
     }
 
+    /// Has it know of no request: its keys were hashed for another shard.
+    pub(super) fn forget(&mut self) {
+        self.first = usize::MAX - AHEAD;
+    }
+
     pub(super) fn spec(&self, at: usize) -> Option<&'static Spec> {
         self.get(at).map(|(spec, _)| *spec)
     }

@@ -7,6 +7,7 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::Unit;
 use futures_util::future::join_all;
@@ -73,19 +74,18 @@ impl Connection {
         table.way(table.holder(unit)).cloned()
     }
 
-    /// The same for a request among others that are pending: those about the same keys go the same way, though
+    /// The shard for a request among others that are pending: those about the same keys go the same way, though
     /// somebody has learnt of another meanwhile, so that they stay in order.
-    fn way_in_order(&mut self, scratch: &Scratch, unit: Unit) -> Option<Way> {
+    fn holder_in_order(&mut self, scratch: &Scratch, unit: Unit) -> Option<ShardId> {
         let table = self.table()?;
-        if !table.is_moving {
-            return self.way_of(unit);
-        }
         let holder = table.holder(unit);
+        if !table.is_moving {
+            return Some(holder);
+        }
         if !scratch.is_busy() {
             self.taken_ways.clear();
         }
-        let holder = *self.taken_ways.entry(unit).or_insert(holder);
-        self.table()?.way(holder).cloned()
+        Some(*self.taken_ways.entry(unit).or_insert(holder))
     }
 
     /// Where a request is to be executed.
@@ -106,18 +106,12 @@ impl Connection {
         };
         Ok(match target {
             Target::Node => Located::Here,
-            Target::Unit(unit) => match self.way_in_order(scratch, unit) {
-                Some(way)
-                    if self
-                        .current
-                        .as_ref()
-                        .is_some_and(|current| current.shard() == way.shard()) =>
-                {
-                    Located::Here
-                }
-                Some(way) => Located::There(way),
-                None => Located::Here,
-            },
+            Target::Unit(unit) => {
+                let current = self.current.as_ref().map(Way::shard);
+                let other = self.holder_in_order(scratch, unit).filter(|it| Some(*it) != current);
+                let way = other.and_then(|other| self.table()?.way(other).cloned());
+                way.map_or(Located::Here, Located::There)
+            }
             several => Located::Several(several),
         })
     }
@@ -125,7 +119,7 @@ impl Connection {
     /// Has the following requests go to another shard.
     pub(super) fn turn_to(&mut self, scratch: &mut Scratch, way: Way) {
         if scratch.is_busy() {
-            scratch.park(&self.current());
+            scratch.park(&self.current.take().unwrap_or_else(|| self.current()));
             scratch.unpark(&way);
         }
         self.current = Some(way);
