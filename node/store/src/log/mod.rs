@@ -16,10 +16,12 @@
 //! is durable before any append that follows it, whatever shares its write.
 //!
 //! # Locks
-//! One mutex over [`State`]; under it at most that of [`spares`]. Callbacks run outside of both.
+//! One mutex over [`State`]; under it at most that of [`spares`]. Callbacks run outside of both, and so do
+//! the checksums of entries and all writes to files. [`immediate`] says what is copied under it.
 
 pub mod crash_disk;
 mod error;
+mod immediate;
 mod index;
 mod inherited;
 pub mod medium;
@@ -45,7 +47,7 @@ use medium::{Access, DirMedium, LogMedium};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use record::Record;
 use spares::Spares;
-use state::{Fixed, Segment, State, write};
+use state::{Fixed, Segment, State, crc_of, write};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -367,7 +369,11 @@ impl Log {
     /// before anybody asks that.
     pub fn queue_appends(&self) {
         if self.is_lazy() && !self.inner.by_hand {
-            let _state = self.inner.state.lock();
+            let mut state = self.inner.state.lock();
+            // Callers that write by themselves finish first.
+            while self.is_immediate() && (state.inflight.is_some() || !state.queue.is_empty()) {
+                self.inner.progress.wait(&mut state);
+            }
             self.inner.is_queued.store(true, Ordering::Relaxed);
         }
     }
@@ -386,11 +392,17 @@ impl Log {
     /// To `done`: [`LogError::OutOfOrder`] and [`LogError::TooLarge`] when nothing was appended;
     /// [`LogError::Io`], after which the log is of no more use.
     pub fn append(&self, entries: &[Entry<'_>], done: Done) {
-        self.inner.submit(|state| state.append(entries), done);
+        let crcs: Vec<u32> = entries.iter().map(|entry| crc_of(entry.payload)).collect();
+        let append = |state: &mut State| {
+            state.admit(entries)?;
+            entries.iter().zip(crcs).for_each(|(entry, crc)| state.append(entry, crc));
+            Ok(())
+        };
+        self.inner.submit(append, done);
     }
 
-    /// Appends `entries`, durable when it returns. Allocates nothing but what the index and a
-    /// buffer grow by.
+    /// Appends `entries`, durable when it returns. If another thread moves the end of their shard meanwhile, only
+    /// the first few may be appended.
     ///
     /// # Errors
     /// [`LogError::NotImmediate`] unless the log [is](Self::is_immediate); else as
@@ -399,17 +411,7 @@ impl Log {
         if !self.inner.immediate() {
             return Err(LogError::NotImmediate);
         }
-        let mut state = self.inner.state.lock();
-        match entries {
-            // On a file each part would be a system call.
-            [entry] if !self.is_lazy() && state.is_long(entry) => {
-                state.make_room_for(entry)?;
-                self.inner.drain(&mut state)?;
-                state.append_ahead(entry)?;
-            }
-            _ => state.append(entries)?,
-        }
-        self.inner.drain(&mut state)
+        self.inner.append_now(entries)
     }
 
     /// Saves a shard's vote, at most [`MAX_VOTE_BYTES`](layout::MAX_VOTE_BYTES) long. Synced at
@@ -777,32 +779,11 @@ impl Inner {
     }
 
     /// Sets what is queued on its way: at once, or on the log's thread.
-    fn go(&self, state: &mut State) -> Result<()> {
+    fn go(&self, state: &mut MutexGuard<'_, State>) -> Result<()> {
         if self.immediate() {
             return self.drain(state);
         }
         self.work.notify_one();
-        Ok(())
-    }
-
-    /// Writes everything queued.
-    fn drain(&self, state: &mut State) -> Result<()> {
-        if self.kind == LogKind::Dax {
-            // Whoever appends nothing asks for this alone.
-            self.take_over_under(state)?;
-        }
-        while let Some(chunk) = state.close_next() {
-            if chunk.sync {
-                self.take_over_under(state)?;
-            }
-            if let Err(e) = write(&chunk, &self.spares) {
-                state.fail(&e);
-                return Err(e);
-            }
-            state.wrote(&chunk, &self.spares);
-            state.reuse(chunk.buf);
-        }
-        self.sync_early(state);
         Ok(())
     }
 
@@ -816,8 +797,7 @@ impl Inner {
     fn take_over_under(&self, state: &mut State) -> Result<()> {
         let Some(inherited) = state.inherited.clone() else { return Ok(()) };
         if let Err(e) = inherited.make_durable() {
-            state.fail(&e);
-            return Err(e);
+            return Err(self.end(state, e));
         }
         state.took_over(&self.spares);
         Ok(())
@@ -994,7 +974,10 @@ impl Inner {
         max_bytes: usize,
         max_entries: usize,
     ) -> Result<Vec<Found>> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        while state.is_filling(shard, &range) {
+            self.progress.wait(&mut state);
+        }
         let mut found = Vec::new();
         let mut bytes = 0;
         for index in range.start.0..range.end.0 {
@@ -1028,7 +1011,7 @@ impl Inner {
             let (record, _) = found.read(&mut buf)?;
             let mut state = self.state.lock();
             let payload = &buf[layout::RECORD_BYTES..];
-            state.move_entry(shard, loc, (record.kind, record.log_id()), payload)?;
+            state.move_entry(shard, loc, &record, payload)?;
             self.go(&mut state)?;
             moved += 1;
         }

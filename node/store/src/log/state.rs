@@ -7,7 +7,8 @@
 //! batch is filled in when it is closed.
 //!
 //! In memory a long payload does not pass through a chunk. It is written ahead, straight to its place, and
-//! its chunk is only the record's header.
+//! its chunk is only the record's header. Several threads may write ahead at once, without the lock. Chunks are
+//! still written in order, so a crash leaves such payloads behind the log's end, where any bytes may lie.
 //!
 //! What a crash leaves, step by step:
 //! * while a chunk is written: any of its sectors; the batch is cut whole at the next open.
@@ -30,6 +31,7 @@ use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 /// A segment of the chain. Readers hold it while they read: that keeps its file from being reused.
@@ -92,6 +94,8 @@ pub(crate) struct Chunk {
     pub buf: Vec<u8>,
     /// Bytes behind `buf` that were written ahead.
     ahead_bytes: u32,
+    /// The entry whose payload is still being written ahead. The chunk must wait for that.
+    pub filling: Option<(ShardId, LogIndex)>,
     /// The segment's header is to be made, in front of the marks.
     opening: Option<Box<Opening>>,
     /// Is to be durable once written; set for all where the medium is synced at once.
@@ -119,6 +123,11 @@ struct Opening {
 impl Chunk {
     pub(crate) fn end(&self) -> u32 {
         self.base + self.buf.len() as u32 + self.ahead_bytes
+    }
+
+    /// Whether it opens a segment.
+    pub(crate) fn is_opening(&self) -> bool {
+        self.opening.is_some()
     }
 
     /// Bytes of a record in it, if it lies there.
@@ -283,7 +292,8 @@ impl State {
     }
 
     /// Checks a whole append before any of it enters the log.
-    fn admit(&self, entries: &[Entry<'_>]) -> Result<()> {
+    pub(crate) fn admit(&self, entries: &[Entry<'_>]) -> Result<()> {
+        self.usable()?;
         let mut at: Option<(ShardId, Option<LogId>)> = None;
         for (i, entry) in entries.iter().enumerate() {
             let len = entry.payload_len();
@@ -327,16 +337,11 @@ impl State {
         if len > max { Err(too_large("the set of shards", len, max)) } else { Ok(()) }
     }
 
-    /// Takes `entries` into the log, in memory and in the open chunk.
-    pub(crate) fn append(&mut self, entries: &[Entry<'_>]) -> Result<()> {
-        self.usable()?;
-        self.admit(entries)?;
-        for entry in entries {
-            let (kind, id) = (entry.kind.code(), entry.log_id());
-            let loc = self.record(entry.shard, kind, 0, id, entry.payload);
-            self.note_entry(entry, loc);
-        }
-        Ok(())
+    /// Takes an admitted entry into the log, in memory and in the open chunk. `crc` is that of its payload.
+    pub(crate) fn append(&mut self, entry: &Entry<'_>, crc: u32) {
+        let (kind, id) = (entry.kind.code(), entry.log_id());
+        let loc = self.record_summed(entry.shard, (kind, 0), id, entry.payload, crc);
+        self.note_entry(entry, loc);
     }
 
     fn note_entry(&mut self, entry: &Entry<'_>, loc: Loc) {
@@ -347,40 +352,37 @@ impl State {
         self.shards.entry(entry.shard).or_default().push(entry.log_id(), loc);
     }
 
-    /// Whether a payload is so long that it is worth a write of its own: 32 KiB in segments of the usual length.
-    pub(crate) fn is_long(&self, entry: &Entry<'_>) -> bool {
-        entry.payload_len() >= (self.fixed.segment_bytes as usize / 512).max(128)
-    }
-
-    /// Checks an entry for [`State::append_ahead`], and opens another segment if it needs one.
-    pub(crate) fn make_room_for(&mut self, entry: &Entry<'_>) -> Result<()> {
-        self.usable()?;
-        self.admit(std::slice::from_ref(entry))?;
-        self.make_room(entry.payload_len());
-        Ok(())
-    }
-
-    /// Takes such an entry once the queue is empty: writes its payload, and queues its header as a chunk. That chunk
-    /// must be written before anything else is recorded. An error ends the log.
-    pub(crate) fn append_ahead(&mut self, entry: &Entry<'_>) -> Result<()> {
-        debug_assert!(self.queue.is_empty(), "the segment may not be open yet");
-        let ((seq, offset), len) = (self.head, entry.payload_len());
-        let chunk = self.open_chunk();
-        let payload_crc = match write_ahead(chunk, entry.payload) {
-            Ok(crc) => crc,
-            Err(e) => {
-                self.fail(&e);
-                return Err(e);
-            }
-        };
-        let (generation, kind) = (chunk.segment.generation, entry.kind.code());
-        let record = blank(generation, entry.shard, kind, 0, entry.log_id());
-        let record = Record { payload_crc, payload_len: len as u32, ..record };
+    /// Takes an admitted entry without its payload, and returns its place. Its header is a chunk of its own, which
+    /// waits for [`State::note_filled`].
+    pub(crate) fn reserve(&mut self, entry: &Entry<'_>) -> (Arc<Segment>, u32) {
+        let len = entry.payload_len();
+        self.make_room(len);
+        let (seq, offset) = self.head;
+        let chunk = self.new_chunk();
+        let segment = Arc::clone(&chunk.segment);
+        let record = blank(segment.generation, entry.shard, entry.kind.code(), 0, entry.log_id());
+        let record = Record { payload_len: len as u32, ..record };
         chunk.buf.extend_from_slice(&record.encode());
         chunk.ahead_bytes = (record.bytes() - layout::RECORD_BYTES) as u32;
+        chunk.filling = Some((entry.shard, entry.index));
         self.head.1 = chunk.end();
         self.note_entry(entry, Loc { seq, offset, len: len as u32 });
-        Ok(())
+        (segment, offset)
+    }
+
+    /// Notes that the payload of the oldest chunk was written ahead, and returns where it ends.
+    pub(crate) fn note_filled(&mut self, payload_crc: u32) -> Position {
+        let chunk = &mut self.queue[0];
+        assert!(chunk.filling.take().is_some(), "all chunks before it are written");
+        let record = Record { payload_crc, ..Record::fields(&chunk.buf) };
+        chunk.buf.copy_from_slice(&record.encode());
+        (chunk.segment.seq, chunk.end())
+    }
+
+    /// Whether one of these entries cannot be read yet, because its payload is being written ahead.
+    pub(crate) fn is_filling(&self, shard: ShardId, range: &Range<LogIndex>) -> bool {
+        let mut filling = self.queue.iter().filter_map(|chunk| chunk.filling);
+        filling.any(|(other, index)| other == shard && range.contains(&index))
     }
 
     pub(crate) fn save_vote(&mut self, shard: ShardId, vote: &[u8]) -> Result<()> {
@@ -464,15 +466,15 @@ impl State {
         &mut self,
         shard: ShardId,
         old: Loc,
-        entry: (u8, LogId),
+        record: &Record,
         payload: &[u8],
     ) -> Result<()> {
         self.usable()?;
-        let (kind, id) = entry;
+        let (kind, id) = ((record.kind, layout::FLAG_MOVED), record.log_id());
         if self.shards.get(&shard).and_then(|log| log.loc(id.index.0)) != Some(old) {
             return Ok(());
         }
-        let loc = self.record(shard, kind, layout::FLAG_MOVED, id, &[payload]);
+        let loc = self.record_summed(shard, kind, id, &[payload], record.payload_crc);
         let Self { shards, segments, .. } = self;
         if let Some(place) = shards.get_mut(&shard).and_then(|log| log.loc_mut(id.index.0)) {
             *place = loc;
@@ -483,12 +485,13 @@ impl State {
     }
 
     /// Entries that lie in the oldest segment, up to `budget` payload bytes but at least one; none
-    /// when it is also the newest.
+    /// when it is also the newest, or a payload is still being written to it.
     pub(crate) fn oldest_entries(&self, budget: usize) -> Vec<(ShardId, u64, Loc)> {
         let oldest = self.segments.front().map_or(self.head.0, |live| live.segment.seq);
         let mut found = Vec::new();
         let mut bytes = 0;
-        if oldest == self.head.0 {
+        let is_filling = |chunk: &Chunk| chunk.filling.is_some() && chunk.segment.seq == oldest;
+        if oldest == self.head.0 || self.queue.iter().any(is_filling) {
             return found;
         }
         for (shard, log) in &self.shards {
@@ -505,12 +508,23 @@ impl State {
 
     /// Writes a record into the open chunk, opening a segment first when it does not fit.
     fn record(&mut self, shard: ShardId, kind: u8, flags: u8, id: LogId, payload: &[&[u8]]) -> Loc {
+        self.record_summed(shard, (kind, flags), id, payload, crc_of(payload))
+    }
+
+    fn record_summed(
+        &mut self,
+        shard: ShardId,
+        (kind, flags): (u8, u8),
+        id: LogId,
+        payload: &[&[u8]],
+        payload_crc: u32,
+    ) -> Loc {
         let len = payload.iter().map(|part| part.len()).sum::<usize>();
         let bytes = self.make_room(len);
         let (seq, offset) = self.head;
         let chunk = self.open_chunk();
         let record = blank(chunk.segment.generation, shard, kind, flags, id);
-        put(&mut chunk.buf, record, len, payload);
+        put(&mut chunk.buf, Record { payload_crc, ..record }, len, payload);
         self.head.1 += bytes;
         Loc { seq, offset, len: len as u32 }
     }
@@ -525,20 +539,36 @@ impl State {
         bytes
     }
 
-    /// The chunk that records go into: the newest one, unless that opens a segment.
+    /// The chunk that records go into: the newest one, unless that opens a segment or has a long payload.
     fn open_chunk(&mut self) -> &mut Chunk {
-        let (seq, base) = self.head;
-        let open = |c: &Chunk| c.segment.seq == seq && c.opening.is_none();
+        let open =
+            |c: &Chunk| c.segment.seq == self.head.0 && !c.is_opening() && c.ahead_bytes == 0;
         if !self.queue.back().is_some_and(open) {
-            let Some(newest) = self.segments.back() else {
-                unreachable!("`record` opens a segment before anything else");
-            };
-            let segment = Arc::clone(&newest.segment);
-            let buf = std::mem::take(&mut self.buf);
-            let (opening, dones) = (None, Dones::default());
-            let chunk = Chunk { segment, base, buf, ahead_bytes: 0, opening, sync: false, dones };
-            self.queue.push_back(chunk);
+            return self.new_chunk();
         }
+        let last = self.queue.len() - 1;
+        &mut self.queue[last]
+    }
+
+    fn new_chunk(&mut self) -> &mut Chunk {
+        let base = self.head.1;
+        let Some(newest) = self.segments.back() else {
+            unreachable!("`record` opens a segment before anything else");
+        };
+        let segment = Arc::clone(&newest.segment);
+        let buf = std::mem::take(&mut self.buf);
+        let (opening, dones) = (None, Dones::default());
+        let chunk = Chunk {
+            segment,
+            base,
+            buf,
+            ahead_bytes: 0,
+            filling: None,
+            opening,
+            sync: false,
+            dones,
+        };
+        self.queue.push_back(chunk);
         let last = self.queue.len() - 1;
         &mut self.queue[last]
     }
@@ -563,7 +593,7 @@ impl State {
         for (shard, log) in &self.shards {
             let mark = log.mark();
             let record = blank(generation, *shard, kind::MARK, 0, NOWHERE);
-            put(&mut buf, record, mark.len(), &[&mark]);
+            put(&mut buf, Record { payload_crc: crc_of(&[&mark]), ..record }, mark.len(), &[&mark]);
         }
         if self.shards.is_empty() {
             // An opening batch is never empty: whether it is whole tells whether the segment is.
@@ -576,7 +606,16 @@ impl State {
         self.head = (seq, buf.len() as u32);
         let opening = Some(Box::new(Opening { header, before }));
         let dones = Dones::default();
-        let chunk = Chunk { segment, base: 0, buf, ahead_bytes: 0, opening, sync: true, dones };
+        let chunk = Chunk {
+            segment,
+            base: 0,
+            buf,
+            ahead_bytes: 0,
+            filling: None,
+            opening,
+            sync: true,
+            dones,
+        };
         self.queue.push_back(chunk);
         self.retire();
     }
@@ -738,27 +777,28 @@ fn blank(generation: u64, shard: ShardId, kind: u8, flags: u8, id: LogId) -> Rec
     }
 }
 
+/// The checksum of a payload.
+pub(crate) fn crc_of(payload: &[&[u8]]) -> u32 {
+    let mut crc = crc32fast::Hasher::new();
+    payload.iter().for_each(|part| crc.update(part));
+    crc.finalize()
+}
+
 /// Adds a record to `buf`; [`seal`] completes it.
-fn put(buf: &mut Vec<u8>, mut record: Record, len: usize, payload: &[&[u8]]) {
-    let start = buf.len();
-    let body = start + layout::RECORD_BYTES;
+fn put(buf: &mut Vec<u8>, record: Record, len: usize, payload: &[&[u8]]) {
     buf.reserve(layout::record_bytes(len));
-    buf.resize(body, 0);
+    buf.extend_from_slice(&Record { payload_len: len as u32, ..record }.encode());
     for part in payload {
         buf.extend_from_slice(part);
     }
-    // In one go over the copy: the checksum is slow on short parts.
-    record.payload_crc = crc32fast::hash(&buf[body..]);
-    record.payload_len = len as u32;
-    buf[start..body].copy_from_slice(&record.encode());
     buf.resize(buf.len().next_multiple_of(layout::ALIGN), 0);
 }
 
-/// Writes the payload of the only record of an empty chunk, and the zeros behind it; returns its checksum.
-fn write_ahead(chunk: &Chunk, payload: &[&[u8]]) -> Result<u32> {
-    let (file, mut crc) = (chunk.segment.log_file()?, crc32fast::Hasher::new());
-    let failed = |e: io::Error| io_error("writing", chunk, &e);
-    let mut at = u64::from(chunk.base) + layout::RECORD_BYTES as u64;
+/// Writes the payload of the record at `offset`, and the zeros behind it; returns its checksum.
+pub(crate) fn write_ahead(segment: &Segment, offset: u32, payload: &[&[u8]]) -> Result<u32> {
+    let (file, mut crc) = (segment.log_file()?, crc32fast::Hasher::new());
+    let failed = |e: io::Error| LogError::io("writing", segment.path(), offset.into(), &e);
+    let mut at = u64::from(offset) + layout::RECORD_BYTES as u64;
     for part in payload.iter().filter(|part| !part.is_empty()) {
         file.write_summed(at, part, &mut crc).map_err(failed)?;
         at += part.len() as u64;

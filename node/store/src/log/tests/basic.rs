@@ -31,7 +31,7 @@ impl Drop for Dir {
     }
 }
 
-fn dirs(name: &str) -> Vec<(Dir, LogKind)> {
+pub(super) fn dirs(name: &str) -> Vec<(Dir, LogKind)> {
     let tmp = std::env::temp_dir();
     let tmp = tmp.to_str().unwrap_or("/tmp");
     let memory = if std::path::Path::new("/dev/shm").is_dir() { "/dev/shm" } else { tmp };

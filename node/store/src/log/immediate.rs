@@ -1,0 +1,103 @@
+//! Logs that their callers write by themselves: in memory, on DAX, and into the page cache.
+//!
+//! A caller queues its records, and then writes chunks until its own is written, unless another caller does. The lock
+//! is released for each system call and each long copy. A short copy into a mapping is made under it, since that takes
+//! less time than a thread needs to wake.
+
+use std::sync::Arc;
+
+use parking_lot::MutexGuard;
+
+use super::state::{Chunk, Position, State, crc_of, write, write_ahead};
+use super::{Entry, Inner, LogError, LogKind, Result};
+
+type Locked<'a> = MutexGuard<'a, State>;
+
+impl Inner {
+    pub(super) fn append_now(&self, entries: &[Entry<'_>]) -> Result<()> {
+        let sum = |entry: &Entry<'_>| (!self.goes_ahead(entry)).then(|| crc_of(entry.payload));
+        // One entry is the usual case, and allocates nothing.
+        let first = entries.first().map(sum);
+        let others: Vec<_> = entries.iter().skip(1).map(sum).collect();
+        let mut state = self.state.lock();
+        state.admit(entries)?;
+        for ((at, entry), crc) in entries.iter().enumerate().zip(first.into_iter().chain(others)) {
+            match crc {
+                Some(crc) => state.append(entry, crc),
+                None => {
+                    self.append_ahead(&mut state, entry)?;
+                    // The lock was released.
+                    state.admit(&entries[at + 1..])?;
+                }
+            }
+        }
+        self.drain(&mut state)
+    }
+
+    /// Whether a payload is worth a write of its own: from 32 KiB on in segments of the usual length. On a file each
+    /// of its parts would be a system call.
+    fn goes_ahead(&self, entry: &Entry<'_>) -> bool {
+        self.kind != LogKind::FileEverySec
+            && entry.payload_len() as u64 >= (self.spares.segment_bytes / 512).max(128)
+    }
+
+    fn append_ahead(&self, state: &mut Locked<'_>, entry: &Entry<'_>) -> Result<()> {
+        let (segment, offset) = state.reserve(entry);
+        // The segment has a file once its opening is written.
+        self.write_upto(state, (segment.seq, 1))?;
+        let crc = MutexGuard::unlocked(state, || write_ahead(&segment, offset, entry.payload));
+        let crc = crc.map_err(|e| self.end(state, e))?;
+        // This thread writes the header too: on DAX only its own fence makes the payload durable.
+        self.write_upto(state, (segment.seq, offset))?;
+        let end = state.note_filled(crc);
+        self.write_upto(state, end)
+    }
+
+    /// Returns once everything is written that is queued now.
+    pub(super) fn drain(&self, state: &mut Locked<'_>) -> Result<()> {
+        self.write_upto(state, state.head())?;
+        self.sync_early(state);
+        Ok(())
+    }
+
+    fn write_upto(&self, state: &mut Locked<'_>, upto: Position) -> Result<()> {
+        if self.kind == LogKind::Dax {
+            // An append of nothing asks for this alone.
+            self.take_over_under(state)?;
+        }
+        while state.poison.is_none() && state.written < upto {
+            let is_ready = state.queue.front().is_some_and(|next| next.filling.is_none());
+            match (is_ready && state.inflight.is_none()).then(|| state.close_next()).flatten() {
+                Some(chunk) => self.write_chunk(state, chunk).map_err(|e| self.end(state, e))?,
+                None => self.progress.wait(state),
+            }
+        }
+        state.poison.clone().map_or(Ok(()), Err)
+    }
+
+    fn write_chunk(&self, state: &mut Locked<'_>, mut chunk: Chunk) -> Result<()> {
+        if chunk.sync {
+            self.take_over_under(state)?;
+        }
+        if self.kind == LogKind::FileEverySec || chunk.is_opening() {
+            // Readers find its entries there, and other writers wait.
+            let shared = Arc::clone(state.inflight.insert(Arc::new(chunk)));
+            MutexGuard::unlocked(state, || write(&shared, &self.spares))?;
+            state.inflight = None;
+            chunk = Arc::into_inner(shared).expect("readers copy under the lock");
+        } else {
+            write(&chunk, &self.spares)?;
+        }
+        state.wrote(&chunk, &self.spares);
+        state.reuse(chunk.buf);
+        self.progress.notify_all();
+        Ok(())
+    }
+
+    /// Ends the log over an error, and wakes the callers that wait.
+    pub(super) fn end(&self, state: &mut State, error: LogError) -> LogError {
+        state.fail(&error);
+        self.progress.notify_all();
+        error
+    }
+}
