@@ -23,7 +23,7 @@ use crate::transport::{LinkState, LinkStatus};
 const ANSWERS_WITHIN: Duration = Duration::from_millis(300);
 
 /// A connection that hears nothing for so long while an answer is due is made to speak.
-const SPEAKS_AFTER: Duration = Duration::from_millis(100);
+pub(super) const SPEAKS_AFTER: Duration = Duration::from_millis(100);
 
 /// One is given up that hears nothing while the peer answers on another so many times, and for three
 /// round trips more.
@@ -113,19 +113,13 @@ async fn attempt_once(net: Arc<Net>, link: Arc<Link>) {
 }
 
 /// What `answer` comes to, which is asked for on `connection`; None when it is not there by `due`.
-///
-/// QUIC repeats what was lost at intervals that double (RFC 9002, section 6.2): after some seconds
-/// without a way it would notice seconds late that there is one again. What is new is sent at once,
-/// unless as much is on its way as may be: then a new connection is sooner there, and is made once the
-/// peer, whose `answers` on all connections are counted, is there again.
 pub(super) async fn by<T>(
     due: Instant,
     connection: &Connection,
     answers: &AtomicU64,
     answer: impl Future<Output = T>,
 ) -> Option<T> {
-    let (mut answer, mut heard) = (pin!(answer), None);
-    let (mut answered, mut doubts) = (answers.load(Ordering::Relaxed), 0);
+    let (mut answer, mut silence) = (pin!(answer), Silence::default());
     loop {
         let next = Instant::now() + SPEAKS_AFTER;
         if let Ok(answer) = time::timeout_at(next.min(due), &mut answer).await {
@@ -134,12 +128,32 @@ pub(super) async fn by<T>(
         if next >= due {
             return None;
         }
-        let received = connection.stats().udp_rx.datagrams;
-        let is_silent = heard.replace(received).is_none_or(|before| before == received);
-        let before = std::mem::replace(&mut answered, answers.load(Ordering::Relaxed));
-        doubts = if is_silent { doubts + u32::from(answered != before) } else { 0 };
+        silence.look(connection, answers);
+    }
+}
+
+/// Watches a connection on which an answer is due.
+///
+/// QUIC repeats what was lost at intervals that double (RFC 9002, section 6.2): after some seconds
+/// without a way it would notice seconds late that there is one again. New data are sent at once,
+/// unless as much is on its way as may be. Then a new connection is sooner there, and is made once the
+/// peer is there again.
+#[derive(Default)]
+pub(super) struct Silence {
+    /// Datagrams on this connection, and the peer's answers on all, at the last look.
+    before: Option<(u64, u64)>,
+    doubts: u32,
+}
+
+impl Silence {
+    /// To be called every [`SPEAKS_AFTER`].
+    pub fn look(&mut self, connection: &Connection, answers: &AtomicU64) {
+        let now = (connection.stats().udp_rx.datagrams, answers.load(Ordering::Relaxed));
+        let before = self.before.replace(now).unwrap_or(now);
+        let is_silent = before.0 == now.0;
+        self.doubts = if is_silent { self.doubts + u32::from(before.1 != now.1) } else { 0 };
         let far = (connection.rtt() * 3).div_duration_f32(SPEAKS_AFTER) as u32;
-        if doubts >= DOUBTS_MAX + far {
+        if self.doubts >= DOUBTS_MAX + far {
             connection.close(close_code::REPLACED, b"the peer answers on others");
         } else if is_silent {
             speak(connection);
@@ -261,10 +275,11 @@ impl Link {
         }
     }
 
-    /// How many connections it had before the one in use, if there is one.
-    pub fn generation(&self) -> Option<u64> {
+    /// The id of the connection in use, if there is one, and how many came before it.
+    pub fn in_use(&self) -> Option<(usize, u64)> {
         let inner = self.inner.lock();
-        matches!(inner.state, State::Up(_)).then_some(inner.status.reconnects)
+        let State::Up(connection) = &inner.state else { return None };
+        Some((connection.stable_id(), inner.status.reconnects))
     }
 
     /// The connection in use, if it leads to another address than `from`.

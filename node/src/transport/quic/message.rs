@@ -1,12 +1,14 @@
 //! A message on a stream: its envelope, what follows it, and nothing more.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use cairn_protocol::cluster::wire::WireError;
 use cairn_protocol::cluster::{Envelope, EnvelopeError, envelope};
 use quinn::{Chunk, ReadError, RecvStream, SendStream, VarInt, WriteError};
 
 /// How many bytes are believed before they have arrived.
 const RESERVE_BYTES_MAX: usize = 64 << 10;
+/// Beyond that, so many times what has arrived. Each growth copies the buffer.
+const GROWTH: usize = 32;
 /// The most that is taken from a stream at once.
 const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// With this code a stream ends that somebody gave up.
@@ -39,7 +41,7 @@ impl From<ReadError> for ReadMessageError {
     }
 }
 
-/// The receiving end of a stream that carries one message.
+/// The receiving end of a stream.
 pub(super) struct Inbox {
     stream: RecvStream,
     /// What has arrived and was not taken yet.
@@ -67,27 +69,38 @@ impl Inbox {
         Ok(body)
     }
 
-    /// Up to `wanted` bytes, fewer only at the end of the stream. What arrived in one piece is not
-    /// copied, and room is made only as bytes arrive.
-    async fn take(&mut self, wanted: usize) -> Result<Bytes, ReadMessageError> {
-        while self.arrived.is_empty() && wanted > 0 {
+    /// Waits for the next byte; false at the end of the stream.
+    pub async fn has_more(&mut self) -> Result<bool, ReadError> {
+        while self.arrived.is_empty() {
             match self.next().await? {
                 Some(bytes) => self.arrived = bytes,
-                None => return Ok(Bytes::new()),
+                None => return Ok(false),
             }
+        }
+        Ok(true)
+    }
+
+    /// Up to `wanted` bytes, fewer only at the end of the stream. Bytes that arrived in one piece are not
+    /// copied, and room is made only as bytes arrive.
+    pub async fn take(&mut self, wanted: usize) -> Result<Bytes, ReadMessageError> {
+        if wanted == 0 || !self.has_more().await? {
+            return Ok(Bytes::new());
         }
         if self.arrived.len() >= wanted {
             return Ok(self.arrived.split_to(wanted));
         }
-        let mut whole = BytesMut::with_capacity(wanted.min(RESERVE_BYTES_MAX));
+        let mut whole = Vec::with_capacity(wanted.min(RESERVE_BYTES_MAX));
         whole.extend_from_slice(&std::mem::take(&mut self.arrived));
         while whole.len() < wanted {
             let Some(mut bytes) = self.next().await? else { break };
             let fits = bytes.len().min(wanted - whole.len());
+            if whole.len() + fits > whole.capacity() {
+                whole.reserve_exact(wanted.min((whole.len() + fits) * GROWTH) - whole.len());
+            }
             whole.extend_from_slice(&bytes.split_to(fits));
             self.arrived = bytes;
         }
-        Ok(whole.freeze())
+        Ok(whole.into())
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, ReadError> {

@@ -1,7 +1,8 @@
 //! The real transport: QUIC, with TLS on both sides.
 //!
 //! Between two nodes there is a connection for each [`Class`], made by the first call; both sides
-//! ask over it, a stream for each request and its reply. The first stream carries Hellos: only the
+//! ask over it, a stream for each request and its reply; short calls for replication share one. The first stream
+//! carries Hellos: only the
 //! answer proves that the peer has accepted this node, since a handshake ends for the one who dials
 //! before the other has judged its certificate.
 //!
@@ -16,7 +17,8 @@
 //! - `dial`: making a connection, the Hello of the one who makes it
 //! - `gate`: who may begin to make one to this node
 //! - `serve`: those that others make, and the requests that arrive on any
-//! - `shortcut`: short appends, which the thread that serves clients carries by itself
+//! - `trunk`: the stream that short calls share
+//! - `shortcut`: short calls, which the thread that serves clients carries by itself
 //! - `beats`: one heartbeat for all groups
 
 mod beats;
@@ -27,6 +29,7 @@ mod message;
 mod serve;
 mod shortcut;
 mod socket;
+mod trunk;
 mod udp;
 
 use std::collections::{BTreeMap, HashMap};
@@ -41,7 +44,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_protocol::cluster::message::{Hello, Refused, RefusedCode};
 use cairn_protocol::cluster::wire::{self, Stamp, WireError};
-use cairn_protocol::cluster::{Kind, Reply, Request, envelope};
+use cairn_protocol::cluster::{Envelope, Kind, Reply, Request, envelope};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
 use quinn::{Connection, Endpoint, VarInt};
@@ -56,8 +59,9 @@ use self::gate::Gate;
 use self::link::Link;
 use self::message::{Inbox, Outbox, ReadMessageError};
 pub use self::shortcut::take_shortcuts;
-use self::shortcut::{Shortcut, Shortcuts, Unanswered};
+use self::shortcut::{Shortcut, Shortcuts};
 use self::socket::Setup;
+use self::trunk::Trunk;
 use super::tls::{self, Identity, IdentityError};
 use super::{
     BoxFuture, CLASSES, Call, CallError, Class, Handler, Incoming, PeerStatus, RefusedCounts,
@@ -342,6 +346,8 @@ struct Net {
     names: Mutex<HashMap<String, Vec<SocketAddr>>>,
     /// The newest connection of each class that each peer has made to this node.
     guests: Mutex<HashMap<(NodeId, Class), Guest>>,
+    /// By the ids of their connections.
+    trunks: Mutex<BTreeMap<usize, Arc<Trunk>>>,
     refused: Mutex<RefusedCounts>,
     /// The refusal that was logged last.
     warned: Mutex<Option<Warned>>,
@@ -475,6 +481,7 @@ impl QuicTransport {
             peers: Mutex::default(),
             names: Mutex::default(),
             guests: Mutex::default(),
+            trunks: Mutex::default(),
             refused: Mutex::default(),
             warned: Mutex::default(),
             request_ids: AtomicU64::new(0),
@@ -588,6 +595,18 @@ impl Net {
         self.peers.lock().get(&node).cloned()
     }
 
+    fn trunk(&self, connection_id: usize) -> Option<Arc<Trunk>> {
+        self.trunks.lock().get(&connection_id).cloned()
+    }
+
+    /// The trunk that this thread's short calls of a class take, if there is one.
+    fn trunk_to(self: &Arc<Self>, peer: &Arc<Peer>, class: Class) -> Option<Arc<Trunk>> {
+        let (connection_id, generation) = peer.links[class.index()].in_use()?;
+        let of_link = self.trunk(connection_id)?;
+        shortcut::to(self, peer, generation)
+            .or_else(|| of_link.connection.close_reason().is_none().then_some(of_link))
+    }
+
     fn count(&self, change: impl FnOnce(&mut RefusedCounts)) {
         change(&mut self.refused.lock());
     }
@@ -654,18 +673,34 @@ impl Net {
         let stamp = self.stamp(to, shard);
         let question = Question::new(stamp, &request)?;
         let ticket = link.enter(&self.limits, question.len_bytes).ok_or(CallError::Full { to })?;
-        let due = Instant::now() + deadline;
+        let is_short = question.len_bytes <= trunk::MESSAGE_BYTES;
+        let outcome = match is_short.then(|| self.trunk_to(peer, class)).flatten() {
+            Some(trunk) => {
+                let reply = trunk.ask(&question, deadline).await;
+                reply.and_then(|(envelope, body)| self.decode(&question, &envelope, body))
+            }
+            None => self.ask_by_lane(peer, class, question, deadline).await,
+        };
+        ticket.finish(&outcome);
+        if outcome.is_ok() {
+            peer.answers.fetch_add(1, Ordering::Relaxed);
+        }
+        outcome.map(|(reply, _)| reply)
+    }
+
+    /// Has the lane connect if need be, and ask on a new stream.
+    async fn ask_by_lane(
+        self: &Arc<Self>,
+        peer: &Arc<Peer>,
+        class: Class,
+        question: Question,
+        deadline: Duration,
+    ) -> Result<(Reply, usize), CallError> {
+        let (to, due) = (peer.node(), Instant::now() + deadline);
         let (net, asked) = (self.clone(), peer.clone());
-        let is_short =
-            question.kind == Kind::Append && question.len_bytes <= shortcut::APPEND_BYTES;
-        let shortcut = is_short.then(|| shortcut::to(self, peer)).flatten();
-        let on_shortcut = shortcut.as_ref().map(|_| Unanswered::new(peer));
         let asking = async move {
             let link = &asked.links[class.index()];
-            let waited = match shortcut {
-                Some(shortcut) => Ok(Ok(shortcut)),
-                None => time::timeout_at(due, link::connection(&net, link)).await,
-            };
+            let waited = time::timeout_at(due, link::connection(&net, link)).await;
             let connection = waited.unwrap_or_else(|_| {
                 let why = format!("no connection within {} ms", deadline.as_millis());
                 Err(unreachable(to, why))
@@ -674,19 +709,10 @@ impl Net {
             let late = CallError::Timeout { to, after: deadline };
             link::by(due, &connection, &asked.answers, answer).await.unwrap_or(Err(late))
         };
-        let task = match on_shortcut {
-            Some(_) => tokio::spawn(asking),
-            None => self.lane(class).runtime.spawn(asking),
-        };
+        let task = self.lane(class).runtime.spawn(asking);
         let _guard = AbortOnDrop(task.abort_handle());
         let stopped = |_| Err(CallError::Broken { to, why: "this node stops".to_owned() });
-        let outcome = task.await.unwrap_or_else(stopped);
-        ticket.finish(&outcome);
-        if outcome.is_ok() {
-            peer.answers.fetch_add(1, Ordering::Relaxed);
-            on_shortcut.into_iter().for_each(Unanswered::note_answered);
-        }
-        outcome.map(|(reply, _)| reply)
+        task.await.unwrap_or_else(stopped)
     }
 
     /// Sends a request over a proven connection; returns the reply and its bytes' number.
@@ -694,11 +720,11 @@ impl Net {
         &self,
         connection: &Connection,
         to: NodeId,
-        question: Question,
+        mut question: Question,
     ) -> Result<(Reply, usize), CallError> {
         let (send, receive) =
             connection.open_bi().await.map_err(|error| unreachable(to, dial::why(&error)))?;
-        let Question { stamp, kind, pieces, .. } = question;
+        let pieces = std::mem::take(&mut question.pieces);
         let (mut outbox, mut inbox) = (Outbox::new(send), Inbox::new(receive));
         if let Err(quinn::WriteError::ConnectionLost(error)) = outbox.send(pieces).await {
             return Err(CallError::Broken { to, why: dial::why(&error) });
@@ -713,9 +739,20 @@ impl Net {
         };
         let envelope = inbox.envelope().await.map_err(bad)?;
         let body = inbox.body(&envelope).await.map_err(bad)?;
+        self.decode(&question, &envelope, body)
+    }
+
+    /// Reads and judges the reply to a question; returns it and its bytes' number.
+    fn decode(
+        &self,
+        question: &Question,
+        envelope: &Envelope,
+        body: Bytes,
+    ) -> Result<(Reply, usize), CallError> {
+        let (stamp, kind, to) = (question.stamp, question.kind, question.stamp.to);
         let len_bytes = envelope::BYTES + body.len();
         let checked = envelope.check_way(self.cluster(), to, self.node).map_err(WireError::from);
-        let reply = checked.and_then(|()| wire::decode_reply(&envelope, kind, body));
+        let reply = checked.and_then(|()| wire::decode_reply(envelope, kind, body));
         match reply {
             Ok(Reply::Refused(refused)) => Err(CallError::Refused { to, refused }),
             Ok(_) if envelope.request_id != stamp.request_id => {

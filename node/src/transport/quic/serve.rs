@@ -1,17 +1,20 @@
 //! Connections that others make, and the requests that arrive on any.
 
 use std::net::IpAddr;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_protocol::cluster::Envelope;
+use futures_util::FutureExt;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time;
 
 use super::gate::Entry;
 use super::link::close_if_dead;
+use super::trunk::{self, OpenTrunk, Trunk};
 use super::{
     Class, Guest, Hello, Inbox, Incoming, Kind, Net, NodeId, Outbox, Peer, ReadMessageError,
     Refused, RefusedCode, Reply, Request, ShardId, Stamp, WireError, beats, close_code, dial,
@@ -253,17 +256,29 @@ pub(super) async fn serve(
     let session = Arc::new(Session {
         node,
         bytes: Semaphore::new(net.limits.calls_bytes_max),
+        calls: Arc::new(Semaphore::new(net.limits.calls_max as usize)),
         net: net.clone(),
     });
     let runtime = &net.lane(class.unwrap_or(Class::Replication)).runtime;
-    let error = loop {
-        match connection.accept_bi().await {
-            Ok((send, receive)) => {
-                runtime.spawn(session.clone().answer(send, receive));
-            }
-            Err(error) => break error,
+    let has_trunk = class.is_none_or(|class| class == Class::Replication);
+    let open = has_trunk.then(|| OpenTrunk::new(&net, node, &connection)).flatten();
+    let accept_calls = async {
+        while let Ok((send, receive)) = connection.accept_bi().await {
+            runtime.spawn(session.clone().answer(send, receive));
         }
     };
+    let accept_trunk = async {
+        while let Some(open) = &open
+            && let Ok(stream) = connection.accept_uni().await
+        {
+            tokio::spawn(session.clone().listen(Arc::clone(&open.trunk), Inbox::new(stream)));
+        }
+    };
+    futures_util::join!(accept_calls, accept_trunk);
+    let error = connection.closed().await;
+    // Replies that came before the end reach their calls first.
+    tokio::task::yield_now().await;
+    drop(open);
     let Some(class) = class else { return };
     let mut guests = net.guests.lock();
     let is_guest = |guest: &Guest| guest.connection.stable_id() == connection.stable_id();
@@ -283,9 +298,76 @@ struct Session {
     /// Places for the bytes of requests that are being read, handled or answered. (How many those
     /// may be, QUIC sees to: a stream counts until it is answered, also if its asker gave up.)
     bytes: Semaphore,
+    /// Places for the requests that came by the trunk.
+    calls: Arc<Semaphore>,
 }
 
 impl Session {
+    /// Takes the messages of the peer's trunk, or a long reply.
+    async fn listen(self: Arc<Self>, trunk: Arc<Trunk>, mut inbox: Inbox) {
+        if let Err(ReadMessageError::Wire(error)) = self.take_all(&trunk, &mut inbox).await {
+            // The start of the next message is unknown.
+            trunk.connection.close(close_code::REFUSED, self.net.refuse(&error).text.as_bytes());
+        }
+    }
+
+    async fn take_all(
+        self: &Arc<Self>,
+        trunk: &Arc<Trunk>,
+        inbox: &mut Inbox,
+    ) -> Result<(), ReadMessageError> {
+        while inbox.has_more().await? {
+            let envelope = inbox.envelope().await?;
+            let Envelope { kind, is_reply, .. } = envelope;
+            let is_long = !trunk::is_short(&envelope);
+            if kind == Kind::Hello || is_long && !is_reply {
+                return Err(WireError::Unexpected { kind, is_reply }.into());
+            }
+            if is_long && !trunk.awaits(&envelope) {
+                break;
+            }
+            let body = inbox.take(envelope.body_len()).await?;
+            match is_reply {
+                true => trunk.complete(envelope, body),
+                false => self.begin(trunk, &envelope, body),
+            }
+        }
+        Ok(())
+    }
+
+    /// Has a request of the trunk answered. It never waits for a place, since replies come behind it.
+    fn begin(self: &Arc<Self>, trunk: &Arc<Trunk>, envelope: &Envelope, body: Bytes) {
+        let (net, cluster) = (&self.net, self.net.cluster());
+        let stamp = Stamp { to: self.node, ..Stamp::answering(envelope, cluster, net.node) };
+        let refuse = |refused| trunk.send(&encode(&stamp, Reply::Refused(refused)));
+        let checked = envelope.check_way(cluster, self.node, net.node).map_err(WireError::from);
+        let request = match checked.and_then(|()| wire::decode_request(envelope, body)) {
+            Ok(request) => request,
+            Err(error) => return refuse(net.refuse(&error)),
+        };
+        let Ok(place) = Arc::clone(&self.calls).try_acquire_owned() else {
+            net.count(|refused| refused.busy += 1);
+            return refuse(refused(RefusedCode::Busy, "too many of its requests are unanswered"));
+        };
+        let (this, trunk, answering) = (Arc::clone(self), Arc::clone(trunk), Answering::new(net));
+        tokio::spawn(async move {
+            let _held = (place, answering);
+            let handled = AssertUnwindSafe(this.handle(stamp.shard, request)).catch_unwind().await;
+            let failed = |_| Err(refused(RefusedCode::Failed, "failed inside; see the node's log"));
+            let pieces =
+                encode(&stamp, handled.unwrap_or_else(failed).unwrap_or_else(Reply::Refused));
+            let len_bytes: usize = pieces.iter().map(Bytes::len).sum();
+            if len_bytes <= trunk::MESSAGE_BYTES && !this.net.is_closed() {
+                trunk.send(&pieces);
+            } else if let Some(mut sent) = trunk.send_apart(pieces).await
+                && this.net.is_closed()
+            {
+                // A node that stops waits for this.
+                sent.delivered().await;
+            }
+        });
+    }
+
     /// Reads the request on a stream, has it answered, and sends the reply.
     async fn answer(self: Arc<Self>, send: SendStream, receive: RecvStream) {
         let (mut outbox, mut inbox) = (Outbox::new(send), Inbox::new(receive));

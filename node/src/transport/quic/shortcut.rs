@@ -1,8 +1,8 @@
-//! Connections on which the thread that serves clients sends short appends, and reads their replies, by itself.
+//! Connections on which the thread that serves clients sends short calls, and reads their replies, by itself.
 //!
-//! By the lane such a write would go from thread to thread and back, and each of these steps takes longer than a short
-//! message does. A shortcut has no class, so its peer only answers on it, and any build takes it. It is used only
-//! while the link of the class is up, and the link is used whenever there is no shortcut.
+//! By the lane such a call would go from thread to thread and back, and each of these steps takes longer than a short
+//! message does. A shortcut has no class, so its peer only answers on it. It is used only while the link for
+//! replication has a trunk, and that trunk is used whenever there is no shortcut.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -13,16 +13,14 @@ use quinn::{Connection, Endpoint};
 use tokio::time::{self, Instant};
 
 use super::socket::{self, Setup};
-use super::{Class, Net, Peer, close_code, dial};
-
-/// The longest append that takes a shortcut. The lane encrypts longer ones while clients are served.
-pub(super) const APPEND_BYTES: usize = 16 << 10;
+use super::trunk::Trunk;
+use super::{Net, Peer, close_code, dial, serve};
 
 thread_local! {
     static IS_OFFERED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Has the appends that this thread asks for take shortcuts, which its tokio runtime drives. For one thread of a node.
+/// Has the short calls of this thread take shortcuts, which its tokio runtime drives. For one thread of a node.
 pub fn take_shortcuts() {
     IS_OFFERED.set(true);
 }
@@ -72,35 +70,16 @@ impl Shortcut {
     }
 }
 
-/// A call on a shortcut. Unless it is answered, the shortcut is closed: its peer may be gone, or its thread held up.
-pub(super) struct Unanswered<'p>(Option<&'p Peer>);
-
-impl<'p> Unanswered<'p> {
-    pub(super) fn new(peer: &'p Peer) -> Unanswered<'p> {
-        Unanswered(Some(peer))
-    }
-
-    pub(super) fn note_answered(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for Unanswered<'_> {
-    fn drop(&mut self) {
-        self.0.inspect(|peer| peer.shortcut.lock().close());
-    }
-}
-
-/// The shortcut to `peer`, if this thread takes shortcuts and there is one. Else one may be begun.
-pub(super) fn to(net: &Arc<Net>, peer: &Arc<Peer>) -> Option<Connection> {
+/// The shortcut to `peer`, whose link is in that `generation`, if this thread takes shortcuts and there is one that
+/// answers. Else one may be begun.
+pub(super) fn to(net: &Arc<Net>, peer: &Arc<Peer>, generation: u64) -> Option<Arc<Trunk>> {
     if !IS_OFFERED.get() {
         return None;
     }
-    let generation = peer.links[Class::Replication.index()].generation()?;
     let mut shortcut = peer.shortcut.lock();
     match &shortcut.open {
         Some((open, made_in)) if *made_in == generation && open.close_reason().is_none() => {
-            return Some(open.clone());
+            return net.trunk(open.stable_id()).filter(|trunk| !trunk.is_late());
         }
         _ => shortcut.close(),
     }
@@ -112,12 +91,13 @@ pub(super) fn to(net: &Arc<Net>, peer: &Arc<Peer>) -> Option<Connection> {
     None
 }
 
-/// Nobody is told of a failure: the link carries the appends as before.
+/// Nobody is told of a failure: the link carries the calls as before.
 async fn make(net: Arc<Net>, peer: Arc<Peer>, generation: u64) {
     let places = peer.places();
     let endpoint = net.shortcuts.endpoint(&net);
     let dialled = dial::dial_from(&net, endpoint, Some(peer.node()), &places, None);
     if let Ok(Ok((connection, _))) = time::timeout(net.limits.connect_timeout, dialled).await {
-        peer.shortcut.lock().open = Some((connection, generation));
+        peer.shortcut.lock().open = Some((connection.clone(), generation));
+        serve::serve(Arc::clone(&net), peer.node(), None, connection).await;
     }
 }

@@ -27,6 +27,8 @@ const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 /// So many packets a peer may take without a word: its reply, which comes soon, acknowledges them too.
 const UNACKED_PACKETS: u32 = 10;
+/// The peer's trunk, and long replies to what came by ours.
+const ONE_WAY_STREAMS: u32 = 256;
 /// Handshakes that may wait for us to look at them.
 const INCOMING_MAX: usize = 256;
 /// What may be kept of their packets meanwhile.
@@ -111,7 +113,7 @@ fn transport_config(limits: &Limits) -> TransportConfig {
         .keep_alive_interval(Some(limits.keep_alive))
         .max_idle_timeout(IdleTimeout::try_from(limits.idle_timeout).ok())
         .max_concurrent_bidi_streams(VarInt::from_u32(limits.calls_max))
-        .max_concurrent_uni_streams(VarInt::from_u32(0))
+        .max_concurrent_uni_streams(VarInt::from_u32(ONE_WAY_STREAMS))
         .datagram_receive_buffer_size(None)
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
@@ -122,11 +124,11 @@ fn transport_config(limits: &Limits) -> TransportConfig {
 /// A UDP socket with buffers as large as the kernel allows.
 pub(super) fn bind(address: SocketAddr) -> Result<UdpSocket, NetError> {
     let socket = open(address).map_err(|source| NetError::Bind { address, source })?;
-    enlarge_buffers(&socket);
+    warn_of_small_buffers(&socket);
     Ok(socket.into())
 }
 
-/// A UDP socket with the usual buffers.
+/// The same, without a warning if they are small.
 pub(super) fn open(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
@@ -134,6 +136,7 @@ pub(super) fn open(address: SocketAddr) -> io::Result<Socket> {
     }
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
+    enlarge_buffers(&socket);
     Ok(socket)
 }
 
@@ -146,6 +149,9 @@ fn enlarge_buffers(socket: &Socket) {
     if sockopt::set_socket_send_buffer_size_force(socket, UDP_BUFFER_BYTES).is_err() {
         let _ = socket.set_send_buffer_size(UDP_BUFFER_BYTES);
     }
+}
+
+fn warn_of_small_buffers(socket: &Socket) {
     // The kernel answers with twice what it was asked for: half is for its own books.
     let received = socket.recv_buffer_size().unwrap_or(0) / 2;
     let sent = socket.send_buffer_size().unwrap_or(0) / 2;

@@ -293,8 +293,9 @@ fn short_appends_need_no_lane_and_follow_a_peer_that_starts_anew() {
         let start = Instant::now();
         loop {
             let is_answered = append().await.is_ok();
-            match shortcut::to(&a.net, &peer).filter(|_| is_answered) {
-                Some(shortcut) => return shortcut,
+            let link = peer.links[0].in_use().filter(|_| is_answered);
+            match link.and_then(|(_, generation)| shortcut::to(&a.net, &peer, generation)) {
+                Some(shortcut) => return shortcut.connection.clone(),
                 None => assert!(start.elapsed() < DEADLINE, "late: there is no shortcut"),
             }
             time::sleep(Duration::from_millis(5)).await;
@@ -368,3 +369,4 @@ fn closing_tells_the_peers_and_frees_the_port() {
 
 mod faults;
 mod hostile;
+mod trunks;

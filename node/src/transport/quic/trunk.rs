@@ -1,0 +1,226 @@
+//! All short requests and replies that a node has for a peer share one stream, which lasts as long as its connection.
+//! Those of one turn of a thread leave in one write. A call thus needs no stream, task or timer of its own.
+//!
+//! The stream goes one way, and the peer has its own. A reply names its request, so none waits for a slower one. A long
+//! reply gets another such stream. Older builds allow no streams that go one way, and so get no trunk.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_protocol::cluster::{Envelope, envelope};
+use futures_util::FutureExt;
+use parking_lot::{Mutex, MutexGuard};
+use quinn::{Connection, SendStream};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{self, Instant};
+
+use super::link::{SPEAKS_AFTER, Silence};
+use super::{AbortOnDrop, CallError, Net, NodeId, Outbox, Question, close_code, dial, unreachable};
+
+/// The longest message on a trunk. Others would wait behind a longer one.
+pub(super) const MESSAGE_BYTES: usize = 32 << 10;
+/// A connection is closed if its peer leaves so much unread.
+const UNSENT_BYTES_MAX: usize = 64 << 20;
+
+/// Whether a message may travel on a trunk.
+pub(super) fn is_short(envelope: &Envelope) -> bool {
+    envelope::BYTES + envelope.body_len() <= MESSAGE_BYTES
+}
+
+/// The sending end, and the calls that wait for their replies.
+pub(super) struct Trunk {
+    pub connection: Connection,
+    to: NodeId,
+    state: Mutex<State>,
+    has_unsent: Notify,
+    has_earlier_deadline: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    unsent: Vec<u8>,
+    /// By request id.
+    calls: BTreeMap<u64, Waiting>,
+    /// When deadlines are checked next; None while no call waits.
+    next_check: Option<Instant>,
+    /// A call has timed out, and no reply has come since.
+    is_late: bool,
+    has_ended: bool,
+}
+
+struct Waiting {
+    due: Instant,
+    /// Gets None when the call times out.
+    reply: oneshot::Sender<Option<(Envelope, Bytes)>>,
+}
+
+/// A trunk in use. Dropping it breaks the calls that wait, also when their runtime ends.
+pub(super) struct OpenTrunk {
+    pub trunk: Arc<Trunk>,
+    net: Arc<Net>,
+    _tasks: [AbortOnDrop; 2],
+}
+
+impl OpenTrunk {
+    /// Opens the trunk of a connection on this thread's runtime, if the peer allows one.
+    pub fn new(net: &Arc<Net>, to: NodeId, connection: &Connection) -> Option<OpenTrunk> {
+        let stream = connection.open_uni().now_or_never()?.ok()?;
+        let (state, has_unsent, has_earlier_deadline) = Default::default();
+        let connection = connection.clone();
+        let trunk = Arc::new(Trunk { connection, to, state, has_unsent, has_earlier_deadline });
+        let tasks = [
+            tokio::spawn(Arc::clone(&trunk).keep_writing(stream)),
+            tokio::spawn(Arc::clone(&trunk).keep_deadlines(Arc::clone(net))),
+        ];
+        net.trunks.lock().insert(trunk.connection.stable_id(), Arc::clone(&trunk));
+        let _tasks = tasks.map(|task| AbortOnDrop(task.abort_handle()));
+        Some(OpenTrunk { trunk, net: Arc::clone(net), _tasks })
+    }
+}
+
+impl Drop for OpenTrunk {
+    fn drop(&mut self) {
+        self.net.trunks.lock().remove(&self.trunk.connection.stable_id());
+        let ended = State { has_ended: true, ..State::default() };
+        let before = std::mem::replace(&mut *self.trunk.state.lock(), ended);
+        // Callers are woken without the lock.
+        drop(before);
+    }
+}
+
+/// Forgets a call when its caller gives up.
+struct Asked<'t>(&'t Trunk, u64);
+
+impl Drop for Asked<'_> {
+    fn drop(&mut self) {
+        let _call = self.0.state.lock().calls.remove(&self.1);
+    }
+}
+
+impl Trunk {
+    /// Whether a call has timed out, and no reply has come since.
+    pub fn is_late(&self) -> bool {
+        self.state.lock().is_late
+    }
+
+    /// Sends a short request, and returns the reply as it came. Any executor may poll it.
+    pub async fn ask(
+        &self,
+        question: &Question,
+        deadline: Duration,
+    ) -> Result<(Envelope, Bytes), CallError> {
+        let (to, id, due) = (self.to, question.stamp.request_id, Instant::now() + deadline);
+        let (reply, replied) = oneshot::channel();
+        {
+            let mut state = self.state.lock();
+            if state.has_ended {
+                return Err(unreachable(to, self.why_ended()));
+            }
+            state.calls.insert(id, Waiting { due, reply });
+            if state.next_check.is_none_or(|next| due < next) {
+                state.next_check = Some(due);
+                self.has_earlier_deadline.notify_one();
+            }
+            self.queue(state, &question.pieces);
+        }
+        let _asked = Asked(self, id);
+        match replied.await {
+            Ok(reply) => reply.ok_or(CallError::Timeout { to, after: deadline }),
+            Err(_) => Err(CallError::Broken { to, why: self.why_ended() }),
+        }
+    }
+
+    fn why_ended(&self) -> String {
+        let reason = self.connection.close_reason();
+        reason.map_or_else(|| "this node stops".to_owned(), |reason| dial::why(&reason))
+    }
+
+    /// Whether a call waits for that reply.
+    pub fn awaits(&self, reply: &Envelope) -> bool {
+        let mut state = self.state.lock();
+        state.is_late = false;
+        state.calls.contains_key(&reply.request_id)
+    }
+
+    /// Gives a reply to its call.
+    pub fn complete(&self, envelope: Envelope, body: Bytes) {
+        let mut state = self.state.lock();
+        state.is_late = false;
+        let call = state.calls.remove(&envelope.request_id);
+        drop(state);
+        if let Some(call) = call {
+            // The caller may just have given up.
+            let _ = call.reply.send(Some((envelope, body)));
+        }
+    }
+
+    /// Sends a short reply.
+    pub fn send(&self, pieces: &[Bytes]) {
+        self.queue(self.state.lock(), pieces);
+    }
+
+    /// Sends a reply on a stream of its own; None if the peer has gone, or does not want it.
+    pub async fn send_apart(&self, pieces: Vec<Bytes>) -> Option<Outbox> {
+        let mut outbox = Outbox::new(self.connection.open_uni().await.ok()?);
+        outbox.send(pieces).await.ok().map(|()| outbox)
+    }
+
+    fn queue(&self, mut state: MutexGuard<'_, State>, pieces: &[Bytes]) {
+        let before_bytes = state.unsent.len();
+        if before_bytes > UNSENT_BYTES_MAX {
+            drop(state);
+            return self.connection.close(close_code::REFUSED, b"the peer does not read");
+        }
+        pieces.iter().for_each(|piece| state.unsent.extend_from_slice(piece));
+        drop(state);
+        if before_bytes == 0 {
+            self.has_unsent.notify_one();
+        }
+    }
+
+    /// The first message wakes this task, so it runs after all tasks that were ready then.
+    async fn keep_writing(self: Arc<Self>, mut stream: SendStream) {
+        loop {
+            self.has_unsent.notified().await;
+            let unsent = std::mem::take(&mut self.state.lock().unsent);
+            if stream.write_chunk(unsent.into()).await.is_err() {
+                break;
+            }
+        }
+        if self.connection.close_reason().is_none() {
+            self.connection.close(close_code::REFUSED, b"the peer does not read");
+        }
+    }
+
+    async fn keep_deadlines(self: Arc<Self>, net: Arc<Net>) {
+        loop {
+            self.has_earlier_deadline.notified().await;
+            let (mut silence, mut next_look) = (Silence::default(), Instant::now() + SPEAKS_AFTER);
+            while let Some(next) = self.end_overdue(next_look) {
+                if Instant::now() >= next_look {
+                    next_look = Instant::now() + SPEAKS_AFTER;
+                    net.peer(self.to).inspect(|peer| silence.look(&self.connection, &peer.answers));
+                }
+                // Both outcomes lead to another check.
+                let _ = time::timeout_at(next, self.has_earlier_deadline.notified()).await;
+            }
+        }
+    }
+
+    /// Ends the calls that have timed out. Returns when to check again, by `latest`, if others wait.
+    fn end_overdue(&self, latest: Instant) -> Option<Instant> {
+        let (now, mut state) = (Instant::now(), self.state.lock());
+        let overdue: Vec<_> = state.calls.extract_if(.., |_, call| call.due <= now).collect();
+        let next = state.calls.values().map(|call| call.due.min(latest)).min();
+        state.next_check = next;
+        state.is_late |= !overdue.is_empty();
+        drop(state);
+        for (_, call) in overdue {
+            // The caller may just have given up.
+            let _ = call.reply.send(None);
+        }
+        next
+    }
+}
