@@ -4,7 +4,8 @@
 //! the log, [`state_machine`] of the engine, [`network`] and [`messages`] of the other members.
 //! [`runtime`] runs its tasks. [`lease`] is what reads know of who leads, [`quorum_check`] whether
 //! anybody answers a leader, [`clock_sync`] what time it is for all, [`timeouts`] how long members
-//! wait for each other. A group of one has its entries agreed by [`alone`]. [`snapshot`] sends a whole pool to a member that was away for too long.
+//! wait for each other, [`pacing`] when an append is sent.
+//! A group of one has its entries agreed by [`alone`]. [`snapshot`] sends a whole pool to a member that was away for too long.
 
 pub(crate) mod alone;
 pub(crate) mod clock_sync;
@@ -13,6 +14,7 @@ pub(crate) mod lease;
 pub mod log_store;
 pub(crate) mod messages;
 pub(crate) mod network;
+pub(crate) mod pacing;
 pub(crate) mod quorum_check;
 pub(crate) mod responder;
 pub mod runtime;

@@ -23,11 +23,12 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::type_config::TypeConfigExt;
 use openraft::{BasicNode, OptionalSend};
+use parking_lot::Mutex;
 
 use super::consensus::Raft;
 use super::messages::Unreadable;
+use super::pacing::{self, Pace, Pacing};
 use super::quorum_check::QuorumCheck;
 use super::snapshot::send;
 use super::state_machine::{GroupSnapshot, SnapshotData};
@@ -36,10 +37,6 @@ use super::types::{RaftVote, TypeConfig};
 use crate::raft::messages;
 use crate::raft::runtime;
 use crate::transport::{Call, CallError, Class, SharedTransport, refused};
-
-/// How long what is agreed waits for an entry to tell it with. Followers apply it so much later when
-/// no more writes come; a leader that has one client spends two messages a write, not four.
-const COMMIT_WAIT: Duration = Duration::from_millis(2);
 
 /// How long openraft leaves a member alone that could not be reached, in milliseconds: one that is
 /// started anew is soon in step again. (While it tries, it purges nothing of the log.)
@@ -60,6 +57,7 @@ pub struct Network {
     shard: ShardId,
     transport: SharedTransport,
     quorum: Arc<QuorumCheck>,
+    pacing: Arc<Pacing>,
     timeouts: Timeouts,
 }
 
@@ -70,9 +68,10 @@ impl Network {
         shard: ShardId,
         transport: SharedTransport,
         quorum: Arc<QuorumCheck>,
+        pacing: Arc<Pacing>,
         timeouts: Timeouts,
     ) -> Network {
-        Network { shard, transport, quorum, timeouts }
+        Network { shard, transport, quorum, pacing, timeouts }
     }
 
     fn client(&self, to: NodeId, node: &BasicNode, class: Class) -> Peer {
@@ -87,6 +86,8 @@ impl Network {
             limits: self.timeouts.append(),
             patience: self.timeouts.append().0,
             is_away: false,
+            pacing: Arc::clone(&self.pacing),
+            pace: Arc::default(),
         }
     }
 }
@@ -114,6 +115,7 @@ pub struct Peer {
     to: NodeId,
     class: Class,
     quorum: Arc<QuorumCheck>,
+    pacing: Arc<Pacing>,
     /// Heartbeats sent.
     beats: u64,
     /// How long an append may take, at least and at most.
@@ -122,6 +124,8 @@ pub struct Peer {
     patience: Duration,
     /// There was no way to the member the last time.
     is_away: bool,
+    /// Shared with the stream of its appends.
+    pace: Arc<Mutex<Pace>>,
 }
 
 impl Peer {
@@ -153,6 +157,8 @@ impl Peer {
             true => self.limits.0,
             false => self.patience + Duration::from_micros(len_bytes as u64 / SLOWEST_LINK),
         };
+        let (last, is_full) =
+            (append.entries.last().map(|entry| entry.id), pacing::is_full(&append));
         let start = executor.now();
         // The answer that makes a majority is one that clients wait for; a later one is no reason to wake a thread.
         let reply = runtime::without_hurry(self.lead(Request::Append(append), deadline));
@@ -161,6 +167,11 @@ impl Peer {
         let reply = runtime::within(2 * deadline, reply).await.unwrap_or(Err(late));
         let took = executor.now() - start;
         self.is_away = matches!(reply, Err(CallError::Unreachable { .. }));
+        let acknowledged =
+            last.filter(|_| matches!(reply, Ok(Reply::Append(AppendReply::Success))));
+        let is_spare =
+            acknowledged.is_some_and(|last| self.pacing.note_acknowledged(self.to, last, start));
+        *self.pace.lock() = Pace { round_trip: took, is_spare: is_spare && !is_full };
         match &reply {
             Ok(_) => self.patience = (took * 4).clamp(self.limits.0, self.limits.1),
             Err(CallError::Timeout { .. }) => {
@@ -232,11 +243,16 @@ fn failed(error: CallError) -> RPCError<TypeConfig> {
 /// agreed by now, and the next with entries says it too: it waits a moment for one.
 async fn worth_sending(
     input: &mut (impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
+    pace: Pace,
 ) -> Option<AppendEntriesRequest<TypeConfig>> {
+    let next_tick = || runtime::current().sleep_until(pace.tick_after(runtime::now()));
+    let mut patience = pace.is_spare.then(next_tick);
+    if let Some(tick) = &mut patience {
+        tick.await;
+    }
     let mut request = input.next().await?;
-    let mut patience = None;
     while request.entries.is_empty() {
-        let patience = patience.get_or_insert_with(|| TypeConfig::sleep(COMMIT_WAIT));
+        let patience = patience.get_or_insert_with(next_tick);
         match select(input.next(), patience).await {
             Either::Left((Some(next), _)) => request = next,
             Either::Left((None, _)) | Either::Right(_) => break,
@@ -255,8 +271,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         if self.class != Class::Replication {
             return stream_append_sequential(self, input, option);
         }
-        let worth = unfold(input.fuse(), |mut input| async {
-            worth_sending(&mut input).await.map(|request| (request, input))
+        let worth = unfold((input.fuse(), Arc::clone(&self.pace)), |(mut input, shared)| async {
+            let pace = std::mem::take(&mut *shared.lock());
+            worth_sending(&mut input, pace).await.map(|request| (request, (input, shared)))
         });
         stream_append_sequential(self, Box::pin(worth), option)
     }
@@ -423,7 +440,6 @@ mod tests {
 
     use bytes::Bytes;
     use openraft::EntryPayload;
-    use parking_lot::Mutex;
     use tokio::sync::mpsc;
 
     use super::*;
@@ -455,7 +471,7 @@ mod tests {
         executor.spawn(async move {
             let mut input =
                 Box::pin(futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx)).fuse());
-            while let Some(request) = worth_sending(&mut input).await {
+            while let Some(request) = worth_sending(&mut input, Pace::default()).await {
                 let commit = request.leader_commit.expect("given").index;
                 notes.lock().push((commit, request.entries.len()));
             }
@@ -472,7 +488,7 @@ mod tests {
             executor.run();
             assert_eq!(*sent.lock(), wanted);
         }
-        clock.fetch_add(COMMIT_WAIT.as_nanos() as u64, Ordering::Relaxed);
+        clock.fetch_add(3_000_000, Ordering::Relaxed);
         executor.fire();
         executor.run();
         assert_eq!(sent.lock()[2..], [(4, 0)], "nobody came");

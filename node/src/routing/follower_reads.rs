@@ -178,7 +178,7 @@ pub fn reported(touch: Touch) -> Touch {
 
 /// Whether a read of these databases is left to the leader, which logs their use.
 pub fn is_use_due(replica: &Replica, read: &[Db], now_ms: u64) -> bool {
-    read.iter().any(|db| replica.read().is_use_due(*db, now_ms))
+    read.iter().any(|db| replica.read_data().is_use_due(*db, now_ms))
 }
 
 impl Router {

@@ -466,6 +466,8 @@ impl Router {
     pub async fn in_step(&self, upto: Option<LogIndex>) -> Option<(usize, LogIndex)> {
         let leader = match self.replica.role() {
             Role::Leader => {
+                // Only a client that has to wait asks again.
+                upto.inspect(|_| self.replica.hurry_followers());
                 let upto = upto.unwrap_or_else(|| self.replica.acknowledged());
                 return Some((self.replica.replicas_with(upto), upto));
             }

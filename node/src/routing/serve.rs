@@ -353,6 +353,7 @@ impl Router {
 
     /// How many other members have the entry `upto`, or the last that may have been acknowledged.
     fn count_in_step(&self, upto: Option<LogIndex>) -> Forwarded {
+        upto.inspect(|_| self.replica.hurry_followers());
         let upto = upto.unwrap_or_else(|| self.replica.acknowledged());
         Forwarded::Done {
             count: u32::try_from(self.replica.replicas_with(upto)).unwrap_or(u32::MAX),

@@ -92,6 +92,7 @@ use crate::ops::metrics::Shard as Stats;
 use crate::raft::alone::Alone;
 use crate::raft::consensus::Consensus;
 use crate::raft::lease::LeaderView;
+use crate::raft::pacing::Pacing;
 use crate::raft::quorum_check::QuorumCheck;
 use crate::raft::runtime::Executor;
 use crate::raft::state_machine::GroupError;
@@ -129,6 +130,7 @@ pub struct Replica {
     view: LeaderView,
     /// Whether a majority answers this leader.
     quorum: Arc<QuorumCheck>,
+    pacing: Arc<Pacing>,
     timeouts: Timeouts,
     /// The way to the other members.
     transport: OnceLock<SharedTransport>,

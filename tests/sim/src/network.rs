@@ -109,6 +109,9 @@ impl Links {
             Fate::Cut => "cut",
         };
         *self.counts.entry(what).or_default() += 1;
+        if flight.kind == Kind::Append && !flight.is_reply {
+            *self.counts.entry("appends").or_default() += 1;
+        }
         fate
     }
 

@@ -13,6 +13,7 @@ use cairn_sim::plan::Plan;
 use cairn_sim::scenes::Scene;
 use cairn_sim::workloads::Workload;
 use cairn_sim::{Outcome, run};
+use cairn_store::log::LogKind;
 use cairn_tests::rng::seeds;
 
 /// The runs of a test where nobody says otherwise. A limit of time would give a faster machine other seeds.
@@ -42,6 +43,28 @@ fn a_calm_cluster_elects_once_and_answers_everything() {
         assert_eq!(count("operations without an answer"), 0, "seed {seed}");
         assert!(count("writes acknowledged") > 5, "seed {seed}: {:?}", outcome.counts);
     }
+}
+
+/// The counts of a short, calm run of three members in memory, whose clients hardly think.
+fn busy(clients: u64, workload: Option<Workload>) -> BTreeMap<&'static str, u64> {
+    let (kind, chaos) = (LogKind::Memory, Duration::from_millis(800));
+    let plan = Plan { members: 3, keys: 8, think_us: 100, kind, chaos, ..Plan::calm(1) };
+    let outcome = run(Plan { clients, workload, ..plan });
+    assert_eq!(outcome.failure, None);
+    println!("{:?}", outcome.counts);
+    outcome.counts
+}
+
+#[test]
+fn busy_clients_share_the_entry_of_a_round_trip() {
+    let counts = busy(8, None);
+    assert!(counts["entries applied"] < counts["writes acknowledged"] * 7 / 10);
+}
+
+#[test]
+fn a_busy_writer_costs_less_than_an_append_for_each_follower() {
+    let counts = busy(0, Some(Workload::FullCache));
+    assert!(counts["appends"] < counts["entries applied"] * 2);
 }
 
 #[test]

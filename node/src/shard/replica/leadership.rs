@@ -111,6 +111,11 @@ impl Replica {
         self.view.lease(|| self.executor.now()) == Some(lease)
     }
 
+    /// Has all followers get each entry at once for a while, because a client waits for more than a majority.
+    pub(crate) fn hurry_followers(&self) {
+        self.pacing.hurry(self.executor.now());
+    }
+
     /// Whether it leads, and no majority answers it.
     pub(crate) fn is_missed(&self) -> bool {
         self.quorum.is_missed(self.executor.now())
@@ -244,6 +249,7 @@ impl Replica {
             self.membership.named_for.store(membership, Ordering::Relaxed);
             let others = look.members().filter(|(node, _)| Some(*node) != own);
             others.for_each(|(node, address)| transport.set_peer(node, address));
+            self.pacing.set_voters(look.voters());
             self.note_membership(look);
         }
         self.note_agreed(look);

@@ -76,6 +76,7 @@ impl Drop for Asking {
 impl Replica {
     /// As the leader: a state with all that any client was told before this call. None if it cannot say that soon.
     pub(crate) async fn read_index(self: &Arc<Self>) -> Option<ReadIndex> {
+        self.hurry_followers();
         let (term, lease) = (self.term(), self.lease());
         let may_lead = || self.leads() && self.is_in_term() && !self.is_missed();
         if lease.is_none() && !(may_lead() && self.confirm().await) {

@@ -25,6 +25,7 @@ use crate::raft::consensus::Consensus;
 use crate::raft::lease::LeaderView;
 use crate::raft::log_store::LogStore;
 use crate::raft::network::Network;
+use crate::raft::pacing::Pacing;
 use crate::raft::quorum_check::QuorumCheck;
 use crate::raft::runtime::Executor;
 use crate::raft::state_machine::GroupError;
@@ -157,7 +158,8 @@ impl Replica {
             replica.waiters.share();
             // It is set here alone.
             let _ = replica.transport.set(Arc::clone(&transport));
-            let network = Network::new(shard, transport, Arc::clone(&replica.quorum), timeouts);
+            let (quorum, pacing) = (Arc::clone(&replica.quorum), Arc::clone(&replica.pacing));
+            let network = Network::new(shard, transport, quorum, pacing, timeouts);
             let machine = StateMachine::new(weak);
             let consensus = Consensus::start(node, timeouts, network, log, machine).await?;
             let [votes_alone, is_only] = consensus.is_by_itself(node).await;
@@ -212,6 +214,7 @@ impl Replica {
             engine: EngineLock::new(engine),
             failures: Failures::new(Entries { log: &log, shard }.end()),
             filling: Filling::new(location.is_filling()),
+            pacing: Arc::new(Pacing::new(!log.is_immediate())),
             location,
             log,
             queue: Mutex::default(),

@@ -6,6 +6,11 @@ use std::sync::atomic::Ordering;
 use crate::shard::batch::Submission;
 use crate::shard::replica::Replica;
 
+/// For so long batches wait behind an entry that is not agreed on. Beyond that its leader may be cut off.
+const GATHER_MS: u64 = 100;
+/// So many batches are worth an entry, which is then ready when the followers are.
+const GATHER_BATCHES: usize = 32;
+
 impl Replica {
     /// Queues a batch; [`Submission::wait`] has it agreed on, applied and answered.
     pub fn submit(&self, submission: &Arc<Submission>) {
@@ -42,6 +47,11 @@ impl Replica {
     fn drive_until(self: &Arc<Self>, goes_on: impl Fn() -> bool) {
         while self.has_work() {
             let Some(mut driver) = self.driver.try_lock() else { return };
+            if self.executor.has_ready() && self.gathers() {
+                // The answer for which the queue waits may be there.
+                self.executor.run();
+                self.look();
+            }
             self.executor.within(|| driver.propose_queued(self));
             self.executor.run();
             self.look();
@@ -93,9 +103,21 @@ impl Replica {
             || self.progress.is_aside.load(Ordering::SeqCst)
             || self.failures.is_held()
             || self.scripting.is_running()
-            || self.has_inherited();
+            || self.has_inherited()
+            || self.gathers();
         // Once it has stopped nobody ends a wait: what still comes is refused.
         waits && !self.stopped.load(Ordering::Acquire)
+    }
+
+    /// Whether an entry is on its way to the followers. They are sent one append at a time, so the batches that come
+    /// meanwhile have to wait anyway, and become one entry.
+    fn gathers(&self) -> bool {
+        if self.is_alone() || !self.leads() {
+            return false;
+        }
+        let proposed_ms = self.in_flight.lock().front().map(|oldest| oldest.now_ms);
+        proposed_ms.is_some_and(|at_ms| at_ms.abs_diff(self.wall_ms()) < GATHER_MS)
+            && self.queue.lock().len() < GATHER_BATCHES
     }
 
     /// Whether somebody who waits is to be given what others have not acknowledged for long: the next entry does it.
