@@ -445,7 +445,36 @@ static int llex (LexState *ls, SemInfo *seminfo) {
 }
 
 
+static int callcounthook (lua_State *L) {
+  luaD_callhook(L, LUA_HOOKCOUNT, -1);
+  return 0;
+}
+
+
+/*
+** Cairn: a token counts as an instruction, so that the count hook can end
+** a long compilation. The hook gets a protected frame of its own, and
+** cannot touch the parser's part of the stack. The collector must rest.
+*/
+static void counttoken (LexState *ls) {
+  lua_State *L = ls->L;
+  unsigned short levels = L->nCcalls;
+  int status;
+  if (!(L->hookmask & LUA_MASKCOUNT) || G(L)->GCthreshold != MAX_LUMEM ||
+      --L->hookcount > 0)
+    return;
+  L->hookcount = L->basehookcount;
+  luaD_checkstack(L, 2);
+  L->nCcalls = 0;  /* the hook takes none of the source's syntax levels */
+  status = lua_cpcall(L, callcounthook, NULL);
+  L->nCcalls = levels;
+  if (status == LUA_ERRMEM) luaD_throw(L, status);
+  if (status != 0) luaX_lexerror(ls, "the compilation was ended", 0);
+}
+
+
 void luaX_next (LexState *ls) {
+  counttoken(ls);
   ls->lastline = ls->linenumber;
   if (ls->lookahead.token != TK_EOS) {  /* is there a look-ahead token? */
     ls->t = ls->lookahead;  /* use this one */

@@ -110,6 +110,8 @@ static unsigned int hashstring (const char *str, size_t l) {
 TString *luaS_newlstr (lua_State *L, const char *str, size_t l) {
   GCObject *o;
   unsigned int h = hashstring(str, l);
+  /* Cairn: so long a string took as much time as many instructions */
+  if (l >= (1 << 20)) L->hookcount = 1;
   for (o = G(L)->strt.hash[lmod(h, G(L)->strt.size)];
        o != NULL;
        o = o->gch.next) {

@@ -200,25 +200,12 @@ static int call_orderTM (lua_State *L, const TValue *p1, const TValue *p2,
 }
 
 
+/* Cairn: the order of the C locale, without a call for each `\0' */
 static int l_strcmp (const TString *ls, const TString *rs) {
-  const char *l = getstr(ls);
   size_t ll = ls->tsv.len;
-  const char *r = getstr(rs);
   size_t lr = rs->tsv.len;
-  for (;;) {
-    int temp = strcoll(l, r);
-    if (temp != 0) return temp;
-    else {  /* strings are equal up to a `\0' */
-      size_t len = strlen(l);  /* index of first `\0' in both strings */
-      if (len == lr)  /* r is finished? */
-        return (len == ll) ? 0 : 1;
-      else if (len == ll)  /* l is finished? */
-        return -1;  /* l is smaller than r (because r is not finished) */
-      /* both strings longer than `len'; go on comparing (after the `\0') */
-      len++;
-      l += len; ll -= len; r += len; lr -= len;
-    }
-  }
+  int order = memcmp(getstr(ls), getstr(rs), ll < lr ? ll : lr);
+  return order != 0 ? order : (ll > lr) - (ll < lr);
 }
 
 

@@ -1,8 +1,13 @@
 //! Lua 5.1.5 by Lua.org, PUC-Rio (see `LICENSE`), and the calls by which mlua's build script compiles it.
 //!
-//! The sources are those of the crate `lua-src` 551.1.1, and only `lstring.c` differs. Lua keeps each string once, in
-//! one table, and its hash reads at most 32 bytes of a string. So strings that differ only in other bytes all collide,
-//! and making them takes quadratic time. Here the hash reads every byte.
+//! The sources are those of the crate `lua-src` 551.1.1. Three files differ:
+//!
+//! - `lstring.c`. Lua keeps each string once, in one table, and its hash reads at most 32 bytes of a string. So strings
+//!   that differ only in other bytes all collide, and making them takes quadratic time. Here the hash reads every byte.
+//!   The count hook is also due after each very long string.
+//! - `llex.c`. Some sources take quadratic time to compile, such as a long chain of `or`. Here the compiler calls the
+//!   count hook, which may end it.
+//! - `lvm.c`. Strings are compared by `memcmp`. Lua calls `strcoll` for each zero byte, which takes milliseconds.
 
 use std::path::Path;
 use std::{env, fs};

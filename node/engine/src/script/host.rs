@@ -52,6 +52,11 @@ pub(super) fn lend<R>(host: &mut dyn Host, buffers: &mut Buffers, run: impl FnOn
     LENT.set(Lent(host, buffers), run)
 }
 
+/// Whether a script runs on this thread.
+pub(super) fn is_lent() -> bool {
+    LENT.is_set()
+}
+
 /// Asks the host of the script that runs. Lua must not run meanwhile.
 pub(super) fn ask<R>(question: impl FnOnce(&mut dyn Host) -> R) -> mlua::Result<R> {
     match LENT.is_set() {

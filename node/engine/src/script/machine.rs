@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use cairn_protocol::fuel;
 use cairn_protocol::resp::{Argv, Proto};
 use mlua::{
     Function as LuaFunction, HookTriggers, Lua, LuaString, MultiValue, Table, Value, VmState,
@@ -408,7 +409,11 @@ fn watch(lua: &Lua, context: &Arc<Context>, pace: Pace, was_heavy: bool) -> mlua
             watch(lua, &context, pace, heavy)?;
         }
         if heavy || looks.fetch_add(1, Ordering::Relaxed) % LOOKS == LOOKS - 1 {
-            context.check()?;
+            match host::is_lent() {
+                true => context.check()?,
+                // The compiler asks before there is a script.
+                false => fuel::check().map_err(|_| Thrown::End)?,
+            }
         }
         Ok(VmState::Continue)
     })

@@ -130,6 +130,7 @@ fn sha1hex(call: &Call<'_>) -> mlua::Result<Value> {
         return Err(refuse("wrong number of arguments"));
     }
     let text = call.lua.coerce_string(call.get(1).clone())?;
+    call.context.spent(text.as_ref().map_or(0, |text| text.as_bytes().len()))?;
     let sha = text.map_or_else(|| Sha::of(b""), |text| Sha::of(&text.as_bytes()));
     Ok(Value::String(call.lua.create_string(sha.as_bytes())?))
 }

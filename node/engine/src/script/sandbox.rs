@@ -256,6 +256,7 @@ fn load_string(call: &Call<'_>) -> mlua::Result<MultiValue> {
     let compiled = compile(call.lua, &source.as_bytes(), &String::from_utf8_lossy(name));
     Ok(match compiled {
         Ok(function) => MultiValue::from_vec(vec![Value::Function(function)]),
+        Err(_) if call.context.ending().is_some() => return Err(Thrown::End.into()),
         Err(error) => {
             let message = call.lua.create_string(message(&error))?;
             MultiValue::from_vec(vec![Value::Nil, Value::String(message)])

@@ -2,6 +2,7 @@
 
 use mlua::{LuaString, MultiValue, Table, Value};
 
+use super::context::NOTICED_BYTES;
 use super::native::{Call, truncated, type_name};
 use super::pattern::{Capture, Fault, Matcher};
 use super::thrown::fail;
@@ -153,10 +154,16 @@ pub(super) fn gsub(call: &Call<'_>) -> mlua::Result<(LuaString, i64)> {
     let may_go_on = || call.context.check();
     let mut matcher = Matcher::new(text, pattern, &may_go_on);
     let (mut out, mut at, mut count) = (Vec::with_capacity(text.len()), 0, 0);
+    // A replacement is read for each match, even if it comes to nothing.
+    let with_bytes = call.get(3).as_string().map_or(0, |with| with.as_bytes().len());
+    let ask_every = (NOTICED_BYTES / (with_bytes + 1)).max(1) as i64;
     while count < most {
         let end = matcher.at(at).map_err(|fault| thrown(call, fault))?;
         if let Some(end) = end {
             count += 1;
+            if count % ask_every == 0 {
+                call.context.check()?;
+            }
             put(call, &matcher, (at, end), &replacement, text, &mut out)?;
             call.context.room_for(out.len())?;
         }

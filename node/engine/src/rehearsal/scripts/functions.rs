@@ -181,7 +181,8 @@ impl Interpreter {
         let rights = Rights { writes: false, is_admitted: false, databases, engine_version };
         let mut host = Asked::new(stage, rehearsal, self.kept.db, rights, None).within(longest);
         let loaded = self.machine.load_library(&mut host, &Script::new(code));
-        match host.fatal {
+        // A compilation that was cut off says nothing about the library.
+        match host.fatal.or_else(|| cairn_protocol::fuel::check().err().map(Into::into)) {
             Some(fatal) => Err(fatal.into()),
             None => Ok(loaded),
         }
