@@ -57,6 +57,13 @@ impl Replica {
         self.common_version.fetch_max(found, Ordering::Relaxed).max(found)
     }
 
+    /// Takes note of a switch that has just been applied, for a caller that holds the engine.
+    pub(super) fn note_switch(&self, engine: &Engine) {
+        if self.engine_version() < FOURTH_ENGINE && engine.store().has_fourth_engine() {
+            self.common_version.fetch_max(FOURTH_ENGINE, Ordering::Relaxed);
+        }
+    }
+
     /// Whether the switch to the fourth engine is applied here. It never waits for the engine.
     pub(crate) fn is_upgraded(&self) -> bool {
         let has_switched = |engine: &Engine| engine.store().has_fourth_engine();

@@ -67,7 +67,11 @@ impl Proposer {
     pub(super) fn upgrade(&mut self, replica: &Arc<Replica>) {
         let Some(due) = self.upgrade_due else { return };
         let now = replica.executor.now();
-        if now < due {
+        // A new shard takes the commands of an upgraded cluster at once, so its switch must come first.
+        let is_overdue = || {
+            replica.is_cluster_upgraded() && replica.leads() && replica.in_flight.lock().is_empty()
+        };
+        if now < due && !is_overdue() {
             return;
         }
         let common = replica.note_upgraded();

@@ -156,6 +156,7 @@ impl Scripting {
         replica: &Replica,
         engine: &Engine,
     ) -> MappedMutexGuard<'_, Scripts> {
+        replica.note_switch(engine);
         let mut scripts = self.machine.lock();
         let term = if replica.is_alone() { Term(0) } else { replica.view.term() };
         if scripts.as_ref().is_none_or(|(known_in, _)| *known_in != term) {
