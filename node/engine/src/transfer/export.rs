@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use cairn_protocol::database;
 use cairn_store::{Db, Role, Type, View};
 
 use crate::base::expiry::exists_at;
@@ -64,9 +65,7 @@ pub fn export(
         let listed = shard.0.databases(0, &mut |db, view| {
             match view.role(db)? {
                 _ if !db.is_in_table() || !shard.1.shows_family(db) => {}
-                Some(Role::Plain) if !cairn_protocol::database::is_hidden(db.0) => {
-                    all.push((db, shard))
-                }
+                Some(Role::Plain) => all.push((db, shard)),
                 Some(Role::Base) => {}
                 _ => done.left_out += 1,
             }
@@ -77,7 +76,9 @@ pub fn export(
     all.sort_by_key(|(db, _)| *db);
     for (db, (view, units)) in all {
         let view = &view.at(now_ms);
-        if view.is_empty(db) {
+        // A tenant's functions follow its name. Scripts are left out, as Redis leaves them out.
+        let codes = database::is_hidden(db.0).then(|| library_codes(*view, db));
+        if view.is_empty(db) || codes.as_ref().is_some_and(Vec::is_empty) {
             continue;
         }
         if last.replace(db) != Some(db) {
@@ -85,9 +86,19 @@ pub fn export(
             if let Some(name) = name_of(view, db).map_err(|damage| damage.to_string())? {
                 writer.database_name(&name, &mut out);
             }
-            writer.database(db.0, keys, expires, &mut out);
+            match codes {
+                Some(_) => writer.database(db.family().0, 0, 0, &mut out),
+                None => writer.database(db.0, keys, expires, &mut out),
+            }
         }
         let mut failed = None;
+        if let Some(codes) = codes {
+            codes.iter().for_each(|code| writer.library(code, &mut out));
+            done.libraries += codes.len() as u64;
+            flush(&mut out, done.keys, put, &mut failed);
+            failed.map_or(Ok(()), Err)?;
+            continue;
+        }
         let walked = view.scan(db, 0, &mut |record| {
             if !exists_at(view, record, now_ms)? || !units.shows(db, record)? {
                 return Ok(true);

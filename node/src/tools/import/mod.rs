@@ -163,7 +163,7 @@ impl Load {
                 Item::Sizes { .. } => {}
                 Item::DatabaseName(_) if self.target.is_none() => {}
                 Item::DatabaseName(name) => self.databases.enter_named(&name)?,
-                Item::Library(code) => self.libraries.load(&code)?,
+                Item::Library(code) => self.libraries.load(&code, self.databases.named)?,
                 Item::Script(code) => self.scripts.add(&code),
                 Item::ModuleData(module) => {
                     let what = format!("data of the module {module} that belong to no key");
@@ -303,11 +303,15 @@ struct Libraries {
 }
 
 impl Libraries {
-    fn load(&mut self, code: &[u8]) -> Result<(), String> {
+    /// A library behind the name of a database is that tenant's.
+    fn load(&mut self, code: &[u8], db: Option<u64>) -> Result<(), String> {
         self.count += 1;
         let Some(node) = &self.node else { return Ok(()) };
         // A source may take long to make ready, and a connection that waits for that is closed.
         let mut peer = Peer::connect(node, ANSWER)?;
+        if let Some(db) = db {
+            peer.ask(&[b"SELECT", db.to_string().as_bytes()])?;
+        }
         let replaces = self.existing != ImportExisting::Keep;
         let words: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", code];
         match replaces {

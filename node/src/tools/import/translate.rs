@@ -32,7 +32,7 @@ pub(super) struct Databases {
     node: Arc<HealthArgs>,
     known: BTreeMap<u64, bool>,
     /// The target's number for the name that the file has given last.
-    named: Option<u64>,
+    pub(super) named: Option<u64>,
 }
 
 impl Databases {
