@@ -29,13 +29,16 @@ pub struct TenantLimits<'a> {
     pub time_limit: Option<Duration>,
     /// The snapshots that each of its databases keeps.
     pub keep: Option<u64>,
-    /// Its branches.
-    pub branches: Option<u64>,
+    /// Its branches. Here 0 allows none, and -1 lifts the limit.
+    pub branches: Option<i64>,
 }
 
 impl TenantLimits<'_> {
     fn add_to(self, cmd: Cmd) -> Cmd {
         let cmd = cmd.flag("POLICY", self.policy.is_some()).args(self.policy);
+        let cmd = cmd
+            .flag("BRANCHES", self.branches.is_some())
+            .args(self.branches.map(|it| it.to_string()));
         let options = [
             ("MAXMEMORY", self.max_bytes),
             ("CONNECTIONS", self.connections),
@@ -43,7 +46,6 @@ impl TenantLimits<'_> {
             ("CPU", self.cpu.map(millis)),
             ("TIMELIMIT", self.time_limit.map(millis)),
             ("KEEP", self.keep),
-            ("BRANCHES", self.branches),
         ];
         options.into_iter().fold(cmd, |cmd, (name, it)| with_option(cmd, name, it))
     }
@@ -97,7 +99,7 @@ pub struct Tenant {
     /// See [`TenantLimits::keep`].
     pub keep: u64,
     /// See [`TenantLimits::branches`].
-    pub branches_max: u64,
+    pub branches_max: i64,
     /// The keys of its databases 0 to 15.
     pub keys: u64,
     /// The size of its data.

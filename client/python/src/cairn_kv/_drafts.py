@@ -24,7 +24,7 @@ class Draft:
         self._owner, self._forks = os.getpid(), _forks.count()
         wire.call("CAIRN.CREATE", key, size)
         self._file = wire.take_file() if in_place else None
-        # A tenant sends its bytes even over the Unix socket. An open descriptor would bar the seal.
+        # A descriptor that is not used would bar the seal.
         wire.close_files()
         self._mapping: mmap.mmap | None = None
         self._is_closed = False

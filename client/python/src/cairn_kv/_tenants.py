@@ -15,7 +15,10 @@ from ._steps import Call, Steps, awaited, blocking
 
 
 class Limits(TypedDict, total=False):
-    """0 lifts a limit. `ops` and `cpu_ms` are for a second, and like `connections` for a node."""
+    """0 lifts a limit, but for `branches` -1 does.
+
+    `ops` and `cpu_ms` are for a second, and like `connections` for a node.
+    """
 
     max_bytes: int | None
     policy: Policy | None

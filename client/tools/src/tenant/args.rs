@@ -87,9 +87,9 @@ pub struct Limits {
     /// The snapshots that each of its databases keeps
     #[arg(long, value_name = "COUNT")]
     keep: Option<u64>,
-    /// Its branches
-    #[arg(long, value_name = "COUNT")]
-    branches: Option<u64>,
+    /// Its branches; 0 allows none, and -1 any number
+    #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
+    branches: Option<i64>,
 }
 
 impl Limits {
