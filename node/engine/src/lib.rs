@@ -48,7 +48,7 @@ pub use commands::internal::{
 };
 pub use commands::keys::slots_in;
 pub use commands::snapshots::KEEPS_USERS;
-pub use entry::allowance::{Allowance, TimeLimits};
+pub use entry::allowance::{Allowance, TimeLimits, TimeRules};
 pub use entry::applying::{Applying, Executes, Unapplied, apply_entry};
 pub use entry::engine::Engine;
 pub use entry::long::{Staged, encode_long, staged_by, staged_for};

@@ -142,10 +142,13 @@ impl Router {
         stats: &Stats,
     ) -> Result<(), Lost> {
         if self.replica.is_alone() {
-            let turn = self.prepare(submission).await;
-            submission.execute(&self.replica).await;
-            turn.into_iter().for_each(|turn| turn.end(&self.replica, submission));
-            return Ok(());
+            loop {
+                let turn = self.prepare(submission).await;
+                submission.execute(&self.replica).await;
+                if !turn.is_some_and(|turn| turn.end(&self.replica, submission)) {
+                    return Ok(());
+                }
+            }
         }
         match self.deliver(submission, session, stats).await {
             Ok(()) => Ok(()),
@@ -236,11 +239,11 @@ impl Router {
         true
     }
 
-    /// Finds out what a long batch may take, before anybody waits for that. A tenant's batch waits for its turn.
+    /// Finds out what a long batch may take, before anybody waits for that. A tenant's writes wait for their turn.
     async fn prepare(&self, submission: &Arc<Submission>) -> Option<Turn> {
         let (staged, tenant) = {
             let batch = submission.batch();
-            (batch.staged(), batch.tenant())
+            (batch.staged(), batch.tenant().filter(|_| !batch.is_read_only()))
         };
         if staged.is_some() {
             self.replica.weigh_ahead(submission).await;
@@ -260,27 +263,31 @@ impl Router {
         if submission.batch().is_read_only() {
             return self.read_here(submission, stats).await;
         }
-        let turn = self.prepare(submission).await;
-        // A leader that was cut off learns from the next one's entries what became of its own.
-        let too_late = async {
-            let mut patience = self.line().doubt();
-            while !patience.is_over(self.now()) {
-                self.rest(MISSED).await;
-                // A long script or entry may be the very thing that is waited for.
-                if self.replica.scripting.is_running() || self.replica.is_aside() {
-                    patience = self.line().doubt();
+        loop {
+            let turn = self.prepare(submission).await;
+            // A leader that was cut off learns from the next one's entries what became of its own.
+            let too_late = async {
+                let mut patience = self.line().doubt();
+                while !patience.is_over(self.now()) {
+                    self.rest(MISSED).await;
+                    // A long script or entry may be the very thing that is waited for.
+                    if self.replica.scripting.is_running() || self.replica.is_aside() {
+                        patience = self.line().doubt();
+                    }
+                }
+            };
+            tokio::select! {
+                biased;
+                () = submission.execute(&self.replica) => {}
+                () = too_late => {
+                    submission.batch().abandon();
+                    return Err(Again::Unknown);
                 }
             }
-        };
-        tokio::select! {
-            biased;
-            () = submission.execute(&self.replica) => {}
-            () = too_late => {
-                submission.batch().abandon();
-                return Err(Again::Unknown);
+            if !turn.is_some_and(|turn| turn.end(&self.replica, submission)) {
+                break;
             }
         }
-        turn.into_iter().for_each(|turn| turn.end(&self.replica, submission));
         match submission.outcome() {
             Outcome::Answered => Ok(()),
             Outcome::NotLeader => Err(Again::Soon),

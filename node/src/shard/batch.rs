@@ -649,11 +649,15 @@ fn seed_of_read(seed: u64, number: usize) -> u64 {
     !seed.wrapping_add(number as u64)
 }
 
-/// The code of an encoded reply that is an error: its first word. Redis counts a text of one word as `ERR`.
+/// The code of an encoded reply that is an error: its first word. Redis counts a text of one word as `ERR`, and
+/// a very long word too.
 pub fn error_code(reply: &[u8]) -> Option<Cow<'_, str>> {
+    const CODE_BYTES_MAX: usize = 32;
     let text = reply.strip_prefix(b"-")?;
     Some(match memchr::memchr2(b' ', b'\r', text) {
-        Some(end) if text[end] == b' ' => String::from_utf8_lossy(&text[..end]),
+        Some(end) if text[end] == b' ' && end < CODE_BYTES_MAX => {
+            String::from_utf8_lossy(&text[..end])
+        }
         _ => Cow::Borrowed("ERR"),
     })
 }

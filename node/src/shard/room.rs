@@ -182,9 +182,12 @@ pub(crate) fn takes_long(engine: &Engine, entry: &Entry<'_>) -> bool {
 
 /// Whether one of them surely does, and so holds the engine for long.
 pub(crate) fn has_long_write(engine: &Engine, entry: &Entry<'_>) -> bool {
-    // A leader's own operations come in short steps.
-    let is_clients =
-        |op: &OpRef<'_>| op.command == CommandId::InternalExec || !op.command.spec().is_internal();
+    // A leader's own operations come in short steps, but a step of an index has a whole document.
+    let is_clients = |op: &OpRef<'_>| match op.command {
+        CommandId::InternalExec => true,
+        CommandId::InternalIndex => cairn_protocol::database::tenant(op.db).is_some(),
+        command => !command.spec().is_internal(),
+    };
     entry.ops().flatten().filter(is_clients).any(|op| engine.least_effort(&op) >= LONG_BYTES)
 }
 

@@ -3,16 +3,16 @@
 //!
 //! Long reads have threads of their own. These serve all shards, so the process has one line for each tenant's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_engine::Allowance;
+use cairn_engine::{Allowance, TimeRules};
 use cairn_store::Db;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::batch::Submission;
+use super::batch::{Outcome, Submission};
 use super::replica::Replica;
 use crate::raft::runtime::Instant;
 
@@ -21,7 +21,8 @@ const SHARE_US: u32 = 2048;
 /// ... and the least that an operation and a trial count as.
 const OPERATION_US: u32 = 4;
 const TRIAL_US: u32 = 128;
-/// A tenant whose batch took so long rests as long before its next one, if that waits already.
+/// A tenant whose batch took so long rests before its next one, if that waits already: as long, or as its rate of
+/// processor time demands. Its connections cannot see to that, since they may all begin at once.
 const LONG: Duration = Duration::from_millis(10);
 const REST_MAX: Duration = Duration::from_secs(1);
 
@@ -50,9 +51,34 @@ struct Line {
 pub struct Turn {
     line: Arc<Line>,
     _share: Option<OwnedSemaphorePermit>,
+    /// It stood behind other batches of its tenant.
+    has_waited: bool,
+    /// The rest after a long batch is so many times its time.
+    rest_times: u32,
 }
 
 impl Turns {
+    /// Takes note of a tenant's trial. After a long one its batches in `queued` that may be long too go back into its
+    /// line: they were let in as short ones.
+    pub(crate) fn note_trial(
+        &self,
+        tenant: u64,
+        took: Duration,
+        queued: &mut VecDeque<Arc<Submission>>,
+    ) {
+        if took < LONG {
+            return;
+        }
+        self.line(tenant).last.lock().0 = SHARE_US;
+        queued.retain(|submission| {
+            let goes = submission.batch().send_back(tenant);
+            if goes {
+                submission.end(Outcome::NotLeader);
+            }
+            !goes
+        });
+    }
+
     fn line(&self, tenant: u64) -> Arc<Line> {
         let Lines { all, swept_len } = &mut *self.0.lock();
         if all.len() > 2 * *swept_len + 2048 {
@@ -70,7 +96,12 @@ impl Turn {
     /// Waits until a tenant has no other long read.
     pub async fn to_read(tenant: Option<u64>) -> Option<Turn> {
         let line = LONG_READS.line(tenant?);
-        Some(Turn { _share: Arc::clone(&line.share).acquire_many_owned(SHARE_US).await.ok(), line })
+        Some(Turn {
+            _share: Arc::clone(&line.share).acquire_many_owned(SHARE_US).await.ok(),
+            line,
+            has_waited: false,
+            rest_times: 1,
+        })
     }
 
     /// Waits until a batch may be submitted, and gives it its tenant's limits.
@@ -81,21 +112,29 @@ impl Turn {
         };
         let least_us =
             work.saturating_mul(OPERATION_US).saturating_add(if is_risky { TRIAL_US } else { 0 });
-        let turn = Turn::take(replica, tenant, least_us).await;
-        if is_risky {
-            replica.stand_by_for_data().await;
-            let engine = replica.read_data();
+        let mut turn = Turn::take(replica, tenant, least_us).await;
+        replica.stand_by_for_data().await;
+        let engine = replica.read_data();
+        submission.batch().note_upkeep(&engine);
+        if submission.batch().is_risky() {
             let allowance = Allowance::of(&engine.store().view(), Db(tenant));
             let limits = Arc::clone(engine.time_limits());
             drop(engine);
-            let allowance = allowance.timed_by(&limits);
-            submission.batch().limit_to(allowance);
+            let TimeRules { time_limit_ms, cpu_ms, is_shut_out } = limits.of(&allowance.name);
+            turn.rest_times = 1000u64.checked_div(cpu_ms).unwrap_or(0).max(2) as u32 - 1;
+            let mut batch = submission.batch();
+            batch.limit_to(Allowance { time_limit_ms, ..allowance });
+            // The operator may still work on a suspended tenant's data.
+            if is_shut_out && turn.has_waited {
+                batch.shut_out();
+            }
         }
         turn
     }
 
     async fn take(replica: &Replica, tenant: u64, least_us: u32) -> Turn {
         let (line, executor) = (replica.turns.line(tenant), replica.executor());
+        let is_behind = line.front.try_lock().is_err();
         let front = line.front.lock().await;
         let weight = line.last.lock().0.max(least_us).min(SHARE_US);
         let waits = line.share.available_permits() < weight as usize;
@@ -108,16 +147,26 @@ impl Turn {
             _ => {}
         }
         drop(front);
-        Turn { line, _share: share }
+        Turn {
+            line,
+            _share: share,
+            has_waited: is_behind || waits || rests_until.is_some(),
+            rest_times: 1,
+        }
     }
 
-    /// Ends the turn of a batch that is done.
-    pub(crate) fn end(self, replica: &Replica, submission: &Submission) {
+    /// Ends the turn of a batch that is done. True if it was sent back instead, and needs another turn.
+    pub(crate) fn end(self, replica: &Replica, submission: &Submission) -> bool {
+        if submission.batch().take_sent_back() {
+            return true;
+        }
         let took = Duration::from_nanos(submission.batch().apply_nanos());
         let (last_us, rests_until) = &mut *self.line.last.lock();
         *last_us = took.as_micros().try_into().unwrap_or(u32::MAX);
-        if took >= LONG && self.line.front.try_lock().is_err() {
-            *rests_until = Some(replica.executor().now() + took.min(REST_MAX));
+        let has_others = self.line.front.try_lock().is_err() || Arc::strong_count(&self.line) > 2;
+        if took >= LONG && has_others {
+            *rests_until = Some(replica.executor().now() + (took * self.rest_times).min(REST_MAX));
         }
+        false
     }
 }

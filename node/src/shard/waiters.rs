@@ -23,6 +23,7 @@
 pub mod gifts;
 pub mod hand_over;
 pub mod queues;
+mod rations;
 pub mod undelivered;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -39,6 +40,7 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::command::blocking::{awaited, least_len, reads_streams};
 use cairn_protocol::command::keys::keys_and_flags;
 use cairn_protocol::command::spec::{KeyFlags, Spec, ValueType};
+use cairn_protocol::database;
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::OpRef;
@@ -51,6 +53,7 @@ use tokio::sync::futures::Notified;
 use self::gifts::{Gift, Written, add_gifts};
 use self::hand_over::{Address, Addressee, HandOver, Keys, serves};
 use self::queues::{Number, Queues};
+use self::rations::{Rations, TENANT_AT_ONCE};
 use super::batch::{Batch, Outcome, Submission};
 use crate::raft::runtime::Instant;
 use crate::shard::waiters::undelivered::Deliveries;
@@ -108,6 +111,7 @@ struct Line {
     ended: VecDeque<Addressee>,
     /// Tasks to wake when the engine's lock is not held any more.
     woken: Vec<Waker>,
+    rations: Rations,
 }
 
 /// Another node, some of whose clients stand in line here.
@@ -125,6 +129,7 @@ const ENDED_MAX: usize = 10_000;
 #[derive(Debug)]
 pub struct Waiter {
     who: Addressee,
+    tenant: Option<u64>,
     /// What is tried, for all its keys.
     op: Vec<u8>,
     /// The same with ids in the place of each `$`, once the log has tried it.
@@ -362,12 +367,25 @@ impl Line {
     ) -> Vec<HandOver> {
         let (mut given, mut at, mut groups) = (Vec::new(), 0, Groups::new());
         let tries_all = engine.store().has_fourth_engine();
+        let mut of_tenants = BTreeMap::<u64, usize>::new();
         while let Some(gift) = gifts.get(at).copied() {
+            let tenant = database::tenant(gift.place.0.0);
+            if let Some(tenant) = tenant
+                && (self.rations.puts_off(tenant, gift.place)
+                    || of_tenants.get(&tenant) == Some(&TENANT_AT_ONCE))
+            {
+                line.watches.look_again(gift.place);
+                at += 1;
+                continue;
+            }
             let called = if gift.count > 0 { self.call(&gift, &mut groups) } else { None };
             let Some(waiter) = called else {
                 at += 1;
                 continue;
             };
+            if let Some(tenant) = tenant {
+                *of_tenants.entry(tenant).or_default() += 1;
+            }
             let places = waiter.places(engine);
             let called_for = places.iter().position(|(place, _)| *place == gift.place);
             let (keys, taken) = match called_for {
@@ -502,7 +520,9 @@ impl Waiters {
     ) -> Arc<Waiter> {
         let (settled_op, state) = (OnceLock::new(), Mutex::default());
         let claim_ms = AtomicU64::new(0);
-        let waiter = Arc::new(Waiter { who, op, settled_op, proto, reads_log, claim_ms, state });
+        let tenant = OpRef::decode(&op).ok().and_then(|op| database::tenant(op.db));
+        let waiter =
+            Arc::new(Waiter { who, tenant, op, settled_op, proto, reads_log, claim_ms, state });
         self.line.lock().clients.insert(who, Arc::clone(&waiter));
         self.count.fetch_add(1, Ordering::Relaxed);
         waiter
@@ -606,7 +626,7 @@ impl Waiters {
         let due = line.waiters.values().filter(|waiter| waiter.has_due_claim(engine, now_ms));
         let places: Vec<KeyId> =
             due.flat_map(|waiter| waiter.places(engine)).map(|(place, _)| place).collect();
-        for place in places {
+        for place in places.into_iter().chain(line.rations.refill(now_ms)) {
             self.note_one(&mut line, engine, place, now_ms);
         }
         !line.news.is_empty()
@@ -635,6 +655,9 @@ impl Waiters {
         state.is_tried = false;
         let end = match found {
             Some(found) => {
+                if let (Some(tenant), Found::Reply(reply)) = (waiter.tenant, &found) {
+                    line.rations.count(tenant, reply.len());
+                }
                 self.keep(waiter, &found);
                 WaitEnd::Found(found)
             }

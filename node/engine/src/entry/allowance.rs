@@ -12,8 +12,19 @@ use crate::keyspace::names::name_of;
 /// A reply may have twice the bytes of its tenant's limit, and so many in any case.
 const REPLY_BYTES_MIN: u64 = 8 << 20;
 
-/// Gives the time limit of the tenant with that name, in milliseconds.
-type Find = Box<dyn Fn(&[u8]) -> u64 + Send + Sync>;
+/// The rules of a tenant's user that its shard goes by.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TimeRules {
+    /// The time of one script or write; 0 is no limit.
+    pub time_limit_ms: u64,
+    /// Its processor time each second; 0 is no limit.
+    pub cpu_ms: u64,
+    /// It is suspended or deleted.
+    pub is_shut_out: bool,
+}
+
+/// Gives those of the tenant with that name. A deleted tenant's name is empty.
+type Find = Box<dyn Fn(&[u8]) -> TimeRules + Send + Sync>;
 
 /// Knows the time limits of tenants, which lie in the records of their users.
 #[derive(Default)]
@@ -23,6 +34,11 @@ impl TimeLimits {
     /// Has `find` say them; the first one does.
     pub fn find_by(&self, find: Find) {
         let _ = self.0.set(find);
+    }
+
+    /// The rules of a tenant. The caller must hold no engine.
+    pub fn of(&self, name: &[u8]) -> TimeRules {
+        self.0.get().map(|find| find(name)).unwrap_or_default()
     }
 }
 
@@ -52,7 +68,7 @@ impl Allowance {
     /// The same with its time limit. The caller must hold no engine.
     #[must_use]
     pub fn timed_by(self, limits: &TimeLimits) -> Allowance {
-        Allowance { time_limit_ms: limits.0.get().map_or(0, |find| find(&self.name)), ..self }
+        Allowance { time_limit_ms: limits.of(&self.name).time_limit_ms, ..self }
     }
 
     /// The reply to a command that was cut off.

@@ -26,6 +26,7 @@ pub(crate) struct Change {
 impl Change {
     /// Has the new postings of a field take the place of its old ones. Elements that stay as they are cost nothing.
     pub(crate) fn replace(&mut self, field: usize, old: Postings, new: Postings) {
+        cairn_protocol::fuel::burn(old.len as usize + new.len as usize + 1);
         self.words += i64::from(new.len) - i64::from(old.len);
         if !old.codes.is_empty() || !new.codes.is_empty() {
             self.new_bytes += new.codes.len() as u64;

@@ -50,7 +50,14 @@ pub(crate) fn has_room(store: &Store, db: Db) -> bool {
 pub(crate) fn document_bytes_max(store: &Store, db: Db) -> cairn_store::Result<u64> {
     let family = Gauge::of_family(store, db)?.map(|family| family.ceiling_bytes());
     let shard = Gauge::of_shard(store).map(|shard| shard.ceiling_bytes() / DOCUMENT_PART);
-    Ok(family.into_iter().chain(shard).min().map_or(u64::MAX, |bytes| bytes.max(TAKEN_BYTES)))
+    // No time limit ends a slice.
+    let tenant = db.is_of_tenant().then_some(TAKEN_BYTES);
+    Ok(family
+        .into_iter()
+        .chain(shard)
+        .chain(tenant)
+        .min()
+        .map_or(u64::MAX, |bytes| bytes.max(TAKEN_BYTES)))
 }
 
 /// The cursor at which a walk through a database comes to a key.

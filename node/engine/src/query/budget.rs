@@ -108,6 +108,7 @@ impl Budget {
     /// Counts bytes that are about to be made and kept.
     pub(crate) fn hold(&mut self, bytes: u64) -> Outcome {
         self.bytes = self.bytes.saturating_add(bytes);
+        cairn_protocol::fuel::hold(self.bytes as usize);
         match self.bytes <= MEMORY_MAX || self.is_brief {
             true => self.charge(bytes / BYTES_AN_ELEMENT),
             false => Err(Failure::reply(

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_engine::TimeRules;
 use cairn_protocol::cluster::pubsub::Channel;
 use cairn_protocol::database;
 use tokio::task::JoinSet;
@@ -43,7 +44,12 @@ pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     let asked = Arc::downgrade(shared);
     replica.read().time_limits().find_by(Box::new(move |name| {
         let user = asked.upgrade().and_then(|shared| shared.acl.user(name, &shared.config.get()));
-        user.and_then(|user| Some(user.tenant()?.time_limit_ms)).unwrap_or(UNKNOWN_TIME_LIMIT_MS)
+        let tenant = user.as_ref().and_then(|user| user.tenant());
+        TimeRules {
+            time_limit_ms: tenant.map_or(UNKNOWN_TIME_LIMIT_MS, |it| it.time_limit_ms),
+            cpu_ms: tenant.map_or(0, |it| it.cpu_ms),
+            is_shut_out: user.as_ref().map_or(name.is_empty(), |user| !user.is_on()),
+        }
     }));
     let (asked, monitors) = (Arc::downgrade(shared), Arc::clone(&shared.monitors));
     replica.scripting.monitor_by(Box::new(move || {

@@ -1,21 +1,27 @@
 //! A tenant's batch: how much of it makes one turn, and how far its commands may go on trial.
 //!
-//! Commands that may take long share the tenant's time limit with the others of their batch. Short ones are not timed.
+//! A batch has one time limit, so it ends behind each command that may take long. Short ones are not timed.
 
 use std::time::Duration;
 
-use cairn_engine::{Allowance, FOURTH_ENGINE, Risk, can_be_tried};
+use cairn_engine::{Allowance, Engine, FOURTH_ENGINE, Risk, can_be_tried};
 use cairn_protocol::command::CommandId;
+use cairn_protocol::command::spec::Space;
 use cairn_protocol::fuel::{self, Bound, CutOff};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::{WireError, database};
 
 use super::{Batch, Source, Step};
 use crate::ops::clock;
+use crate::shard::room::leaves;
 
 /// Commands of one turn.
 const TURN_STEPS: usize = 256;
-/// Lua's compiler cannot be stopped, and takes about a millisecond for so many bytes.
+/// The bytes of its writes.
+const TURN_BYTES: usize = 64 << 10;
+/// Indexes take some tens of milliseconds for so many bytes of documents.
+const LONG_UPKEEP_BYTES: u64 = 256 << 10;
+/// Lua's compiler takes about a millisecond for so many bytes.
 const LONG_SOURCE_BYTES: u32 = 32 << 10;
 /// Steps of work between two looks at the clock.
 pub(crate) const STEPS: isize = 2048;
@@ -25,15 +31,25 @@ const DEFIES_TRIAL: WireError = WireError::Static(
      that command by itself",
 );
 
+const SHUT_OUT: WireError = WireError::Static(
+    "NOPERM the tenant is suspended or deleted, so its waiting commands are not executed",
+);
+
 #[derive(Debug, Default)]
 pub(super) struct OfTenant {
     family: u64,
     /// That of all its writes.
     risk: Risk,
+    /// One of them may need all of the time limit.
+    has_long: bool,
     /// One of them is too long for a short trial.
     is_large: bool,
+    /// Indexes may make any of them long.
+    has_upkeep: bool,
     /// It has let others go ahead of its long trial.
     is_late: bool,
+    /// It was taken out of the shard's queue, unexecuted.
+    is_sent_back: bool,
     /// The limits of its trials.
     allowance: Option<Allowance>,
 }
@@ -74,6 +90,7 @@ impl Batch {
         let Some(op) = op else { return };
         let risk = Risk::of(&op);
         tenant.risk.0 += risk.0;
+        tenant.has_long |= risk >= Risk::LONG;
         tenant.is_large |=
             risk >= Risk::LONG && last.is_some_and(|step| step.len > LONG_SOURCE_BYTES);
         if risk >= Risk::LONG && !self.scripts && Risk::defies_trial(&op) {
@@ -84,9 +101,31 @@ impl Batch {
     /// Whether further commands of its tenant have to wait for the next batch.
     #[inline]
     pub fn fills_turn(&self) -> bool {
-        let is_full =
-            |it: &OfTenant| it.risk >= Risk::TURN || self.steps.len() >= TURN_STEPS || self.forks;
+        let is_full = |it: &OfTenant| {
+            it.has_long
+                || it.risk >= Risk::TURN
+                || self.steps.len() >= TURN_STEPS
+                || self.writes.len() >= TURN_BYTES
+                || self.forks
+        };
         self.tenant.as_ref().is_some_and(is_full)
+    }
+
+    /// Has all its writes timed if the indexes that there are, or those that it makes, may have much to do for them.
+    pub(crate) fn note_upkeep(&mut self, engine: &Engine) {
+        let has_indexes = engine.has_derived();
+        let Some(tenant) = self.tenant.as_mut().filter(|it| has_indexes || it.risk >= Risk::LONG)
+        else {
+            return;
+        };
+        let mut sum = 0;
+        tenant.has_upkeep = leaves(operations(&self.writes)).any(|op| {
+            sum += if has_indexes { engine.index_upkeep(&op, LONG_UPKEEP_BYTES) } else { 0 };
+            sum >= LONG_UPKEEP_BYTES || matches!(op.command.spec().space, Space::Index)
+        });
+        if tenant.has_upkeep {
+            tenant.risk = tenant.risk.max(Risk::LONG);
+        }
     }
 
     /// Whether only a trial tells that it stays within its tenant's limits.
@@ -104,6 +143,35 @@ impl Batch {
         if let Some(tenant) = &mut self.tenant {
             tenant.allowance = Some(allowance);
         }
+    }
+
+    /// Has all its writes refused.
+    pub(crate) fn shut_out(&mut self) {
+        let own = self.steps_that_write().filter(|(_, op)| tenant_of(op) == self.tenant());
+        for step in own.map(|(behind, _)| behind - 1).collect::<Vec<_>>() {
+            self.trial.cut_off(step, SHUT_OUT);
+        }
+    }
+
+    /// The time of its trials so far.
+    pub(crate) fn trial_time(&self) -> Duration {
+        Duration::from_nanos(self.rehearsal_nanos)
+    }
+
+    /// Marks it as sent back into its line, if it is that tenant's and has yet to be timed.
+    pub(crate) fn send_back(&mut self, family: u64) -> bool {
+        let is_untried = self.needs_trial() && !self.has_hand_overs();
+        let is_timed = |it: &&mut OfTenant| it.family == family && it.allowance.is_some();
+        let Some(tenant) = self.tenant.as_mut().filter(|it| is_untried && is_timed(it)) else {
+            return false;
+        };
+        tenant.is_sent_back = true;
+        true
+    }
+
+    /// Takes that mark off.
+    pub(crate) fn take_sent_back(&mut self) -> bool {
+        self.tenant.as_mut().is_some_and(|it| std::mem::take(&mut it.is_sent_back))
     }
 
     /// Whether a short trial would be in vain.
@@ -130,6 +198,7 @@ impl Batch {
         let time = hold.or(limit_ms.map(Duration::from_millis));
         Meter {
             is_on: allowance.is_some(),
+            counts_all: self.tenant.as_ref().is_some_and(|it| it.has_upkeep),
             left_nanos: time.and_then(|time| time.as_nanos().try_into().ok()).unwrap_or(u64::MAX),
             left_bytes: allowance.map_or(usize::MAX, |it| it.reply_bytes),
         }
@@ -158,6 +227,7 @@ fn tenant_in(body: &[u8]) -> Option<u64> {
 /// The time and the bytes that are left to one trial of a batch.
 pub(super) struct Meter {
     is_on: bool,
+    counts_all: bool,
     left_nanos: u64,
     left_bytes: usize,
 }
@@ -166,7 +236,7 @@ impl Meter {
     /// Whether an operation counts.
     #[inline]
     pub(super) fn counts(&self, op: &OpRef<'_>) -> bool {
-        self.is_on && tenant_of(op).is_some() && Risk::of(op) > Risk(0)
+        self.is_on && tenant_of(op).is_some() && (self.counts_all || Risk::of(op) > Risk(0))
     }
 
     /// Does a step within what is left, if it `counts`.

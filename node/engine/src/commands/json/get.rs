@@ -74,6 +74,7 @@ pub(crate) fn mget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         // The way to the matches counts too.
         passed_bytes += if path.is_single() { 0 } else { document.len_bytes() as u64 };
         cx.may_copy(matched_bytes + passed_bytes)?;
+        cairn_protocol::fuel::hold(matched_bytes as usize);
         if matched_bytes > MGET_BYTES_MAX {
             return Err(Failure::reply(
                 "ERR the matches of JSON.MGET have more than 1 GiB together: ask for fewer keys at a time",

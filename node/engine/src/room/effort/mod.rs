@@ -4,6 +4,7 @@
 pub(crate) mod paths;
 pub(crate) mod risk;
 mod streams;
+mod upkeep;
 
 use std::borrow::Cow;
 
@@ -101,6 +102,9 @@ impl Engine {
                 parts.map(|part| self.least_effort(&part)).fold(0, u64::saturating_add)
             }
             _ if risk::is_long_read(spec) => self.store.view().whole_bytes(Db(op.db)),
+            (_, Space::Indexed) => {
+                argv.iter().skip(3).map(|key| self.content_bytes(Db(op.db), key) * 4).sum()
+            }
             (Effort::Payload, _) => argv.total_bytes() as u64 + self.staged_bytes(op),
             // A range of a large set may be short.
             _ if spec.id == CommandId::ZRangeStore => 0,

@@ -53,6 +53,7 @@ impl Risk {
                 Risk::LONG
             }
             _ if matches!(spec.id, CommandId::Scan | CommandId::ClusterScan) => Risk::LONG,
+            _ if compares_digest(op) => Risk::LONG,
             (AnsweredBy::Read, Effort::Short | Effort::Lent) => Risk::of_reply(op),
             (AnsweredBy::Read, _) => Risk::LONG,
             // An element is popped only once.
@@ -89,4 +90,12 @@ impl Risk {
         behind.any(|part| part.command.spec().is_write() || Risk::of(&part) > Risk(0))
             && (parts().any(|part| is_long(&part)) || Risk::of(op) >= Risk::TURN)
     }
+}
+
+/// Whether a write hashes all of its key's value first.
+fn compares_digest(op: &OpRef<'_>) -> bool {
+    let is_digest =
+        |word: &[u8]| word.eq_ignore_ascii_case(b"ifdeq") || word.eq_ignore_ascii_case(b"ifdne");
+    matches!(op.command, CommandId::Set | CommandId::DelEx)
+        && op.argv().iter().skip(2).any(is_digest)
 }

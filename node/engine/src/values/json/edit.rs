@@ -138,6 +138,7 @@ impl<'v> Edits<'v> {
         more: isize,
     ) -> Outcome {
         self.new_bytes += bytes.len();
+        cairn_protocol::fuel::hold(self.new_bytes);
         if self.new_bytes > BYTES_MAX {
             return Err(too_long());
         }

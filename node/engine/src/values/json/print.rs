@@ -134,8 +134,13 @@ impl Layout<'_> {
 
     /// A long indent makes much of a short document, so the length is checked for each line.
     fn new_line(&self, level: usize, out: &mut Vec<u8>) -> Outcome {
-        if out.len() as u64 + self.indent.len() as u64 * level as u64 > LEN_BYTES_MAX {
-            return Err(Failure::reply("ERR the reply would be longer than 512 MiB"));
+        const SHORT_BYTES: u64 = 1 << 20;
+        let len_bytes = out.len() as u64 + self.indent.len() as u64 * level as u64;
+        if len_bytes > SHORT_BYTES {
+            cairn_protocol::fuel::hold(len_bytes as usize);
+            if len_bytes > LEN_BYTES_MAX {
+                return Err(Failure::reply("ERR the reply would be longer than 512 MiB"));
+            }
         }
         out.extend_from_slice(self.newline);
         (0..level).for_each(|_| out.extend_from_slice(self.indent));

@@ -241,6 +241,11 @@ impl Proposer {
     pub(super) fn propose_script(&mut self, replica: &Arc<Replica>) {
         let Some(ended) = replica.scripting.take_ended() else { return };
         let tenant = ended.submission.batch().tenant();
+        if let Some(tenant) = tenant {
+            let took = ended.submission.batch().trial_time();
+            self.taken.append(&mut replica.queue.lock());
+            replica.turns.note_trial(tenant, took, &mut self.taken);
+        }
         self.propose_ended(replica, ended);
         if let Some(tenant) = tenant {
             self.taken.append(&mut replica.queue.lock());

@@ -1,0 +1,49 @@
+//! The work that indexes add to a write. The words of the write do not tell it.
+
+use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::spec::Space;
+use cairn_protocol::command::{Categories, databases};
+use cairn_protocol::op::OpRef;
+use cairn_store::Db;
+
+use super::{EACH_BYTES, renames};
+use crate::base::failure::foresee;
+use crate::entry::engine::Engine;
+
+/// A key that is renamed may have grown by so much in the same batch.
+const UNSEEN_BYTES: u64 = 64 << 10;
+/// Taking a word out of an index costs so much more than putting it in.
+const REMOVAL_TIMES: u64 = 6;
+
+impl Engine {
+    /// The bytes of documents that indexes read for one write, rather too many. It stops counting at `enough_bytes`.
+    pub fn index_upkeep(&self, op: &OpRef<'_>, enough_bytes: u64) -> u64 {
+        let (spec, argv, view) = (op.command.spec(), op.argv(), self.store.view());
+        let is_hash = spec.categories.contains(Categories::HASH);
+        let fields = (is_hash && !op.has_staged()).then_some(argv);
+        foresee(op, || {
+            let new_bytes = match spec.space {
+                _ if !spec.is_write() => return 0,
+                _ if renames(op) => self.bytes_of_keys(op) + UNSEEN_BYTES,
+                space if is_hash || space == Space::Document => argv.total_bytes() as u64,
+                _ => 0,
+            };
+            let mut sum = 0;
+            for db in databases::named(spec.id, argv).map(|(_, db)| db).chain([op.db]).map(Db) {
+                for name in keys_of(spec, argv).filter_map(|at| argv.get(at)) {
+                    for index in self.derived.of(&view, db, name) {
+                        let old_bytes = self.content_bytes(db, name);
+                        sum += EACH_BYTES
+                            + index.words_bytes(new_bytes, fields).max(new_bytes)
+                            + index.words_bytes(old_bytes, None) * REMOVAL_TIMES
+                            + old_bytes;
+                        if sum >= enough_bytes {
+                            return sum;
+                        }
+                    }
+                }
+            }
+            sum
+        })
+    }
+}
