@@ -13,6 +13,7 @@ pub mod service;
 pub mod shards;
 mod twin;
 pub mod unsynced;
+pub mod users;
 pub mod whereabouts;
 
 use std::future::Future;
@@ -220,6 +221,11 @@ impl Peers {
     /// Has what clients of other nodes publish taken, from now on.
     pub fn take_messages_by(&self, taker: MessageTaker) {
         self.service.set_message_taker(taker);
+    }
+
+    /// Has this node look at the users when another has changed them, from now on.
+    pub fn follow_users_by(&self, follower: users::UserFollower) {
+        self.service.set_user_follower(follower);
     }
 
     /// The cluster.

@@ -13,6 +13,7 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use super::birth::Birth;
 use super::report::{self, Reporter};
 use super::shards::Keeper;
+use super::users::{self, UserFollower};
 use crate::artifacts::Artifacts;
 use crate::ops::metrics::Shard as Stats;
 use crate::routing::Shards;
@@ -35,6 +36,7 @@ pub struct Service {
     shards: OnceLock<Shards>,
     reporter: OnceLock<Reporter>,
     message_taker: OnceLock<MessageTaker>,
+    user_follower: OnceLock<UserFollower>,
     keeper: OnceLock<Arc<Keeper>>,
     artifacts: OnceLock<Arc<Artifacts>>,
     /// Of the transport's threads.
@@ -51,6 +53,7 @@ impl Service {
             shards,
             reporter,
             message_taker,
+            user_follower: OnceLock::new(),
             keeper,
             artifacts,
             stats,
@@ -78,6 +81,12 @@ impl Service {
     pub fn set_message_taker(&self, taker: MessageTaker) {
         // As with the group.
         let _ = self.message_taker.set(taker);
+    }
+
+    /// Looks at the users when a member asks for that, from now on.
+    pub fn set_user_follower(&self, follower: UserFollower) {
+        // As with the group.
+        let _ = self.user_follower.set(follower);
     }
 
     /// Says how this node stands, and takes orders where it steers, from now on.
@@ -226,6 +235,10 @@ impl Handler for Service {
                 }
                 let first = self.replica();
                 let is_member = || first.is_some_and(|first| first.has_member(from));
+                if let Ask::Users { changes } = ask {
+                    let follower = self.user_follower.get().filter(|_| is_member()).cloned();
+                    return Box::pin(async move { Ok(users::answer(follower, changes).await) });
+                }
                 if let Ask::Artifacts(question) = ask {
                     let artifacts = self.artifacts.get().filter(|_| is_member()).cloned();
                     return Box::pin(async move {

@@ -20,6 +20,9 @@ const KEPT_TICKS: u64 = 100;
 impl Node {
     /// Has a member of a cluster know its users; never ends.
     pub(super) async fn learn_users(&self) {
+        if let Some(peers) = &self.peers {
+            peers.follow_users_by(acl::follower(&self.shared));
+        }
         if !self.shared.first_replica().is_alone() {
             acl::initial::learn(&self.shared, &self.stats).await;
         }

@@ -146,6 +146,7 @@ impl Router {
                 Ok(done())
             }
             Ask::Deliveries { .. } | Ask::Withdraw { .. } | Ask::ReadIndex(_) => Ok(done()),
+            Ask::Users { .. } => Ok(done()),
             Ask::Commands(commands) => self.serve_commands(from, commands, &stats).await,
             Ask::Several(all) => {
                 let each = all.into_iter();

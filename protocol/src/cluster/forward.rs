@@ -33,6 +33,8 @@ pub const REPORT: u32 = 1 << 16;
 pub const READ_INDEX: u32 = 1 << 17;
 /// [`Ask::Uses`]. Sent only to nodes that know it.
 const USES: u32 = 1 << 18;
+/// [`Ask::Users`].
+const USERS: u32 = 1 << 19;
 
 /// [`Ask::Wait`] and [`Ask::StillWait`], and in the answer of a build that knows them. One that does not
 /// executes the operation as it would any, and keeps no line.
@@ -143,6 +145,11 @@ pub enum Ask {
     ReadIndex(Vec<ShardId>),
     /// Count these keys as used: a follower has read them. `node/engine/src/observe/recency/table.rs` has the form.
     Uses(Bytes),
+    /// Answer once the node goes by the users as they are now, whoever leads.
+    Users {
+        /// How often they were changed.
+        changes: u64,
+    },
     /// Remember that a client watches keys.
     Watch {
         /// The client's connection.
@@ -297,6 +304,9 @@ impl From<Ask> for Forward {
                 ..note(0, READ_INDEX, read_index::encode_shards(&shards))
             },
             Ask::Uses(uses) => Forward { count: 0, ..note(0, USES, uses) },
+            Ask::Users { changes } => {
+                Forward { kind: ForwardKind::Read, count: 0, ..note(changes, USERS, Bytes::new()) }
+            }
             Ask::Watch { session, keys, is_first } => {
                 note(session, WATCH | flag(is_first, FORGET), keys)
             }
@@ -382,6 +392,7 @@ impl From<Forward> for Ask {
             }
             () if has(READ_INDEX) => Ask::ReadIndex(read_index::decode_shards(&payload)),
             () if has(USES) => Ask::Uses(payload),
+            () if has(USERS) => Ask::Users { changes: session },
             () if has(REPORT) => Ask::Report,
             () if has(STANDING) => Ask::Standing,
             () if has(ARTIFACTS) => Ask::Artifacts(payload),
@@ -470,6 +481,7 @@ mod tests {
             (Ask::Report, 1 << 16, 0),
             (Ask::ReadIndex(vec![ShardId(3), ShardId(0)]), 1 << 17, 0),
             (Ask::Uses(Bytes::from_static(b"one use.")), 1 << 18, 0),
+            (Ask::Users { changes: 9 }, 1 << 19, 9),
             (Ask::Standing, 1 << 22, 0),
             (Ask::Artifacts(Bytes::from_static(b"question")), 1 << 29, 0),
             (Ask::Order(Bytes::from_static(b"shards 16")), 1 << 23, 0),

@@ -25,9 +25,9 @@ pub(crate) struct About {
 }
 
 impl About {
-    /// Whether a client in `db` may know of it. Homes and tenants never are in the databases 0 to 15.
+    /// Whether a client in `db` may know of it. Users that are bound to databases never ask from the databases 0 to 15.
     pub(crate) fn is_seen_from(&self, db: Db) -> bool {
-        db.family().0 < database::CLASSIC || db.family() == self.db.family()
+        db.0 < database::CLASSIC || db.family() == self.db.family()
     }
 }
 

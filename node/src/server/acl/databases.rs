@@ -28,6 +28,8 @@ pub struct Home {
     pub db: u64,
     /// Its name.
     pub name: Option<Vec<u8>>,
+    /// A tenant's `@name`. It is never looked up, since it may have passed to another tenant.
+    pub alias: Option<Vec<u8>>,
 }
 
 impl Home {
@@ -39,12 +41,19 @@ impl Home {
         Some(match value_of(rule, "home=")? {
             name if tenant_in(name).is_some() => Err(BadRule::Tenant),
             name if is_of_database(name) => {
-                Ok(Some(Home { db: placeholder(name), name: Some(name.to_vec()) }))
+                Ok(Some(Home { db: placeholder(name), name: Some(name.to_vec()), alias: None }))
             }
             text => number(text).and_then(|db| {
-                (db >= CLASSIC).then_some(Some(Home { db, name: None })).ok_or(BadRule::Home)
+                (db >= CLASSIC)
+                    .then_some(Some(Home { db, name: None, alias: None }))
+                    .ok_or(BadRule::Home)
             }),
         })
+    }
+
+    /// Its number, if that name is its alias.
+    pub fn by_alias(&self, name: &[u8]) -> Option<u64> {
+        (self.alias.as_deref() == Some(name)).then_some(self.db)
     }
 
     /// Its name, or else its number.
@@ -129,7 +138,9 @@ impl Databases {
         }
         let (whole_home, home) = (home, home.map(|home| home.db));
         for (at, name) in databases::names(spec.id, argv) {
-            let family = name.family_number(home, db);
+            let family = name
+                .family_number(home, db)
+                .or_else(|name| whole_home.and_then(|home| home.by_alias(name)).ok_or(name));
             if !family
                 .map_or_else(|name| self.allow_name(whole_home, name), |db| self.allow(home, db))
             {
@@ -161,6 +172,11 @@ pub fn needs_numbers(spec: &Spec) -> bool {
         || !spec.flags.contains(Flags::NO_AUTH) && !spec.flags.contains(Flags::ADMIN)
 }
 
+/// Whether a command shows or ends the script that runs.
+pub fn is_about_running_script(spec: &Spec) -> bool {
+    matches!(spec.id, CommandId::ScriptKill | CommandId::FunctionKill | CommandId::FunctionStats)
+}
+
 /// Whether a command reads or changes the selected database. The commands of a script are judged one by one.
 fn uses_selected(spec: &Spec) -> bool {
     match spec.answered_by {
@@ -168,6 +184,7 @@ fn uses_selected(spec: &Spec) -> bool {
             let has_keys = !spec.keys.is_empty() && !spec.categories.contains(Categories::PUBSUB);
             has_keys || spec.id == CommandId::Debug || spec.parent == Some(CommandId::Debug)
         }
+        _ if is_about_running_script(spec) => true,
         _ => !spec.categories.contains(Categories::SCRIPTING) && spec.id != CommandId::SwapDb,
     }
 }

@@ -11,6 +11,8 @@ use super::selector::Denied;
 
 /// Denials that are alike count as one within so many milliseconds, as in Redis.
 const ALIKE_MS: u64 = 60_000;
+/// Names are cut to this length. Any client can send one of megabytes.
+const NAME_BYTES_MAX: usize = 1024;
 
 /// Why something was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,8 +90,8 @@ impl Entry {
             count: 1,
             reason,
             context,
-            object: object.to_vec(),
-            user: user.to_vec(),
+            object: object[..object.len().min(NAME_BYTES_MAX)].to_vec(),
+            user: user[..user.len().min(NAME_BYTES_MAX)].to_vec(),
             client,
             id: 0,
             created_ms: 0,

@@ -19,6 +19,7 @@ pub mod user;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use cairn_engine::system::count_users;
 use cairn_engine::{KEEPS_USERS, names};
@@ -35,6 +36,7 @@ use self::log::Log;
 use self::selector::denied_text;
 use self::user::{DEFAULT, User};
 use super::Shared;
+use crate::cluster::users::UserFollower;
 use crate::ops::clock;
 use crate::ops::config::{AuthClients, Settings};
 use crate::server::acl::records::{Rules, UserChange, Users};
@@ -47,6 +49,8 @@ const IN_MEMORY_MAX: u64 = 1000;
 const IN_MEMORY_MAX_BESIDE_OLDER: u64 = 100_000;
 /// Users whose rules are kept as they were understood. Beyond that the node begins anew.
 const PARSED_MAX: usize = 20_000;
+/// For so long a node waits to hear of a change that the cluster has agreed on.
+const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 /// A user as it was last looked up.
 #[derive(Debug)]
@@ -218,7 +222,11 @@ impl Acl {
 
     /// Takes over the users that lie with the data, which have changed.
     fn take(&self, found: Users) {
-        *self.kept.write() = found;
+        let mut kept = self.kept.write();
+        // Another thread may have read them later, and been quicker.
+        if found.changes >= kept.changes {
+            *kept = found;
+        }
         self.version.fetch_add(1, Ordering::AcqRel);
     }
 }
@@ -246,6 +254,35 @@ pub fn follow(shared: &Shared) {
         }
     };
     take_over(shared, found);
+}
+
+/// Waits until this node goes by so many changes of the users.
+pub async fn catch_up(shared: &Shared, changes: u64) {
+    let until = clock::now() + KNOWN_WITHIN;
+    loop {
+        shared.first_replica().stand_by_for_data().await;
+        follow(shared);
+        // The next write must not go to a waiting client that may not have it any more.
+        if shared.acl.changes() >= changes && !is_unsettled(shared) || clock::now() >= until {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Catches up for other nodes on the caller's runtime. The transport's threads have no time for all connections.
+pub fn follower(shared: &Arc<Shared>) -> UserFollower {
+    let (shared, runtime) = (Arc::downgrade(shared), tokio::runtime::Handle::current());
+    Arc::new(move |changes| {
+        let shared = Weak::clone(&shared);
+        let task = runtime.spawn(async move {
+            if let Some(shared) = shared.upgrade() {
+                catch_up(&shared, changes).await;
+            }
+        });
+        // The task fails only when the node stops.
+        Box::pin(async move { task.await.unwrap_or_default() })
+    })
 }
 
 /// Goes by these users from here on, and closes the connections that are not allowed any more.
@@ -322,7 +359,7 @@ pub fn warn_if_open(shared: &Shared) {
 }
 
 /// Whether some clients still wait for what they may not have any more.
-pub fn is_unsettled(shared: &Shared) -> bool {
+fn is_unsettled(shared: &Shared) -> bool {
     let clients = shared.clients.all();
     clients.iter().any(|client| client.is_blocked() && (client.is_to_judge() || client.is_killed()))
 }
@@ -350,7 +387,7 @@ pub fn permit(
     let user = user.unwrap_or_else(|| Arc::new(User::new(name)));
     let user = user.with_numbers(|name| names::number_of(&view, name).map(|db| db.0));
     if user.tenant().is_some() {
-        tenant::check_channels(spec, argv)?;
+        tenant::check_arguments(spec, argv)?;
     }
     let Err(denied) = user.check(spec, db.0, argv) else { return Ok(user.home()) };
     if is_tried {

@@ -2,7 +2,7 @@
 //! in the user's rules.
 
 use cairn_engine::EvictionPolicy;
-use cairn_protocol::command::{Args, Categories, CommandId, Spec};
+use cairn_protocol::command::{AnsweredBy, Args, Categories, CommandId, Spec};
 use cairn_protocol::number::{parse_bytes, parse_u64};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::{WireError, database};
@@ -13,6 +13,12 @@ use crate::ops::config::Notify;
 pub const RULE: &str = "tenant=";
 /// The longest name of a tenant's channel or pattern. A match takes the product of both lengths.
 pub const CHANNEL_BYTES_MAX: usize = 1024;
+/// The arguments of a command that the server answers in one piece, on a thread that serves others too.
+const ARGUMENT_BYTES_MAX: usize = 8 << 10;
+/// The same where each of them is held against all commands or parameters, or has a long reply.
+const QUESTION_BYTES_MAX: usize = 512;
+/// An argument counts as so many bytes more than it has.
+const WORD_BYTES: usize = 4;
 /// The buffers of even the smallest tenant hold a few long requests.
 const BUFFER_BYTES_MIN: u64 = 8 << 20;
 /// Limits stay so low that their nanoseconds fit in 64 bits.
@@ -140,11 +146,33 @@ pub fn is_tenant(rules: &[u8]) -> bool {
     rules.starts_with(RULE.as_bytes())
 }
 
-/// Refuses a tenant's command that names a very long channel.
+/// The bytes that a tenant's command may have. None where a shard times it, or where its arguments are only copied.
+fn argument_bytes_max(spec: &Spec) -> Option<usize> {
+    use CommandId as Id;
+    match spec.id {
+        _ if spec.answered_by != AnsweredBy::Server => None,
+        Id::CommandList | Id::CommandDocs | Id::CommandInfo | Id::ConfigGet | Id::Info => {
+            Some(QUESTION_BYTES_MAX)
+        }
+        Id::Echo | Id::Ping | Id::CommandGetKeys | Id::CommandGetKeysAndFlags => None,
+        _ if !spec.keys.is_empty() || spec.categories.contains(Categories::PUBSUB) => None,
+        _ => Some(ARGUMENT_BYTES_MAX),
+    }
+}
+
+/// Refuses a tenant's command that names a very long channel, or asks the server for very much.
 ///
 /// # Errors
 /// The reply.
-pub fn check_channels(spec: &Spec, argv: Argv<'_>) -> Result<(), WireError> {
+pub fn check_arguments(spec: &Spec, argv: Argv<'_>) -> Result<(), WireError> {
+    if let Some(most) = argument_bytes_max(spec)
+        && argv.total_bytes() + argv.len() * WORD_BYTES > most
+    {
+        return Err(WireError::Custom(format!(
+            "ERR a tenant has {most} bytes for the arguments of '{}'",
+            spec.name
+        )));
+    }
     let count =
         if matches!(spec.id, CommandId::Publish | CommandId::SPublish) { 2 } else { argv.len() };
     if spec.categories.contains(Categories::PUBSUB)

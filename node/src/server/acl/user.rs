@@ -111,7 +111,13 @@ impl User {
 
     /// Makes it that tenant.
     pub fn set_tenant(&mut self, tenant: Tenant) {
-        (self.tenant, self.home) = (Some(tenant), Some(Home { db: tenant.db, name: None }));
+        let alias = Some(cairn_protocol::database_name::of_tenant(&self.name));
+        (self.tenant, self.home) = (Some(tenant), Some(Home { db: tenant.db, name: None, alias }));
+    }
+
+    /// The number of a tenant's family, if that is its `@name`.
+    pub fn home_by_alias(&self, name: &[u8]) -> Option<u64> {
+        self.home.as_ref()?.by_alias(name)
     }
 
     /// Gives it a new password, beside so many of its newest ones.

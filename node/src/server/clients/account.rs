@@ -49,6 +49,8 @@ pub struct Account {
     pub(super) state: Mutex<State>,
     /// Connections that have to wait stand in line here.
     line: tokio::sync::Mutex<()>,
+    /// Those with long messages to send stand here.
+    senders: tokio::sync::Mutex<()>,
     /// The bytes of its data, as last seen.
     pub data_bytes: AtomicU64,
     /// The keys of its first databases, as last asked for by a node without a replica of them.
@@ -81,6 +83,7 @@ impl Account {
             name,
             state,
             line,
+            senders: Default::default(),
             data_bytes,
             remote_keys,
             kept_bytes,
@@ -115,9 +118,9 @@ impl Account {
         self.state.lock().counts[count as usize] += amount;
     }
 
-    /// The bytes that its connections and cursors hold.
+    /// The bytes that its connections, cursors, drafts and ids of CAIRN.ONCE hold.
     pub fn buffer_bytes(&self) -> u64 {
-        self.client_bytes.load(Relaxed) + self.cursor_bytes.load(Relaxed)
+        self.client_bytes.load(Relaxed) + self.cursor_bytes.load(Relaxed) + self.holdings.bytes()
     }
 
     /// The same with its data.
@@ -172,6 +175,12 @@ impl Account {
             }
             self.state.lock().pace.end_turn();
         }
+    }
+
+    /// Lets all other clients go first, for each of its connections anew: one message may be for hundreds.
+    pub async fn await_turn_to_send(&self) {
+        let _first = self.senders.lock().await;
+        tokio::task::yield_now().await;
     }
 
     /// Charges the time of commands, of which `expected_ns` counted before.

@@ -36,6 +36,27 @@ struct Ids {
     swept_ms: u64,
 }
 
+impl Ids {
+    /// Forgets those whose receipts are gone, unless that was done a moment ago.
+    fn sweep(&mut self, now_ms: u64) {
+        if now_ms.abs_diff(self.swept_ms) > SWEEP_EVERY_MS {
+            self.known.retain(|_, (_, used_ms)| now_ms.abs_diff(*used_ms) < KEPT_MS);
+            (self.bytes, self.swept_ms) = (self.known.values().map(|it| it.0).sum(), now_ms);
+        }
+    }
+}
+
+impl Holdings {
+    /// The bytes of the drafts and the ids.
+    pub(super) fn bytes(&self) -> u64 {
+        let mut ids = self.ids.lock();
+        if ids.bytes > 0 {
+            ids.sweep(clock::wall_ms());
+        }
+        ids.bytes + self.draft_bytes.load(Relaxed)
+    }
+}
+
 /// The bytes of a draft in an account.
 #[derive(Debug)]
 pub struct HeldDraft(Arc<Account>, u64);
@@ -74,9 +95,8 @@ impl Account {
     pub fn hold_receipt(&self, id: u64, step: u32, limit_bytes: u64) -> Result<(), WireError> {
         let (room_bytes, now_ms) = (tenant_receipt_bytes(limit_bytes), clock::wall_ms());
         let ids = &mut *self.holdings.ids.lock();
-        if step == 0 && now_ms.abs_diff(ids.swept_ms) > SWEEP_EVERY_MS {
-            ids.known.retain(|_, (_, used_ms)| now_ms.abs_diff(*used_ms) < KEPT_MS);
-            (ids.bytes, ids.swept_ms) = (ids.known.values().map(|it| it.0).sum(), now_ms);
+        if step == 0 {
+            ids.sweep(now_ms);
         }
         let old_bytes = ids.known.get(&id).map_or(0, |it| it.0);
         let bytes = old_bytes.max(RECEIPT_BYTES + (u64::from(step) + 1) * STEP_BYTES);

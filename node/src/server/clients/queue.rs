@@ -39,6 +39,11 @@ impl Queue {
         Queue { db, ..Queue::default() }
     }
 
+    /// The bytes of the commands that the server answers.
+    pub fn server_bytes(&self) -> usize {
+        self.server.len()
+    }
+
     /// Queues a command for the database `db`. `user` sent it, if that is one who may not do everything.
     ///
     /// # Errors

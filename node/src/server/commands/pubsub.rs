@@ -2,11 +2,15 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::cluster::pubsub::{Channel, Subject};
+use cairn_protocol::fuel::{self, Bound};
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::any_caller::Caller;
 use super::{Context, lossy};
 use crate::server::messages::pubsub::subscriber::Subscriber;
+
+/// The work of matching a tenant's pattern against all its channels: some milliseconds.
+const MATCHING: Bound = Bound { steps: 300_000, deadline: 0, ..Bound::NONE };
 
 /// How a subject's commands call themselves in their replies.
 pub(crate) fn verbs(subject: Subject) -> (&'static [u8], &'static [u8]) {
@@ -100,7 +104,10 @@ pub(super) fn channels(
             lossy(&argv[1])
         )));
     }
-    let names = names(caller, subject, argv.get(2));
+    let bound = if caller.tenant.is_some() { MATCHING } else { Bound::NONE };
+    let names = fuel::within(bound, || names(caller, subject, argv.get(2))).map_err(|_| {
+        WireError::Static("TIMELIMIT this pattern takes too long for so many channels: use a shorter one, or none")
+    })?;
     w.array(names.len());
     names.iter().for_each(|name| w.bulk(name));
     Ok(())

@@ -74,7 +74,10 @@ impl Connection {
         self.session.draft = None;
         let held = self.hold_draft(len_bytes).await?;
         let shelf = Arc::clone(&self.thread.shared.artifacts.shelf);
-        let passes = self.client.unixsocket.is_some() && !self.session.is_silent();
+        // A descriptor would let a tenant grow the file, and keep it beyond its draft.
+        let passes = self.client.unixsocket.is_some()
+            && self.session.user.tenant().is_none()
+            && !self.session.is_silent();
         let made = aside(move || {
             let draft = Draft::create(&shelf, len_bytes)?;
             Ok((passes.then(|| draft.writer()).transpose()?, Arc::new(draft)))

@@ -148,6 +148,8 @@ impl Connection {
         // What it waited for does not count as work.
         let worked = waits_from.get().unwrap_or_else(clock::now).saturating_duration_since(since);
         let nanos = u64::try_from(worked.as_nanos()).unwrap_or(u64::MAX);
+        // Nobody times a hand-over, which takes about a nanosecond for each byte.
+        self.charge(out.len() as u64);
         note_call(&self.thread, spec, nanos);
         note_failure(&self.thread, spec, &out);
         if self.notes_use(out.len()) {

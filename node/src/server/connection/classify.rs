@@ -17,7 +17,7 @@ use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::routing::Way;
 use crate::routing::target::Target;
-use crate::server::acl::databases::needs_numbers;
+use crate::server::acl::databases::{is_about_running_script, needs_numbers};
 use crate::server::acl::log::{self, Entry};
 use crate::server::acl::selector::{Denied, denied_text};
 use crate::server::acl::user::User;
@@ -143,6 +143,9 @@ impl Connection {
             && (spec.id != CommandId::DbForget || self.thread.shared.first_replica().all_have_fourth_engine())
         {
             return Err(Next::Instead(words).into());
+        }
+        if self.session.is_restricted && is_about_running_script(spec) {
+            self.confine_to_family();
         }
         if has_newer_value(spec, argv) {
             return Err(Next::Newer.into());

@@ -103,6 +103,7 @@ impl Connection {
 
     fn family_in<'a>(&self, name: DatabaseName<'a>) -> Result<u64, &'a [u8]> {
         name.family_number(self.session.user.home(), self.session.db_of_command())
+            .or_else(|name| self.session.user.home_by_alias(name).ok_or(name))
     }
 
     /// The number of a database's name, if nobody has to be asked for it.

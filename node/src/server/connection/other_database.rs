@@ -1,13 +1,13 @@
 //! Commands for another database than the selected one: those behind CAIRN.IN, and those in which a user with a home
 //! names its relatives.
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::blocking::may_wait;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec, resolve};
 use cairn_protocol::database_name::DatabaseName;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::slot_map::Unit;
+use cairn_protocol::{WireError, database};
 
 use super::classify::Sought;
 use super::{Connection, Gone, Requests};
@@ -61,7 +61,20 @@ impl Connection {
         self.session.selected = Some(std::mem::replace(&mut self.session.db, db));
     }
 
-    /// The same by a name, which must keep its number while the client waits or watches there.
+    /// Has a bound user ask about the running script from a relative of its database. From the databases 0 to 15
+    /// themselves every script is seen.
+    pub(super) fn confine_to_family(&mut self) {
+        let db = self.session.db_of_command();
+        if db < database::CLASSIC
+            && self.session.user.is_bound()
+            && self.thread.shared.first_replica().takes_version(database::ENGINE_VERSION)
+        {
+            self.session.selected.get_or_insert(self.session.db);
+            self.session.db = database::relative(db, 1);
+        }
+    }
+
+    /// Enters a database by its name, which must keep its number while the client waits or watches there.
     fn enter_named(&mut self, db: u64, spec: &Spec, argv: Argv<'_>) {
         if spec.answered_by == AnsweredBy::Server || may_wait(spec, argv) {
             self.client

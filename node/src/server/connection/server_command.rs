@@ -3,7 +3,6 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use cairn_engine::encode_limits;
 use cairn_protocol::command::{CommandId, Spec};
@@ -24,9 +23,6 @@ use crate::server::connection::thread::Scratch;
 use crate::server::messages::{feeds, notifications};
 use crate::shard::batch::{Batch, Ran, error_code};
 use crate::shard::pinned_read::PinnedRoot;
-
-/// For so long a node that follows waits for a change of the users that it was told of.
-const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 impl Connection {
     /// Runs any other command of the server's, after all before it were answered.
@@ -271,21 +267,9 @@ impl Connection {
         if way.is_lost() {
             return self.socket.break_off();
         }
-        self.await_users(before + 1).await;
-    }
-
-    /// Waits until this node knows of so many changes of the users.
-    pub(super) async fn await_users(&self, changes: u64) {
-        let (shared, until) = (&self.thread.shared, clock::now() + KNOWN_WITHIN);
-        // A leader has the change already, and its client need not wait for a timer.
-        acl::follow(shared);
-        while shared.acl.changes() < changes && clock::now() < until {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-            acl::follow(shared);
-        }
-        // What this client writes next must not go to them.
-        while acl::is_unsettled(shared) && clock::now() < until {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+        acl::catch_up(&self.thread.shared, before + 1).await;
+        if change.put.iter().any(|user| user.tenant().is_some()) {
+            self.announce_users(self.thread.shared.acl.changes()).await;
         }
     }
 }

@@ -33,6 +33,8 @@ const SWAP_BYTES: usize = READ_BYTES / 2;
 const MESSAGE_TURNS: u32 = 16;
 /// Messages that are handed to the kernel at once.
 const MESSAGES_AT_ONCE: usize = 64;
+/// A tenant's connections take turns to send so many bytes of messages.
+const LONG_MESSAGE_BYTES: u64 = 128 << 10;
 
 /// What a connection that has answered everything wakes up for.
 enum Woken {
@@ -331,6 +333,12 @@ impl Socket {
         }
         let (mut messages, mut waited) = (outbox.take(), false);
         while !messages.is_empty() {
+            if let Some(account) = self.account_with_long_messages() {
+                Box::pin(account.await_turn_to_send()).await;
+                if self.client.is_killed() {
+                    return Err(Gone);
+                }
+            }
             match self.send_some(&messages) {
                 Ok(sent) => {
                     forget_sent(&mut messages, sent);
@@ -356,12 +364,19 @@ impl Socket {
     /// Sends the messages that still wait for a client that is about to be closed, as far as its socket takes
     /// them at once: they may have been published before it was killed. Nothing may have been sent in part.
     pub(super) fn send_last(&self) {
+        if self.account_with_long_messages().is_some() {
+            return;
+        }
         let mut messages = self.client.outbox.take();
         while !messages.is_empty()
             && let Ok(sent) = self.send_some(&messages)
         {
             forget_sent(&mut messages, sent);
         }
+    }
+
+    fn account_with_long_messages(&self) -> Option<&Account> {
+        self.account.as_deref().filter(|_| self.client.outbox.waiting_bytes() > LONG_MESSAGE_BYTES)
     }
 
     fn send_some(&self, messages: &VecDeque<Piece>) -> io::Result<usize> {

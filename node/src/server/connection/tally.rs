@@ -219,6 +219,9 @@ pub(super) fn take_replies(thread: &Thread, batch: &mut Batch, out: &mut Vec<u8>
                 thread.stats.command_rejected(row(spec));
                 thread.shared.metrics.error(&failure.1);
             }
+            None if batch.tenant().is_some() && may_be_made_up(failure.0, &failure.1) => {
+                count_failure(thread, failure.0, "ERR");
+            }
             None => count_failure(thread, failure.0, &failure.1),
         }
     }
@@ -242,6 +245,12 @@ pub(super) fn note_failure(thread: &Thread, spec: &'static Spec, reply: &[u8]) {
     if let Some(code) = error_code(reply) {
         count_failure(thread, spec, &code);
     }
+}
+
+/// Whether a script may have chosen an error's code. A tenant's would fill the node's table of codes.
+fn may_be_made_up(spec: &Spec, code: &str) -> bool {
+    spec.answered_by == cairn_protocol::command::AnsweredBy::Script
+        && !matches!(code, "NOSCRIPT" | "OOM" | "TIMELIMIT" | "WRONGTYPE")
 }
 
 pub(super) fn count_failure(thread: &Thread, spec: &'static Spec, code: &str) {

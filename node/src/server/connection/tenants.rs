@@ -15,10 +15,12 @@ use cairn_protocol::slot_map::Unit;
 use cairn_protocol::{WireError, database_name};
 
 use super::Connection;
+use crate::cluster::users;
 use crate::ops::clock;
 use crate::ops::config::Notify;
 use crate::routing::Way;
 use crate::routing::several::{Asker, PATIENCE, PAUSE};
+use crate::server::acl;
 use crate::server::acl::records::{self, Rules, UserChange};
 use crate::server::acl::tenant::{Tenant, is_tenant};
 use crate::server::acl::user::{DEFAULT, User};
@@ -292,15 +294,24 @@ impl Connection {
             asked.await.ok().and_then(|replies| parse_u64(replies.ok()?.first()?.as_bytes()?));
         if let Some(changes) = changes.filter(|changes| *changes > self.thread.shared.acl.changes())
         {
-            self.await_users(changes).await;
+            acl::catch_up(&self.thread.shared, changes).await;
         }
     }
 
-    /// Changes users, and waits until this node knows of it. False if a condition did not hold.
+    /// Changes users, and waits until all nodes know of it. False if a condition did not hold.
     async fn write_users(&self, fill: impl Fn(&mut Batch)) -> Result<bool, WireError> {
         let replies = self.ask_shard_of(None, fill).await?;
-        self.await_users(replies.last().map_or(0, count_in)).await;
+        self.announce_users(replies.last().map_or(0, count_in)).await;
         Ok(!replies.contains(&Value::Null))
+    }
+
+    /// Waits until all nodes that answer go by so many changes of the users.
+    pub(super) async fn announce_users(&self, changes: u64) {
+        let shared = &self.thread.shared;
+        acl::catch_up(shared, changes).await;
+        if let Some(peers) = &shared.peers {
+            users::announce(peers, shared.first_replica(), changes).await;
+        }
     }
 
     /// The replies of the shard that has a family, or else of the first shard.

@@ -10,7 +10,7 @@ use cairn_protocol::resp::Argv;
 
 use super::thread::Scratch;
 use super::{Connection, Gone, Requests};
-use crate::server::acl::tenant::check_channels;
+use crate::server::acl::tenant::check_arguments;
 use crate::server::clients::account::{Account, Count, KEPT_NAME_BYTES};
 use crate::server::clients::pace::TURN_NS;
 use crate::server::messages::tracking::Mode;
@@ -145,7 +145,7 @@ impl Connection {
         argv: Argv<'_>,
     ) -> Result<(), WireError> {
         use CommandId as Id;
-        check_channels(spec, argv)?;
+        check_arguments(spec, argv)?;
         let is_queued = self.session.queue.is_some() && spec.timing.is_queued();
         let at_most = |had_bytes: usize, most: usize, what: &str| match had_bytes
             + argv.total_bytes()
@@ -167,15 +167,14 @@ impl Connection {
             Id::ClientSetName | Id::ClientSetInfo | Id::Hello => {
                 at_most(0, NAME_BYTES_MAX, "a client's name").map(|()| 0)?
             }
-            Id::ClientTracking => {
+            Id::ClientTracking if argv.len() > 3 => {
                 let had_bytes =
                     match self.session.tracked.as_ref().map(|it| &it.tracker.wishes.mode) {
-                        Some(Mode::Broadcast(prefixes)) if argv.len() > 3 => {
-                            prefixes.iter().map(|it| it.len()).sum()
-                        }
+                        Some(Mode::Broadcast(prefixes)) => prefixes.iter().map(|it| it.len()).sum(),
                         _ => 0,
                     };
-                let queued_bytes = self.session.queue.as_ref().map_or(0, |queue| queue.bytes());
+                let queued_bytes =
+                    self.session.queue.as_ref().map_or(0, |queue| queue.server_bytes());
                 at_most(had_bytes + queued_bytes, NAME_BYTES_MAX, "a client's prefixes")
                     .map(|()| 0)?
             }

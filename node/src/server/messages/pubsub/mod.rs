@@ -122,7 +122,12 @@ impl PubSub {
     pub fn names(&self, space: Space, pattern: Option<&[u8]>) -> BTreeSet<Bytes> {
         let mut names = self.neighbours.names(space);
         names.extend(self.table.read().names(space).map(|(name, _)| name.clone()));
-        names.retain(|name| pattern.is_none_or(|pattern| glob::matches(pattern, name, false)));
+        if let Some(pattern) = pattern {
+            names.retain(|name| {
+                cairn_protocol::fuel::burn_bytes(name.len() * pattern.len());
+                glob::matches(pattern, name, false)
+            });
+        }
         names.into_iter().collect()
     }
 

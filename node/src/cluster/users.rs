@@ -1,0 +1,49 @@
+//! Has all nodes go by a change of a tenant before its command is answered. By themselves they would look a tenth of a
+//! second later, and the leader of the tenant's shard would judge its first scripts by the old rules.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_protocol::cluster::forward::Ask;
+use cairn_protocol::cluster::message::Forwarded;
+use cairn_protocol::cluster::{Reply, Request};
+use cairn_protocol::ids::ShardId;
+use futures_util::future::join_all;
+
+use crate::shard::replica::Replica;
+use crate::transport::{BoxFuture, Call, Class, LinkState, PeerStatus, SharedTransport};
+
+/// A silent node holds up the command for so long.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Ends once this node goes by so many changes of the users, or has given up.
+pub type UserFollower = Arc<dyn Fn(u64) -> BoxFuture<()> + Send + Sync>;
+
+/// Waits until the other members of the `first` shard go by so many changes. One that fails learns them from its log.
+pub async fn announce(transport: &SharedTransport, first: &Replica, changes: u64) {
+    let is_down = |peer: &PeerStatus| {
+        let [link, ..] = &peer.links;
+        link.state != LinkState::Connected && !link.last_error.is_empty()
+    };
+    let members =
+        transport.peers().into_iter().filter(|it| first.has_member(it.node) && !is_down(it));
+    let calls = members.map(|peer| {
+        transport.call(Call {
+            to: peer.node,
+            class: Class::Replication,
+            shard: ShardId::FIRST,
+            request: Request::Forward(Ask::Users { changes }.into()),
+            deadline: PATIENCE,
+        })
+    });
+    join_all(calls).await;
+}
+
+/// The answer. A node without a follower lets no client in yet.
+pub(super) async fn answer(follower: Option<UserFollower>, changes: u64) -> Reply {
+    if let Some(follow) = follower {
+        follow(changes).await;
+    }
+    Reply::Forward(Forwarded::Done { count: 0, flags: 0, payload: Bytes::new() })
+}
