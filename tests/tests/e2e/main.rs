@@ -55,6 +55,7 @@ mod soak;
 mod spread_backup;
 mod stop;
 mod tables;
+mod tenant_memory;
 mod tenant_scripts;
 mod tenant_time;
 mod tenant_walk;

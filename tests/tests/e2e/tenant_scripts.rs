@@ -9,7 +9,7 @@ use cairn_tests::resp::{Conn, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::backup::{back_up, restore, text};
-use crate::databases::{PATIENCE, pipeline};
+use crate::databases::{PATIENCE, pipeline, texts};
 use crate::moving::cairn;
 use crate::shards::{check, said};
 
@@ -194,6 +194,8 @@ fn they_outlive_all_but_their_tenant() {
     {
         check(conn, &[(line, "OK"), ("DBSIZE", keys), kept[0], kept[1]]);
     }
+    check(&mut node.connect(), &[("FLUSHALL", "OK")]);
+    check(conn, &kept);
     // The leader notices when they change behind its back.
     ask(&mut node.connect(), &["CAIRN.SNAPSHOT", "CREATE", "all"]);
     let later = load(conn, "later");
@@ -256,4 +258,49 @@ fn a_script_can_neither_forge_nor_flood_the_log() {
     ask(&mut node.connect(), &["EVAL", r"redis.log(3, 'one\nforged')", "0"]);
     assert!(node.comes_to_log(r"a script says: one\nforged"));
     assert!((1..500).contains(&node.log().matches("a script of @a says: again").count()));
+}
+
+// Promise: databases.md#homes
+#[test]
+fn a_bound_user_sees_and_ends_only_the_scripts_of_its_databases() {
+    let (_scratch, node) = lone_node();
+    let bound = |db: u64| {
+        let mut conn = node.connect();
+        let made = format!("ACL SETUSER u{db} on nopass ~* +@all db={db}");
+        pipeline(&mut conn, [made, format!("AUTH u{db} x")]);
+        check(&mut conn, &[("SCRIPT KILL", if db == 0 { "NOTBUSY*" } else { "NOPERM*" })]);
+        check(&mut conn, &[(&format!("SELECT {db}"), "OK")]);
+        conn
+    };
+    let sees = |conn: &mut Conn| !ask(conn, &["FUNCTION", "STATS"]).items()[1].is_null();
+    for dbs in [[3, 3, 0], [0, 0, 3], [20, 20, 3]] {
+        let [runner, own, other] = &mut dbs.map(bound);
+        check(own, &[("SET k v", "OK")]);
+        send(runner, &format!("EVAL {ENDLESS} 0"));
+        assert!(eventually(PATIENCE, || sees(own)) && !sees(other));
+        let replies = pipeline(other, ["GET k", "SCRIPT KILL", "FUNCTION KILL"]);
+        assert!(replies[1..].iter().all(|it| it.text().starts_with("NOTBUSY")), "{replies:?}");
+        assert_eq!(texts(&pipeline(own, ["GET k", "SCRIPT KILL", "GET k"])), ["v", "OK", "v"]);
+        assert!(runner.receive().expect("answered").text().contains("killed"));
+    }
+}
+
+// Promise: tenants.md#backups
+#[test]
+fn an_export_has_the_keys_and_functions_of_each_tenant() {
+    let ((scratch, node), (_other, target)) = (lone_node(), lone_node());
+    let a = &mut tenant(&node, "a", "");
+    pipeline(a, ["SET k zero", "CAIRN.IN 3 SET k three"]);
+    load(a, "a");
+    load(&mut tenant(&node, "b", ""), "b");
+    load(&mut node.connect(), "operator");
+    let (file, port) = (scratch.path().join("rdb"), node.address().port().to_string());
+    cairn(&["export", text(&file), "--host", "127.0.0.1", "--port", &port]).expect("exported");
+    let import = || cairn(&["import", text(&file), "--to", &target.address().to_string()]);
+    assert!(import().is_err_and(|why| why.contains("CAIRN.TENANT CREATE")));
+    let [a, b] = &mut ["a", "b"].map(|name| tenant(&target, name, ""));
+    import().expect("imported");
+    check(a, &[("GET k", "zero"), ("CAIRN.IN 3 GET k", "three"), ("FCALL f 0", "a")]);
+    check(b, &[("DBSIZE", "0"), ("FCALL f 0", "b")]);
+    check(&mut target.connect(), &[("FCALL f 0", "operator")]);
 }

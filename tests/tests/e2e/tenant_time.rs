@@ -13,6 +13,7 @@ use crate::databases::{PATIENCE, pipeline};
 use crate::moving::cairn;
 use crate::shards::{check, said};
 use crate::tenant_scripts::{ENDLESS, Tenant, long_command, send, tenant};
+use crate::tenants::account;
 
 /// Makes the set `s` of 10,000 numbers by short commands.
 fn fill(conn: &mut Conn) {
@@ -52,6 +53,8 @@ fn cut_off_long_work(a: &mut Conn) {
         "while true do pcall(function() while true do end end) end",
         "pcall(string.find, string.rep('a', 200), string.rep('a*', 30) .. 'b')",
         "local s = string.rep('a', 5e5) while true do s:upper() end",
+        "loadstring(('a = ' .. ('a or '):rep(3e4) .. 'a '):rep(20))",
+        "string.rep('a', 1e6):gsub('', string.rep('%0', 1e5))",
         "redis.pcall(unpack(ARGV)) return 1",
     ] {
         let script = format!("redis.call('SET', 'k', 'changed') {script}");
@@ -68,6 +71,7 @@ fn cut_off_long_work(a: &mut Conn) {
     check(a, &[("GET n", "2"), ("GET k", "kept"), ("DBSIZE", "3")]);
 }
 
+// Promise: tenants.md#time
 #[test]
 fn long_work_is_undone_and_refused() {
     let (_scratch, node) = lone_node();
@@ -113,7 +117,13 @@ fn no_reply_is_far_longer_than_the_memory_limit() {
     let (_scratch, node) = lone_node();
     let (a, value) = (&mut tenant(&node, "a", "MAXMEMORY 2mb"), "v".repeat(200_000));
     pipeline(a, [format!("SET k {value}"), format!("SADD s {value}"), format!("HSET h f {value}")]);
+    pipeline(a, ["FT.CREATE i SCHEMA f TAG", &format!("JSON.SET j $ [1{}]", ",1".repeat(5000))]);
     for line in [
+        format!("JSON.GET j INDENT {value}"),
+        format!(
+            "FT.AGGREGATE i * LOAD 1 @f{} APPLY strlen(@f) AS f",
+            " APPLY format('%s%s',@f,@f) AS f".repeat(8)
+        ),
         format!("MGET{}", " k".repeat(500)),
         format!("HMGET h{}", " f".repeat(500)),
         format!("SORT s ALPHA{}", " GET #".repeat(400)),
@@ -161,5 +171,134 @@ fn readers_go_on_beside_a_long_write_and_the_operator_is_told_whose_it_is() {
         check(reader, &[("GET k", "old"), ("SINTERCARD 2 s s", "10000")]);
         assert!(long_command(&mut node.connect()).starts_with(&format!("user={user},")));
         node.kill9();
+    }
+}
+
+#[test]
+fn the_compiler_is_cut_off_too() {
+    let (_scratch, node) = lone_node();
+    let a = &mut tenant(&node, "a", "TIMELIMIT 30");
+    let source = format!("a = {}a ", "a or ".repeat(30_000)).repeat(30);
+    let library = format!("#!lua name=lib\n{source}");
+    for request in
+        [["EVAL", &source, "0"], ["SCRIPT", "LOAD", &source], ["FUNCTION", "LOAD", &library]]
+    {
+        assert_all(&[a.call(&request).expect("answered")], "TIMELIMIT");
+    }
+    check(&mut node.connect(), &[("CAIRN.TENANT SET a TIMELIMIT 60000", "OK")]);
+    let sum = format!("local n = 0 {} return n", "n = n + 1 ".repeat(3000));
+    for conn in [a, &mut node.connect()] {
+        assert_eq!(ask(conn, &["EVAL", &sum, "0"]).int(), Some(3000));
+        assert_eq!(
+            ask(conn, &["EVAL", "return loadstring(ARGV[1])()", "0", &sum]).int(),
+            Some(3000)
+        );
+    }
+}
+
+/// Each of these takes many times the limit.
+#[test]
+fn so_are_bits_digests_payloads_merges_searches_and_the_upkeep_of_indexes() {
+    let (_scratch, node) = lone_node();
+    let a = &mut tenant(&node, "a", "");
+    let words = (0..8000).fold(String::new(), |text, n| text + &format!("w{n},"));
+    fill(a);
+    pipeline(
+        a,
+        ["SET k kept", "CAIRN.DB BRANCH NAME x", "FT.CREATE i PREFIX 1 d SCHEMA n NUMERIC"],
+    );
+    pipeline(a, (0..10_000).map(|n| format!("CAIRN.IN /x SET b{n} v")));
+    pipeline(a, (0..2000).map(|n| format!("HSET d{n} n {n}")));
+    pipeline(a, (0..20).map(|n| format!("FT.CREATE t{n} PREFIX 1 text SCHEMA t TEXT")));
+    pipeline(
+        a,
+        [
+            format!("SET bits {}", "b".repeat(4 << 20)),
+            format!("HSET text1 t {words}"),
+            format!("HSET plain t {words}"),
+        ],
+    );
+    let (payload, keys) = (ask(a, &["DUMP", "s"]), said(a, "DBSIZE"));
+    check(&mut node.connect(), &[("CAIRN.TENANT SET a TIMELIMIT 2", "OK")]);
+    for command in [
+        "BITOP XOR to bits bits",
+        "DELEX bits IFDEQ 0123456789abcdef",
+        "SET bits v IFDEQ 0123456789abcdef",
+        "FT.SEARCH i * SORTBY n LIMIT 1900 1",
+        "FT.AGGREGATE i * GROUPBY 1 @n LIMIT 0 1",
+    ] {
+        assert_all(&transaction(a, command, 200), "TIMELIMIT");
+    }
+    for command in
+        [&format!("HSET text2 t {words}"), "DEL text1", "RENAME plain text2", "CAIRN.DB MERGE /x"]
+    {
+        check(a, &[(command, "TIMELIMIT*")]);
+        assert_all(&transaction(a, command, 1), "TIMELIMIT");
+    }
+    check(a, &[("MULTI", "OK")]);
+    for _ in 0..20 {
+        ask(a, &[&b"RESTORE"[..], b"k", b"0", payload.bytes().expect("dumped"), b"REPLACE"]);
+    }
+    assert_all(ask(a, &["EXEC"]).items(), "TIMELIMIT");
+    check(a, &[("GET k", "kept"), ("DBSIZE", &keys), ("HSET d1 n 5", "0")]);
+    cairn(&["check", "--deep", "--dir", text(node.stop().0.dir())]).expect("the pool is sound");
+}
+
+#[test]
+fn each_script_of_a_pipeline_has_the_whole_limit() {
+    let (_scratch, node) = lone_node();
+    let a = &mut tenant(&node, "a", "TIMELIMIT 300");
+    let endless = format!("EVAL {ENDLESS} 0");
+    let replies = pipeline(a, [&endless, &endless, "EVAL return(7) 0"]);
+    assert_eq!(replies[2].text(), "7");
+}
+
+#[test]
+fn the_waiting_scripts_of_a_suspended_or_deleted_tenant_are_not_executed() {
+    let (_scratch, node) = lone_node();
+    let op = &mut node.connect();
+    for (name, end) in [("a", "SUSPEND"), ("b", "DELETE")] {
+        let tenant = Tenant::new(node.address(), name, "TIMELIMIT 300");
+        let mut conns: Vec<Conn> = (0..200).map(|_| tenant.at(node.address())).collect();
+        conns.iter_mut().for_each(|conn| send(conn, &format!("EVAL {ENDLESS} 0")));
+        assert!(eventually(PATIENCE, || !long_command(op).is_empty()));
+        assert!(account(op, name, "refusals") < 100, "INFO does not wait behind them");
+        ask(op, &["CAIRN.TENANT", end, name]);
+        // They would take two minutes.
+        assert!(eventually(PATIENCE, || node.number("connected_clients") < 5));
+    }
+    check(op, &[("CAIRN.IN @a EVAL return(1) 0", "1")]);
+}
+
+#[test]
+fn long_scripts_of_many_connections_are_each_executed_once() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start(scratch.path());
+    let a = Tenant::new(cluster.node(0).address(), "a", "");
+    let mut conns: Vec<Conn> = (0..12).map(|n| a.at(cluster.node(n % 3).address())).collect();
+    let script = "EVAL for\ti=1,3e6\tdo\tend;return(redis.call('INCR','n')) 0";
+    conns.iter_mut().for_each(|conn| send(conn, script));
+    let mut counts =
+        Vec::from_iter(conns.iter_mut().map(|it| it.receive().expect("answered").int()));
+    counts.sort_unstable();
+    assert_eq!(counts, Vec::from_iter((1..=12).map(Some)));
+}
+
+#[test]
+fn all_waiting_clients_are_served_though_a_few_at_a_time() {
+    let (_scratch, node) = lone_node();
+    let (a, long) = (Tenant::new(node.address(), "a", ""), "v".repeat(900_000));
+    for (waits, brings) in [
+        ("BLPOP q 0", format!("RPUSH q{}", " v".repeat(30))),
+        ("BRPOPLPUSH l# l+ 0", format!("RPUSH l0 {long}")),
+        ("XREAD BLOCK 0 STREAMS s 0", format!("XADD s * f {long}")),
+    ] {
+        let mut conns: Vec<Conn> = (0..30).map(|_| a.at(node.address())).collect();
+        for (n, conn) in conns.iter_mut().enumerate() {
+            send(conn, &waits.replace('#', &n.to_string()).replace('+', &(n + 1).to_string()));
+        }
+        assert!(eventually(PATIENCE, || node.number("blocked_clients") == 30));
+        said(&mut a.at(node.address()), &brings);
+        assert!(conns.iter_mut().all(|it| !it.receive().expect("served").is_error()), "{waits}");
     }
 }

@@ -42,7 +42,7 @@ pub(crate) fn two_tenants(node: &Node) -> [Login; 2] {
     })
 }
 
-fn account(operator: &mut Conn, name: &str, field: &str) -> i64 {
+pub(crate) fn account(operator: &mut Conn, name: &str, field: &str) -> i64 {
     let all = call(operator, &format!("CAIRN.TENANT INFO {name}"));
     all.field(field).and_then(Reply::int).unwrap_or_else(|| panic!("{field}: {all:?}"))
 }
@@ -186,13 +186,93 @@ fn so_it_is_at_nodes_without_its_shard() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::spread(scratch.path(), 3, 3, "1");
     insist(cluster.node(0).address(), &["CAIRN.IN", "named", "SET", "k", "v"]);
-    let both = two_tenants(cluster.node(0));
     for at in 0..3 {
+        // They are new each time, since a message of the round before may still be on its way.
+        let both = two_tenants(cluster.node(0));
         hears_only_its_own(&both, cluster.node((at + 1) % 3), cluster.node(at));
+        let conn = both[0].at(cluster.node(1));
+        check(
+            &mut cluster.node(2).connect(),
+            &[("CAIRN.TENANT DELETE a", "1"), ("CAIRN.TENANT DELETE b", "1")],
+        );
+        assert_closes(&conn);
     }
-    let conn = both[0].at(cluster.node(1));
-    check(&mut cluster.node(2).connect(), &[("CAIRN.TENANT DELETE a", "1")]);
-    assert_closes(&conn);
+}
+
+// Promise: tenants.md#in-a-cluster
+#[test]
+fn every_node_goes_by_a_change_once_it_is_answered() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::spread(scratch.path(), 3, 3, "1");
+    insist(cluster.node(0).address(), &["CAIRN.IN", "named", "SET", "k", "v"]);
+    let script = "EVAL return(redis.call('INCR','n')) 0";
+    for n in 0..9 {
+        let (op, node) = (&mut cluster.node(n % 3).connect(), cluster.node(n / 3));
+        let login = Login::of(op, &format!("CREATE t{n} CPU 0 TIMELIMIT 0"));
+        let conn = &mut login.at(node);
+        check(conn, &[(script, "1")]);
+        check(op, &[(&format!("ACL SETUSER t{n} -incr"), "OK")]);
+        check(conn, &[(script, "ERR ACL failure*")]);
+        check(op, &[(&format!("CAIRN.TENANT SET t{n} CONNECTIONS 1 TIMELIMIT 7"), "OK")]);
+        check(&mut node.connect(), &[(&login.0, "ERR max number*")]);
+        check(conn, &[("EVAL repeat\tuntil(false) 0", "TIMELIMIT this needs more than the 7 ms*")]);
+        let renewed = Login::of(op, &format!("RENEW t{n}"));
+        check(&mut node.connect(), &[(&login.0, "WRONGPASS*")]);
+        check(op, &[(&format!("CAIRN.TENANT SUSPEND t{n}"), "OK")]);
+        check(&mut node.connect(), &[(&renewed.0, "WRONGPASS this tenant is suspended*")]);
+    }
+}
+
+#[test]
+fn a_tenant_may_use_the_names_that_replies_give_it() {
+    let (_scratch, node) = lone_node();
+    let a = &mut two_tenants(&node)[0].at(&node);
+    pipeline(a, ["SET k old", "CAIRN.DB BRANCH NAME x"]);
+    assert_eq!(call(a, "CAIRN.IN /x CAIRN.DB INFO").field("name").expect("told").text(), "@a/x");
+    check(
+        a,
+        &[
+            ("SELECT @a/x", "OK"),
+            ("SET k new", "OK"),
+            ("CAIRN.IN @a GET k", "old"),
+            ("SELECT @a", "OK"),
+            ("EVAL redis.call('SELECT','@a/x');return(redis.call('GET','k')) 0", "new"),
+            ("CAIRN.DB ADOPT @a/x", "OK"),
+            ("GET k", "new"),
+            ("SELECT @b", "NOPERM*"),
+            ("SELECT a", "NOPERM*"),
+        ],
+    );
+}
+
+#[test]
+fn the_servers_own_commands_do_and_keep_little_for_a_tenant() {
+    let (_scratch, node) = lone_node();
+    let ([a, _], long) = (two_tenants(&node), "a".repeat(1000));
+    let (conn, ear) = (&mut a.at(&node), &mut a.at(&node));
+    for line in [
+        format!("COMMAND LIST FILTERBY PATTERN *[{long}]z"),
+        format!("CONFIG GET *[{long}]z"),
+        format!("COMMAND DOCS{}", " client".repeat(100)),
+        format!(
+            "EVAL return(redis.call('COMMAND','INFO',unpack(ARGV))) 0{}",
+            " cluster".repeat(100)
+        ),
+        format!("CLIENT LIST ID{}", " 1".repeat(2000)),
+    ] {
+        check(conn, &[(&line, "ERR a tenant has*")]);
+    }
+    pipeline(ear, (0..200).map(|n| format!("SUBSCRIBE {long}{n}")));
+    check(conn, &[(&format!("PUBSUB CHANNELS *{long:.500}b"), "TIMELIMIT*")]);
+    assert_eq!(call(conn, "PUBSUB CHANNELS *7").items().len(), 20);
+    check(&mut node.connect(), &[(&format!("AUTH {} x", long.repeat(100)), "WRONGPASS*")]);
+    check(conn, &[("EVAL return{err='MINE\\32x'} 0", "MINE x")]);
+    said(&mut node.connect(), &format!("EVAL return{{err='MINE{long}\\32x'}} 0"));
+    assert!(!said(&mut node.connect(), "INFO errorstats").contains("MINE"));
+    pipeline(conn, ["MULTI"].into_iter().chain(["SET k v"; 300]));
+    check(conn, &[("CLIENT TRACKING ON OPTIN", "QUEUED")]);
+    let log = call(&mut node.connect(), "ACL LOG");
+    assert_eq!(log.items()[0].field("username").expect("told").text().len(), 1024);
 }
 
 // Promise: databases.md#homes
