@@ -8,7 +8,7 @@ use quinn::{Chunk, ReadError, RecvStream, SendStream, VarInt, WriteError};
 /// How many bytes are believed before they have arrived.
 const RESERVE_BYTES_MAX: usize = 64 << 10;
 /// Beyond that, so many times what has arrived. Each growth copies the buffer.
-const GROWTH: usize = 32;
+const GROWTH: usize = 128;
 /// The most that is taken from a stream at once.
 const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// With this code a stream ends that somebody gave up.

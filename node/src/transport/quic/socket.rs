@@ -8,7 +8,7 @@ use std::time::Duration;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     AckFrequencyConfig, ClientConfig, ConnectionId, ConnectionIdGenerator, Endpoint,
-    EndpointConfig, IdleTimeout, ServerConfig, TransportConfig, VarInt,
+    EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt,
 };
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -29,6 +29,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 const UNACKED_PACKETS: u32 = 10;
 /// The peer's trunk, and long replies to what came by ours.
 const ONE_WAY_STREAMS: u32 = 256;
+/// Packets grow to this where the path carries them. quinn sends ten in one call, and the kernel takes 64 KiB.
+pub(super) const PACKET_BYTES_MAX: u16 = 6500;
 /// Handshakes that may wait for us to look at them.
 const INCOMING_MAX: usize = 256;
 /// What may be kept of their packets meanwhile.
@@ -73,6 +75,7 @@ impl Setup {
 fn endpoint_config(identity: &Identity) -> EndpointConfig {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &identity.reset_seed());
     let mut config = EndpointConfig::new(Arc::new(key));
+    config.max_udp_payload_size(PACKET_BYTES_MAX).expect("QUIC allows that size");
     config.cid_generator(|| Box::new(AnyId(SystemRandom::new())));
     config
 }
@@ -102,12 +105,15 @@ impl AnyId {
     const BYTES: usize = 8;
 }
 
-/// Cubic, MTU discovery and segmentation offload are as quinn has them.
+/// Cubic and segmentation offload are as quinn has them.
 fn transport_config(limits: &Limits) -> TransportConfig {
     let mut config = TransportConfig::default();
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(VarInt::from_u32(UNACKED_PACKETS));
+    let mut mtu = MtuDiscoveryConfig::default();
+    mtu.upper_bound(PACKET_BYTES_MAX);
     config
+        .mtu_discovery_config(Some(mtu))
         .initial_rtt(INITIAL_RTT)
         .ack_frequency_config(Some(acks))
         .keep_alive_interval(Some(limits.keep_alive))

@@ -180,10 +180,11 @@ impl Trunk {
         }
     }
 
-    /// The first message wakes this task, so it runs after all tasks that were ready then.
     async fn keep_writing(self: Arc<Self>, mut stream: SendStream) {
         loop {
             self.has_unsent.notified().await;
+            // A reply wakes a task that wakes another. Their messages belong to the same turn.
+            tokio::task::yield_now().await;
             let unsent = std::mem::take(&mut self.state.lock().unsent);
             if stream.write_chunk(unsent.into()).await.is_err() {
                 break;

@@ -20,6 +20,8 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+use super::socket::PACKET_BYTES_MAX;
+
 /// tokio, with sockets of this kind.
 #[derive(Debug)]
 pub(super) struct LaneRuntime;
@@ -122,7 +124,8 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.state.gro_segments()
+        // quinn multiplies this by the longest packet for a buffer's size. The kernel joins no more than that.
+        self.state.gro_segments().min((96_usize << 10).div_ceil(PACKET_BYTES_MAX.into()))
     }
 }
 
