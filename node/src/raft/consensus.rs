@@ -20,8 +20,9 @@ use super::log_store::LogStore;
 use super::messages;
 use super::network::{self, Network};
 use super::responder::ProposalResponder;
-use super::runtime::{Instant, Ref};
+use super::runtime::{Executor, Instant, Ref};
 use super::state_machine::{Applier, SnapshotData, StateMachine, meta_of};
+use super::steady::{self, Steady};
 use super::timeouts::Timeouts;
 use super::types::{Batch, Membership, Metrics, RaftLogId, TypeConfig, lasting_voters};
 
@@ -76,6 +77,7 @@ fn config(timeouts: Timeouts) -> Result<Arc<Config>, String> {
 pub struct Consensus {
     raft: Raft,
     metrics: Metrics,
+    steady: Arc<Steady>,
 }
 
 /// Who leads, who agrees, and how far each has come: what openraft said of itself last.
@@ -201,10 +203,15 @@ impl Consensus {
         log: LogStore,
         machine: StateMachine,
     ) -> Result<Consensus, String> {
+        let steady = log.steady();
         let raft = Raft::new(id, config(timeouts)?, network, log, machine).await;
         let raft = raft.map_err(|error| format!("the group cannot start: {error}"))?;
         let metrics = raft.metrics();
-        Ok(Consensus { raft, metrics })
+        let known = Arc::clone(&steady);
+        // No entry is ahead yet, and an end of openraft is noticed elsewhere.
+        let _ =
+            raft.with_raft_state(move |it| known.note_vote(messages::to_vote(it.vote_ref()))).await;
+        Ok(Consensus { raft, metrics, steady })
     }
 
     /// What it said of itself last. While that is held it cannot say more.
@@ -266,7 +273,50 @@ impl Consensus {
     /// # Errors
     /// A refusal: no message for a group, or openraft has stopped.
     pub async fn answer(&self, own: ShardId, request: Request) -> Result<Reply, Refused> {
+        let (_held, untold) = match request {
+            Request::Append(_) | Request::Heartbeat(_) => self.steady.hold(),
+            _ => (self.steady.pause().await, None),
+        };
+        match (untold, &request) {
+            (Some(mut untold), Request::Append(next)) if steady::continues(&untold, next) => {
+                steady::extend(&mut untold, next);
+                return self.tell(untold).await.map(Reply::Append);
+            }
+            (Some(untold), _) => drop(self.tell(untold).await?),
+            (None, _) => {}
+        }
         network::answer(&self.raft, own, request).await
+    }
+
+    /// Logs an append [without openraft](steady); false if it must be [answered](Self::answer). The caller then runs
+    /// the executor's ready tasks.
+    pub fn accept(&self, executor: &Arc<Executor>, append: &m::AppendEntries) -> bool {
+        // The only voter elects itself without any message that would pause this.
+        if self.look().votes_alone() {
+            return false;
+        }
+        let Some(needs_tick) = self.steady.accept(append) else { return false };
+        if needs_tick {
+            let tick_nanos =
+                executor.now().nanos().next_multiple_of(steady::TICK.as_nanos() as u64);
+            let tick = Arc::clone(executor).sleep_until(Instant::from_nanos(tick_nanos));
+            let this = self.clone();
+            let telling = async move {
+                tick.await;
+                Some(this.tell(this.steady.tick()?).await)
+            };
+            drop(executor.within(|| executor.spawn(telling)));
+        }
+        true
+    }
+
+    /// Gives openraft entries that are in the log. It cannot refuse them, unless it has ended.
+    async fn tell(&self, untold: m::AppendEntries) -> Result<m::AppendReply, Refused> {
+        let reply = network::append_entries(&self.raft, untold).await;
+        if !matches!(reply, Ok(m::AppendReply::Success)) {
+            self.stop().await;
+        }
+        reply
     }
 
     /// Puts a peer's pool, sent by the leader that `vote` names, in the place of this node's; the vote
@@ -279,6 +329,7 @@ impl Consensus {
             .ok_or("the pool that came has members that this build cannot read")?;
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Arrived(Box::new(imported)) };
         let asked = messages::from_vote(vote);
+        let _paused = self.steady.pause().await;
         let installed = self.raft.install_full_snapshot(asked, snapshot).await;
         let reply = installed.map_err(|_| "the pool that came could not be installed")?;
         if reply.vote > asked {
@@ -306,6 +357,7 @@ impl Consensus {
 
     /// Campaigns at once.
     pub async fn campaign(&self) {
+        let _paused = self.steady.pause().await;
         // It fails only where openraft has ended, which is noticed elsewhere.
         let _ = self.raft.trigger().elect(true).await;
     }
@@ -319,6 +371,7 @@ impl Consensus {
     pub async fn stop(&self) {
         // It fails only where it has ended already.
         let _ = self.raft.shutdown().await;
+        self.steady.end();
     }
 
     /// Takes `node` in as a learner; it has nothing of the log yet when this is agreed.

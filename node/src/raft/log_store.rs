@@ -19,6 +19,8 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 
+use super::messages;
+use super::steady::Steady;
 use super::types::{Batch, Entry, Payload, RaftLogId, RaftVote, TypeConfig, raft_id, store_id};
 use super::vote::Vote;
 use crate::raft::types;
@@ -51,6 +53,7 @@ pub struct LogStore {
     boot_id: [u8; 16],
     recent: Arc<Mutex<Recent>>,
     on_error: OnError,
+    steady: Arc<Steady>,
 }
 
 /// The newest entries, without a gap.
@@ -119,7 +122,13 @@ fn payload_bytes(entry: &Entry) -> usize {
 impl LogStore {
     /// The part of `shard`. `boot_id` is this boot of the machine, or zeros.
     pub fn new(log: Arc<Log>, shard: ShardId, boot_id: [u8; 16], on_error: OnError) -> LogStore {
-        LogStore { log, shard, boot_id, recent: Arc::default(), on_error }
+        let steady = Arc::new(Steady::new(Arc::clone(&log), shard));
+        LogStore { log, shard, boot_id, recent: Arc::default(), on_error, steady }
+    }
+
+    /// The entries that it has ahead of openraft.
+    pub(crate) fn steady(&self) -> Arc<Steady> {
+        Arc::clone(&self.steady)
     }
 
     /// The part of `range` that the log holds: what was purged, and what is still to come, is no
@@ -348,6 +357,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
+        self.steady.note_vote(messages::to_vote(vote))?;
         let vote = Vote {
             term: Term(vote.leader_id.term),
             node: vote.leader_id.voted_for,
@@ -364,7 +374,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        let records: Vec<_> = entries
+        let last = entries.last().map(|entry| messages::to_id(entry.log_id));
+        let logged = self.steady.note_append(entries.len(), last);
+        let records: Vec<_> = entries[logged..]
             .iter()
             .map(|entry| (store_id(entry.log_id), record_of(&entry.payload)))
             .collect();

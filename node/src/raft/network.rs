@@ -32,6 +32,7 @@ use super::pacing::{self, Pace, Pacing};
 use super::quorum_check::QuorumCheck;
 use super::snapshot::send;
 use super::state_machine::{GroupSnapshot, SnapshotData};
+use super::steady::Steady;
 use super::timeouts::Timeouts;
 use super::types::{RaftVote, TypeConfig};
 use crate::raft::messages;
@@ -58,6 +59,7 @@ pub struct Network {
     transport: SharedTransport,
     quorum: Arc<QuorumCheck>,
     pacing: Arc<Pacing>,
+    steady: Arc<Steady>,
     timeouts: Timeouts,
 }
 
@@ -69,9 +71,10 @@ impl Network {
         transport: SharedTransport,
         quorum: Arc<QuorumCheck>,
         pacing: Arc<Pacing>,
+        steady: Arc<Steady>,
         timeouts: Timeouts,
     ) -> Network {
-        Network { shard, transport, quorum, pacing, timeouts }
+        Network { shard, transport, quorum, pacing, steady, timeouts }
     }
 
     fn client(&self, to: NodeId, node: &BasicNode, class: Class) -> Peer {
@@ -87,6 +90,7 @@ impl Network {
             patience: self.timeouts.append().0,
             is_away: false,
             pacing: Arc::clone(&self.pacing),
+            steady: Arc::clone(&self.steady),
             pace: Arc::default(),
         }
     }
@@ -116,6 +120,7 @@ pub struct Peer {
     class: Class,
     quorum: Arc<QuorumCheck>,
     pacing: Arc<Pacing>,
+    steady: Arc<Steady>,
     /// Heartbeats sent.
     beats: u64,
     /// How long an append may take, at least and at most.
@@ -134,6 +139,7 @@ impl Peer {
         request: Request,
         option: &RPCOption,
     ) -> Result<Reply, RPCError<TypeConfig>> {
+        let _paused = self.steady.pause().await;
         // openraft gives up a moment later.
         self.ask(request, option.hard_ttl() * 19 / 20).await.map_err(failed)
     }
@@ -419,7 +425,10 @@ async fn follow(raft: &Raft, append: AppendEntries) -> Result<AppendReply, Refus
     }
 }
 
-async fn append_entries(raft: &Raft, append: AppendEntries) -> Result<AppendReply, Refused> {
+pub(super) async fn append_entries(
+    raft: &Raft,
+    append: AppendEntries,
+) -> Result<AppendReply, Refused> {
     let append = messages::from_append(append).map_err(unreadable)?;
     let reply = raft.append_entries(append).await.map_err(stopped)?;
     Ok(messages::to_append_reply(reply))

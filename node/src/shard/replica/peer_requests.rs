@@ -85,7 +85,7 @@ impl Replica {
         if self.abstains(&request) {
             return unavailable("started a moment ago: earlier promises may still bind");
         }
-        let Some(consensus) = self.consensus.get().cloned() else {
+        let Some(consensus) = self.consensus.get() else {
             return unavailable("the group is starting");
         };
         if let Request::SnapshotBegin(_) | Request::SnapshotChunk(_) | Request::SnapshotEnd(_) =
@@ -97,6 +97,15 @@ impl Replica {
         let is_promise = matches!(request, Request::Append(_) | Request::Vote(_));
         let (agreed, is_whole) = agreed_by(&request);
         let request = self.hold_back_commit(request);
+        if let Request::Append(append) = &request
+            && self.log.has_taken_over()
+            && consensus.accept(&self.executor, append)
+        {
+            self.note_followed(agreed, is_whole);
+            self.drive();
+            return Box::pin(std::future::ready(Ok(Reply::Append(AppendReply::Success))));
+        }
+        let consensus = consensus.clone();
         let task = async move { consensus.answer(shard, request).await };
         let answer = self.executor.within(|| self.executor.spawn(task));
         // Here and now, rather than by a thread that would have to be woken.
@@ -110,19 +119,18 @@ impl Replica {
                 replica.take_over_log().await?;
             }
             if reply.as_ref().is_ok_and(is_followed) {
-                replica.note_filled(agreed, is_whole);
-                replica.view.hear(
-                    replica.executor.now(),
-                    agreed,
-                    is_whole,
-                    replica.known_applied(),
-                );
+                replica.note_followed(agreed, is_whole);
             }
             if reply.as_ref().is_ok_and(has_lost) {
                 replica.stop(REVERTED.to_owned());
             }
             reply
         })
+    }
+
+    fn note_followed(&self, agreed: u64, is_whole: bool) {
+        self.note_filled(agreed, is_whole);
+        self.view.hear(self.executor.now(), agreed, is_whole, self.known_applied());
     }
 
     /// Waits until what this node has read back from its log is durable. openraft takes it for that

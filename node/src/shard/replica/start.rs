@@ -159,7 +159,7 @@ impl Replica {
             // It is set here alone.
             let _ = replica.transport.set(Arc::clone(&transport));
             let (quorum, pacing) = (Arc::clone(&replica.quorum), Arc::clone(&replica.pacing));
-            let network = Network::new(shard, transport, quorum, pacing, timeouts);
+            let network = Network::new(shard, transport, quorum, pacing, log.steady(), timeouts);
             let machine = StateMachine::new(weak);
             let consensus = Consensus::start(node, timeouts, network, log, machine).await?;
             let [votes_alone, is_only] = consensus.is_by_itself(node).await;

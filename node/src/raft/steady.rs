@@ -1,0 +1,227 @@
+//! A follower of a steady leader logs and acknowledges short appends without openraft. It gives openraft all of them as
+//! one append at the next tick, or before any other message. So no client waits while a follower applies.
+//!
+//! openraft would have accepted each of them: it has that leader's vote, and the entries follow the last that it logged.
+//! It must not vote before it knows them, so every election [pauses](Steady::pause) this path. If that ever failed, the
+//! log would [refuse the vote](Steady::note_vote).
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_protocol::cluster::message::{AppendEntries, EntryKind, LogId, Vote};
+use cairn_protocol::ids::ShardId;
+use cairn_store::log::{self, Log};
+use parking_lot::Mutex;
+
+use super::{pacing, runtime};
+
+/// openraft learns of entries so much later, at most.
+pub(super) const TICK: Duration = Duration::from_millis(4);
+
+/// The entries of a shard that are in the log ahead of openraft.
+pub struct Steady {
+    log: Arc<Log>,
+    shard: ShardId,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The last one that openraft has read, or begun to save.
+    vote: Option<Vote>,
+    /// The entry that an append may follow. None until openraft has logged one since the last election.
+    last: Option<LogId>,
+    /// Messages that openraft is working on.
+    holds: usize,
+    /// The appends that openraft has not been given, as one.
+    untold: Option<AppendEntries>,
+    /// Logged entries that openraft has yet to append, told or not.
+    ahead: usize,
+    /// A task waits for the tick.
+    has_timer: bool,
+}
+
+/// Leaves all appends to openraft while it lives.
+pub(super) struct Hold<'s> {
+    steady: &'s Steady,
+    is_pause: bool,
+}
+
+impl Drop for Hold<'_> {
+    fn drop(&mut self) {
+        let mut state = self.steady.state.lock();
+        state.holds -= 1;
+        // openraft may act on an election's message after that was answered.
+        state.last.take_if(|_| self.is_pause);
+    }
+}
+
+impl Steady {
+    pub(super) fn new(log: Arc<Log>, shard: ShardId) -> Steady {
+        Steady { log, shard, state: Mutex::default() }
+    }
+
+    /// Logs an append durably; None if it is left to openraft. True asks the caller to see to the next tick.
+    pub(super) fn accept(&self, append: &AppendEntries) -> Option<bool> {
+        let (last, mut state) = (append.entries.last()?.id, self.state.lock());
+        let is_steady = self.log.is_immediate()
+            && state.holds == 0
+            && (state.vote, Some(state.last?)) == (Some(append.vote), append.prev)
+            && has_only_operations(append)
+            && !state.untold.iter().chain([append]).any(pacing::is_full);
+        if !is_steady {
+            return None;
+        }
+        let parts: Vec<_> = append.entries.iter().map(|entry| [&entry.payload[..]]).collect();
+        let entries = append.entries.iter().zip(&parts).map(|(entry, payload)| {
+            let LogId { term, index } = entry.id;
+            log::Entry { shard: self.shard, term, index, kind: log::EntryKind::Normal, payload }
+        });
+        // openraft's own attempt reports the error.
+        self.log.append_now(&entries.collect::<Vec<_>>()).ok()?;
+        state.last = Some(last);
+        state.ahead += append.entries.len();
+        match &mut state.untold {
+            Some(untold) => extend(untold, append),
+            None => state.untold = Some(append.clone()),
+        }
+        Some(!std::mem::replace(&mut state.has_timer, true))
+    }
+
+    /// The append that openraft is to get at a tick.
+    pub(super) fn tick(&self) -> Option<AppendEntries> {
+        let mut state = self.state.lock();
+        state.has_timer = false;
+        state.untold.take()
+    }
+
+    /// For a leader's message: the append that openraft must get first.
+    pub(super) fn hold(&self) -> (Hold<'_>, Option<AppendEntries>) {
+        let mut state = self.state.lock();
+        state.holds += 1;
+        (Hold { steady: self, is_pause: false }, state.untold.take())
+    }
+
+    /// For an election or a whole pool: waits until openraft knows all of the log.
+    pub(super) async fn pause(&self) -> Hold<'_> {
+        self.state.lock().holds += 1;
+        let hold = Hold { steady: self, is_pause: true };
+        while self.state.lock().ahead > 0 {
+            runtime::sleep(TICK / 4).await;
+        }
+        hold
+    }
+
+    /// Ends all waits, because openraft has ended.
+    pub(super) fn end(&self) {
+        let mut state = self.state.lock();
+        (state.last, state.ahead) = (None, 0);
+    }
+
+    /// Notes that openraft appends `count` entries up to `last`. Returns how many of them are in the log already.
+    pub(super) fn note_append(&self, count: usize, last: Option<LogId>) -> usize {
+        let mut state = self.state.lock();
+        let logged = state.ahead.min(count);
+        state.ahead -= logged;
+        if logged < count {
+            state.last = last;
+        }
+        logged
+    }
+
+    /// Notes the vote that openraft goes by from now on.
+    ///
+    /// # Errors
+    /// openraft has chosen it without knowing all acknowledged entries.
+    pub(super) fn note_vote(&self, vote: Vote) -> io::Result<()> {
+        let mut state = self.state.lock();
+        (state.vote, state.last) = (Some(vote), None);
+        match state.ahead {
+            0 => Ok(()),
+            ahead => Err(io::Error::other(format!("a vote overlooked {ahead} log entries"))),
+        }
+    }
+}
+
+fn has_only_operations(append: &AppendEntries) -> bool {
+    append.entries.iter().all(|entry| entry.kind == EntryKind::Operations)
+}
+
+/// Whether `next` has the same leader's operations, and begins where `append` ends.
+pub(super) fn continues(append: &AppendEntries, next: &AppendEntries) -> bool {
+    (append.vote, append.entries.last().map(|entry| entry.id)) == (next.vote, next.prev)
+        && has_only_operations(next)
+}
+
+/// Adds an append that [`continues`] another.
+pub(super) fn extend(append: &mut AppendEntries, next: &AppendEntries) {
+    append.entries.extend_from_slice(&next.entries);
+    append.commit = append.commit.into_iter().chain(next.commit).max_by_key(|id| id.index);
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::cluster::message::Entry;
+    use cairn_protocol::ids::{LogIndex, NodeId, Term};
+    use cairn_store::log::{LogKind, LogOptions};
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn id(index: u64) -> LogId {
+        LogId { term: Term(1), index: LogIndex(index) }
+    }
+
+    fn vote(term: u64) -> Vote {
+        Vote { term: Term(term), node: Some(NodeId(term)), committed: true }
+    }
+
+    fn append(index: u64) -> AppendEntries {
+        let entry = Entry { id: id(index), kind: EntryKind::Operations, payload: "ops".into() };
+        let prev = Some(id(index - 1));
+        AppendEntries { vote: vote(1), prev, commit: prev, entries: vec![entry] }
+    }
+
+    /// A follower of term 1 that has entry 1.
+    fn follower() -> (tempfile::TempDir, Steady) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (log, _) = Log::open(&LogOptions::new(dir.path(), LogKind::Memory)).expect("opens");
+        log.purge(ShardId(0), log::LogId::new(Term(1), LogIndex(1))).expect("purged");
+        let steady = Steady::new(Arc::new(log), ShardId(0));
+        steady.note_vote(vote(1)).expect("nothing is ahead");
+        assert_eq!(steady.note_append(1, Some(id(1))), 0);
+        (dir, steady)
+    }
+
+    #[test]
+    fn appends_are_logged_once_and_told_as_one() {
+        let (_dir, steady) = follower();
+        let accepted = [2, 3, 3, 5].map(|index| steady.accept(&append(index)));
+        assert_eq!(accepted, [Some(true), Some(false), None, None]);
+        assert_eq!(steady.log.last(ShardId(0)).map(|id| id.index.0), Some(3));
+        let told = steady.tick().expect("two wait");
+        assert_eq!((told.prev, told.commit, told.entries.len()), (Some(id(1)), Some(id(2)), 2));
+        assert_eq!(steady.note_append(3, Some(id(4))), 2);
+    }
+
+    #[test]
+    fn no_entry_is_accepted_around_a_vote() {
+        let (_dir, steady) = follower();
+        let held = steady.hold();
+        assert_eq!(steady.accept(&append(2)), None);
+        drop(held);
+        drop(steady.pause().now_or_never());
+        assert_eq!(steady.accept(&append(2)), None);
+        steady.note_vote(vote(2)).expect("nothing is ahead");
+        steady.note_append(1, Some(id(1)));
+        assert_eq!(steady.accept(&append(2)), None, "its leader is deposed");
+    }
+
+    #[test]
+    fn no_vote_is_saved_that_overlooks_an_entry() {
+        let (_dir, steady) = follower();
+        steady.accept(&append(2)).expect("accepted");
+        assert!(steady.note_vote(vote(2)).is_err());
+    }
+}
