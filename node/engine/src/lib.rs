@@ -59,7 +59,9 @@ pub use entry::units::is_about_own_scripts;
 pub use entry::void::{Position, Void, VoidCause};
 pub use index::definition::with_approximation;
 pub use keyspace::census::Census;
-pub use keyspace::fetch::{Member, Prefetch, WINDOW, fetch_members, first_key, member_of};
+pub use keyspace::fetch::{
+    Member, Prefetch, WINDOW, fetch_among, fetch_members, first_key, member_of,
+};
 pub use keyspace::names;
 pub use keyspace::policy::EvictionPolicy;
 pub use keyspace::receipts::{Kept, SHORT_REPLY_BYTES, tenant_receipt_bytes};

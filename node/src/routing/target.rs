@@ -2,7 +2,7 @@
 
 use cairn_engine::{is_about_own_scripts, reaches_beyond};
 use cairn_protocol::WireError;
-use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::keys::{keys_of, only_key};
 use cairn_protocol::command::spec::{AnsweredBy, Merge, Shards, Space};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::op::{OpRef, operations};
@@ -31,10 +31,15 @@ pub enum Target {
 /// # Errors
 /// What its client is told, if no shard could do it alone and it cannot be divided.
 pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireError> {
-    let mut units = keys_of(spec, argv).map(|at| Unit::of(db, &argv[at]));
-    // Without keys: in database 0 any shard will do.
-    let first = units.next().unwrap_or_else(|| Unit::of(db, b""));
-    let is_one = units.all(|unit| unit == first);
+    let (first, is_one) = match only_key(spec, argv) {
+        Some(key) => (Unit::of(db, key), true),
+        None => {
+            let mut units = keys_of(spec, argv).map(|at| Unit::of(db, &argv[at]));
+            // Without keys: in database 0 any shard will do.
+            let first = units.next().unwrap_or_else(|| Unit::of(db, b""));
+            (first, units.all(|unit| unit == first))
+        }
+    };
     match spec.shards {
         Shards::Node => Ok(Target::Node),
         _ if is_about_own_scripts(spec, db) => Ok(Target::Unit(first)),

@@ -10,7 +10,19 @@ pub fn keys_of<'a>(spec: &'static Spec, argv: Argv<'a>) -> impl Iterator<Item = 
     keys_and_flags(spec, argv).map(|(position, _)| position)
 }
 
-/// The same, each with what is done with the key.
+/// The key of a command that always has exactly one. That is far quicker than [`keys_of`].
+#[inline]
+#[must_use]
+pub fn only_key<'a>(spec: &Spec, argv: Argv<'a>) -> Option<&'a [u8]> {
+    match spec.keys {
+        [KeySpec { begin: Begin::Index(at), find: Find::Range { last: 0, .. }, .. }] => {
+            argv.get((*at).into())
+        }
+        _ => None,
+    }
+}
+
+/// The positions of [`keys_of`], each with what is done with the key.
 pub fn keys_and_flags<'a>(
     spec: &'static Spec,
     argv: Argv<'a>,

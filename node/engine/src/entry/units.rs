@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_protocol::WireError;
-use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::keys::{keys_of, only_key};
 use cairn_protocol::command::spec::{Merge, Shards};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::op::{OpRef, operations};
@@ -61,7 +61,7 @@ impl Engine {
         !self.units.has_all() && self.puts.is_none() && self.lacks_some(spec, db, argv)
     }
 
-    #[cold]
+    #[inline(never)]
     fn lacks_some(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
         // What the hidden database holds is this shard's own, and nodes' own operations are for the shard that
         // they are proposed to.
@@ -104,7 +104,10 @@ impl Engine {
             {
                 !self.has(db, b"")
             }
-            _ => !keys_of(spec.id.spec(), argv).all(is_here),
+            _ => match only_key(spec, argv) {
+                Some(key) => !self.has(db, key),
+                None => !keys_of(spec.id.spec(), argv).all(is_here),
+            },
         }
     }
 

@@ -48,6 +48,14 @@ pub(crate) fn fetch(keys: &[(Db, Key<'_>)], view: View<'_>, recency: &Recency) {
     view.prefetch(keys);
 }
 
+/// The same for up to [`WINDOW`] keys of database 0, each in a shard of its own.
+pub fn fetch_among<'a>(keys: impl Iterator<Item = (View<'a>, &'a Recency, Key<'a>)>) {
+    View::prefetch_among(keys.map(|(view, recency, key)| {
+        recency.prefetch(in_db(Db(0), key.hash));
+        (view, Db(0), key)
+    }));
+}
+
 /// A member that a command is about, and the key of its collection.
 pub type Member<'a> = (Db, Key<'a>, &'a [u8]);
 

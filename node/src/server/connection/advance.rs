@@ -12,7 +12,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Db;
 use parking_lot::MutexGuard;
 
-use super::run::{Ahead, Answered, Run};
+use super::run::{Ahead, Answered, Run, fetch_over_shards};
 use super::tally::{note_call, note_failure};
 use super::{Connection, FLUSH_BYTES, Requests};
 use crate::ops::clock;
@@ -43,6 +43,8 @@ pub(super) fn weight_bytes(batch: &Batch) -> usize {
 struct Pass<'g, 'r> {
     run: Run<'g>,
     ahead: Ahead<'r>,
+    /// The keys of the requests before this one have been fetched over shards.
+    fetched_upto: usize,
     requests: Requests<'r>,
     /// Each command is timed by itself.
     is_exact: bool,
@@ -67,6 +69,7 @@ impl Connection {
         let mut pass = Pass {
             run: Run { thread: &thread, replica, reading: None },
             ahead: Ahead::default(),
+            fetched_upto: 0,
             requests,
             is_exact: self.times_each_command(),
             reply_larger_than: thread.settings().reply_larger_than,
@@ -187,14 +190,18 @@ impl Connection {
                 (weight_bytes(&batch) >= SUBMIT_BYTES || pass.is_exact).then_some(Next::Submit)
             );
         }
-        // The next key of database 0 is mostly another shard's.
-        let is_alike = self.table.is_none() || self.session.db > 0;
         let looks_ahead = !self.session.is_restricted
-            && is_alike
             && self.session.selected.is_none()
             && at + 1 < requests.len();
-        if pass.ahead.spec(at).is_none() && looks_ahead {
-            pass.ahead = pass.run.look_ahead(&self.session, requests, at);
+        if looks_ahead && pass.ahead.spec(at).is_none() {
+            // The next key of database 0 is mostly another shard's.
+            match self.table().filter(|_| self.session.db == 0) {
+                None => pass.ahead = pass.run.look_ahead(&self.session, requests, at),
+                Some(table) if at >= pass.fetched_upto => {
+                    pass.fetched_upto = fetch_over_shards(table, requests, at)
+                }
+                Some(_) => {}
+            }
         }
         let from = scratch.out.len();
         if !pass.run.read(&self.session, spec, argv, pass.ahead.key(at), &mut scratch.out) {

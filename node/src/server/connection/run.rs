@@ -5,11 +5,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_engine::{At, Prefetch, Touch, fetch_members, member_of};
+use cairn_engine::{At, Prefetch, Touch, fetch_among, fetch_members, member_of};
 use cairn_protocol::WireError;
 use cairn_protocol::command::{AnsweredBy, Spec, resolve};
 use cairn_protocol::resp::frame::reply_end;
 use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::slot_map::Unit;
 use cairn_store::{Db, Key};
 
 use super::tally::{note_call, note_failure};
@@ -17,6 +18,7 @@ use super::{Connection, Requests};
 use crate::ops::clock;
 use crate::ops::metrics::{Counter, Hold};
 use crate::raft::lease::Lease;
+use crate::routing::Table;
 use crate::routing::follower_reads::{is_confirmed, reported};
 use crate::server::commands::session::Session;
 use crate::server::connection::thread::{Scratch, Thread};
@@ -131,6 +133,24 @@ impl<'a> Ahead<'a> {
     pub(super) fn key(&self, at: usize) -> Option<Key<'a>> {
         self.get(at)?.1
     }
+}
+
+/// Starts fetching the keys of the reads from `first` on, in whichever shards of this node have them. Returns the
+/// request behind those that it has looked at.
+#[inline(never)]
+pub(super) fn fetch_over_shards(table: &Table, requests: Requests<'_>, first: usize) -> usize {
+    let held: [_; AHEAD] = std::array::from_fn(|n| {
+        let argv = (first + n < requests.len()).then(|| requests.argv(first + n))?;
+        let spec = resolve(argv).ok().filter(|spec| spec.answered_by == AnsweredBy::Read)?;
+        let key = first_key(spec, argv)?;
+        // A thread that holds one engine must not wait for another.
+        Some((table.way(table.holder(Unit::of(0, key)))?.replica()?.try_read_beside()?, key))
+    });
+    let keys = held.iter().flatten();
+    fetch_among(
+        keys.map(|(engine, key)| (engine.store().view(), &**engine.recency(), engine.hash(key))),
+    );
+    first + AHEAD
 }
 
 /// The run of reads that is open, if any.

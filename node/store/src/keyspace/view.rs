@@ -144,10 +144,18 @@ impl<'a> View<'a> {
     /// cache misses overlap. Changes nothing; damage is left for `get` to report.
     pub fn prefetch(&self, keys: &[(Db, Key<'_>)]) {
         for keys in keys.chunks(FETCHED_TOGETHER) {
-            let root =
-                |(db, key): &(Db, Key<'_>)| Some((self.trie_of(*db, key.slot).ok()?, key.hash));
-            self.fetch_together(keys.iter().map(root));
+            View::prefetch_among(keys.iter().map(|(db, key)| (*self, *db, *key)));
         }
+    }
+
+    /// The same for up to sixteen keys, each in a pool of its own.
+    #[inline]
+    pub fn prefetch_among<'v>(keys: impl Iterator<Item = (View<'v>, Db, Key<'v>)>) {
+        View::fetch_together(
+            keys.map(|(view, db, key)| {
+                Some((view.mem, view.trie_of(db, key.slot).ok()?, key.hash))
+            }),
+        );
     }
 
     /// The same for members of the collection at a key, if they have a trie of their own.
@@ -158,24 +166,24 @@ impl<'a> View<'a> {
             return;
         }
         for names in names.chunks(FETCHED_TOGETHER) {
-            let root = |name: &&[u8]| Some((roots.tree, siphash13(&self.hash_key, name)));
-            self.fetch_together(names.iter().map(root));
+            let root = |name: &&[u8]| Some((self.mem, roots.tree, siphash13(&self.hash_key, name)));
+            View::fetch_together(names.iter().map(root));
         }
     }
 
     /// Goes down tries, each from its root to where a hash belongs, a step in each at a time.
     #[inline]
-    fn fetch_together(&self, ways: impl Iterator<Item = Option<(u64, u64)>>) {
-        let mut steps: [Option<(trie::Step, u64)>; FETCHED_TOGETHER] = [None; FETCHED_TOGETHER];
+    fn fetch_together<'m>(ways: impl Iterator<Item = Option<(&'m Mem, u64, u64)>>) {
+        let mut steps = [None; FETCHED_TOGETHER];
         for (step, way) in steps.iter_mut().zip(ways) {
-            *step = way.map(|(root, hash)| (trie::Step::new(self.mem, root, hash), hash));
+            *step = way.map(|(mem, root, hash)| (mem, trie::Step::new(mem, root, hash), hash));
         }
         let mut busy = true;
         while busy {
             busy = false;
             for slot in &mut steps {
-                let Some((step, hash)) = slot else { continue };
-                match trie::step(self.mem, *hash, step) {
+                let Some((mem, step, hash)) = slot else { continue };
+                match trie::step(mem, *hash, step) {
                     Ok(true) => busy = true,
                     _ => *slot = None,
                 }
