@@ -314,6 +314,9 @@ impl Consensus {
     async fn tell(&self, untold: m::AppendEntries) -> Result<m::AppendReply, Refused> {
         let reply = network::append_entries(&self.raft, untold).await;
         if !matches!(reply, Ok(m::AppendReply::Success)) {
+            if let Ok(refusal) = &reply {
+                tracing::error!("raft has refused entries that are in the log: {refusal:?}");
+            }
             self.stop().await;
         }
         reply

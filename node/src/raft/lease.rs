@@ -33,6 +33,8 @@ struct Told {
     whole: Option<u64>,
     /// What was agreed at a later moment, which it may not have applied yet.
     next: Option<(Instant, u64)>,
+    /// The most that was said to be agreed. A message that was held up on its way says less.
+    agreed_max: u64,
     /// Since when it has not been silent for long.
     back: Option<Instant>,
 }
@@ -47,8 +49,9 @@ impl Told {
             Some((last, back)) => back + (now - last).saturating_sub(WORD_GAP_MAX),
             None => now,
         });
+        self.agreed_max = self.agreed_max.max(agreed);
         if self.next.is_none() {
-            self.next = Some((now, agreed));
+            self.next = Some((now, self.agreed_max));
         }
         self.apply(applied);
     }
@@ -243,6 +246,15 @@ impl LeaderView {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_message_that_comes_late_does_not_make_a_follower_fresh() {
+        let mut told = Told::default();
+        for (at, agreed, applied) in [(1, 5, 0), (2, 9, 0), (3, 6, 7)] {
+            told.note(Instant::from_nanos(at), agreed, applied);
+        }
+        assert_eq!(told.fresh, Some(Instant::from_nanos(1)));
+    }
 
     fn at(nanos: u64) -> impl FnOnce() -> Instant {
         move || Instant::from_nanos(nanos)

@@ -413,6 +413,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> io::Result<()> {
+        self.steady.note_break()?;
         self.recent.lock().truncate_after(last.map(|last| last.index));
         let keep = last.map(store_id);
         let cut = durable(|done| self.log.truncate_after(self.shard, keep, done)).await;

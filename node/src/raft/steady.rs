@@ -135,11 +135,21 @@ impl Steady {
     /// # Errors
     /// openraft has chosen it without knowing all acknowledged entries.
     pub(super) fn note_vote(&self, vote: Vote) -> io::Result<()> {
+        self.note_break()?;
+        self.state.lock().vote = Some(vote);
+        Ok(())
+    }
+
+    /// Notes that openraft votes, or cuts the log's end off.
+    ///
+    /// # Errors
+    /// As [`Steady::note_vote`].
+    pub(super) fn note_break(&self) -> io::Result<()> {
         let mut state = self.state.lock();
-        (state.vote, state.last) = (Some(vote), None);
+        state.last = None;
         match state.ahead {
             0 => Ok(()),
-            ahead => Err(io::Error::other(format!("a vote overlooked {ahead} log entries"))),
+            ahead => Err(io::Error::other(format!("raft has overlooked {ahead} log entries"))),
         }
     }
 }

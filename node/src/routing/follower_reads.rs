@@ -27,6 +27,9 @@ use crate::shard::replica::{Asking, Replica};
 use crate::shard::turn::let_others_go_first;
 use crate::transport::{BoxFuture, Class};
 
+/// A shard without a lease holds the answer for others up for so long at most.
+const TOLD_WITHIN: Duration = Duration::from_millis(20);
+
 /// The answer for each replica; None where its reads are to be forwarded.
 type Answers = Arc<[(Asking, Option<ReadIndex>)]>;
 
@@ -221,7 +224,12 @@ impl Shards {
     pub async fn tell_read_indexes(&self, from: NodeId, shards: &[ShardId]) -> Forwarded {
         let each = shards.iter().map(|shard| async move {
             let router = self.by_id(*shard).filter(|router| router.replica.has_member(from))?;
-            router.replica.read_index().await
+            let within = router.replica.timeouts().allow(TOLD_WITHIN, 1);
+            tokio::select! {
+                biased;
+                index = router.replica.read_index() => index,
+                () = router.rest(within), if shards.len() > 1 => None,
+            }
         });
         let payload = encode_answers(&join_all(each).await);
         Forwarded::Done { count: 0, flags: READ_INDEX, payload }

@@ -147,6 +147,8 @@ pub struct Limits {
     pub handshakes_trusted: usize,
     /// Connections from others.
     pub connections_max: usize,
+    /// Whether packets longer than Ethernet's are tried.
+    pub tries_jumbo_frames: bool,
 }
 
 impl Default for Limits {
@@ -166,6 +168,7 @@ impl Default for Limits {
             trusts_loopback: true,
             handshakes_trusted: 32,
             connections_max: 1024,
+            tries_jumbo_frames: true,
         }
     }
 }
@@ -180,6 +183,8 @@ impl Limits {
             idle_timeout: self.idle_timeout + more * 3,
             message_timeout: self.message_timeout + more * 3,
             handshake_timeout: self.handshake_timeout + more * 5,
+            // A long probe may fill the window of congestion for a round trip.
+            tries_jumbo_frames: self.tries_jumbo_frames && more.is_zero(),
             ..self
         }
     }
@@ -461,8 +466,9 @@ impl QuicTransport {
     /// # Errors
     /// [`NetError`]: the address is taken, or keys and certificates do not fit.
     pub fn start(options: Options) -> Result<QuicTransport, NetError> {
-        let Options { identity, listen, advertise, client_advertise, cluster, boot_id, limits } =
+        let Options { identity, listen, advertise, client_advertise, cluster, boot_id, mut limits } =
             options;
+        limits.tries_jumbo_frames &= socket::has_jumbo_frames(listen);
         let setup = Setup::new(&identity, &limits)?;
         let (main, main_thread) = Lane::start("cairn-net", listen, &setup, true)?;
         let any_port = SocketAddr::new(listen.ip(), 0);

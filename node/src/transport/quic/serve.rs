@@ -358,13 +358,18 @@ impl Session {
                 encode(&stamp, handled.unwrap_or_else(failed).unwrap_or_else(Reply::Refused));
             let len_bytes: usize = pieces.iter().map(Bytes::len).sum();
             if len_bytes <= trunk::MESSAGE_BYTES && !this.net.is_closed() {
-                trunk.send(&pieces);
-            } else if let Some(mut sent) = trunk.send_apart(pieces).await
-                && this.net.is_closed()
-            {
-                // A node that stops waits for this.
-                sent.delivered().await;
+                return trunk.send(&pieces);
             }
+            let sending = async {
+                if let Some(mut sent) = trunk.send_apart(pieces).await
+                    && this.net.is_closed()
+                {
+                    // A node that stops waits for this.
+                    sent.delivered().await;
+                }
+            };
+            // A peer that does not take its reply must not keep a place for ever.
+            let _ = Box::pin(time::timeout(this.net.limits.message_timeout, sending)).await;
         });
     }
 

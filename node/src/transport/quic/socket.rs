@@ -111,7 +111,9 @@ fn transport_config(limits: &Limits) -> TransportConfig {
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(VarInt::from_u32(UNACKED_PACKETS));
     let mut mtu = MtuDiscoveryConfig::default();
-    mtu.upper_bound(PACKET_BYTES_MAX);
+    if limits.tries_jumbo_frames {
+        mtu.upper_bound(PACKET_BYTES_MAX);
+    }
     config
         .mtu_discovery_config(Some(mtu))
         .initial_rtt(INITIAL_RTT)
@@ -125,6 +127,15 @@ fn transport_config(limits: &Limits) -> TransportConfig {
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
         .send_window(u64::from(CONNECTION_WINDOW_BYTES));
     config
+}
+
+/// Whether a socket with that address may have an interface for the longest packets. Other machines lose no probes.
+pub(super) fn has_jumbo_frames(address: SocketAddr) -> bool {
+    let interfaces = std::fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
+    let mut mtus = interfaces.filter(|it| it.file_name() != "lo").filter_map(|it| {
+        std::fs::read_to_string(it.path().join("mtu")).ok()?.trim().parse::<u32>().ok()
+    });
+    address.ip().is_loopback() || mtus.any(|mtu| mtu > PACKET_BYTES_MAX.into())
 }
 
 /// A UDP socket with buffers as large as the kernel allows.

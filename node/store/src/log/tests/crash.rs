@@ -305,7 +305,12 @@ fn unsynced(kind: LogKind, failing: bool) -> (CrashDisk, Vec<Model>) {
     } else if failing && kind == LogKind::FileEverySec {
         rig.log.inner.sync();
     }
-    (rig.disk.stash_now().whole(), vec![before, rig.now()])
+    // On DAX each long entry has its own write, so a failed append may leave its first.
+    let mut first = rig.now();
+    let shard = first.get_mut(&A).expect("it has entries");
+    shard.entries.retain(|index, _| *index <= 3);
+    shard.last.iter_mut().for_each(|last| last.index.0 = 3);
+    (rig.disk.stash_now().whole(), vec![before, first, rig.now()])
 }
 
 /// What could not be synced is made durable by the next run even if that writes nothing new.
