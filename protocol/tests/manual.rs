@@ -26,6 +26,7 @@ struct Section {
 
 const SECTIONS: &[Section] = &[
     Section { title: "One database", guide: "databases.md", commands: &["in", "db"] },
+    Section { title: "Tenants", guide: "tenants.md", commands: &["tenant"] },
     Section {
         title: "Snapshots and backups of all data",
         guide: "consistency.md#snapshots-and-backups",

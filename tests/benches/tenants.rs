@@ -133,6 +133,8 @@ fn beside(&(name, connections, before, (each, at_once)): &Way) -> Vec<String> {
         });
         for mut conn in conns {
             scope.spawn(move || {
+                // Hundreds of these threads would keep the probes from a processor.
+                rustix::process::nice(19).expect("any thread may step back");
                 (0..1 << 30).all(|n| send(&mut conn, each, n * at_once..(n + 1) * at_once).is_ok())
             });
         }

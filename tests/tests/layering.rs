@@ -198,7 +198,7 @@ fn the_node_imports_downwards() {
 
 #[test]
 fn the_tools_of_clients_import_downwards() {
-    assert_floors("client/tools/src", "", "base history db model mcp");
+    assert_floors("client/tools/src", "", "base history db tenant model mcp");
 }
 
 #[test]

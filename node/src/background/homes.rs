@@ -18,8 +18,10 @@ pub struct UserRecords {
     /// Counts their changes.
     pub changes: fn(View<'_>) -> u64,
     /// Returns the homes of some users from a cursor on, and the next cursor; 0 is the end.
-    pub homes: fn(View<'_>, u64) -> (Vec<Vec<u8>>, u64),
+    pub homes: fn(View<'_>, u64) -> (Names, u64),
 }
+
+type Names = Vec<Vec<u8>>;
 
 /// The homes of all users, as last read.
 pub struct Homes {

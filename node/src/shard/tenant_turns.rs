@@ -116,6 +116,9 @@ impl Turn {
         replica.stand_by_for_data().await;
         let engine = replica.read_data();
         submission.batch().note_upkeep(&engine);
+        if engine.is_above_share(Db(tenant)) {
+            submission.batch().bar_growth();
+        }
         if submission.batch().is_risky() {
             let allowance = Allowance::of(&engine.store().view(), Db(tenant));
             let limits = Arc::clone(engine.time_limits());

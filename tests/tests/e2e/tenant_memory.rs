@@ -284,12 +284,18 @@ fn a_full_node_evicts_from_the_largest_tenant() {
     let strict = &mut tenant(&node, "strict", "");
     // The keys of the others are older.
     for (conn, keys) in
-        [(&mut *small, 100), (&mut *op, 100), (&mut *large, 3000), (&mut *strict, 700)]
+        [(&mut *small, 100), (&mut *op, 100), (&mut *large, 3000), (&mut *strict, 600)]
     {
         assert_eq!(repeat(conn, "SET k# %", keys), 0);
     }
-    assert!(eventually(PATIENCE, || fact(large, "keys") < 800));
-    assert_eq!([small, op, strict].map(|conn| fact(conn, "keys")), [100, 100, 700]);
+    assert!(eventually(PATIENCE, || fact(large, "keys") < 900));
+    assert_eq!([small, op, &mut *strict].map(|conn| fact(conn, "keys")), [100, 100, 600]);
+    // A tenant that gives up no keys stops at the size of the largest that does.
+    assert!(repeat(strict, "SET more# %", 500) > 300);
+    assert!(repeat(strict, "EVAL return(redis.call('SET',KEYS[1],ARGV[1])) 1 lua# %", 200) > 100);
+    assert!(fact(large, "keys") > 500);
+    check(strict, &[("DEL k0", "1"), ("EVAL return(redis.call('DEL','k1')) 0", "1")]);
+    assert_eq!(repeat(&mut tenant(&node, "late", ""), "SET k# %", 100), 0);
 }
 
 #[test]

@@ -26,6 +26,8 @@ pub(super) struct Admission {
     /// Its writes to the hidden database are functions, which last or are refused. A script that finds no room
     /// there is only not kept.
     writes_functions: bool,
+    /// The refusal of all that may add data, whatever the limits say.
+    barred: Option<WireError>,
     /// Its entry can say that it was admitted.
     pub(super) is_logged: bool,
 }
@@ -59,6 +61,11 @@ impl Admission {
 }
 
 impl Rehearsal {
+    /// Has it refuse what a full limit would.
+    pub fn bar_growth(&mut self, refusal: WireError) {
+        self.admission.barred = Some(refusal);
+    }
+
     /// The refusal of a command by a limit that was full when the rehearsal began.
     ///
     /// # Errors
@@ -99,7 +106,14 @@ impl Rehearsal {
     }
 
     fn refusal(&mut self, stage: &mut dyn Stage, adds: Adds) -> Result<Option<WireError>, Fatal> {
-        let Some(shortage) = self.admission.baseline.full(adds) else { return Ok(None) };
+        let barred = self.admission.barred.clone().map(|refusal| Shortage {
+            refusal,
+            yields_to_eviction: false,
+            spoils_trial: false,
+        });
+        let Some(shortage) = barred.or_else(|| self.admission.baseline.full(adds)) else {
+            return Ok(None);
+        };
         if shortage.yields_to_eviction {
             stage.make_room()?;
         }

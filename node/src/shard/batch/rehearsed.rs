@@ -347,6 +347,9 @@ impl Batch {
             let now_us = with.scripts.moment_us(at.now_ms, clock::wall_us());
             let mut rehearsal =
                 Rehearsal::new(at, with.engine_version).by_clock(now_us).in_buffer(buffer);
+            if let Some(refusal) = self.growth_refusal(&op) {
+                rehearsal.bar_growth(refusal);
+            }
             match meter.run(counts, || {
                 self.tell(with, &mut rehearsal, &op, (refusal, is_cut_off), &mut told)
             }) {

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use cairn_engine::{Allowance, Engine, FOURTH_ENGINE, Risk, can_be_tried};
-use cairn_protocol::command::CommandId;
 use cairn_protocol::command::spec::Space;
+use cairn_protocol::command::{CommandId, Flags};
 use cairn_protocol::fuel::{self, Bound, CutOff};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::{WireError, database};
@@ -35,6 +35,10 @@ const SHUT_OUT: WireError = WireError::Static(
     "NOPERM the tenant is suspended or deleted, so its waiting commands are not executed",
 );
 
+const ABOVE_SHARE: WireError = WireError::Static(
+    "OOM the node is full, and this tenant has more than its share: delete keys, or ask for a POLICY that evicts",
+);
+
 #[derive(Debug, Default)]
 pub(super) struct OfTenant {
     family: u64,
@@ -50,6 +54,8 @@ pub(super) struct OfTenant {
     is_late: bool,
     /// It was taken out of the shard's queue, unexecuted.
     is_sent_back: bool,
+    /// Its tenant may add no data.
+    is_above_share: bool,
     /// The limits of its trials.
     allowance: Option<Allowance>,
 }
@@ -153,6 +159,22 @@ impl Batch {
         }
     }
 
+    /// Has its writes refused that may add data. Scripts find that out by themselves.
+    pub(crate) fn bar_growth(&mut self) {
+        let barred =
+            self.steps_that_write().filter(|(_, op)| tenant_of(op) == self.tenant() && may_add(op));
+        for step in barred.map(|(behind, _)| behind - 1).collect::<Vec<_>>() {
+            self.trial.cut_off(step, ABOVE_SHARE);
+        }
+        self.tenant.iter_mut().for_each(|it| it.is_above_share = true);
+    }
+
+    /// The refusal of a script's writes that may add data.
+    pub(super) fn growth_refusal(&self, op: &OpRef<'_>) -> Option<WireError> {
+        let tenant = self.tenant.as_ref().filter(|it| it.is_above_share)?;
+        (tenant_of(op) == Some(tenant.family)).then_some(ABOVE_SHARE)
+    }
+
     /// The time of its trials so far.
     pub(crate) fn trial_time(&self) -> Duration {
         Duration::from_nanos(self.rehearsal_nanos)
@@ -215,6 +237,13 @@ fn tenant_of(op: &OpRef<'_>) -> Option<u64> {
         CommandId::InternalExec => tenant_in(op.argv().get(1)?),
         CommandId::InternalAs => database::tenant(op.db),
         command => database::tenant(op.db).filter(|_| !command.spec().is_internal()),
+    }
+}
+
+fn may_add(op: &OpRef<'_>) -> bool {
+    match op.argv().get(1).filter(|_| op.command == CommandId::InternalExec) {
+        Some(body) => operations(body).flatten().any(|part| may_add(&part)),
+        None => op.command.spec().flags.contains(Flags::DENYOOM),
     }
 }
 

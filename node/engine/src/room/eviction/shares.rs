@@ -2,6 +2,7 @@
 //!
 //! Each tenant is a party, and all other data together are one more. The largest party gives up keys, so the large
 //! ones come to equal shares and a smaller one loses nothing. A tenant's own policy says which of its keys may go.
+//! One that gives up none must not grow beyond the party that would pay for it.
 
 use cairn_protocol::database;
 use cairn_store::{Db, StoreError};
@@ -15,12 +16,29 @@ use crate::keyspace::tenants::{Size, TenantNotes, rules_of_all};
 
 /// The tenants that one choice looks at.
 const TENANTS_AT_ONCE: usize = 256;
+/// A shard that evicts counts as full with less room than this, since it evicts ahead of need.
+const FULL_WITHIN_BYTES: u64 = 512 << 10;
 
 impl Engine {
     /// Whether a database with a root block has a key that the shard may evict. The next choice tells of damage.
     pub(super) fn has_victims_in_table(&self, policy: EvictionPolicy) -> bool {
         self.tenant_sizes()
             .is_ok_and(|it| !it.evictable.is_empty() || self.shared_keys(&it, policy) > 0)
+    }
+
+    /// Whether more data of a tenant would cost a smaller party its keys. The next choice tells of damage.
+    pub fn is_above_share(&self, tenant: Db) -> bool {
+        // Sizes are known from the first eviction on, and never to a stand-in.
+        if !self.evicts()
+            || self.room.tenants.lock().resized.is_none()
+            || self.store.room_for(FULL_WITHIN_BYTES)
+        {
+            return false;
+        }
+        let Ok(notes) = self.tenant_sizes() else { return false };
+        let paying_bytes =
+            notes.evictable.last().map_or(0, |it| it.0).max(self.shared_bytes(&notes));
+        paying_bytes > 0 && notes.sizes.get(&tenant).is_some_and(|size| size.bytes > paying_bytes)
     }
 
     pub(super) fn choose_by_shares(
@@ -53,14 +71,17 @@ impl Engine {
         let notes = self.tenant_sizes()?;
         let largest = notes.evictable.iter().rev().take(TENANTS_AT_ONCE);
         let mut parties: Vec<Among> = largest.clone().map(|(_, db)| Among::Family(*db)).collect();
-        // Users and stages are nobody's keys.
-        let view = self.store.view();
-        let all_bytes =
-            Db::classic().map(|db| view.whole_bytes(db)).sum::<u64>() + view.totals().bytes;
-        let shared_bytes = all_bytes.saturating_sub(notes.sum.bytes);
+        let shared_bytes = self.shared_bytes(&notes);
         let place = largest.take_while(|(bytes, _)| *bytes > shared_bytes).count();
         parties.insert(place, Among::Shared(self.shared_keys(&notes, policy)));
         Ok(parties)
+    }
+
+    /// The data that are no tenant's. Users and stages are nobody's keys.
+    fn shared_bytes(&self, notes: &TenantNotes) -> u64 {
+        let view = self.store.view();
+        let classic_bytes: u64 = Db::classic().map(|db| view.whole_bytes(db)).sum();
+        (classic_bytes + view.totals().bytes).saturating_sub(notes.sum.bytes)
     }
 
     /// The keys in the table that may go and are no tenant's.

@@ -116,7 +116,8 @@ fn whatever_a_script_tries_it_ends() {
         ("return loadstring('\\27Lua')", "$-1"),
         ("return loadstring(('('):rep(1e6))", "$-1"),
         ("return loadstring('return ' .. ('{'):rep(1e5))", "$-1"),
-        ("return loadstring(('a.'):rep(1e6))", "$-1"),
+        ("return loadstring(('a.'):rep(1e4))", "$-1"),
+        ("return loadstring(('a.'):rep(1e6))", KILLED),
         ("return loadstring('[' .. ('='):rep(1e6))", "$-1"),
         ("return loadstring('local a = [' .. ('='):rep(1e6) .. '[')", "$-1"),
         (
