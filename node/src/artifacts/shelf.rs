@@ -53,7 +53,10 @@ pub(super) enum Asker {
 
 #[derive(Debug, Default)]
 pub(super) struct Index {
+    /// Only [`Index::insert`] and [`Index::remove`] add, move or take one.
     pub(super) files: HashMap<ArtifactId, Entry>,
+    /// Their sums, by tier.
+    pub(super) sums: Vec<TierUsage>,
     /// The tier and length of each unfinished file.
     pub(super) drafts: HashMap<PathBuf, (usize, u64)>,
     /// Files to be removed. That takes a while for a large one, so no connection does it.
@@ -62,6 +65,23 @@ pub(super) struct Index {
     damaged: HashSet<ArtifactId>,
     /// The bytes of drafts that their medium has yet to allocate.
     pub(super) promised_bytes: u64,
+}
+
+impl Index {
+    /// Adds a file, and returns the one that it replaces.
+    pub(super) fn insert(&mut self, id: ArtifactId, entry: Entry) -> Option<Entry> {
+        let (old, sum) = (self.remove(&id), &mut self.sums[entry.tier]);
+        (sum.files, sum.bytes) = (sum.files + 1, sum.bytes + entry.len_bytes);
+        self.files.insert(id, entry);
+        old
+    }
+
+    fn remove(&mut self, id: &ArtifactId) -> Option<Entry> {
+        let entry = self.files.remove(id)?;
+        let sum = &mut self.sums[entry.tier];
+        (sum.files, sum.bytes) = (sum.files - 1, sum.bytes - entry.len_bytes);
+        Some(entry)
+    }
 }
 
 /// The files and bytes of a tier.
@@ -126,7 +146,7 @@ impl Shelf {
     pub fn open(dir: &Path, cold: &[PathBuf], bounds: Bounds) -> Result<Shelf, String> {
         let (cold, cold_locks): (Vec<_>, _) = cold::claim(dir, cold)?.into_iter().unzip();
         let tiers: Vec<PathBuf> = [dir.join(DIR)].into_iter().chain(cold).collect();
-        let mut index = Index::default();
+        let mut index = Index { sums: vec![TierUsage::default(); tiers.len()], ..Index::default() };
         for (tier, path) in tiers.iter().enumerate() {
             let listed = list(path).map_err(|error| format!("{}: {error}", path.display()))?;
             for (path, id, len_bytes) in listed {
@@ -135,8 +155,7 @@ impl Shelf {
                     index.files.get(id).is_none_or(|other| other.len_bytes < len_bytes)
                 };
                 let entry = Entry::new(len_bytes, tier, Checks::default());
-                let surplus = match id.filter(is_best).map(|id| (id, index.files.insert(id, entry)))
-                {
+                let surplus = match id.filter(is_best).map(|id| (id, index.insert(id, entry))) {
                     Some((_, None)) => continue,
                     Some((id, Some(cut))) => tiers[cut.tier].join(id.to_string()),
                     None => path,
@@ -190,7 +209,7 @@ impl Shelf {
         let file = match File::open(self.path(tier, id)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 // An operator has removed it, so that it is fetched anew.
-                self.index.lock().files.remove(&id);
+                self.index.lock().remove(&id);
                 return Ok(None);
             }
             opened => opened?,
@@ -210,7 +229,7 @@ impl Shelf {
     pub(super) fn enter(&self, path: &Path, id: ArtifactId, checks: Checks) {
         let mut index = self.index.lock();
         let (tier, len_bytes) = index.drafts.remove(path).unwrap_or_default();
-        index.files.insert(id, Entry::new(len_bytes, tier, checks));
+        index.insert(id, Entry::new(len_bytes, tier, checks));
         if index.damaged.remove(&id) {
             drop(index);
             tracing::info!("the damaged file of artifact {id} has been replaced");
@@ -225,7 +244,7 @@ impl Shelf {
         let mut index = self.index.lock();
         let same = index.files.get(&id).filter(|entry| Arc::ptr_eq(&entry.checks, checks));
         let Some(path) = same.map(|entry| self.path(entry.tier, id)) else { return };
-        index.files.remove(&id);
+        index.remove(&id);
         index.damaged.insert(id);
         drop(index);
         let aside = path.with_extension(DAMAGED);
@@ -283,7 +302,7 @@ impl Shelf {
             let Some(tier) = index.files.get(id).filter(is_idle).map(|it| it.tier) else {
                 continue;
             };
-            index.files.remove(id);
+            index.remove(id);
             drop(index);
             self.abandon(&naming, &self.path(tier, *id));
         }
@@ -317,17 +336,17 @@ impl Shelf {
     pub fn usage(&self) -> Usage {
         let index = self.index.lock();
         let draft_bytes = index.drafts.values().map(|(_, bytes)| bytes).sum();
-        let mut usage = Usage {
+        let cold = index.sums[1..].iter();
+        Usage {
+            hot: index.sums[0],
+            cold: TierUsage {
+                files: cold.clone().map(|it| it.files).sum(),
+                bytes: cold.map(|it| it.bytes).sum(),
+            },
             draft_bytes,
             damaged: index.damaged.len() as u64,
             hot_limit_bytes: self.bounds.hot_limit_bytes.unwrap_or(0),
-            ..Usage::default()
-        };
-        for entry in index.files.values() {
-            let tier = if entry.tier == 0 { &mut usage.hot } else { &mut usage.cold };
-            (tier.files, tier.bytes) = (tier.files + 1, tier.bytes + entry.len_bytes);
         }
-        usage
     }
 }
 

@@ -136,12 +136,8 @@ impl Shelf {
 
     fn taken_bytes(&self, tier: usize) -> u64 {
         let index = self.index.lock();
-        let files = index.files.values().map(|entry| (entry.tier, entry.len_bytes));
-        files
-            .chain(index.drafts.values().copied())
-            .filter(|(at, _)| *at == tier)
-            .map(|(_, bytes)| bytes)
-            .sum()
+        let drafts = index.drafts.values().filter(|(at, _)| *at == tier);
+        index.sums[tier].bytes + drafts.map(|(_, bytes)| bytes).sum::<u64>()
     }
 
     /// The bytes by which the hot tier would pass its limit.
@@ -226,8 +222,12 @@ impl Shelf {
         let moves = copied.is_ok() && (tier < from || !self.has_readers(&naming, from, id));
         let is_same = self.checks_of(id).is_some_and(|now| Arc::ptr_eq(&now, &checks));
         let mut index = self.index.lock();
-        let entry = index.files.get_mut(&id).filter(|_| moves && is_same);
-        let is_moved = entry.map(|entry| (entry.tier, entry.used[1]) = (tier, None)).is_some();
+        let entry = index.files.get(&id).filter(|_| moves && is_same).cloned();
+        let is_moved = entry.is_some();
+        if let Some(mut entry) = entry {
+            (entry.tier, entry.used[1]) = (tier, None);
+            index.insert(id, entry);
+        }
         index.abandoned.push(unfinished);
         drop(index);
         // A file that was fetched anew meanwhile may have the very name of the copy.

@@ -23,13 +23,8 @@ struct Stored {
 /// PFADD key [element ...]
 pub(super) fn pfadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let key = cx.key(&argv[1]);
-    if argv.len() == 3
-        && let Some(is_changed) = add_in_place(cx, &key, &argv[2])?
-    {
-        w.int(is_changed.into());
-        return Ok(());
-    }
-    let is_changed = change(cx, &key, |sketch, is_new| {
+    let only = argv.get(2).filter(|_| argv.len() == 3);
+    let is_changed = change(cx, &key, only, |sketch, is_new| {
         if is_new {
             sketch.forget_count();
         }
@@ -37,22 +32,6 @@ pub(super) fn pfadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     })?;
     w.int(is_changed.into());
     Ok(())
-}
-
-/// Adds an element without copying the 12 KiB of a dense sketch; says whether it changed. None when that takes more.
-fn add_in_place(cx: &mut WriteContext<'_>, key: &Key<'_>, element: &[u8]) -> Outcome<Option<bool>> {
-    let found = cx.find(key, |record| {
-        let is_plain = record.encoding() == Encoding::Raw
-            && record.value().as_inline().is_some_and(|bytes| bytes.len() == DENSE_BYTES);
-        let patch = if is_plain { Sketch::of(record)?.patch_for(element) } else { None };
-        Ok(patch.map(|patch| (patch, record.bytes())))
-    })?;
-    let Some((patch, old_bytes)) = found.flatten() else { return Ok(None) };
-    let Patch::At(offset, bytes) = patch else { return Ok(Some(false)) };
-    // A full memory must refuse it on every replica, also on one of a build that writes the sketch anew.
-    cx.reserve(Store::cost(key.bytes.len(), DENSE_BYTES as u64).saturating_sub(old_bytes))?;
-    cx.edit_string(key, |string| string.write_at(offset, &bytes))?;
-    Ok(Some(true))
 }
 
 /// PFCOUNT key [key ...]
@@ -90,7 +69,7 @@ pub(super) fn pfmerge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         })?;
     }
     let target = cx.key(&argv[1]);
-    change(cx, &target, |sketch, _| {
+    change(cx, &target, None, |sketch, _| {
         if is_dense {
             sketch.make_dense();
         }
@@ -149,7 +128,7 @@ fn decoded(run: Run) -> String {
 }
 
 fn make_dense(cx: &mut WriteContext<'_>, key: &Key<'_>) -> Outcome {
-    change(cx, key, |sketch, _| {
+    change(cx, key, None, |sketch, _| {
         let is_changed = !sketch.is_dense();
         sketch.make_dense();
         is_changed
@@ -158,25 +137,35 @@ fn make_dense(cx: &mut WriteContext<'_>, key: &Key<'_>) -> Outcome {
 }
 
 /// Writes a key's sketch again if `edit` says that it has changed it; there is a new one if there was none.
-/// Returns what `edit` says.
+/// Returns what `edit` says. An edit that `only_adds` one element spares the copy of a dense sketch's 12 KiB.
 fn change(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
+    only_adds: Option<&[u8]>,
     edit: impl Fn(&mut Sketch<'_>, bool) -> bool,
 ) -> Outcome<bool> {
     let found = cx.find(key, |record| {
         let is_raw = record.encoding() == Encoding::Raw;
         let old = Stored { bytes: record.bytes(), deadline_ms: record.deadline_ms(), is_raw };
         let mut sketch = Sketch::of(record)?;
+        let is_plain =
+            is_raw && record.value().as_inline().is_some_and(|bytes| bytes.len() == DENSE_BYTES);
+        if let Some(patch) = only_adds.filter(|_| is_plain).and_then(|it| sketch.patch_for(it)) {
+            return Ok((old, matches!(patch, Patch::At(..)), Some(patch), None));
+        }
         let is_changed = edit(&mut sketch, false);
-        Ok((old, is_changed, is_changed.then(|| sketch.into_bytes())))
+        Ok((old, is_changed, None, is_changed.then(|| sketch.into_bytes())))
     })?;
-    let (old, is_changed, bytes) = found.unwrap_or_else(|| {
+    let (old, is_changed, patch, bytes) = found.unwrap_or_else(|| {
         let mut sketch = Sketch::new();
         let is_changed = edit(&mut sketch, true);
-        (Stored::default(), is_changed, Some(sketch.into_bytes()))
+        (Stored::default(), is_changed, None, Some(sketch.into_bytes()))
     });
-    if let Some(bytes) = bytes {
+    if let Some(Patch::At(offset, bytes)) = patch {
+        // A full memory must refuse it on every replica, also on one of a build that writes the sketch anew.
+        cx.reserve(Store::cost(key.bytes.len(), DENSE_BYTES as u64).saturating_sub(old.bytes))?;
+        cx.edit_string(key, |string| string.write_at(offset, &bytes))?;
+    } else if let Some(bytes) = bytes {
         let cost = Store::cost(key.bytes.len(), bytes.len() as u64);
         cx.reserve(cost.saturating_sub(old.bytes))?;
         let (ty, encoding) = (Type::String, Encoding::Raw);
