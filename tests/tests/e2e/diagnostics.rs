@@ -156,7 +156,7 @@ fn what_takes_long_is_found_by_its_kind() {
     let mut ask = |line: &str| conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered");
     assert_eq!(ask("CONFIG SET latency-monitor-threshold 20").text(), "OK");
     ask("SET a 1");
-    assert!(ask("LATENCY LATEST").items().is_empty(), "nothing took so long");
+    assert!(ask("LATENCY LATEST").items().is_empty(), "late: nothing is to take so long");
     assert_eq!(ask("DEBUG SLEEP 0.05").text(), "OK");
     let latest = ask("LATENCY LATEST");
     let event = latest.items()[0].items();

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     AckFrequencyConfig, ClientConfig, ConnectionId, ConnectionIdGenerator, Endpoint,
@@ -105,14 +106,19 @@ impl AnyId {
     const BYTES: usize = 8;
 }
 
-/// Cubic and segmentation offload are as quinn has them.
+/// Segmentation offload is as quinn has it.
 fn transport_config(limits: &Limits) -> TransportConfig {
     let mut config = TransportConfig::default();
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(VarInt::from_u32(UNACKED_PACKETS));
     let mut mtu = MtuDiscoveryConfig::default();
     if limits.tries_jumbo_frames {
-        mtu.upper_bound(PACKET_BYTES_MAX);
+        // A lost probe must leave room in the window of congestion, or nothing follows it for seconds. So that size
+        // alone is probed, at once, and the first window has the usual ten packets.
+        mtu.upper_bound(PACKET_BYTES_MAX).minimum_change(PACKET_BYTES_MAX / 2);
+        let mut cubic = CubicConfig::default();
+        cubic.initial_window(10 * u64::from(PACKET_BYTES_MAX));
+        config.congestion_controller_factory(Arc::new(cubic));
     }
     config
         .mtu_discovery_config(Some(mtu))

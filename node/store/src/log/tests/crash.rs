@@ -310,7 +310,8 @@ fn unsynced(kind: LogKind, failing: bool) -> (CrashDisk, Vec<Model>) {
     let shard = first.get_mut(&A).expect("it has entries");
     shard.entries.retain(|index, _| *index <= 3);
     shard.last.iter_mut().for_each(|last| last.index.0 = 3);
-    (rig.disk.stash_now().whole(), vec![before, first, rig.now()])
+    let allowed = [before, rig.now()].into_iter().chain((kind == LogKind::Dax).then_some(first));
+    (rig.disk.stash_now().whole(), allowed.collect())
 }
 
 /// What could not be synced is made durable by the next run even if that writes nothing new.
