@@ -23,7 +23,7 @@ pub(crate) struct Piece {
 }
 
 impl View<'_> {
-    /// What a pointer leads to, and what hangs below that; `None` when it leads nowhere.
+    /// The piece that a pointer leads to, with the pointers below it; `None` when it leads nowhere.
     ///
     /// Lists are worked off from their end. The births of a fork's blocks are read while its descendants are taken
     /// apart, so a fork stands before them, and older pages stand before the trees on a newer one.
