@@ -4,9 +4,11 @@
 //! to another test, or as the own end of a connection. These lie below what the kernel gives out,
 //! and no two processes of tests are given the same.
 
-use std::net::{TcpListener, UdpSocket};
+use std::fs::read_to_string;
+use std::net::TcpListener;
 
 use parking_lot::Mutex;
+use tokio::net::TcpSocket;
 
 /// A node's peers find it on UDP so far above its clients' port, where nothing else is said.
 pub const PEERS_ABOVE: u16 = 10_000;
@@ -58,23 +60,52 @@ impl Block {
     }
 }
 
+/// A program that another thread starts has a copy of every socket until its `exec`. So a probe
+/// that took the port could still hold it when the server comes. These two do not take it.
 fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
-        && UdpSocket::bind(("127.0.0.1", port + PEERS_ABOVE)).is_ok()
+    let probe = TcpSocket::new_v4().expect("a socket");
+    probe.set_reuseaddr(true).expect("Linux has the option");
+    let for_peers = format!(":{:04X} ", port + PEERS_ABOVE);
+    let lists_it = |table| read_to_string(table).is_ok_and(|table| table.contains(&for_peers));
+    probe.bind(([127, 0, 0, 1], port).into()).is_ok()
+        && !["/proc/net/udp", "/proc/net/udp6"].into_iter().any(lists_it)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::UdpSocket;
+
     use super::*;
+
+    /// One test takes ports that the other may be given.
+    static TURN: Mutex<()> = Mutex::new(());
+
+    #[test]
+    fn a_port_is_free_at_once_while_other_threads_start_programs() {
+        let _turn = TURN.lock();
+        std::thread::scope(|scope| {
+            let starting = scope.spawn(|| {
+                for _ in 0..200 {
+                    std::process::Command::new("true").status().expect("it runs");
+                }
+            });
+            for _ in (0..1000).take_while(|_| !starting.is_finished()) {
+                let port = claim(1);
+                TcpListener::bind(("127.0.0.1", port)).expect("free for clients");
+                UdpSocket::bind(("127.0.0.1", port + PEERS_ABOVE)).expect("free for peers");
+            }
+        });
+    }
 
     #[test]
     fn no_port_is_given_twice_and_taken_ones_are_left_out() {
+        let _turn = TURN.lock();
         let first = claim(3);
         let taken = TcpListener::bind(("127.0.0.1", first + 3));
+        let taken_for_peers = UdpSocket::bind(("127.0.0.1", first + 4 + PEERS_ABOVE));
         let mut given: Vec<u16> = (0..100).map(|_| claim(1)).collect();
-        if taken.is_ok() {
-            assert!(!given.contains(&(first + 3)));
-        }
+        assert!(taken.is_err() || !given.contains(&(first + 3)));
+        assert!(taken_for_peers.is_err() || !given.contains(&(first + 4)));
         given.extend(first..first + 3);
         let count = given.len();
         given.sort_unstable();

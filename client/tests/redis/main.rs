@@ -10,7 +10,6 @@ mod scripts;
 mod sessions;
 mod subscriptions;
 
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -35,8 +34,11 @@ struct Redis {
 
 impl Redis {
     fn start() -> Self {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let port = port.to_string();
+        // A listener could live on in a program that another test is starting, and keep the port.
+        let probe = tokio::net::TcpSocket::new_v4().unwrap();
+        probe.set_reuseaddr(true).unwrap();
+        probe.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let port = probe.local_addr().unwrap().port().to_string();
         let args = ["--port", &port, "--save", "", "--appendonly", "no", "--requirepass", "secret"];
         let mut command = Command::new("redis-server");
         // A replica leaves files where it runs.

@@ -134,7 +134,7 @@ fn a_port_that_is_taken_is_named_before_anything_is_made() {
     let taken = TcpListener::bind(("127.0.0.1", base + 1)).expect("a free port");
     let said = dev_in_vain(&dir, base, &[]);
     assert!(said.contains(&taken.local_addr().expect("an address").to_string()), "{said}");
-    drop(taken);
+    let base = ports::claim(3);
     let _taken = UdpSocket::bind(("127.0.0.1", base + 2 + PEERS_ABOVE)).expect("a free port");
     let said = dev_in_vain(&dir, base, &[]);
     assert!(said.contains(&(base + 2 + PEERS_ABOVE).to_string()) && !dir.exists(), "{said}");
