@@ -66,7 +66,7 @@ fn fill(address: SocketAddr, seeds: std::ops::Range<u64>) {
     }
 }
 
-/// What a key holds, in an order of its own.
+/// The elements of a collection, in an order of its own.
 fn value(conn: &mut Conn, key: &[u8], ty: &str) -> String {
     let mut call = |args: &[&[u8]]| conn.call(args).expect("an answer");
     let sorted = |reply: Reply, width: usize| {
@@ -76,10 +76,6 @@ fn value(conn: &mut Conn, key: &[u8], ty: &str) -> String {
         parts.join(" ")
     };
     match ty {
-        "string" => format!(
-            "{:?}",
-            call(&[b"GET", key]).bytes().map(<[u8]>::escape_ascii).map(|text| text.to_string())
-        ),
         "list" => format!("{:?}", call(&[b"LRANGE", key, b"0", b"-1"])),
         "set" => sorted(call(&[b"SMEMBERS", key]), 1),
         "hash" => sorted(call(&[b"HGETALL", key]), 2),
@@ -121,14 +117,21 @@ fn contents(address: SocketAddr) -> Contents {
     let (mut conn, mut all) = (Conn::open(address).expect("it listens"), BTreeMap::new());
     for db in 0..16 {
         ask(&mut conn, &["SELECT", &db.to_string()]);
-        for key in ask(&mut conn, &["KEYS", "*"]).items() {
-            let key = key.bytes().expect("a name").to_vec();
-            let ty = conn.call(&[&b"TYPE"[..], &key]).expect("an answer").text();
-            let deadline = conn.call(&[&b"PEXPIRETIME"[..], &key]).expect("an answer").int();
-            // It has expired since it was named.
-            if ty != "none" {
-                let value = format!("{ty} {}", value(&mut conn, &key, &ty));
-                all.insert((db, key), (value, deadline));
+        for keys in ask(&mut conn, &["KEYS", "*"]).items().chunks(500) {
+            let keys = keys.iter().map(|key| key.bytes().expect("a name"));
+            let ask = |key| ["TYPE", "PEXPIRETIME", "MGET"].map(|word| vec![word.as_bytes(), key]);
+            let replies = conn.call_all(&keys.clone().flat_map(ask).collect::<Vec<_>>());
+            for (key, [ty, deadline, string]) in keys.zip(replies.expect("answers").as_chunks().0) {
+                let value = match ty.text().as_str() {
+                    // It has expired since it was named.
+                    "none" => continue,
+                    "string" => format!(
+                        "string {}",
+                        string.items()[0].bytes().unwrap_or_default().escape_ascii()
+                    ),
+                    ty => format!("{ty} {}", value(&mut conn, key, ty)),
+                };
+                all.insert((db, key.to_vec()), (value, deadline.int()));
             }
         }
     }

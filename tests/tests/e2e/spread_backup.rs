@@ -182,24 +182,23 @@ fn a_backup_taken_while_data_are_being_spread_is_of_one_moment_too() {
     let node = NodeOptions::new(scratch.path()).set("memory", "512mb").start();
     add_some(node.address());
     let writers = Writers::start_over_shards(&[node.address(); 4]);
-    let spreading = std::thread::spawn({
-        let address = node.address();
-        move || {
-            for shards in ["3", "6", "9"] {
-                std::thread::sleep(Duration::from_millis(150));
-                insist(address, &["CAIRN.CLUSTER", "SHARDS", shards]);
-                await_spread(address, shards.parse().expect("a number"), PATIENCE);
-            }
+    let (address, mut taken) = (node.address(), Vec::new());
+    // Each step waits for the last backup, since a slow one could outlast all three.
+    for shards in [3, 6, 9] {
+        let spreading = std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(150));
+            insist(address, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
+            await_spread(address, shards, PATIENCE);
+        });
+        let before = taken.len();
+        while !spreading.is_finished() || taken.len() == before {
+            let least = writers.acknowledged();
+            let file = back_up(address, files.path());
+            let most: Vec<u64> = writers.acknowledged().iter().map(|most| most + 1).collect();
+            taken.push((file, least, most));
         }
-    });
-    let mut taken = Vec::new();
-    while !spreading.is_finished() || taken.is_empty() {
-        let least = writers.acknowledged();
-        let file = back_up(node.address(), files.path());
-        let most: Vec<u64> = writers.acknowledged().iter().map(|most| most + 1).collect();
-        taken.push((file, least, most));
+        spreading.join().expect("it is spread");
     }
-    spreading.join().expect("it is spread");
     writers.stop();
     let mut counts = std::collections::BTreeSet::new();
     for (number, (file, least, most)) in taken.iter().enumerate() {
