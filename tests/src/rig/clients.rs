@@ -339,6 +339,11 @@ impl Client {
         match end {
             // Something came between.
             End::Answered(reply) if reply.is_null() => {}
+            // A full node refuses the write inside the reply of EXEC.
+            End::Answered(reply) if reply.items()[0].is_error() => {
+                self.recorded.failed += 1;
+                self.recorded.note(format!("in EXEC: {}", reply.items()[0].text()));
+            }
             End::Answered(_) => self.keep(operation),
             End::Open => self.keep(operation.unanswered()),
             End::Refused => {}
