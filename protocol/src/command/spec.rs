@@ -655,12 +655,14 @@ pub struct Spec {
     pub tips: &'static [&'static str],
     /// The usual shape of the reply.
     pub reply: Reply,
-    /// Its chapter in COMMAND DOCS.
+    /// Its chapter in COMMAND DOCS. Nothing else depends on it.
     pub group: Group,
     /// The type of its keys' values, which the table sets for a whole family of rows.
     pub value_type: ValueType,
     /// It is about the record of use, which only the leader has whole.
     pub is_about_use: bool,
+    /// It names no key, and answers with names of its database's keys.
+    lists_keys: bool,
     /// Who answers it.
     pub answered_by: AnsweredBy,
     /// What space it takes in the pool.
@@ -791,6 +793,7 @@ impl Spec {
             group: Group::Internal,
             value_type: ValueType::Any,
             is_about_use: false,
+            lists_keys: false,
             answered_by,
             space: Space::Nothing,
             effort: Effort::Short,
@@ -1049,12 +1052,18 @@ impl Spec {
         self
     }
 
+    /// Says that it answers with names of its database's keys.
+    #[must_use]
+    pub const fn listing_keys(mut self) -> Self {
+        self.lists_keys = true;
+        self
+    }
+
     /// Whether it reads only keys or documents, which are the same in every replica.
     #[must_use]
     pub const fn is_read_at_any_replica(&self) -> bool {
-        let is_about_data = !self.keys.is_empty()
-            || matches!(self.group, Group::Generic)
-            || matches!(self.effort, Effort::Documents);
+        let is_about_data =
+            !self.keys.is_empty() || self.lists_keys || matches!(self.effort, Effort::Documents);
         matches!(self.answered_by, AnsweredBy::Read) && is_about_data && !self.is_about_use
     }
 

@@ -137,6 +137,9 @@ fn no_repetition_is_executed_whatever_its_reply() {
     }
     let resp3 = &mut Conn::open_with(node.address(), 3).unwrap();
     assert_eq!(send(resp3, ("a", now + 1), "! INCR n; GET n"), "NOREPLY 2");
+    // Both libraries tell this refusal from a script's by these words.
+    let late = resp3.call(&["CAIRN.ONCE", "a", &format!("{now}-0"), "INCR", "n"]).unwrap().text();
+    assert!(late.starts_with("TOOLATE the time is over a minute"), "{late}");
 }
 
 #[needs(mount)]

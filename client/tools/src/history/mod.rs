@@ -6,6 +6,7 @@ pub mod lines;
 use std::cmp::Reverse;
 
 use cairn_client::{Client, Cmd, Error};
+use cairn_protocol::Cause;
 
 use crate::base::Outcome;
 use crate::base::json::{Json, items, json, of_reply};
@@ -54,12 +55,18 @@ pub async fn rollback(client: &Client, name: &str) -> Outcome<Option<&'static st
                 return Ok(replies.iter().all(Result::is_ok).then_some(undo));
             }
             // A rollback may be the way out of a full database.
-            Err(Error::Server(why)) if why.contains("OOM") => {}
+            Err(Error::Server(why)) if lacks_room(&why) => {}
             Err(error) => return Err(error.into()),
         }
     }
     client.db_rollback(name).await?;
     Ok(None)
+}
+
+/// Whether a transaction was refused for lack of room.
+fn lacks_room(why: &str) -> bool {
+    let cause = why.trim_start_matches("EXECABORT Transaction discarded because of: ");
+    Cause::of(cause).is_some_and(Cause::lacks_room)
 }
 
 /// The name for the state before a rollback to `target`, and whether it replaces the oldest such snapshot.

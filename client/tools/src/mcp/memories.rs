@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_client::commands::search::{Document, SearchOptions};
 use cairn_client::{Client, Cmd, Error};
+use cairn_protocol::Cause;
 use unicode_general_category::get_general_category;
 
 use super::page::Page;
@@ -88,7 +89,7 @@ pub async fn ensure_index(db: &Client) -> Result<(), Error> {
     let create = Cmd::new("FT.CREATE").args([INDEX, "PREFIX", "1", KEY_PREFIX, "STOPWORDS"]);
     let create = create.uint(STOP_WORDS.split(' ').count() as u64).args(STOP_WORDS.split(' '));
     match db.call(create.args("SCHEMA words TEXT made_us NUMERIC SORTABLE".split(' '))).await {
-        Err(Error::Server(why)) if why.contains("Index already exists") => Ok(()),
+        Err(Error::Server(why)) if Cause::of(&why) == Some(Cause::NameTaken) => Ok(()),
         outcome => outcome,
     }
 }

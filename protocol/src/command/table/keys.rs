@@ -273,6 +273,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(N) where N is the number of keys that will be touched.")
         .args(&[Arg::key("key", 0).multiple()]),
     Spec::read(Id::Keys, "keys", 2, Effort::Long, Shards::All(Merge::Concat))
+        .listing_keys()
         .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .reply(Reply::Array)
@@ -285,6 +286,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .args(&[Arg::value("pattern", ArgType::Pattern)]),
     Spec::read(Id::Scan, "scan", -2, Effort::Short, Shards::All(Merge::Cursor))
+        .listing_keys()
         .acl(Categories::KEYSPACE)
         .tips(&["nondeterministic_output", "request_policy:special"])
         .reply(Reply::Array)
@@ -319,6 +321,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("slot", ArgType::Integer).token("SLOT").optional(),
         ]),
     Spec::read(Id::RandomKey, "randomkey", 1, Effort::Short, Shards::All(Merge::Any))
+        .listing_keys()
         .acl(Categories::KEYSPACE)
         .tips(&["request_policy:all_shards", "nondeterministic_output"])
         .reply(Reply::Bulk)
