@@ -136,6 +136,11 @@ fn make_dense(cx: &mut WriteContext<'_>, key: &Key<'_>) -> Outcome {
     Ok(())
 }
 
+enum Rewrite {
+    Part(Patch),
+    Whole(Vec<u8>),
+}
+
 /// Writes a key's sketch again if `edit` says that it has changed it; there is a new one if there was none.
 /// Returns what `edit` says. An edit that `only_adds` one element spares the copy of a dense sketch's 12 KiB.
 fn change(
@@ -151,27 +156,30 @@ fn change(
         let is_plain =
             is_raw && record.value().as_inline().is_some_and(|bytes| bytes.len() == DENSE_BYTES);
         if let Some(patch) = only_adds.filter(|_| is_plain).and_then(|it| sketch.patch_for(it)) {
-            return Ok((old, matches!(patch, Patch::At(..)), Some(patch), None));
+            return Ok((old, matches!(patch, Patch::At(..)), Some(Rewrite::Part(patch))));
         }
         let is_changed = edit(&mut sketch, false);
-        Ok((old, is_changed, None, is_changed.then(|| sketch.into_bytes())))
+        Ok((old, is_changed, is_changed.then(|| Rewrite::Whole(sketch.into_bytes()))))
     })?;
-    let (old, is_changed, patch, bytes) = found.unwrap_or_else(|| {
+    let (old, is_changed, rewrite) = found.unwrap_or_else(|| {
         let mut sketch = Sketch::new();
         let is_changed = edit(&mut sketch, true);
-        (Stored::default(), is_changed, None, Some(sketch.into_bytes()))
+        (Stored::default(), is_changed, Some(Rewrite::Whole(sketch.into_bytes())))
     });
-    if let Some(Patch::At(offset, bytes)) = patch {
-        // A full memory must refuse it on every replica, also on one of a build that writes the sketch anew.
-        cx.reserve(Store::cost(key.bytes.len(), DENSE_BYTES as u64).saturating_sub(old.bytes))?;
-        cx.edit_string(key, |string| string.write_at(offset, &bytes))?;
-    } else if let Some(bytes) = bytes {
-        let cost = Store::cost(key.bytes.len(), bytes.len() as u64);
-        cx.reserve(cost.saturating_sub(old.bytes))?;
-        let (ty, encoding) = (Type::String, Encoding::Raw);
-        cx.put(key, Meta { ty, encoding, deadline_ms: old.deadline_ms }, &bytes)?;
-    } else if !old.is_raw {
-        cx.make_raw(key)?;
+    let growth = |len: usize| Store::cost(key.bytes.len(), len as u64).saturating_sub(old.bytes);
+    match rewrite {
+        Some(Rewrite::Part(Patch::At(offset, bytes))) => {
+            // A full memory must refuse it on every replica, also on one of a build that writes the sketch anew.
+            cx.reserve(growth(DENSE_BYTES))?;
+            cx.edit_string(key, |string| string.write_at(offset, &bytes))?;
+        }
+        Some(Rewrite::Whole(bytes)) => {
+            cx.reserve(growth(bytes.len()))?;
+            let (ty, encoding) = (Type::String, Encoding::Raw);
+            cx.put(key, Meta { ty, encoding, deadline_ms: old.deadline_ms }, &bytes)?;
+        }
+        _ if !old.is_raw => cx.make_raw(key)?,
+        _ => {}
     }
     Ok(is_changed)
 }

@@ -113,7 +113,6 @@ impl<'d> Node<'d> {
     }
 
     /// Appends the elements of an array of numbers. For any other value it says false, and appends nothing.
-    #[cfg_attr(not(test), allow(dead_code))]
     pub(crate) fn floats(&self, out: &mut Vec<f64>) -> Result<bool> {
         if let Head::Packed { pack, .. } = self.head {
             out.extend(self.body_bytes()?.chunks_exact(pack.width()).map(|bits| pack.exact(bits)));
