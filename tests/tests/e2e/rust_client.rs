@@ -1,6 +1,7 @@
 //! The Rust library against real nodes.
 
 mod artifacts;
+mod commands;
 mod once;
 mod tenants;
 
