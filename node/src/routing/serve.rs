@@ -11,7 +11,6 @@ use cairn_protocol::cluster::forward::{Ask, BACKUP, BROKEN, Commands, REMOVE, SE
 use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
 use cairn_protocol::cluster::several;
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
-use cairn_protocol::op::OpRef;
 use cairn_store::Db;
 use futures_util::future::join_all;
 use tokio::task::yield_now;
@@ -291,10 +290,7 @@ impl Router {
     ) -> Result<(), Fatal> {
         self.answer_or_pin(submission, now_ms, stats).await?;
         // Keys may be given to another shard between the look at a read and its pin, which would not show them.
-        let lacks = |op: &OpRef<'_>| {
-            self.replica.read_data().lacks(op.command.spec(), Db(op.db), op.argv())
-        };
-        while submission.batch().defers_any(lacks) {
+        while submission.batch().defers_keys_of_others() {
             self.answer_or_pin(submission, now_ms, stats).await?;
         }
         Ok(())

@@ -6,16 +6,15 @@
 //!
 //! [`socket`] receives and sends. [`classify`] says what becomes of a request.
 //! [`advance`] runs requests as far as nothing must be waited for; what it
-//! returns tells the loop here what to wait for: [`settle`] for writes, [`server_command`] for what the
+//! returns tells the loop here what to wait for: [`settle`] for writes, [`awaited`] for what the
 //! server answers in its turn, [`long`] and [`lent`] for long reads. Before all that, [`cold`] fetches pages
 //! of a pool that is larger than memory.
 
 mod advance;
 mod ahead;
-mod artifacts;
 mod at_once;
 mod attention;
-mod backup;
+mod awaited;
 mod blocking;
 mod classify;
 mod cold;
@@ -25,29 +24,21 @@ mod follower_reads;
 mod lent;
 mod long;
 pub(crate) mod many_deletes;
-mod map;
-mod migrate;
 mod moved;
 mod names;
 mod newer;
 mod once;
 mod other_database;
-mod populate;
 mod run;
 mod search;
-mod server_command;
 mod settle;
-mod snapshots;
 mod socket;
 mod spread;
 mod tally;
-mod tenants;
 pub mod thread;
 mod transaction;
 mod turns;
 mod uses;
-mod waiting;
-mod whole;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

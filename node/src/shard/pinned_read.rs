@@ -4,8 +4,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_engine::{
-    Allowance, At, Effects, Engine, Fatal, Lent, Recency, TimeLimits, Touch, Units, read_lent,
-    read_view, state_hash,
+    Allowance, At, Effects, Engine, Fatal, Lent, Recency, TimeLimits, Touch, Units, reaches_beyond,
+    read_lent, read_view, state_hash,
 };
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::Effort;
@@ -33,6 +33,7 @@ pub struct PinnedRoot {
     recency: Arc<Recency>,
     /// Which keys the shard had.
     units: Arc<Units>,
+    has_fourth_engine: bool,
     /// The shard's time when it was taken: reads must not see an earlier one.
     clock_ms: u64,
     /// Whether what is read counts as used.
@@ -51,6 +52,7 @@ impl PinnedRoot {
         let clock_ms = store.clock_ms();
         PinnedRoot {
             clock_ms,
+            has_fourth_engine: store.has_fourth_engine(),
             pin: store.pin(),
             recency,
             units,
@@ -75,6 +77,16 @@ impl PinnedRoot {
         self.pin.view()
     }
 
+    /// Whether the shard had the keys that belong with `key`.
+    pub fn has(&self, db: Db, key: &[u8]) -> bool {
+        self.units.has(db, key)
+    }
+
+    /// Whether another shard had keys of a command. The root may hold old copies of them.
+    pub fn lacks(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
+        self.units.lacks(spec, db, argv, self.has_fourth_engine)
+    }
+
     /// One number for all that it holds, the same on all replicas.
     ///
     /// # Errors
@@ -85,6 +97,10 @@ impl PinnedRoot {
 
     /// Answers a read, however long it takes.
     pub fn read(&self, op: &OpRef<'_>, at: &At, w: &mut Writer<'_>) -> Effects {
+        if self.lacks(op.command.spec(), Db(op.db), op.argv()) {
+            w.error(&WireError::Elsewhere);
+            return Effects { elsewhere: 1, ..Effects::default() };
+        }
         self.bounded(op, w, |w| {
             self.answer(op, at, w, |view, command, at, w| {
                 read_view(view, (&self.recency, &self.units), command, self.touch, at, w)
@@ -139,6 +155,13 @@ impl PinnedRoot {
         w: &mut Writer<'_>,
         read: impl FnOnce(View<'_>, (&Spec, Db, Argv<'_>), &At, &mut Writer<'_>) -> Result<T, Fatal>,
     ) -> T {
+        // The data may have been spread since the read was routed.
+        if !self.units.has_all()
+            && let Some(refusal) = reaches_beyond(op.command.spec(), op.db, op.argv())
+        {
+            w.error(&refusal);
+            return T::default();
+        }
         let at = At { now_ms: self.now_ms(at), ..*at };
         let start = w.position();
         let command = (op.command.spec(), Db(op.db), op.argv());
@@ -200,6 +223,11 @@ impl PinnedRead {
     /// Its arguments.
     pub fn argv(&self) -> Argv<'_> {
         self.operation().argv()
+    }
+
+    /// Whether another shard has to answer it.
+    pub(crate) fn is_elsewhere(&self) -> bool {
+        self.pinned.lacks(self.spec(), Db(self.operation().db), self.argv())
     }
 
     /// Whether it costs no more than a look-up, since what may be much of it is lent.

@@ -132,6 +132,26 @@ fn each_key_is_counted_and_listed_once_while_keys_move() {
     spreading.join().expect("the data are spread");
 }
 
+#[test]
+fn long_transactions_of_reads_find_keys_that_move() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).set("memory", "512mb").start();
+    let mut conn = node.connect();
+    fill(&mut conn);
+    check(&mut conn, &[("CAIRN.CLUSTER SHARDS 6", "*")]);
+    let address = node.address();
+    let spreading = std::thread::spawn(move || await_spread(address, 6, PATIENCE));
+    for n in (0..KEYS).cycle().take_while(|_| !spreading.is_finished()) {
+        let key = format!("key:{n}");
+        // LCS has the transaction read a pinned root.
+        let asked = [vec!["MULTI"], vec!["GET", &key], vec!["LCS", &key, &key], vec!["EXEC"]];
+        let exec = conn.call_all(&asked).expect("answered").remove(3);
+        let found: Vec<_> = exec.items().iter().map(|reply| reply.text()).collect();
+        assert_eq!(found, vec![format!("value {n}"); 2], "{}", exec.text());
+    }
+    spreading.join().expect("the data are spread");
+}
+
 // Promise: consistency.md#over-several-shards
 #[test]
 fn a_lone_node_is_spread_while_clients_write_and_starts_again_whole() {

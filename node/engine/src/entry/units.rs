@@ -29,6 +29,81 @@ pub fn is_about_own_scripts(spec: &Spec, db: u64) -> bool {
         && spec.categories.contains(cairn_protocol::command::Categories::SCRIPTING)
 }
 
+impl Units {
+    /// Whether the shard has the keys that belong with `key`.
+    pub fn has(&self, db: Db, key: &[u8]) -> bool {
+        self.has_all() || self.of(Unit::of(db.0, key)) == Holding::Own
+    }
+
+    /// Whether a command names a key that another shard has.
+    #[inline]
+    pub fn lacks(&self, spec: &Spec, db: Db, argv: Argv<'_>, has_fourth_engine: bool) -> bool {
+        !self.has_all() && self.lacks_some(spec, db, argv, has_fourth_engine)
+    }
+
+    #[inline(never)]
+    fn lacks_some(&self, spec: &Spec, db: Db, argv: Argv<'_>, has_fourth_engine: bool) -> bool {
+        // What the hidden database holds is this shard's own, and nodes' own operations are for the shard that
+        // they are proposed to.
+        if db == Db::STAGE || spec.is_upkeep() {
+            return false;
+        }
+        let is_here = |at: usize| self.has(db, &argv[at]);
+        let is_leaving = || self.runs().any(|(_, held)| matches!(held, Holding::Given(_)));
+        match spec.id {
+            CommandId::DbSize
+            | CommandId::FlushAll
+            | CommandId::FlushDb
+            | CommandId::Keys
+            | CommandId::RandomKey
+            | CommandId::Scan
+                if self.stand_still() =>
+            {
+                true
+            }
+            // The listing knows from its cursor whether it is here.
+            CommandId::DbList => false,
+            _ if is_about_own_scripts(spec, db.0) => !self.has(db, b""),
+            _ if spec.parent == Some(CommandId::Db) || spec.id == CommandId::SwapDb => {
+                !self.has(db, b"")
+            }
+            // A search needs all keys of its database. Where they are spread, a node asks each shard for its part.
+            _ if spec.shards == Shards::All(Merge::Documents) => !has_whole(self, db),
+            _ if spec.shards.spans_indexes() => {
+                self.stand_still()
+                    || db != Db(0) && !self.has_definitions(spec, db, has_fourth_engine)
+            }
+            // What is on its way was read before, and would come back.
+            CommandId::FlushAll | CommandId::FlushDb if is_leaving() => true,
+            // A database from 1 on is here whole, or not at all.
+            CommandId::DbSize
+            | CommandId::FlushDb
+            | CommandId::Keys
+            | CommandId::RandomKey
+            | CommandId::Scan
+                if db != Db(0) =>
+            {
+                !self.has(db, b"")
+            }
+            _ => match only_key(spec, argv) {
+                Some(key) => !self.has(db, key),
+                None => !keys_of(spec.id.spec(), argv).all(is_here),
+            },
+        }
+    }
+
+    /// Whether a command about the definitions of a database from 1 on is for this shard.
+    fn has_definitions(&self, spec: &Spec, db: Db, has_fourth_engine: bool) -> bool {
+        // Builds before the fourth engine send these ahead of the keys, outside the transactions that fill the unit.
+        let is_sent_ahead =
+            !db.is_in_table() && matches!(spec.id, CommandId::FtCreate | CommandId::FtAliasAdd);
+        match self.of(Unit::of_family(db.0)) {
+            Holding::Awaited(_) => is_sent_ahead || !has_fourth_engine,
+            holding => holding == Holding::Own,
+        }
+    }
+}
+
 impl Engine {
     /// The refusal of a command that reaches beyond the keys which the shard has.
     #[inline]
@@ -58,68 +133,7 @@ impl Engine {
     /// Whether a command names a key that another shard has.
     #[inline]
     pub fn lacks(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
-        !self.units.has_all() && self.puts.is_none() && self.lacks_some(spec, db, argv)
-    }
-
-    #[inline(never)]
-    fn lacks_some(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
-        // What the hidden database holds is this shard's own, and nodes' own operations are for the shard that
-        // they are proposed to.
-        if db == Db::STAGE || spec.is_upkeep() {
-            return false;
-        }
-        let is_here = |at: usize| self.has(db, &argv[at]);
-        let is_leaving = || self.units.runs().any(|(_, held)| matches!(held, Holding::Given(_)));
-        match spec.id {
-            CommandId::DbSize
-            | CommandId::FlushAll
-            | CommandId::FlushDb
-            | CommandId::Keys
-            | CommandId::RandomKey
-            | CommandId::Scan
-                if self.units.stand_still() =>
-            {
-                true
-            }
-            // The listing knows from its cursor whether it is here.
-            CommandId::DbList => false,
-            _ if is_about_own_scripts(spec, db.0) => !self.has(db, b""),
-            _ if spec.parent == Some(CommandId::Db) || spec.id == CommandId::SwapDb => {
-                !self.has(db, b"")
-            }
-            // A search needs all keys of its database. Where they are spread, a node asks each shard for its part.
-            _ if spec.shards == Shards::All(Merge::Documents) => !has_whole(&self.units, db),
-            _ if spec.shards.spans_indexes() => {
-                self.units.stand_still() || db != Db(0) && !self.has_definitions(spec, db)
-            }
-            // What is on its way was read before, and would come back.
-            CommandId::FlushAll | CommandId::FlushDb if is_leaving() => true,
-            // A database from 1 on is here whole, or not at all.
-            CommandId::DbSize
-            | CommandId::FlushDb
-            | CommandId::Keys
-            | CommandId::RandomKey
-            | CommandId::Scan
-                if db != Db(0) =>
-            {
-                !self.has(db, b"")
-            }
-            _ => match only_key(spec, argv) {
-                Some(key) => !self.has(db, key),
-                None => !keys_of(spec.id.spec(), argv).all(is_here),
-            },
-        }
-    }
-
-    /// Whether a command about the definitions of a database from 1 on is for this shard.
-    fn has_definitions(&self, spec: &Spec, db: Db) -> bool {
-        // Builds before the fourth engine send these ahead of the keys, outside the transactions that fill the unit.
-        let is_sent_ahead =
-            !db.is_in_table() && matches!(spec.id, CommandId::FtCreate | CommandId::FtAliasAdd);
-        match self.units.of(Unit::of_family(db.0)) {
-            Holding::Awaited(_) => is_sent_ahead || !self.store.has_fourth_engine(),
-            holding => holding == Holding::Own,
-        }
+        self.units.lacks(spec, db, argv, self.store.has_fourth_engine()) && self.puts.is_none()
     }
 
     /// Whether a command of a client's transaction is for another shard.
@@ -131,7 +145,7 @@ impl Engine {
 
     /// Whether this shard has the keys that belong with `key`.
     pub fn has(&self, db: Db, key: &[u8]) -> bool {
-        self.units.has_all() || self.units.of(Unit::of(db.0, key)) == Holding::Own
+        self.units.has(db, key)
     }
 
     /// Begins a transaction; false when it is not to be executed here, for another shard has some of its

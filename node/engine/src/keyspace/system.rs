@@ -3,7 +3,7 @@
 //! | record | who owns it | after a rollback | in every shard | swept |
 //! |---|---|---|---|---|
 //! | long arguments, and operations, on their way | `routing::staging`, `shard::replica::proposing` | gone | no | when nobody names them |
-//! | artifacts that are being sealed | `server::connection::artifacts` | gone | no | as long arguments are |
+//! | artifacts that are being sealed | `server::connection::awaited::artifacts` | gone | no | as long arguments are |
 //! | what BITOP makes piece by piece | `keyspace::strings` | gone | no | it never outlives its command |
 //! | users | `server::acl` | as they were before it | the first | no |
 //! | scripts and functions, but for tenants' | `rehearsal::scripts` | those of the snapshot | yes | no |

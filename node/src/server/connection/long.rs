@@ -61,12 +61,9 @@ impl Connection {
             let right = Right::at_hand(replica, &self.session, scratch)
                 .filter(|right| !right.is_index() || replica.leader_to_ask().is_some())?;
             let time = At { now_ms: right.now_ms(replica), seed: self.thread.next_seed() };
-            // Keys may arrive from another shard, or leave, around the pin. Before they arrive their copies are old.
-            let is_here = || !replica.read_data().lacks(spec, Db(self.session.db), argv);
-            let pinned = is_here()
-                .then(|| replica.pin(&self.thread.stats))?
-                .touching(right.touch(&self.session));
-            (is_here() && right.holds(replica)).then_some((pinned, time, right))
+            let pinned = replica.pin(&self.thread.stats).touching(right.touch(&self.session));
+            let is_here = !pinned.lacks(spec, Db(self.session.db), argv);
+            (is_here && right.holds(replica)).then_some((pinned, time, right))
         });
         scratch.read_indexes.clear();
         let Some((pinned, time, right)) = pinned else {

@@ -282,9 +282,9 @@ impl Batch {
         self.deferred.len()
     }
 
-    /// Whether one of the reads that are put off is such.
-    pub(crate) fn defers_any(&self, is_such: impl Fn(&OpRef<'_>) -> bool) -> bool {
-        self.deferred.iter().any(|(_, read)| is_such(&read.operation()))
+    /// Whether another shard has to answer one of the reads that are put off.
+    pub(crate) fn defers_keys_of_others(&self) -> bool {
+        self.deferred.iter().any(|(_, read)| read.is_elsewhere())
     }
 
     /// Forgets what its reads were answered, which is not to be told: they are asked again.

@@ -14,7 +14,6 @@ use cairn_protocol::resp::{Argv, Limits, Proto, Value, ValueDecoder, Writer};
 use cairn_protocol::slot_map::Unit;
 use cairn_protocol::{WireError, database_name};
 
-use super::Connection;
 use crate::cluster::users;
 use crate::ops::clock;
 use crate::ops::config::Notify;
@@ -26,6 +25,7 @@ use crate::server::acl::tenant::{Tenant, is_tenant};
 use crate::server::acl::user::{DEFAULT, User};
 use crate::server::clients::account::Count;
 use crate::server::commands::random_password;
+use crate::server::connection::Connection;
 use crate::server::stats::tenant_info::bytes_here;
 use crate::shard::batch::Batch;
 

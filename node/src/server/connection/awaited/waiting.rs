@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use cairn_protocol::resp::Writer;
 
-use super::{Connection, Gone};
 use crate::ops::clock;
 use crate::server::commands::Waiting;
+use crate::server::connection::{Connection, Gone};
 
 /// Between two looks at what the replicas have.
 const LOOKS: [Duration; 5] = [
@@ -67,13 +67,18 @@ impl Connection {
 
     /// Where the data are spread: how many other nodes have for sure whatever was acknowledged, a majority of
     /// each shard's having agreed on it.
-    pub(super) fn others_in_step(&self) -> Option<usize> {
+    pub(in crate::server::connection) fn others_in_step(&self) -> Option<usize> {
         let shards = &self.thread.shared.shards;
         let table = shards.is_spread().then(|| shards.table())?;
         table.map.shards.values().map(|placed| placed.nodes.len() / 2).min()
     }
 
-    pub(super) fn answer_waiting(&self, local: Option<bool>, replicas: usize, out: &mut Vec<u8>) {
+    pub(in crate::server::connection) fn answer_waiting(
+        &self,
+        local: Option<bool>,
+        replicas: usize,
+        out: &mut Vec<u8>,
+    ) {
         Waiting::answer(local, replicas, &mut Writer::new(out, self.session.proto));
     }
 }

@@ -3,9 +3,9 @@
 use cairn_protocol::command::Spec;
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
 
-use super::tally::take_replies;
-use super::{Connection, Gone};
+use crate::server::connection::tally::take_replies;
 use crate::server::connection::thread::Scratch;
+use crate::server::connection::{Connection, Gone};
 
 /// The reason why such a command stops.
 pub(super) enum Refusal {

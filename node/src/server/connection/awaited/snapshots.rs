@@ -7,13 +7,13 @@ use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Rollback;
 use cairn_store::layout::backup::MOMENTS;
 
-use super::Connection;
 use crate::cluster::shards::{Order, SnapshotOrder};
 use crate::routing::several::Outcome;
+use crate::server::connection::Connection;
 
 impl Connection {
     /// Has a snapshot made, dropped or made the present; None when the command only asks about them.
-    pub(super) async fn order_snapshot(
+    pub(in crate::server::connection) async fn order_snapshot(
         &self,
         spec: &'static Spec,
         argv: Argv<'_>,

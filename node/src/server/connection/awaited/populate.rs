@@ -7,11 +7,11 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Unit;
 
-use super::server_command::first_error;
-use super::{Connection, Gone};
+use super::first_error;
 use crate::ops::clock;
 use crate::routing::several::{PATIENCE, PAUSE};
 use crate::server::commands::Population;
+use crate::server::connection::{Connection, Gone};
 use crate::shard::batch::{Batch, Submission};
 
 /// Keys of one entry of the log, and the bytes of their values at which no more are added.

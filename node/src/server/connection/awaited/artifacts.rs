@@ -10,18 +10,18 @@ use cairn_engine::{ArtifactStep, EvictionPolicy};
 use cairn_protocol::artifact::{Artifact, KEY_MAX};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::number::parse_u64;
-use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder, Writer};
+use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::Db;
 
-use super::spread::on_the_move;
 use super::whole::Refusal;
-use super::{Connection, Gone};
 use crate::artifacts::{Draft, aside};
 use crate::ops::clock;
 use crate::server::clients::holdings::HeldDraft;
 use crate::server::commands::session::OwnDraft;
+use crate::server::connection::spread::on_the_move;
 use crate::server::connection::thread::Scratch;
+use crate::server::connection::{Connection, Gone};
 use crate::shard::batch::Batch;
 use crate::shard::replica::Replica;
 
@@ -62,10 +62,6 @@ impl Connection {
             Err(Refusal::Gone) => return Err(Gone),
         }
         Ok(())
-    }
-
-    fn writer<'a>(&self, out: &'a mut Vec<u8>) -> Writer<'a> {
-        Writer::new(out, self.session.proto)
     }
 
     /// CAIRN.CREATE key size

@@ -1,6 +1,18 @@
 //! Commands that the server answers once all before them are answered, and what they change beyond their
 //! connection.
 
+mod artifacts;
+mod backup;
+mod map;
+mod migrate;
+mod populate;
+mod snapshots;
+mod tenants;
+mod waiting;
+mod whole;
+
+use std::error::Error;
+use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -23,6 +35,10 @@ use crate::server::connection::thread::Scratch;
 use crate::server::messages::{feeds, notifications};
 use crate::shard::batch::{Batch, Ran, error_code};
 use crate::shard::pinned_read::PinnedRoot;
+
+const NOBODY_TOOK_OVER: &str =
+    "nobody took over: the others are away, or not in step yet (see CAIRN.RAFT STATUS)";
+const NOT_SAVED: &str = "the medium did not take what was written: see the log";
 
 impl Connection {
     /// Runs any other command of the server's, after all before it were answered.
@@ -63,6 +79,17 @@ impl Connection {
             }
         };
         self.follow_limits();
+        // Earlier replies must not wait for these. A descriptor comes with the first byte of its reply.
+        if let After::Wait(_)
+        | After::Populate(_)
+        | After::Backup(_)
+        | After::Migrate(_)
+        | After::Map
+        | After::Artifact = after
+        {
+            self.socket.flush(&mut scratch.out).await?;
+            from = 0;
+        }
         let outcome = match after {
             After::Continue => Ok(()),
             After::Sleep(duration) => {
@@ -70,9 +97,6 @@ impl Connection {
                 Ok(())
             }
             After::Wait(waiting) => {
-                // What is answered already must not wait as well.
-                self.socket.flush(&mut scratch.out).await?;
-                from = 0;
                 let answered = self.wait_for_replicas(waiting, &mut scratch.out);
                 self.socket.attend(answered).await?
             }
@@ -81,94 +105,39 @@ impl Connection {
                     Ok(()) => thread.shared.shards.first().remove(node).await,
                     stays => stays,
                 };
-                let mut w = Writer::new(&mut scratch.out, self.session.proto);
-                match removed {
-                    Ok(()) => w.ok(),
-                    Err(why) => w.error_text(&format!("ERR {why}")),
-                }
-                Ok(())
+                self.answer_status(scratch, removed.map(|()| "OK"))
             }
             After::Order(order) => {
-                let done = self.thread.shared.keeper.order(order).await;
-                let mut w = Writer::new(&mut scratch.out, self.session.proto);
-                match done {
-                    Ok(text) => w.simple(&text),
-                    Err(why) => w.error_text(&format!("ERR {why}")),
-                }
-                Ok(())
+                self.answer_status(scratch, thread.shared.keeper.order(order).await)
             }
             After::Layout => {
                 let layout = self.thread.shared.keeper.layout().await.to_string();
-                Writer::new(&mut scratch.out, self.session.proto).bulk(layout.as_bytes());
+                self.writer(&mut scratch.out).bulk(layout.as_bytes());
                 Ok(())
             }
             After::HandOver(to) => {
                 let handed = self.thread.shared.first_replica().hand_over(to).await;
-                let mut w = Writer::new(&mut scratch.out, self.session.proto);
-                match handed {
-                    true => w.ok(),
-                    false => w.error_text(
-                        "ERR nobody took over: the others are away, or not in step yet (see CAIRN.RAFT \
-                         STATUS)",
-                    ),
-                }
-                Ok(())
+                self.answer_status(scratch, handed.then_some("OK").ok_or(NOBODY_TOOK_OVER))
             }
             After::Populate(population) => {
                 // It may take for ever, and ends when its client is killed.
-                self.socket.flush(&mut scratch.out).await?;
-                from = 0;
                 let populated = self.populate(&mut scratch.submission, &population);
                 let said = self.socket.attend(populated).await??;
                 scratch.out.extend_from_slice(&said);
                 Ok(())
             }
-            After::Digest => {
-                let here = self.thread.shared.shards.with_data();
-                let pin = |router: &Arc<Router>| router.replica().pin(&self.thread.stats);
-                let pinned: Vec<_> = here.iter().map(pin).collect();
-                let digest = tokio::task::spawn_blocking(move || digest_of(&pinned)).await;
-                let mut w = Writer::new(&mut scratch.out, self.session.proto);
-                match digest {
-                    Ok(Ok(digest)) => w.simple(&format!("{digest:040x}")),
-                    Ok(Err(damage)) => w.error_text(&format!("ERR {damage}")),
-                    Err(panic) => w.error_text(&format!("ERR {panic}")),
-                }
-                Ok(())
-            }
+            After::Digest => self.answer_status(scratch, self.digest().await),
             After::Save(said) => {
                 let is_saved = self.thread.shared.first_replica().sync_log().await;
-                let mut w = Writer::new(&mut scratch.out, self.session.proto);
-                match is_saved {
-                    true => w.simple(said),
-                    false => {
-                        w.error_text("ERR the medium did not take what was written: see the log")
-                    }
-                }
-                Ok(())
+                self.answer_status(scratch, is_saved.then_some(said).ok_or(NOT_SAVED))
             }
             After::Backup(step) => {
-                self.socket.flush(&mut scratch.out).await?;
-                from = 0;
                 self.back_up(step, &mut scratch.out).await;
                 Ok(())
             }
-            After::Migrate(migration) => {
-                self.socket.flush(&mut scratch.out).await?;
-                from = 0;
-                self.migrate(scratch, &migration).await
-            }
-            After::Map => {
-                // The descriptor comes with the first byte of its reply.
-                self.socket.flush(&mut scratch.out).await?;
-                from = 0;
-                self.map(scratch, &argv[1]).await
-            }
-            After::Artifact => {
-                self.socket.flush(&mut scratch.out).await?;
-                from = 0;
-                self.run_artifact_command(scratch, spec, argv).await
-            }
+            After::Migrate(migration) => self.migrate(scratch, &migration).await,
+            After::Map => self.map(scratch, &argv[1]).await,
+            After::Artifact => self.run_artifact_command(scratch, spec, argv).await,
             After::Tenant => {
                 Box::pin(self.run_tenant_command(spec, argv, &mut scratch.out)).await;
                 Ok(())
@@ -199,6 +168,31 @@ impl Connection {
         let reply_bytes = scratch.out.len().saturating_sub(from);
         self.note_waited(nanos, reply_bytes, || [Ran { spec, argv, reply_bytes }]);
         outcome
+    }
+
+    fn writer<'a>(&self, out: &'a mut Vec<u8>) -> Writer<'a> {
+        Writer::new(out, self.session.proto)
+    }
+
+    fn answer_status(
+        &self,
+        scratch: &mut Scratch,
+        status: Result<impl AsRef<str>, impl Display>,
+    ) -> Result<(), Gone> {
+        let mut w = self.writer(&mut scratch.out);
+        match status {
+            Ok(text) => w.simple(text.as_ref()),
+            Err(why) => w.error_text(&format!("ERR {why}")),
+        }
+        Ok(())
+    }
+
+    /// DEBUG DIGEST, of the shards that this node has.
+    async fn digest(&self) -> Result<String, Box<dyn Error>> {
+        let pin = |router: &Arc<Router>| router.replica().pin(&self.thread.stats);
+        let pinned: Vec<_> = self.thread.shared.shards.with_data().iter().map(pin).collect();
+        let digest = tokio::task::spawn_blocking(move || digest_of(&pinned)).await??;
+        Ok(format!("{digest:040x}"))
     }
 
     /// Waits until this node hears of all shards what its clients want to be told by now. Where that cannot be, a

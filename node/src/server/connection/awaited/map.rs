@@ -11,15 +11,15 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Value as Reply, Writer};
 use cairn_store::{Db, Record, Type, Value, View};
 
-use super::run::Right;
-use super::spread::on_the_move;
 use super::whole::Refusal;
-use super::{Connection, Gone};
 use crate::ops::{clock, entropy};
 use crate::routing::Way;
 use crate::routing::router::Router;
 use crate::server::clients::mapped::{MappedValue, Room, Short, Source};
+use crate::server::connection::run::Right;
+use crate::server::connection::spread::on_the_move;
 use crate::server::connection::thread::Scratch;
+use crate::server::connection::{Connection, Gone};
 use crate::shard::replica::Replica;
 
 const NOT_LOCAL: &str = "ERR CAIRN.MAP passes a descriptor, which only the Unix socket can: connect to the path \
@@ -151,10 +151,7 @@ impl Connection {
         still_holds: impl Fn() -> bool,
     ) -> Result<Look, Refusal> {
         let (pinned, db) = (replica.pin(&self.thread.stats), Db(self.session.db));
-        let is_here = {
-            let engine = replica.read_data();
-            engine.store().uuid() == pool && engine.has(db, key)
-        };
+        let is_here = pinned.has(db, key) && replica.read_data().store().uuid() == pool;
         let (id, len_bytes) = match find(&pinned.view(), db, key, now_ms) {
             Ok(Some((record, id))) if record.ty() == Type::String && is_here && still_holds() => {
                 (id, record.value().len())

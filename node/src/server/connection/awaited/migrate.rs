@@ -14,12 +14,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::transaction::Executed;
 use super::whole::Refusal;
-use super::{Connection, Gone};
 use crate::server::clients::queue::Queue;
 use crate::server::commands::Migration;
 use crate::server::connection::thread::Scratch;
+use crate::server::connection::transaction::Executed;
+use crate::server::connection::{Connection, Gone};
 
 /// Keys that are sent together, and the bytes of their values at which no more are added.
 const KEYS_AT_ONCE: usize = 64;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use cairn_protocol::resp::Writer;
 use cairn_store::BackupAbout;
 
-use super::Connection;
 use crate::artifacts::ArtifactsBackup;
 use crate::ops::entropy;
 use crate::server::Shared;
 use crate::server::commands::BackupStep;
 use crate::server::commands::session::{TakenBackup, TakenPools};
+use crate::server::connection::Connection;
 use crate::shard::backup::Holds;
 
 /// After each piece the node rests for so many times as long as that took, while it has clients to
