@@ -9,12 +9,14 @@ mod means;
 mod ready;
 mod start;
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::UnixListener;
+use tokio::task::spawn_local;
 
 use crate::cluster::Peers;
 use crate::cluster::shards::KeeperThread;
@@ -26,16 +28,15 @@ use crate::ops::output::Output;
 use crate::ops::signals::{self, Signals};
 use crate::ops::{clock, telemetry};
 use crate::routing::Shards;
-use crate::server::Shared;
-use crate::server::http::HttpThread;
+use crate::server::messages::departure::send_clients_away;
 use crate::server::messages::messenger::Messenger;
-use crate::server::messages::moving::send_clients_away;
+use crate::server::net::port_thread::{PortThread, register};
 use crate::server::net::unix_socket::UnixSocket;
-use crate::server::sentinel::SentinelThread;
 use crate::server::stop::{Stop, Why};
 use crate::server::tasks::drain::drain;
 use crate::server::tasks::handshake::Handshakes;
 use crate::server::tasks::listener::{Dealer, Next, accept_all, accept_local};
+use crate::server::{Shared, http, sentinel};
 use crate::shard::host::Host;
 
 pub use ready::CONSOLE_AT;
@@ -125,23 +126,24 @@ impl Node {
             .enable_all()
             .build()
             .map_err(|error| format!("cannot start a runtime: {error}"))?;
-        let signals = self.signals.take();
+        self.shared.artifacts.run_on(runtime.handle());
+        // A signal that follows a first reply must find its handler.
+        let signals =
+            runtime.block_on(async { self.signals.take().map_or_else(Signals::hear, Ok) })?;
         let dealer = Dealer::new(Arc::clone(&self.shared), self.shared.metrics.shard());
         let accept = Box::new(move |stream, address| dealer.take(stream, address));
-        let http =
-            HttpThread::start(std::mem::take(&mut self.http_listeners), &self.shared, accept);
+        let http = http::start(std::mem::take(&mut self.http_listeners), &self.shared, accept);
         let http = http.map_err(|error| format!("cannot start the thread for HTTP: {error}"))?;
-        let sentinel =
-            SentinelThread::start(std::mem::take(&mut self.sentinel_listeners), &self.shared);
+        let sentinel = sentinel::start(std::mem::take(&mut self.sentinel_listeners), &self.shared);
         let sentinel =
             sentinel.map_err(|error| format!("cannot start the thread for Sentinel: {error}"))?;
+        let accepting =
+            self.start_accepting().map_err(|error| format!("cannot listen: {error}"))?;
         let why = runtime.block_on(self.serve(signals));
-        if let Some(http) = http {
-            http.stop();
-        }
-        let why = why?;
         // Clients that move must not come back here.
-        (self.listeners, self.tls_listeners, self.unix_socket) = Default::default();
+        accepting.stop();
+        self.unix_socket = None;
+        http.into_iter().for_each(PortThread::stop);
         runtime.block_on(async {
             if send_clients_away(&self.shared).await {
                 // The node may have been given a shard to lead meanwhile.
@@ -149,7 +151,7 @@ impl Node {
             }
         });
         self.shared.stop.begin();
-        sentinel.into_iter().for_each(SentinelThread::stop);
+        sentinel.into_iter().for_each(PortThread::stop);
         drop(runtime);
         match &why {
             Why::Signal(name) => tracing::info!("{name}: stopping"),
@@ -159,29 +161,44 @@ impl Node {
         self.take_down(why)
     }
 
-    async fn serve(&self, signals: Option<Signals>) -> Result<Why, String> {
-        let mut accepting = tokio::task::JoinSet::new();
-        for listener in &self.listeners {
-            let dealer = Dealer::new(Arc::clone(&self.shared), Arc::clone(&self.stats));
-            let serve = accept_all(accepting_on(listener)?, Next::Serve(dealer));
-            accepting.spawn(self.after_users(serve));
-        }
-        if let Some(socket) = &self.unix_socket {
-            let listener = socket.listener.try_clone().and_then(UnixListener::from_std);
-            let listener = listener.map_err(|error| format!("cannot listen: {error}"))?;
-            let dealer = Dealer::new(Arc::clone(&self.shared), Arc::clone(&self.stats));
-            accepting.spawn(self.after_users(accept_local(listener, dealer)));
-        }
-        if let Some(handshakes) = &self.handshakes {
-            for listener in &self.tls_listeners {
-                let next = Next::Shake(handshakes.shaking());
-                accepting.spawn(self.after_users(accept_all(accepting_on(listener)?, next)));
+    /// Starts the thread that lets clients in, once the users and their rights are known.
+    fn start_accepting(&mut self) -> io::Result<PortThread> {
+        let (plain, tls) =
+            (std::mem::take(&mut self.listeners), std::mem::take(&mut self.tls_listeners));
+        let (shared, stats) = (Arc::clone(&self.shared), self.shared.metrics.shard());
+        let dealer = || Dealer::new(Arc::clone(&self.shared), Arc::clone(&stats));
+        let register_all = || {
+            let mut ports: Vec<_> =
+                register(plain)?.into_iter().map(|port| (port, Next::Serve(dealer()))).collect();
+            if let Some(handshakes) = &self.handshakes {
+                let shake = |port| (port, Next::Shake(handshakes.shaking()));
+                ports.extend(register(tls)?.into_iter().map(shake));
             }
-        }
-        let mut signals = signals.map_or_else(Signals::hear, Ok)?;
-        let stop = Arc::clone(&self.shared.stop);
+            let local = match &self.unix_socket {
+                Some(socket) => {
+                    Some((UnixListener::from_std(socket.listener.try_clone()?)?, dealer()))
+                }
+                None => None,
+            };
+            Ok((ports, local))
+        };
+        PortThread::start("cairn-accept", register_all, |(ports, local)| {
+            spawn_local(async move {
+                shared.acl.known().await;
+                for (listener, next) in ports {
+                    spawn_local(accept_all(listener, next));
+                }
+                if let Some((listener, dealer)) = local {
+                    accept_local(listener, dealer).await;
+                }
+            });
+        })
+    }
+
+    async fn serve(&self, mut signals: Signals) -> Why {
+        let (stop, mut attending) = (Arc::clone(&self.shared.stop), tokio::task::JoinSet::new());
         if let Some(peers) = &self.peers {
-            accepting.spawn(peers.attend(self.shared.first_replica()));
+            attending.spawn(peers.attend(self.shared.first_replica()));
         }
         let why = tokio::select! {
             why = stop.wait() => why,
@@ -193,8 +210,8 @@ impl Node {
             () = crate::server::tasks::held_names::keep(&self.shared, &self.stats) => Why::Command,
         };
         self.hand_over().await;
-        accepting.shutdown().await;
-        Ok(why)
+        attending.shutdown().await;
+        why
     }
 
     /// Has other nodes lead all shards, and learns to which one clients are to be sent.
@@ -211,15 +228,6 @@ impl Node {
             && start.elapsed() < SUCCESSOR
         {
             tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    }
-
-    /// Holds a listener's loop back until the users and their rights are known.
-    fn after_users<F: Future<Output = ()>>(&self, accept: F) -> impl Future<Output = ()> + use<F> {
-        let shared = Arc::clone(&self.shared);
-        async move {
-            shared.acl.known().await;
-            accept.await;
         }
     }
 
@@ -249,11 +257,6 @@ impl Node {
         let ended = self.kept.map_or(Ok(()), |kept| kept.end(log));
         ended.map_err(|error| format!("that this node stopped in order could not be kept: {error}"))
     }
-}
-
-fn accepting_on(listener: &std::net::TcpListener) -> Result<TcpListener, String> {
-    let listener = listener.try_clone().and_then(TcpListener::from_std);
-    listener.map_err(|error| format!("cannot listen: {error}"))
 }
 
 /// Waits a while for what other nodes have forwarded: their clients must not be left without an
@@ -308,4 +311,45 @@ pub fn serve(settings: Settings, started: Instant) -> Result<(), String> {
     let outcome = node.run();
     Output::stderr().finish();
     outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+
+    use super::*;
+    use crate::background::expiry;
+    use crate::ops::config::{Invocation, parse_command_line};
+
+    /// A long write may take the engine right after the periodic work has found it free.
+    #[test]
+    fn a_client_gets_in_while_the_periodic_work_waits_for_the_engine() {
+        let dir = tempfile::tempdir().unwrap();
+        let words =
+            ["cairn", "--dir", dir.path().to_str().unwrap(), "--port", "0", "--memory", "64mb"];
+        let Ok(Invocation::Server(settings)) = parse_command_line(words.iter().map(Into::into))
+        else {
+            panic!("these words start a node");
+        };
+        let node = Node::start(*settings, clock::now(), telemetry::LogControl::none()).unwrap();
+        let (address, shared) = (node.addresses()[0], Arc::clone(&node.shared));
+        let ping = || {
+            let (mut stream, mut reply) = (std::net::TcpStream::connect(address)?, [0; 7]);
+            stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+            stream.write_all(b"PING\r\n")?;
+            stream.read_exact(&mut reply).map(|()| reply)
+        };
+        let running = std::thread::spawn(|| node.run());
+        ping().unwrap();
+        let reply = std::thread::scope(|scope| {
+            // A writer that waits keeps all new readers out.
+            let _reading = shared.first_replica().read();
+            scope.spawn(|| shared.first_replica().room_wanted());
+            std::thread::sleep(5 * expiry::EVERY);
+            ping()
+        });
+        shared.stop.ask(Why::Command);
+        assert_eq!(running.join().unwrap(), Ok(()));
+        assert_eq!(&reply.unwrap(), b"+PONG\r\n");
+    }
 }

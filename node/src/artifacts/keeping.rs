@@ -27,10 +27,13 @@ type Failures = HashMap<ArtifactId, Instant>;
 type Groups = BTreeMap<ShardId, Vec<NodeId>>;
 
 impl Artifacts {
-    /// Does that work for ever. Work for other nodes runs in the same runtime from now on.
+    /// Has fetches and the work for other nodes run there.
+    pub fn run_on(&self, runtime: &Handle) {
+        self.runtime.get_or_init(|| runtime.clone());
+    }
+
+    /// Does that work for ever.
     pub async fn keep(self: &Arc<Self>) {
-        // A node serves once.
-        let _ = self.runtime.set(Handle::current());
         join3(self.fetch_missing(), self.tidy(), self.scrub()).await;
     }
 

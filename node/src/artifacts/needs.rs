@@ -75,7 +75,7 @@ impl Artifacts {
         let mut add = |artifact: Artifact, has_key| {
             all.entry(artifact.id).or_insert((artifact, false)).1 |= has_key
         };
-        // This thread accepts connections too, so it never waits for an engine.
+        // This thread hears signals too, so it never waits for an engine.
         if here.iter().any(|router| router.replica().may_have_artifacts()) {
             let this = Arc::clone(self);
             let named = aside(move || this.references(&here)).await?;

@@ -67,7 +67,7 @@ impl Service {
     }
 
     /// This node's replica of the shard by which it knows who is in the cluster.
-    fn replica(&self) -> Option<&Arc<Replica>> {
+    fn first_replica(&self) -> Option<&Arc<Replica>> {
         self.shards.get().map(|shards| shards.first().replica())
     }
 
@@ -113,7 +113,7 @@ impl Service {
 
     /// How this node is, for a member that asks.
     fn report(&self, from: NodeId) -> Result<Reply, Refused> {
-        let replica = self.replica();
+        let replica = self.first_replica();
         let is_member =
             replica.is_some_and(|replica| replica.members().iter().any(|m| m.node == from));
         let report = self.reporter.get().filter(|_| is_member).and_then(|report| report());
@@ -201,7 +201,7 @@ impl Handler for Service {
         match request {
             Request::Introduce(other) => {
                 let mut own = self.birth.introduce(from, &other);
-                if let Some(replica) = self.replica() {
+                if let Some(replica) = self.first_replica() {
                     // Who comes back may have been elsewhere since it last knew.
                     own.met = members_of(replica);
                 }
@@ -213,7 +213,7 @@ impl Handler for Service {
                 ready(founded.map(Reply::Found))
             }
             Request::Join(join) => {
-                let (replica, birth) = (self.replica().cloned(), Arc::clone(&self.birth));
+                let (replica, birth) = (self.first_replica().cloned(), Arc::clone(&self.birth));
                 let joined = Service::join(replica, birth, Arc::clone(&self.transport), join);
                 Box::pin(async move { joined.await.map(Reply::Join) })
             }
@@ -233,7 +233,7 @@ impl Handler for Service {
                         Ok(Reply::Forward(shards.tell_read_indexes(from, &asked).await))
                     });
                 }
-                let first = self.replica();
+                let first = self.first_replica();
                 let is_member = || first.is_some_and(|first| first.has_member(from));
                 if let Ask::Users { changes } = ask {
                     let follower = self.user_follower.get().filter(|_| is_member()).cloned();

@@ -46,7 +46,7 @@ impl Node {
             if tick % 10 == 1 {
                 self.review_paging().await;
             }
-            // Connections are accepted by this thread too, so it drives the replica for nobody else.
+            // Signals are heard by this thread too, so it drives the replica for nobody else.
             shared.first_replica().stand_by().await;
             acl::follow(shared);
             if shared.first_replica().leads() {

@@ -170,7 +170,7 @@ pub struct Shared {
     /// How the process is told to end.
     pub stop: Arc<Stop>,
     /// Set once clients are to move to another node.
-    pub departure: OnceLock<messages::moving::Departure>,
+    pub departure: OnceLock<messages::departure::Departure>,
     /// Whether expired keys are reclaimed (DEBUG SET-ACTIVE-EXPIRE).
     pub active_expire: Arc<AtomicBool>,
 }

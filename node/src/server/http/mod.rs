@@ -43,7 +43,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
-pub use serve::HttpThread;
+pub use serve::start;
 
 use super::Shared;
 use super::acl::user::User;

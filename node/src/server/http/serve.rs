@@ -6,19 +6,18 @@ use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, oneshot};
-use tokio::task::LocalSet;
+use tokio::sync::Semaphore;
 
 use super::Site;
 use super::relay::Accept;
 use crate::server::Shared;
+use crate::server::net::port_thread::{PortThread, register};
 
 /// Connections at once; more are closed.
 const CONNECTIONS: usize = 64;
@@ -32,60 +31,30 @@ const CONNECTION: Duration = Duration::from_secs(60);
 /// How long the last answer may take to be read after that.
 const LAST_ANSWER: Duration = Duration::from_secs(10);
 
-/// The thread that answers HTTP.
-#[derive(Debug)]
-pub struct HttpThread {
-    thread: JoinHandle<()>,
-    stop: oneshot::Sender<()>,
-}
-
-impl HttpThread {
-    /// Answers on `listeners` until it is told to stop; None without any.
-    ///
-    /// # Errors
-    /// There is no thread, or no runtime, to be had.
-    pub fn start(
-        listeners: Vec<std::net::TcpListener>,
-        shared: &Arc<Shared>,
-        accept: Accept,
-    ) -> io::Result<Option<HttpThread>> {
-        if listeners.is_empty() {
-            return Ok(None);
+/// Starts the thread that answers HTTP, unless there is no such port.
+///
+/// # Errors
+/// The system refuses a thread or its runtime.
+pub fn start(
+    listeners: Vec<std::net::TcpListener>,
+    shared: &Arc<Shared>,
+    accept: Accept,
+) -> io::Result<Option<PortThread>> {
+    if listeners.is_empty() {
+        return Ok(None);
+    }
+    let shared = Arc::clone(shared);
+    let spawn = move |listeners| {
+        let site = Rc::new(Site::new(shared, accept));
+        let room = Arc::new(Semaphore::new(CONNECTIONS));
+        for listener in listeners {
+            tokio::task::spawn_local(accept_all(listener, Rc::clone(&site), Arc::clone(&room)));
         }
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (stop, stopped) = oneshot::channel();
-        let shared = Arc::clone(shared);
-        let thread = std::thread::Builder::new().name("cairn-http".into()).spawn(move || {
-            let site = Rc::new(Site::new(shared, accept));
-            LocalSet::new().block_on(&runtime, async {
-                let room = Arc::new(Semaphore::new(CONNECTIONS));
-                for listener in listeners {
-                    tokio::task::spawn_local(accept_all(
-                        listener,
-                        Rc::clone(&site),
-                        Arc::clone(&room),
-                    ));
-                }
-                // Dropped without a word, it is to stop as well.
-                let _ = stopped.await;
-            });
-        })?;
-        Ok(Some(HttpThread { thread, stop }))
-    }
-
-    /// Closes all connections and ends.
-    pub fn stop(self) {
-        // If it has ended already, a panic of its own has been told.
-        let _ = self.stop.send(());
-        let _ = self.thread.join();
-    }
+    };
+    PortThread::start("cairn-http", || register(listeners), spawn).map(Some)
 }
 
-async fn accept_all(listener: std::net::TcpListener, site: Rc<Site>, room: Arc<Semaphore>) {
-    let listener = match TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => return tracing::warn!("no console and no metrics: {error}"),
-    };
+async fn accept_all(listener: TcpListener, site: Rc<Site>, room: Arc<Semaphore>) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {

@@ -1,9 +1,9 @@
 //! Pushes to clients: published messages, events, invalidations, MONITOR and MOVING.
 
+pub mod departure;
 pub mod feeds;
 pub mod messenger;
 pub mod monitor;
-pub mod moving;
 pub mod notifications;
 pub mod pubsub;
 mod tracked_keys;

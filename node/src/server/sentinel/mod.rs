@@ -13,4 +13,4 @@ mod queries;
 mod serve;
 mod session;
 
-pub use serve::SentinelThread;
+pub use serve::start;

@@ -3,21 +3,21 @@
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use cairn_protocol::resp::{Frames, Limits, Proto, RequestDecoder, Writer};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, oneshot};
-use tokio::task::{LocalSet, spawn_local};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use super::monitor::Monitor;
 use super::session::Session;
 use crate::server::Shared;
+use crate::server::net::port_thread::{PortThread, register};
 use crate::server::tasks::listener::{TOO_MANY, accepted, tune};
 
 /// A client may take so long for its handshake, and to take a reply.
@@ -30,54 +30,27 @@ const LIMITS: Limits = Limits {
     ..Limits::AUTHENTICATED
 };
 
-/// The thread that answers at the Sentinel port.
-#[derive(Debug)]
-pub struct SentinelThread {
-    stop: oneshot::Sender<()>,
-    handle: JoinHandle<()>,
-}
-
-impl SentinelThread {
-    /// Starts it, unless there is no such port.
-    ///
-    /// # Errors
-    /// The system refuses a thread or its runtime.
-    pub fn start(
-        listeners: Vec<std::net::TcpListener>,
-        shared: &Arc<Shared>,
-    ) -> io::Result<Option<SentinelThread>> {
-        if listeners.is_empty() {
-            return Ok(None);
+/// Starts the thread that answers at the Sentinel port, unless there is no such port.
+///
+/// # Errors
+/// The system refuses a thread or its runtime.
+pub fn start(
+    listeners: Vec<std::net::TcpListener>,
+    shared: &Arc<Shared>,
+) -> io::Result<Option<PortThread>> {
+    if listeners.is_empty() {
+        return Ok(None);
+    }
+    let shared = Arc::clone(shared);
+    let spawn = move |listeners| {
+        let places = Arc::new(Semaphore::new(shared.config.get().maxclients as usize));
+        let monitor = Rc::new(Monitor::new(shared));
+        for listener in listeners {
+            spawn_local(accept_all(listener, Rc::clone(&monitor), Arc::clone(&places)));
         }
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let listeners = {
-            let _within = runtime.enter();
-            listeners.into_iter().map(TcpListener::from_std).collect::<io::Result<Vec<_>>>()?
-        };
-        let (shared, (stop, stopped)) = (Arc::clone(shared), oneshot::channel());
-        let work = move || LocalSet::new().block_on(&runtime, run(listeners, shared, stopped));
-        let handle = std::thread::Builder::new().name("cairn-sentinel".into()).spawn(work)?;
-        Ok(Some(SentinelThread { stop, handle }))
-    }
-
-    /// Closes the port and its connections.
-    pub fn stop(self) {
-        drop(self.stop);
-        // After a panic there is nothing left to wait for.
-        let _ = self.handle.join();
-    }
-}
-
-async fn run(listeners: Vec<TcpListener>, shared: Arc<Shared>, stopped: oneshot::Receiver<()>) {
-    let places = Arc::new(Semaphore::new(shared.config.get().maxclients as usize));
-    let monitor = Rc::new(Monitor::new(shared));
-    for listener in listeners {
-        spawn_local(accept_all(listener, Rc::clone(&monitor), Arc::clone(&places)));
-    }
-    tokio::select! {
-        _ = stopped => {}
-        () = monitor.watch() => {}
-    }
+        spawn_local(async move { monitor.watch().await });
+    };
+    PortThread::start("cairn-sentinel", || register(listeners), spawn).map(Some)
 }
 
 async fn accept_all(listener: TcpListener, monitor: Rc<Monitor>, places: Arc<Semaphore>) {

@@ -27,7 +27,7 @@ enum Verdict {
 /// Closes connections that were idle past `timeout`, or whose replies have waited too long.
 pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
     shared.history.note(&shared.metrics, now);
-    // A replica that is busy is left to the next look: this thread accepts connections too.
+    // A replica that is busy is left to the next look: this thread hears signals too.
     let here = shared.shards.here();
     let idle =
         here.iter().map(|shard| shard.replica()).filter(|replica| !replica.is_engine_taken());

@@ -163,7 +163,7 @@ impl Dealer {
             && !shared.clients.close_one_without_login()
         {
             Some(TOO_MANY)
-        } else if shared.acl.default_user(&settings).is_open() && is_protected(&settings, address) {
+        } else if is_protected(&settings, address) && shared.acl.default_user(&settings).is_open() {
             Some(PROTECTED)
         } else {
             None
