@@ -8,12 +8,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, await_spread, insist, layout};
+use cairn_tests::cluster::{Cluster, await_spread, insist, layout, open};
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::{NodeOptions, binary, is_well};
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::{http, pools};
+use cairn_tests::{artifacts, http, pools};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -69,6 +69,35 @@ fn a_new_node_counts_all_keys_from_its_first_reply_on() {
     cluster.wipe(victim);
     cluster.up(victim);
     assert_eq!(insist(cluster.node(victim).address(), &["DBSIZE"]).text(), KEYS.to_string());
+}
+
+/// Early in the log that it replays, the voters are nodes that are gone.
+// Promise: artifacts.md#what-you-can-rely-on
+#[test]
+fn a_new_node_gives_an_artifact_to_the_voters_of_today() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start(scratch.path());
+    let leader = cluster.leader();
+    let address = cluster.node(leader).address();
+    for _ in 0..50 {
+        insist(address, &["EVAL", "for n = 1, 2000 do redis.call('SET', 'key:0', n) end", "0"]);
+    }
+    for victim in [(leader + 1) % 3, (leader + 2) % 3] {
+        cluster.kill9(victim);
+        cluster.wipe(victim);
+        cluster.up(victim);
+        let conn = &mut open(cluster.node(victim).address(), PATIENCE).expect("it listens");
+        assert!(eventually(PATIENCE, || {
+            let refusal = artifacts::put(conn, "weights", b"123").err().map(|why| why.to_string());
+            refusal.inspect(|why| assert!(why.contains("this node lags"), "{why}")).is_none()
+        }));
+        let new = cluster.node(victim).info("raft_node");
+        assert!(eventually(PATIENCE, || {
+            let layout = layout(address);
+            let voters = names(&shards(&layout)[0]["voters"]);
+            voters.len() == 3 && voters.contains(&*new)
+        }));
+    }
 }
 
 // Promise: failures.md#a-node-that-dies-in-a-change-of-shards

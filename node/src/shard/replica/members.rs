@@ -248,6 +248,16 @@ impl Replica {
         }
     }
 
+    /// The same, once the entries up to `upto` and the newest membership are applied here.
+    pub(crate) fn voters_after(&self, upto: LogIndex) -> Option<BTreeSet<NodeId>> {
+        let Some(consensus) = self.consensus.get().filter(|_| !self.is_alone()) else {
+            return Some(self.agreed_voters());
+        };
+        let look = consensus.look();
+        let applied = look.applied()?;
+        (applied >= upto && look.members_from() <= applied.0 + 1).then(|| look.lasting_voters())
+    }
+
     /// Whether the group has agreed on the membership that counts. Until then a member that leaves votes on it.
     pub fn are_members_agreed(&self) -> bool {
         self.consensus.get().is_none_or(|consensus| {
