@@ -1,7 +1,10 @@
 //! What must hold for any bytes whatever: one body a decoder, run by the fuzzer (`tests/fuzz`) and,
 //! from a seed, by `cargo test`. Not for use: the bodies panic, that is their purpose.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
 use crate::glob;
+use crate::once::Once;
 use crate::op::{self, EntryRef};
 use crate::resp::inline_split;
 use crate::resp::{Frames, Limits, Proto, RequestDecoder, Value, ValueDecoder, Writer};
@@ -103,8 +106,10 @@ pub fn entries(data: &[u8]) {
         let argv = op.argv();
         let staged: Vec<_> =
             (0..argv.len()).filter_map(|i| op.staged(i).map(|id| (i, id))).collect();
+        let start = again.len();
         op::encode_op_staged(&mut again, op.command, op.db, argv, &staged);
-        assert!(data.starts_with(&again));
+        op::set_once(&mut again, start, op.once());
+        assert!(data.starts_with(&again), "{op:?} is written as other bytes");
     }
     assert_eq!(again.len(), data.len());
 }
@@ -144,6 +149,23 @@ pub fn globs(data: &[u8]) {
             glob::matches(pattern, text, true),
             glob::matches(&lower(pattern), &lower(text), false)
         );
+    }
+}
+
+/// Runs `body` with `count` rising seeds, and names the one that fails.
+///
+/// `CAIRN_SEED` repeats one. `CAIRN_SEED_FROM` gives the first, and `CAIRN_ROUNDS` another count.
+pub fn rounds(count: u64, mut body: impl FnMut(&mut Rng)) {
+    let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+    let (first, count) = match number("CAIRN_SEED") {
+        Some(seed) => (seed, 1),
+        None => (number("CAIRN_SEED_FROM").unwrap_or(1), count),
+    };
+    for seed in (0..number("CAIRN_ROUNDS").unwrap_or(count)).map(|i| first.wrapping_add(i)) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| body(&mut Rng(seed)))) {
+            eprintln!("CAIRN_SEED={seed} repeats it");
+            resume_unwind(panic);
+        }
     }
 }
 
@@ -255,7 +277,7 @@ pub fn sample_entry(rng: &mut Rng) -> Vec<u8> {
         now_ms: rng.next_u64(),
         seed: rng.next_u64(),
         evicts_behind: count == 3,
-        room_kib: 0,
+        room_kib: rng.next_u64() as u32,
     };
     let mut out = Vec::new();
     op::encode_entry_header(&mut out, &header);
@@ -267,6 +289,7 @@ pub fn sample_entry(rng: &mut Rng) -> Vec<u8> {
             _ => vec![],
         };
         let command = CommandId::ALL[rng.below(CommandId::ALL.len())];
+        let start = out.len();
         op::encode_op_staged(
             &mut out,
             command,
@@ -275,6 +298,11 @@ pub fn sample_entry(rng: &mut Rng) -> Vec<u8> {
             Argv::from(&args[..]),
             &staged,
         );
+        op::set_once(&mut out, start, (rng.below(3) == 0).then(|| sample_once(rng)));
     }
     out
+}
+
+fn sample_once(rng: &mut Rng) -> Once {
+    Once::decode(&std::array::from_fn(|_| rng.next_u64() as u8))
 }

@@ -86,6 +86,12 @@ impl Once {
         bytes
     }
 
+    /// The offset of a flag that [`Once::decode`] would overlook.
+    #[inline]
+    pub(crate) fn unknown_flag_at(bytes: &[u8; ONCE_BYTES]) -> Option<usize> {
+        (bytes[8] >> 4 != 0).then_some(8)
+    }
+
     #[inline]
     pub(crate) fn decode(bytes: &[u8; ONCE_BYTES]) -> Once {
         let word = |at: usize| u64::from_le_bytes(bytes.as_chunks().0[at]);

@@ -426,7 +426,11 @@ impl<'a> OpRef<'a> {
         let (rest, once) = match flags & FLAG_ONCE {
             0 => (rest, None),
             _ => {
-                rest.split_last_chunk().map(|(rest, once)| (rest, Some(once))).ok_or(damaged(7))?
+                let (rest, once) = rest.split_last_chunk().ok_or(damaged(7))?;
+                if let Some(at) = Once::unknown_flag_at(once) {
+                    return Err(OpError::Reserved { offset: offset + len - ONCE_BYTES + at });
+                }
+                (rest, Some(once))
             }
         };
         let argc = u32_at(head, 8).unwrap_or_default() as usize;
@@ -631,6 +635,19 @@ mod tests {
         assert_eq!(broken(43, 0xff), OpError::Damaged { offset: 40 }, "argc beyond the operation");
         assert_eq!(broken(44, 200), OpError::Damaged { offset: 48 }, "ends that fall");
         assert_eq!(broken(32, 0), OpError::Damaged { offset: 32 });
+    }
+
+    #[test]
+    fn a_name_with_an_unknown_flag_is_refused() {
+        let mut bytes = Vec::new();
+        encode_op(&mut bytes, CommandId::Incr, 0, Argv::from(&[&b"INCR"[..], b"n"]));
+        let offset = bytes.len() + 8;
+        set_once(&mut bytes, 0, Some(Once::default()));
+        for bit in 0..8 {
+            bytes[offset] = 1 << bit;
+            let wanted = (bit >= 4).then_some(OpError::Reserved { offset });
+            assert_eq!(OpRef::decode(&bytes).err(), wanted, "bit {bit}");
+        }
     }
 
     #[test]

@@ -1,34 +1,10 @@
 //! A short run of the fuzz bodies from a seed. `CAIRN_SEED` repeats one, `CAIRN_ROUNDS` makes it
 //! longer; `tests/fuzz` runs the same bodies under a coverage-guided fuzzer.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
-
-use cairn_protocol::fuzzing::{self, Rng};
+use cairn_protocol::fuzzing::{self, Rng, rounds};
 use cairn_protocol::number::{parse_f64, push_f64};
 use cairn_protocol::op::{EntryRef, OpError};
 use cairn_protocol::resp::{Limits, Proto, ValueDecoder, Writer};
-
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
-}
-
-/// Runs `body` with generators of rising seeds; a failure is preceded by the seed that repeats it.
-fn rounds(count: u64, mut body: impl FnMut(&mut Rng)) {
-    let (first, count) = match number("CAIRN_SEED") {
-        Some(seed) => (seed, number("CAIRN_ROUNDS").unwrap_or(1)),
-        None => {
-            (RandomState::new().build_hasher().finish(), number("CAIRN_ROUNDS").unwrap_or(count))
-        }
-    };
-    for seed in (0..count).map(|i| first.wrapping_add(i)) {
-        let outcome =
-            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| body(&mut Rng(seed))));
-        if let Err(panic) = outcome {
-            eprintln!("to repeat: CAIRN_SEED={seed} cargo test -p cairn-protocol --test fuzz");
-            std::panic::resume_unwind(panic);
-        }
-    }
-}
 
 /// Sound input, then damaged: `body` gets two bytes of control before it.
 fn sound_and_damaged(rng: &mut Rng, sample: Vec<u8>, body: fn(&[u8])) {
