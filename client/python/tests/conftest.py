@@ -7,7 +7,7 @@ import shutil
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,21 @@ import redis
 import cairn_kv
 
 REDIS = shutil.which("redis-server")
+# The one reason for a skip that CI accepts.
+NOT_IN_REDIS = "redis-server lacks this feature"
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, Any, Any]:
+    report = yield
+    if report.skipped and "CI" in os.environ and NOT_IN_REDIS not in str(report.longrepr):
+        report.outcome = "failed"
+        report.longrepr = f"CI must run this test: {report.longrepr}"
+    return report
+
+
+# A whole module may be skipped, too.
+pytest_make_collect_report = pytest_runtest_makereport
 
 
 @pytest.fixture(scope="session", params=["cairn", "redis"])
@@ -93,7 +108,6 @@ def free_port() -> int:
 @contextmanager
 def redis_server(directory: Path, *options: str) -> Iterator[str]:
     if REDIS is None:
-        assert "CI" not in os.environ, "redis-server is not installed"
         pytest.skip("needs redis-server")
     port = free_port()
     words = [REDIS, "--port", str(port), "--bind", "127.0.0.1", "--dir", str(directory)]

@@ -15,7 +15,7 @@ from langgraph.store.base import PutOp
 import cairn_kv
 from cairn_kv.langgraph import CairnSaver, CairnStore
 
-from .conftest import redis_server
+from .conftest import NOT_IN_REDIS, redis_server
 from .test_graphs import CHANNELS, graph_with
 from .test_meaning import INDEX
 
@@ -176,7 +176,7 @@ def test_a_full_server_does_not_grow(server: Server) -> None:
 
 def test_a_version_of_a_model_is_dropped_to_make_room(server: Server) -> None:
     if server.kind == "redis":
-        pytest.skip("only Cairn has artifacts")
+        pytest.skip(NOT_IN_REDIS)
     model = server.client.model("m")
     for version in ("v1", "v2"):
         model.load(version, {"weights": b"x"})

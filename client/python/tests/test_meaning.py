@@ -15,7 +15,7 @@ from cairn_kv._steps import Local
 from cairn_kv.langgraph import AsyncCairnStore, CairnIndexConfig, CairnStore
 from cairn_kv.langgraph._vectors import Vectors
 
-from .conftest import until
+from .conftest import NOT_IN_REDIS, until
 from .test_store import FILTERS, KEYS, LABELS, RICH
 
 
@@ -35,7 +35,8 @@ def url(url: str) -> str:
                 with pytest.raises(NotImplementedError, match="no vector search"):
                     store.put(("a",), "k", {"text": "tea"})
                 assert store.get(("a",), "k") is None
-            pytest.skip("this server has no vector search, and the store says so")
+            assert "cairn_version" not in client.info()
+            pytest.skip(NOT_IN_REDIS)
     return url
 
 
