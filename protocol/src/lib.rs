@@ -7,6 +7,7 @@
 
 pub mod artifact;
 mod cause;
+pub mod checksum;
 pub mod cluster;
 pub mod command;
 pub mod database;

@@ -167,8 +167,14 @@ fn append_seconds(len_bytes: usize) -> f64 {
     let time = |number: usize| {
         let (shard, index) =
             (ShardId((number % SHARDS) as u32), LogIndex((number / SHARDS) as u64));
-        let entry =
-            Entry { shard, term: Term(1), index, kind: EntryKind::Normal, payload: &[&payload] };
+        let entry = Entry {
+            shard,
+            term: Term(1),
+            index,
+            kind: EntryKind::Normal,
+            payload: &[&payload],
+            crc: None,
+        };
         let start = Instant::now();
         log.append_now(&[entry]).expect("appends");
         start.elapsed().as_secs_f64()

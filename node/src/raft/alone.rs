@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
+use cairn_protocol::checksum::Summed;
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::log::{EntryKind, LogId};
 use futures_util::task::AtomicWaker;
@@ -94,7 +94,7 @@ impl Alone {
 
     /// Has operations applied as soon as they are durable. One caller at a time. The caller serves clients, so it never
     /// waits for the log's disk: the quickest one may stall.
-    pub fn propose(self: &Arc<Self>, operations: Bytes) {
+    pub fn propose(self: &Arc<Self>, operations: Summed) {
         self.append(Agreed::Operations(operations));
     }
 
@@ -105,9 +105,9 @@ impl Alone {
 
     /// Appends operations, in parts, that the caller applies by itself, where it [agrees at once](Self::agrees_at_once).
     /// None if the log does not take them; [`Alone::propose`] then says why.
-    pub fn agree_now(&self, operations: &[&[u8]]) -> Option<LogId> {
+    pub fn agree_now(&self, operations: &[&[u8]], crc: Option<u32>) -> Option<LogId> {
         let id = LogId::new(self.term, LogIndex(self.last().0 + 1));
-        self.log.append_now(id, operations).ok()?;
+        self.log.append_now((id, EntryKind::Normal, operations, crc)).ok()?;
         for reached in [&self.last, &self.durable, &self.applied] {
             reached.store(id.index.0, Ordering::Release);
         }
@@ -123,11 +123,11 @@ impl Alone {
                 this.note_appended(id, is_durable);
             }
         };
-        let (kind, payload) = match &entry {
-            Agreed::Operations(bytes) => (EntryKind::Normal, &bytes[..]),
-            _ => (EntryKind::Blank, &[][..]),
+        let (kind, payload, crc) = match &entry {
+            Agreed::Operations(bytes) => (EntryKind::Normal, &bytes[..], bytes.crc()),
+            _ => (EntryKind::Blank, &[][..], None),
         };
-        self.log.append_one((id, kind, &[payload]), done);
+        self.log.append_one((id, kind, &[payload], crc), done);
         self.appended.lock().push_back((id, entry));
         if self.is_durable(id) {
             // It was so before the applier could find it.

@@ -5,7 +5,7 @@ use std::future::IntoFuture;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
+use cairn_protocol::checksum::Summed;
 use cairn_protocol::cluster::message::{self as m, Refused};
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId, Term};
@@ -254,7 +254,13 @@ impl Consensus {
 
     /// Proposes operations, under a number by which `proposer` is told if they will not be applied here.
     /// A leader of another term than `term` refuses them.
-    pub fn propose(&self, operations: Bytes, term: Term, proposer: Weak<dyn Applier>, number: u64) {
+    pub fn propose(
+        &self,
+        operations: Summed,
+        term: Term,
+        proposer: Weak<dyn Applier>,
+        number: u64,
+    ) {
         let responder = ProposalResponder::new(proposer, number);
         let write = self.raft.write(Batch(operations)).responder(responder).with_leader(term.0);
         // What finds no room in the channel is given up as it is dropped, like all that has no other

@@ -4,13 +4,13 @@
 //! callback comes when they are durable, in order, and a truncation is durable before any append
 //! that follows it. Here its records become openraft's entries and votes, and back.
 
-use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
+use cairn_protocol::checksum::Summed;
 use cairn_protocol::cluster::message;
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use cairn_store::log::{self, EntryKind, Log, LogError, OwnedEntry};
@@ -20,6 +20,8 @@ use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 
 use super::messages;
+use super::recent::Recent;
+use super::runtime::Instant;
 use super::steady::Steady;
 use super::types::{Batch, Entry, Payload, RaftLogId, RaftVote, TypeConfig, raft_id, store_id};
 use super::vote::Vote;
@@ -28,21 +30,19 @@ use crate::raft::types;
 /// How many payload bytes one read for a follower takes: enough to keep the network busy, little
 /// enough to let heartbeats through.
 const READ_BYTES: usize = 1 << 20;
+/// The same for one that is far behind. It catches up only if a round trip brings it more than the others.
+const CATCH_UP_BYTES: usize = 5 << 20;
+/// It gets that much only if it has taken the entries before within this time. On a slow link they would time out.
+const CATCH_UP_WITHIN: Duration = Duration::from_millis(100);
 
 const UNREADABLE: &str = "log entries could not be read";
 const NOT_PURGED: &str = "the log could not be purged";
 
-/// How many payload bytes of the newest entries are kept for those who read them next: who applies
-/// them, and followers that keep up.
-const RECENT_BYTES: usize = 4 << 20;
-/// How many entries at most. Their memory is used again soon then, while it is still in the processor's caches.
-const RECENT_ENTRIES: usize = 512;
-
 /// Told what the log could not do, and why: openraft ends itself over each such error.
 pub type OnError = Arc<dyn Fn(&str, &LogError) + Send + Sync>;
 
-/// An entry of a group of one, with its payload in parts.
-type OwnEntry<'p> = (log::LogId, EntryKind, &'p [&'p [u8]]);
+/// An entry of a group of one, with its payload in parts, and their checksum if that is known.
+type OwnEntry<'p> = (log::LogId, EntryKind, &'p [&'p [u8]], Option<u32>);
 
 /// One shard's part of the log. Clones are the same part, and are its readers.
 #[derive(Clone)]
@@ -54,76 +54,15 @@ pub struct LogStore {
     recent: Arc<Mutex<Recent>>,
     on_error: OnError,
     steady: Arc<Steady>,
-}
-
-/// The newest entries, without a gap.
-#[derive(Default)]
-struct Recent {
-    entries: VecDeque<Entry>,
-    bytes: usize,
-}
-
-impl Recent {
-    fn extend(&mut self, entries: Vec<Entry>) {
-        entries.into_iter().for_each(|entry| self.push(entry));
-    }
-
-    fn push(&mut self, entry: Entry) {
-        if self.entries.back().is_some_and(|last| last.log_id.index + 1 != entry.log_id.index) {
-            self.clear();
-        }
-        self.bytes += payload_bytes(&entry);
-        self.entries.push_back(entry);
-        while self.entries.len() > RECENT_ENTRIES
-            || self.bytes > RECENT_BYTES && self.entries.len() > 1
-        {
-            let oldest = self.entries.pop_front();
-            self.bytes -= oldest.as_ref().map_or(0, payload_bytes);
-        }
-    }
-
-    fn truncate_after(&mut self, last: Option<u64>) {
-        while self.entries.back().is_some_and(|entry| last.is_none_or(|l| entry.log_id.index > l)) {
-            let newest = self.entries.pop_back();
-            self.bytes -= newest.as_ref().map_or(0, payload_bytes);
-        }
-    }
-
-    fn clear(&mut self) {
-        self.entries.clear();
-        self.bytes = 0;
-    }
-
-    /// The entries of `range`, as many as `max_bytes` hold but one at least; None unless all of
-    /// them are here.
-    fn get(&self, range: &Range<LogIndex>, max_bytes: usize) -> Option<Vec<Entry>> {
-        let (first, last) = (self.entries.front()?.log_id.index, self.entries.back()?.log_id.index);
-        if range.start.0 < first || range.end.0 > last + 1 {
-            return None;
-        }
-        let mut bytes = 0;
-        let wanted = self.entries.range((range.start.0 - first) as usize..);
-        let taken = wanted.take((range.end.0 - range.start.0) as usize).take_while(|entry| {
-            let fits = bytes < max_bytes;
-            bytes += payload_bytes(entry);
-            fits
-        });
-        Some(taken.cloned().collect())
-    }
-}
-
-fn payload_bytes(entry: &Entry) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(Batch(bytes)) => bytes.len(),
-        _ => 0,
-    }
+    /// Where the last read of this reader's follower ended in the log, and when. Each follower has its own reader.
+    last_read: Option<(u64, Instant)>,
 }
 
 impl LogStore {
     /// The part of `shard`. `boot_id` is this boot of the machine, or zeros.
     pub fn new(log: Arc<Log>, shard: ShardId, boot_id: [u8; 16], on_error: OnError) -> LogStore {
         let steady = Arc::new(Steady::new(Arc::clone(&log), shard));
-        LogStore { log, shard, boot_id, recent: Arc::default(), on_error, steady }
+        LogStore { log, shard, boot_id, recent: Arc::default(), on_error, steady, last_read: None }
     }
 
     /// The entries that it has ahead of openraft.
@@ -166,8 +105,8 @@ impl LogStore {
         })
     }
 
-    fn entry<'p>(&self, (id, kind, payload): OwnEntry<'p>) -> [log::Entry<'p>; 1] {
-        [log::Entry { shard: self.shard, term: id.term, index: id.index, kind, payload }]
+    fn entry<'p>(&self, (id, kind, payload, crc): OwnEntry<'p>) -> [log::Entry<'p>; 1] {
+        [log::Entry { shard: self.shard, term: id.term, index: id.index, kind, payload, crc }]
     }
 
     /// Appends an entry that no other member is sent; `done` is told whether it is durable.
@@ -196,9 +135,9 @@ impl LogStore {
         self.log.is_immediate() && !self.log.is_lazy()
     }
 
-    /// Appends operations to such a log. Only the caller is told of an error.
-    pub(super) fn append_now(&self, id: log::LogId, operations: &[&[u8]]) -> log::Result<()> {
-        self.log.append_now(&self.entry((id, EntryKind::Normal, operations)))
+    /// Appends to such a log. Only the caller is told of an error.
+    pub(super) fn append_now(&self, entry: OwnEntry<'_>) -> log::Result<()> {
+        self.log.append_now(&self.entry(entry))
     }
 
     /// Purges the log up to there.
@@ -215,10 +154,6 @@ impl LogStore {
     /// The last entry that was purged.
     pub(super) fn purged(&self) -> Option<LogIndex> {
         self.log.purged(self.shard).map(|id| id.index)
-    }
-
-    fn recent(&self, range: &Range<LogIndex>, max_bytes: usize) -> Option<Vec<Entry>> {
-        if range.is_empty() { None } else { self.recent.lock().get(range, max_bytes) }
     }
 }
 
@@ -246,7 +181,7 @@ fn raft_entry(entry: OwnedEntry) -> io::Result<Entry> {
         EntryKind::Normal => message::EntryKind::Operations,
         EntryKind::Membership => message::EntryKind::Membership,
     };
-    let payload = payload_of(kind, Bytes::from(entry.payload)).ok_or_else(|| {
+    let payload = payload_of(kind, Summed::new(entry.payload)).ok_or_else(|| {
         let what = format!(
             "entry {} of shard {} is a membership that this build cannot read: start a newer node",
             entry.index, entry.shard
@@ -258,7 +193,7 @@ fn raft_entry(entry: OwnedEntry) -> io::Result<Entry> {
 
 /// What an entry of this kind holds in these bytes, which are the same in the log and on the wire;
 /// None when that is a membership that this build cannot read.
-pub(crate) fn payload_of(kind: message::EntryKind, bytes: Bytes) -> Option<Payload> {
+pub(crate) fn payload_of(kind: message::EntryKind, bytes: Summed) -> Option<Payload> {
     Some(match kind {
         message::EntryKind::Blank => EntryPayload::Blank,
         message::EntryKind::Operations => EntryPayload::Normal(Batch(bytes)),
@@ -269,12 +204,12 @@ pub(crate) fn payload_of(kind: message::EntryKind, bytes: Bytes) -> Option<Paylo
 }
 
 /// An entry's kind and bytes.
-pub(crate) fn record_of(payload: &Payload) -> (message::EntryKind, Bytes) {
+pub(crate) fn record_of(payload: &Payload) -> (message::EntryKind, Summed) {
     match payload {
-        EntryPayload::Blank => (message::EntryKind::Blank, Bytes::new()),
+        EntryPayload::Blank => (message::EntryKind::Blank, Summed::default()),
         EntryPayload::Normal(Batch(bytes)) => (message::EntryKind::Operations, bytes.clone()),
         EntryPayload::Membership(membership) => {
-            (message::EntryKind::Membership, Bytes::from(types::encode_membership(membership)))
+            (message::EntryKind::Membership, Summed::new(types::encode_membership(membership)))
         }
     }
 }
@@ -307,7 +242,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
     {
         loop {
             let held = self.held(&range);
-            if let Some(entries) = self.recent(&held, usize::MAX) {
+            // openraft calls this for the entries that it applies.
+            if let Some(entries) = self.recent.lock().take_to_apply(&held) {
                 return Ok(entries);
             }
             match self.read(held, usize::MAX) {
@@ -333,11 +269,17 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let range = LogIndex(start)..LogIndex(end);
-        if let Some(entries) = self.recent(&range, READ_BYTES) {
+        if let Some(entries) = self.recent.lock().get(&range, READ_BYTES) {
             return Ok(entries);
         }
+        let now = TypeConfig::now();
+        let is_quick =
+            self.last_read.is_some_and(|(end, at)| end == start && now - at < CATCH_UP_WITHIN);
+        let max_bytes = if is_quick { CATCH_UP_BYTES } else { READ_BYTES };
         // All of it is wanted, so what is missing is an error here.
-        raft_entries(self.told(UNREADABLE, self.read(range, READ_BYTES))?)
+        let entries = self.told(UNREADABLE, self.read(range, max_bytes))?;
+        self.last_read = Some((start + entries.len() as u64, now));
+        raft_entries(entries)
     }
 }
 
@@ -384,12 +326,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let appended: Vec<_> = records
             .iter()
             .zip(&parts)
-            .map(|((id, (kind, _)), payload)| log::Entry {
+            .map(|((id, (kind, bytes)), payload)| log::Entry {
                 shard: self.shard,
                 term: id.term,
                 index: id.index,
                 kind: kind_in_log(*kind),
                 payload,
+                crc: bytes.crc(),
             })
             .collect();
         let first = records.first().map_or(LogIndex(0), |(id, _)| id.index);
@@ -402,7 +345,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         // They can be read as soon as this returns, durable or not.
         if self.log.is_immediate() {
-            let outcome = self.log.append_now(&appended);
+            let is_logged = logged > 0 && appended.is_empty();
+            let outcome = if is_logged { Ok(()) } else { self.log.append_now(&appended) };
             self.recent.lock().extend(entries);
             done(outcome);
         } else {
@@ -551,7 +495,7 @@ mod tests {
             let payloads = [
                 EntryPayload::Membership(membership.expect("sound")),
                 EntryPayload::Blank,
-                EntryPayload::Normal(Batch(Bytes::from_static(b"SET a 1"))),
+                EntryPayload::Normal(Batch(Summed::new("SET a 1"))),
             ];
             let entries: Vec<Entry> = (0..)
                 .zip(payloads)

@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 use super::consensus::Raft;
 use super::messages::Unreadable;
 use super::pacing::{self, Pace, Pacing};
+use super::positions::Positions;
 use super::quorum_check::QuorumCheck;
 use super::snapshot::send;
 use super::state_machine::{GroupSnapshot, SnapshotData};
@@ -59,6 +60,7 @@ pub struct Network {
     transport: SharedTransport,
     quorum: Arc<QuorumCheck>,
     pacing: Arc<Pacing>,
+    positions: Arc<Positions>,
     steady: Arc<Steady>,
     timeouts: Timeouts,
 }
@@ -71,10 +73,11 @@ impl Network {
         transport: SharedTransport,
         quorum: Arc<QuorumCheck>,
         pacing: Arc<Pacing>,
+        positions: Arc<Positions>,
         steady: Arc<Steady>,
         timeouts: Timeouts,
     ) -> Network {
-        Network { shard, transport, quorum, pacing, steady, timeouts }
+        Network { shard, transport, quorum, pacing, positions, steady, timeouts }
     }
 
     fn client(&self, to: NodeId, node: &BasicNode, class: Class) -> Peer {
@@ -90,6 +93,7 @@ impl Network {
             patience: self.timeouts.append().0,
             is_away: false,
             pacing: Arc::clone(&self.pacing),
+            positions: Arc::clone(&self.positions),
             steady: Arc::clone(&self.steady),
             pace: Arc::default(),
         }
@@ -120,6 +124,7 @@ pub struct Peer {
     class: Class,
     quorum: Arc<QuorumCheck>,
     pacing: Arc<Pacing>,
+    positions: Arc<Positions>,
     steady: Arc<Steady>,
     /// Heartbeats sent.
     beats: u64,
@@ -131,6 +136,14 @@ pub struct Peer {
     is_away: bool,
     /// Shared with the stream of its appends.
     pace: Arc<Mutex<Pace>>,
+}
+
+impl Drop for Peer {
+    fn drop(&mut self) {
+        if self.class == Class::Replication {
+            self.positions.forget(self.to);
+        }
+    }
 }
 
 impl Peer {
@@ -165,7 +178,7 @@ impl Peer {
         };
         let (last, is_full) =
             (append.entries.last().map(|entry| entry.id), pacing::is_full(&append));
-        let start = executor.now();
+        let (reached, start) = (last.or(append.prev), executor.now());
         // The answer that makes a majority is one that clients wait for; a later one is no reason to wake a thread.
         let reply = runtime::without_hurry(self.lead(Request::Append(append), deadline));
         // The thread that carries the call, and keeps its deadline, may be held up by a client.
@@ -173,8 +186,16 @@ impl Peer {
         let reply = runtime::within(2 * deadline, reply).await.unwrap_or(Err(late));
         let took = executor.now() - start;
         self.is_away = matches!(reply, Err(CallError::Unreachable { .. }));
-        let acknowledged =
-            last.filter(|_| matches!(reply, Ok(Reply::Append(AppendReply::Success))));
+        let has_succeeded = matches!(reply, Ok(Reply::Append(AppendReply::Success)));
+        match reached.filter(|_| has_succeeded) {
+            Some(reached) if self.positions.note_reached(self.to, reached.index) => {}
+            Some(_) => {
+                let why = "it is too far behind for the log, and needs the pool".to_owned();
+                return Err(failed(CallError::Unreachable { to: self.to, why }));
+            }
+            None => self.positions.forget(self.to),
+        }
+        let acknowledged = last.filter(|_| has_succeeded);
         let is_spare =
             acknowledged.is_some_and(|last| self.pacing.note_acknowledged(self.to, last, start));
         *self.pace.lock() = Pace { round_trip: took, is_spare: is_spare && !is_full };
@@ -447,7 +468,7 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use bytes::Bytes;
+    use cairn_protocol::checksum::Summed;
     use openraft::EntryPayload;
     use tokio::sync::mpsc;
 
@@ -460,7 +481,7 @@ mod tests {
         let id = |index| RaftLogId::new_term_index(1, index);
         let entry = |index| openraft::Entry {
             log_id: id(index),
-            payload: EntryPayload::Normal(Batch(Bytes::new())),
+            payload: EntryPayload::Normal(Batch(Summed::default())),
         };
         AppendEntriesRequest {
             vote: RaftVote::new_committed(1, NodeId(1)),

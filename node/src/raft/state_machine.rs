@@ -6,8 +6,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_engine::Engine;
+use cairn_protocol::checksum::Summed;
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::log::LogId;
 use cairn_store::{Head, Imported, StoreError};
@@ -73,7 +73,7 @@ pub async fn stand_by(group: &dyn Applier) {
 /// What an entry brings that is agreed on.
 pub enum Agreed {
     /// Operations, encoded (`cairn_protocol::op`).
-    Operations(Bytes),
+    Operations(Summed),
     /// Who is in the group, as the pool keeps it.
     Members(Vec<u8>),
     /// Nothing: a new leader's first entry.

@@ -4,6 +4,8 @@
 //! openraft would have accepted each of them: it has that leader's vote, and the entries follow the last that it logged.
 //! It must not vote before it knows them, so every election [pauses](Steady::pause) this path. If that ever failed, the
 //! log would [refuse the vote](Steady::note_vote).
+//!
+//! This path saves 12 % of the processor time of one client's SET on three nodes (ARCHITECTURE.md, "Special paths").
 
 use std::io;
 use std::sync::Arc;
@@ -76,7 +78,8 @@ impl Steady {
         let parts: Vec<_> = append.entries.iter().map(|entry| [&entry.payload[..]]).collect();
         let entries = append.entries.iter().zip(&parts).map(|(entry, payload)| {
             let LogId { term, index } = entry.id;
-            log::Entry { shard: self.shard, term, index, kind: log::EntryKind::Normal, payload }
+            let (kind, crc) = (log::EntryKind::Normal, entry.payload.crc());
+            log::Entry { shard: self.shard, term, index, kind, payload, crc }
         });
         // openraft's own attempt reports the error.
         self.log.append_now(&entries.collect::<Vec<_>>()).ok()?;
@@ -172,6 +175,7 @@ pub(super) fn extend(append: &mut AppendEntries, next: &AppendEntries) {
 
 #[cfg(test)]
 mod tests {
+    use cairn_protocol::checksum::Summed;
     use cairn_protocol::cluster::message::Entry;
     use cairn_protocol::ids::{LogIndex, NodeId, Term};
     use cairn_store::log::{LogKind, LogOptions};
@@ -188,7 +192,8 @@ mod tests {
     }
 
     fn append(index: u64) -> AppendEntries {
-        let entry = Entry { id: id(index), kind: EntryKind::Operations, payload: "ops".into() };
+        let entry =
+            Entry { id: id(index), kind: EntryKind::Operations, payload: Summed::new("ops") };
         let prev = Some(id(index - 1));
         AppendEntries { vote: vote(1), prev, commit: prev, entries: vec![entry] }
     }

@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use bytes::Bytes;
+use cairn_protocol::checksum::Summed;
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::log;
 use openraft::impls::leader_id_std::LeaderId;
@@ -33,7 +33,7 @@ pub struct TypeConfig;
 
 /// What an entry carries: a batch of operations, encoded (`cairn_protocol::op`).
 #[derive(Clone, PartialEq, Eq)]
-pub struct Batch(pub Bytes);
+pub struct Batch(pub Summed);
 
 impl fmt::Debug for Batch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

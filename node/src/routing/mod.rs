@@ -30,7 +30,7 @@ mod shards;
 pub mod staging;
 pub mod target;
 #[cfg(test)]
-mod three_replicas;
+mod tests;
 mod together;
 mod uses;
 

@@ -25,15 +25,14 @@ use super::client::ShardClient;
 use crate::ops::entropy;
 use crate::shard::batch::Batch;
 use crate::shard::replica::Replica;
-use crate::shard::room::RECORD_BYTES;
+use crate::shard::room::{PIECE_BYTES, RECORD_BYTES};
 
 /// Bytes of a write's arguments from which some are staged.
 const STAGE_FROM_BYTES: usize = 1 << 20;
-/// Bytes of one piece, and pieces proposed together.
-const PIECE_BYTES: usize = 1 << 20;
+/// Pieces that are proposed together.
 const PIECES_AT_ONCE: usize = 4;
-/// The same on a lone node in memory, which does all the work in the client's thread: its other clients wait for one
-/// piece, and a piece stays in the processor's cache from its first copy to its second. It fills whole chunks of the pool.
+/// A piece on a lone node in memory, which does all the work in the client's thread: its other clients wait for one
+/// piece, and that stays in the processor's cache from its first copy to its second.
 const PIECE_BYTES_IN_PLACE: usize = 15 * CHUNK_BYTES;
 /// Bytes of an operation beside its piece, at most.
 const HEAD_BYTES: usize = 64;

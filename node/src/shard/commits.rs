@@ -127,7 +127,12 @@ impl Commits {
 
     /// Ends the epoch and makes it durable.
     pub(crate) fn commit(&mut self) -> Result<(), StoreError> {
-        self.seal().map_or(Ok(()), |sealed| self.publish(sealed))
+        let Some(sealed) = self.seal() else {
+            // A slow member may have caught up since the last write.
+            self.replica.purge_unneeded();
+            return Ok(());
+        };
+        self.publish(sealed)
     }
 
     /// Ends an epoch of the pool that is committed here: of the one that took its place, if one did.

@@ -128,7 +128,7 @@ impl Entries<'_> {
         let (shard, term, index) = (self.shard, last.term, last.index.next());
         let (kind, payload) = (EntryKind::Normal, void.entry(0));
         let (tell, told) = mpsc::channel();
-        let entry = Entry { shard, term, index, kind, payload: &[&payload] };
+        let entry = Entry { shard, term, index, kind, payload: &[&payload], crc: None };
         self.log.append(&[entry], Box::new(move |outcome| drop(tell.send(outcome))));
         let appended = told.recv().map_err(|error| error.to_string())?;
         appended.map(|()| index).map_err(|error| error.to_string())

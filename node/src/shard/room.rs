@@ -12,12 +12,15 @@ use cairn_engine::{
 };
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags};
 use cairn_protocol::op::{EntryRef as Entry, OpRef, Ops, operations};
+use cairn_store::layout::pool::CHUNK_BYTES;
 use cairn_store::{Demand, RoomLeft, Spare, Store, Usage};
 
 use super::batch::{Batch, Submission};
 
 /// Bytes of operations that go into one record.
 pub const RECORD_BYTES: usize = 4 << 20;
+/// Bytes of one piece of what is staged. It fills whole chunks of the pool.
+pub const PIECE_BYTES: usize = (1_usize << 20).next_multiple_of(CHUNK_BYTES);
 /// The way to a stage, and the note of what hung below it.
 const STAGE_BYTES: u64 = 16 << 10;
 
@@ -151,16 +154,23 @@ fn deny_whole(writes: &[u8], denied: &mut Vec<u32>, is_full: bool) {
             end += 1;
             continue;
         }
-        let body = || operations(op.argv().get(1).unwrap_or_default()).flatten();
-        end += u32::try_from(body().count()).unwrap_or(u32::MAX - start);
-        let asks = || body().any(|part| part.command.spec().flags.contains(Flags::DENYOOM));
+        let count = operations(op.argv().get(1).unwrap_or_default()).flatten().count();
+        end += u32::try_from(count).unwrap_or(u32::MAX - start);
         let is_hit = denied.iter().any(|number| (start..end).contains(number));
-        if is_hit || is_full && asks() {
+        if is_hit || is_full && may_add(&op) {
             denied.retain(|number| !(start..end).contains(number));
             denied.extend(start..end);
         }
     }
     denied.sort_unstable();
+}
+
+/// Whether a command, or one of a transaction, may add data.
+pub(super) fn may_add(op: &OpRef<'_>) -> bool {
+    match op.argv().get(1).filter(|_| op.command == CommandId::InternalExec) {
+        Some(body) => operations(body).flatten().any(|part| may_add(&part)),
+        None => op.command.spec().flags.contains(Flags::DENYOOM),
+    }
 }
 
 /// Whether it is known at a glance that an entry does not take long.

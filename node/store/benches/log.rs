@@ -45,6 +45,7 @@ fn entries<'a>(from: u64, n: usize, payload: &'a [&'a [u8]]) -> Vec<Entry<'a>> {
         index: LogIndex(index),
         kind: EntryKind::Normal,
         payload,
+        crc: None,
     };
     (from..).take(n).map(entry).collect()
 }

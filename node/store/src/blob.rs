@@ -666,7 +666,12 @@ impl Writing {
         let len = HEADER + whole.len();
         let chunk = heap.make_sealed(kind::CHUNK, 0, whole.len() as u32, len)?;
         if is_long {
-            heap.mem.stream_body(chunk, whole, Alloc::block_bytes(len))?;
+            heap.mem.stream_body(
+                chunk,
+                whole,
+                Alloc::block_bytes(len),
+                heap.checksums.as_deref(),
+            )?;
         } else {
             heap.mem.store(chunk + HEADER as u64, whole)?;
             heap.seal(chunk, len)?;

@@ -267,6 +267,7 @@ fn append(log: &Log, from: u64, count: u64, len: usize) {
             index: LogIndex(index),
             kind: EntryKind::Normal,
             payload: &parts,
+            crc: None,
         })
         .collect();
     log.append(&entries, Box::new(|done| done.expect("appends")));

@@ -300,7 +300,7 @@ type LogResult<T> = std::result::Result<T, LogError>;
 fn append(log: &Log, index: u64) -> LogResult<()> {
     let payload = vec![index as u8; 100];
     let (term, index, kind) = (Term(1), LogIndex(index), EntryKind::Normal);
-    log.append_now(&[Entry { shard: SHARD, term, index, kind, payload: &[&payload] }])
+    log.append_now(&[Entry { shard: SHARD, term, index, kind, payload: &[&payload], crc: None }])
 }
 
 /// The files of a log of some segments, by name, made in `dir`, which is empty.

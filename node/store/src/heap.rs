@@ -9,6 +9,7 @@ use crate::layout::pool::{BIRTH_MASK, BLOCK_CRC, HEADER, OFFSET_BITS, OFFSET_MAS
 use crate::persist::Mem;
 use crate::resume::Resume;
 use crate::undo::Undo;
+use cairn_protocol::checksum::Checksums;
 use std::sync::Arc;
 
 /// Offset of a block in the pool file; 0 is none.
@@ -91,13 +92,26 @@ pub struct Heap {
     pub(crate) resume: Option<Resume>,
     /// The bytes that a trial in place has written over.
     pub(crate) undo: Undo,
+    /// The checksums of the entry that is being applied.
+    pub(crate) checksums: Option<Arc<Checksums>>,
 }
 
 impl Heap {
     /// Blocks of a pool in epoch `epoch`.
     pub(crate) fn new(mem: Arc<Mem>, alloc: Alloc, epoch: u64) -> Heap {
         let (kept, left, undo) = (Vec::new(), Vec::new(), Undo::default());
-        Heap { mem, alloc, epoch, keep_upto: 0, kept, shared_upto: 0, left, resume: None, undo }
+        Heap {
+            mem,
+            alloc,
+            epoch,
+            keep_upto: 0,
+            kept,
+            shared_upto: 0,
+            left,
+            resume: None,
+            undo,
+            checksums: None,
+        }
     }
 
     /// Makes a block of `len` bytes whose body is still to be written.

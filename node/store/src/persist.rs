@@ -10,6 +10,7 @@
 use crate::error::{Result, StoreError};
 use crate::layout::pool::{BIRTH_MASK, BLOCK_CRC, CLASS_BY_WORDS, CLASS_BYTES, HEADER};
 use crate::media::{Media, Medium, streaming};
+use cairn_protocol::checksum::{Checksums, update};
 use std::panic::Location;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -251,15 +252,21 @@ impl Mem {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the block leaves the pool.
-    pub(crate) fn stream_body(&self, offset: u64, body: &[u8], len: usize) -> Result<()> {
+    pub(crate) fn stream_body(
+        &self,
+        offset: u64,
+        body: &[u8],
+        len: usize,
+        known: Option<&Checksums>,
+    ) -> Result<()> {
         self.store_half(offset + BLOCK_CRC as u64, 0)?;
-        let mut crc =
-            crc32fast::Hasher::new_with_initial(crc_at(offset, self.bytes(offset, HEADER)?));
         let at = self.check(offset + HEADER as u64, body.len())?;
         // SAFETY: as for `store`.
-        unsafe { streaming::copy_summed(body, at, &mut crc) };
-        crc.update(&self.bytes(offset, len)?[HEADER + body.len()..]);
-        self.store_half(offset + BLOCK_CRC as u64, crc.finalize())
+        unsafe { streaming::copy(body, at) };
+        let block = self.bytes(offset, len)?;
+        let crc = crc_at(offset, &block[..HEADER]);
+        let crc = known.and_then(|it| it.update(crc, body)).unwrap_or_else(|| update(crc, body));
+        self.store_half(offset + BLOCK_CRC as u64, update(crc, &block[HEADER + body.len()..]))
     }
 
     /// Whether a block's CRC fits its bytes.
@@ -421,7 +428,5 @@ pub(crate) fn is_sound(offset: u64, block: &[u8]) -> bool {
 
 /// CRC of a block, begun with its place, so that a block written elsewhere does not pass.
 fn crc_at(offset: u64, block: &[u8]) -> u32 {
-    let mut crc = crc32fast::Hasher::new_with_initial(offset as u32);
-    crc.update(block);
-    crc.finalize()
+    update(offset as u32, block)
 }

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 
 use super::envelope::Kind;
+use crate::checksum::Summed;
 use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 
 /// A vote: which term, for whom, and whether a majority gave it theirs.
@@ -49,7 +50,7 @@ pub struct Entry {
     /// What it holds.
     pub kind: EntryKind,
     /// Its bytes, as the log keeps them.
-    pub payload: Bytes,
+    pub payload: Summed,
 }
 
 /// A node and where it is reached.

@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use super::envelope::{self, Envelope, EnvelopeError, HEAD_BYTES_MAX, Kind, PAYLOAD_BYTES_MAX};
 use super::message::*;
+use crate::checksum::{LONG_BYTES, Summed};
 use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 
 /// The longest text of a message: an address, a zone, a reason.
@@ -146,8 +147,7 @@ pub fn decode_request(envelope: &Envelope, body: Bytes) -> Result<Request, WireE
     if envelope.is_reply {
         return Err(unexpected(envelope));
     }
-    let (head, payload) = split_body(envelope, body)?;
-    Request::take_body(envelope, &head, payload)
+    Request::take_body(envelope, &body)
 }
 
 /// Reads the reply that came with `envelope` to a request of kind `asked`.
@@ -158,32 +158,22 @@ pub fn decode_reply(envelope: &Envelope, asked: Kind, body: Bytes) -> Result<Rep
     if !envelope.is_reply || envelope.kind != asked && envelope.kind != Kind::Refused {
         return Err(unexpected(envelope));
     }
-    let (head, payload) = split_body(envelope, body)?;
-    Reply::take_body(envelope, &head, payload)
+    Reply::take_body(envelope, &body)
 }
 
 fn unexpected(envelope: &Envelope) -> WireError {
     WireError::Unexpected { kind: envelope.kind, is_reply: envelope.is_reply }
 }
 
-/// Head and payload, once length and checksum hold.
-fn split_body(envelope: &Envelope, mut body: Bytes) -> Result<(Bytes, Bytes), WireError> {
-    if body.len() != envelope.body_len() {
-        let why = format!("{} bytes follow, {} were announced", body.len(), envelope.body_len());
-        return Err(WireError::Head { kind: envelope.kind, why });
-    }
-    if crc32fast::hash(&body) != envelope.body_crc {
-        return Err(EnvelopeError::BodyCrc.into());
-    }
-    let head = body.split_to(envelope.head_len as usize);
-    Ok((head, body))
+fn crc_of(head: &[u8], payload: &[Summed]) -> u32 {
+    payload.iter().fold(crc32fast::hash(head), |crc, piece| piece.update(crc))
 }
 
 /// A message being encoded: room for the envelope, then the head as it grows.
 struct Out {
     envelope: Envelope,
     bytes: Head,
-    payload: Vec<Bytes>,
+    payload: Vec<Summed>,
 }
 
 struct Head(Vec<u8>);
@@ -228,13 +218,10 @@ impl Out {
     fn finish(mut self) -> Result<Vec<Bytes>, WireError> {
         let kind = self.envelope.kind;
         let head = &self.bytes.0[envelope::BYTES..];
-        let mut crc = crc32fast::Hasher::new();
-        crc.update(head);
-        self.payload.iter().for_each(|piece| crc.update(piece));
-        let payload_len = self.payload.iter().map(Bytes::len).sum();
+        let payload_len = self.payload.iter().map(|piece| piece.len()).sum();
         self.envelope.head_len = checked_len(kind, "head", head.len(), HEAD_BYTES_MAX)?;
         self.envelope.payload_len = checked_len(kind, "payload", payload_len, PAYLOAD_BYTES_MAX)?;
-        self.envelope.body_crc = crc.finalize();
+        self.envelope.body_crc = crc_of(head, &self.payload);
         self.bytes.0[..envelope::BYTES].copy_from_slice(&self.envelope.encode());
         Ok(join_small(self.bytes.0, self.payload))
     }
@@ -246,7 +233,7 @@ fn checked_len(kind: Kind, part: &'static str, len: usize, limit: usize) -> Resu
 }
 
 /// The pieces to send: short ones joined to what stands before them.
-fn join_small(head: Vec<u8>, payload: Vec<Bytes>) -> Vec<Bytes> {
+fn join_small(head: Vec<u8>, payload: Vec<Summed>) -> Vec<Bytes> {
     let mut pieces = Vec::with_capacity(1 + payload.len().min(16));
     let mut open = head;
     for piece in payload {
@@ -256,7 +243,7 @@ fn join_small(head: Vec<u8>, payload: Vec<Bytes>) -> Vec<Bytes> {
             if !open.is_empty() {
                 pieces.push(Bytes::from(std::mem::take(&mut open)));
             }
-            pieces.push(piece);
+            pieces.push(piece.into_bytes());
         }
     }
     if !open.is_empty() {
@@ -265,8 +252,14 @@ fn join_small(head: Vec<u8>, payload: Vec<Bytes>) -> Vec<Bytes> {
     pieces
 }
 
-/// A body from its head and payload, both used up.
-fn take<T: Field>(envelope: &Envelope, head: &[u8], payload: Bytes) -> Result<T, WireError> {
+/// A body from all its bytes, if their length and checksum hold.
+fn take<T: Field>(envelope: &Envelope, bytes: &Bytes) -> Result<T, WireError> {
+    if bytes.len() != envelope.body_len() {
+        let why = format!("{} bytes follow, {} were announced", bytes.len(), envelope.body_len());
+        return Err(WireError::Head { kind: envelope.kind, why });
+    }
+    let head = &bytes[..envelope.head_len as usize];
+    let payload = bytes.slice(head.len()..);
     let mut decoder = DecoderImpl::new(SliceReader::new(head), CODEC, payload);
     let body = T::take(&mut decoder).and_then(|body| {
         if decoder.reader().peek_read(1).is_some() {
@@ -277,6 +270,18 @@ fn take<T: Field>(envelope: &Envelope, head: &[u8], payload: Bytes) -> Result<T,
         }
         Ok(body)
     });
+    let crc = match &body {
+        // Long entries were summed as they were taken.
+        Ok(body) if bytes.len() >= LONG_BYTES => {
+            let mut payload = Vec::new();
+            body.gather(&mut payload);
+            crc_of(head, &payload)
+        }
+        _ => crc32fast::hash(bytes),
+    };
+    if crc != envelope.body_crc {
+        return Err(EnvelopeError::BodyCrc.into());
+    }
     body.map_err(|e| WireError::Head { kind: envelope.kind, why: format!("{e:?}") })
 }
 
@@ -285,7 +290,7 @@ trait Field: Sized {
     fn put<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError>;
     fn take<D: Decoder<Context = Bytes>>(from: &mut D) -> Result<Self, DecodeError>;
     /// Adds the payload, in the order in which [`Field::take`] takes it.
-    fn gather(&self, _: &mut Vec<Bytes>) {}
+    fn gather(&self, _: &mut Vec<Summed>) {}
 }
 
 macro_rules! primitives {
@@ -325,7 +330,7 @@ macro_rules! record {
                 $(let $field = Field::take(_from)?;)*
                 Ok($ty { $($field),* })
             }
-            fn gather(&self, _payload: &mut Vec<Bytes>) {
+            fn gather(&self, _payload: &mut Vec<Summed>) {
                 $(self.$field.gather(_payload);)*
             }
         })+
@@ -358,7 +363,7 @@ macro_rules! choice {
                     _ => Err(DecodeError::Other(concat!("no such ", stringify!($ty)))),
                 }
             }
-            fn gather(&self, _payload: &mut Vec<Bytes>) {
+            fn gather(&self, _payload: &mut Vec<Summed>) {
                 #[allow(unused_variables)] // Most variants have no payload.
                 match self {
                     $(Self::$variant $(($one))? $({ $($field),+ })? => {
@@ -384,7 +389,7 @@ impl<T: Field> Field for Option<T> {
         if bool::decode(from)? { T::take(from).map(Some) } else { Ok(None) }
     }
 
-    fn gather(&self, payload: &mut Vec<Bytes>) {
+    fn gather(&self, payload: &mut Vec<Summed>) {
         self.iter().for_each(|value| value.gather(payload));
     }
 }
@@ -408,7 +413,7 @@ impl<T: Field> Field for Vec<T> {
         Ok(list)
     }
 
-    fn gather(&self, payload: &mut Vec<Bytes>) {
+    fn gather(&self, payload: &mut Vec<Summed>) {
         self.iter().for_each(|value| value.gather(payload));
     }
 }
@@ -452,7 +457,22 @@ impl Field for Bytes {
         Ok(rest.split_to(len))
     }
 
-    fn gather(&self, payload: &mut Vec<Bytes>) {
+    fn gather(&self, payload: &mut Vec<Summed>) {
+        payload.push(Summed::on_demand(self.clone()));
+    }
+}
+
+/// Payload, as [`Bytes`].
+impl Field for Summed {
+    fn put<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
+        (self.len() as u64).encode(to)
+    }
+
+    fn take<D: Decoder<Context = Bytes>>(from: &mut D) -> Result<Self, DecodeError> {
+        <Bytes as Field>::take(from).map(Summed::new)
+    }
+
+    fn gather(&self, payload: &mut Vec<Summed>) {
         payload.push(self.clone());
     }
 }
@@ -537,13 +557,9 @@ macro_rules! bodies {
             }
 
             #[allow(unreachable_patterns)] // Replies have every kind, requests all but one.
-            fn take_body(
-                envelope: &Envelope,
-                head: &[u8],
-                payload: Bytes,
-            ) -> Result<Self, WireError> {
+            fn take_body(envelope: &Envelope, bytes: &Bytes) -> Result<Self, WireError> {
                 match envelope.kind {
-                    $(Kind::$variant => take(envelope, head, payload).map(Self::$variant),)+
+                    $(Kind::$variant => take(envelope, bytes).map(Self::$variant),)+
                     _ => Err(unexpected(envelope)),
                 }
             }

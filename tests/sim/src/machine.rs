@@ -1,7 +1,7 @@
 //! A node's machine: a disk for its log, memory for its pools, a clock, and the power that may
 //! fail at any moment, also in the midst of a write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -78,6 +78,8 @@ pub struct Machine {
     bug: Option<Bug>,
     hardware: Mutex<Hardware>,
     left: Mutex<Option<Left>>,
+    /// The shards whose pools were removed at some time.
+    given_up: Mutex<BTreeSet<ShardId>>,
     powered: AtomicBool,
     /// How often a node was started on it.
     starts: AtomicU64,
@@ -139,6 +141,7 @@ impl Machine {
             bug,
             hardware: Mutex::new(hardware),
             left: Mutex::default(),
+            given_up: Mutex::default(),
             powered: AtomicBool::new(false),
             starts: AtomicU64::new(0),
             installs: AtomicU64::new(0),
@@ -342,6 +345,12 @@ impl Machine {
     /// Deletes the files of a replica.
     pub fn remove_pool(&self, shard: ShardId) {
         self.hardware.lock().pools.remove(&shard);
+        self.given_up.lock().insert(shard);
+    }
+
+    /// Whether it had a replica of the shard, and has none now.
+    pub fn has_given_up(&self, shard: ShardId) -> bool {
+        self.given_up.lock().contains(&shard) && !self.hardware.lock().pools.contains_key(&shard)
     }
 
     /// Looks through the pools, which no node has open.

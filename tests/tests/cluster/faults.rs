@@ -6,6 +6,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_needs::needs;
+use cairn_tests::cluster::insist;
+use cairn_tests::node::NodeOptions;
+use cairn_tests::process::eventually;
 use cairn_tests::rig::scene::{Scene, Setup};
 use cairn_tests::rig::switch::Link;
 use cairn_tests::rng::seeds;
@@ -19,10 +22,36 @@ fn turn() -> MutexGuard<'static, ()> {
 
 /// Three nodes, and the seed that chance follows from.
 fn three_nodes() -> (Scene, u64) {
+    three_nodes_with(|_, options| options)
+}
+
+fn three_nodes_with(adapt: fn(usize, NodeOptions) -> NodeOptions) -> (Scene, u64) {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
     let setup = Setup { seed, nodes: 3, spare: 0, medium: Medium::Memory, disk_mib: None };
-    (Scene::start(&setup, |_, options| options).expect("a cluster"), seed)
+    (Scene::start(&setup, adapt).expect("a cluster"), seed)
+}
+
+#[needs(namespaces)]
+#[test]
+fn writes_that_a_full_cluster_refuses_are_never_seen() {
+    let _turn = turn();
+    let (scene, seed) = three_nodes();
+    insist(scene.address(scene.leader()), &["SET", "long", &"v".repeat(20_000_000)]);
+    let limit = |limit| {
+        for at in scene.up() {
+            insist(scene.address(at), &["CONFIG", "SET", "maxmemory", limit]);
+        }
+    };
+    limit("16mb");
+    // One write in twelve is a transaction.
+    let nodes = || scene.cluster.nodes.iter().flatten();
+    let refused = || nodes().map(|node| node.number("total_error_replies")).sum::<u64>();
+    assert!(eventually(Duration::from_secs(60), || refused() > 600), "seed {seed}: it is not full");
+    limit("64mb");
+    let report = scene.judge().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    let has_refused = report.errors.iter().any(|error| error.starts_with("in EXEC: OOM"));
+    assert!(has_refused, "seed {seed}: no transaction met the limit: {report:?}");
 }
 
 #[needs(namespaces)]
@@ -77,4 +106,24 @@ fn a_cluster_stays_linearizable_when_its_leader_is_killed_cut_off_and_paused() {
     // Elections take half a second; the machine that runs this may be busy.
     let longest = report.gaps.iter().max().expect("two were measured");
     assert!(*longest < Duration::from_secs(10), "seed {seed}: no writes for {longest:?}");
+}
+
+// Promise: failures.md#a-member-that-was-away
+#[needs(namespaces)]
+#[test]
+fn a_follower_that_is_always_too_slow_does_not_fill_its_leaders_log() {
+    let _turn = turn();
+    let (mut scene, seed) =
+        three_nodes_with(|_, options| options.set("log-keep", "1mb").set("epoch-ms", "50"));
+    let (leader, slow) = (scene.leader(), scene.follower());
+    scene.switch.set(leader, slow, Link { bytes_per_ms: 4000, ..Link::default() });
+    let (value, mut most_bytes) = ("v".repeat(250_000), 0);
+    for _ in 0..600 {
+        insist(scene.address(leader), &["SET", "long", &value]);
+        most_bytes = most_bytes.max(scene.cluster.node(leader).number("log_held_bytes"));
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    println!("the log held {most_bytes} bytes");
+    assert!(most_bytes < 120_000_000, "seed {seed}: of 150 MB the log held {most_bytes} bytes");
+    scene.judge().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
 }

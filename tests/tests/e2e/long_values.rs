@@ -5,6 +5,7 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use cairn_tests::generate::long_value as value;
 use cairn_tests::node::{Node, NodeOptions, lone_node};
 use cairn_tests::process;
 use cairn_tests::resp::{Conn, push_request};
@@ -17,13 +18,6 @@ const MIB: usize = 1 << 20;
 fn set(conn: &mut Conn, key: &str, value: &[u8]) {
     let reply = conn.call(&[b"SET", key.as_bytes(), value]).expect("a reply");
     assert_eq!(reply.text(), "OK");
-}
-
-/// Bytes that show which generation of a value they belong to, and where in it they stand.
-fn value(generation: u8, len: usize) -> Vec<u8> {
-    let word = |at: usize| (at as u64 / 8) << 8 | u64::from(generation);
-    let words = (0..len.next_multiple_of(8)).step_by(8).flat_map(|at| word(at).to_le_bytes());
-    words.take(len).collect()
 }
 
 /// Asks for a key and takes nothing of the reply yet.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_protocol::WireError;
+use cairn_protocol::checksum::Checksums;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{Epoch, LogIndex, Term};
 use cairn_protocol::op::OpRef;
@@ -131,6 +132,12 @@ impl Engine {
         // The limit may be about to change.
         self.room.forget();
         &mut self.store
+    }
+
+    /// As [`Store::set_checksums`].
+    #[inline]
+    pub fn set_checksums(&mut self, checksums: Option<Arc<Checksums>>) {
+        self.store.set_checksums(checksums);
     }
 
     /// The store, for what changes it beside a client's operation.

@@ -25,6 +25,11 @@ const CATCH_UP: Duration = Duration::from_secs(30);
 /// is.
 const KEEP_TIMES: u64 = 8;
 
+/// The most that the log keeps for one member. A pool costs less than more entries would.
+pub fn kept_bytes_max(pool_bytes: u64, keep_bytes: u64) -> u64 {
+    pool_bytes.max(keep_bytes.saturating_mul(KEEP_TIMES))
+}
+
 /// What is kept, and for whom.
 pub struct Offers {
     state: Mutex<State>,
@@ -100,7 +105,7 @@ impl Offers {
             return Arc::clone(offer);
         }
         let export = export();
-        let may_take = export.head().pool_bytes().max(keep_bytes.saturating_mul(KEEP_TIMES));
+        let may_take = kept_bytes_max(export.head().pool_bytes(), keep_bytes);
         let kept = Kept {
             behind: export.head().applied().1,
             from_bytes: applied_bytes,

@@ -49,7 +49,8 @@ impl<'a> Left<'a> {
 }
 
 impl Batch {
-    /// Applies the batch, but for what is `done`; its operations are the next ones of the entry.
+    /// Applies the batch, but for what is `done`; its operations are the next ones of the entry. Its writes are read
+    /// from their `copy`, if there is one.
     ///
     /// A read that takes long, or comes after many bytes of replies, is left to
     /// [`Batch::take_deferred`], on the root of this moment.
@@ -62,11 +63,13 @@ impl Batch {
         turn: &mut WriteGuard<'_>,
         applying: &mut Applying,
         done: &mut Done,
+        copy: Option<&[u8]>,
     ) -> Result<(), Unapplied> {
+        debug_assert!(copy.is_none_or(|copy| copy == self.writes));
         turn.engine().watches().set_origin(self.origin);
         // The steps borrow their bytes while the rest of the batch changes.
         let bytes = [&mut self.writes, &mut self.reads, &mut self.raw].map(std::mem::take);
-        let left = Left { writes: &bytes[0], reads: &bytes[1], raw: &bytes[2] };
+        let left = Left { writes: copy.unwrap_or(&bytes[0]), reads: &bytes[1], raw: &bytes[2] };
         let applied = self.apply_steps(turn, applying, done, left);
         [self.writes, self.reads, self.raw] = bytes;
         turn.engine().watches().set_origin(0);

@@ -5,15 +5,15 @@
 use std::time::Duration;
 
 use cairn_engine::{Allowance, Engine, FOURTH_ENGINE, Risk, can_be_tried};
+use cairn_protocol::command::CommandId;
 use cairn_protocol::command::spec::Space;
-use cairn_protocol::command::{CommandId, Flags};
 use cairn_protocol::fuel::{self, Bound, CutOff};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::{WireError, database};
 
 use super::{Batch, Source, Step};
 use crate::ops::clock;
-use crate::shard::room::leaves;
+use crate::shard::room::{leaves, may_add};
 
 /// Commands of one turn.
 const TURN_STEPS: usize = 256;
@@ -153,20 +153,21 @@ impl Batch {
 
     /// Has all its writes refused.
     pub(crate) fn shut_out(&mut self) {
-        let own = self.steps_that_write().filter(|(_, op)| tenant_of(op) == self.tenant());
-        for step in own.map(|(behind, _)| behind - 1).collect::<Vec<_>>() {
-            self.trial.cut_off(step, SHUT_OUT);
-        }
+        self.refuse_writes(&SHUT_OUT, |_| true);
     }
 
     /// Has its writes refused that may add data. Scripts find that out by themselves.
     pub(crate) fn bar_growth(&mut self) {
-        let barred =
-            self.steps_that_write().filter(|(_, op)| tenant_of(op) == self.tenant() && may_add(op));
-        for step in barred.map(|(behind, _)| behind - 1).collect::<Vec<_>>() {
-            self.trial.cut_off(step, ABOVE_SHARE);
-        }
+        self.refuse_writes(&ABOVE_SHARE, may_add);
         self.tenant.iter_mut().for_each(|it| it.is_above_share = true);
+    }
+
+    fn refuse_writes(&mut self, refusal: &WireError, is_refused: fn(&OpRef<'_>) -> bool) {
+        let own = self.steps_that_write().filter(|(_, op)| tenant_of(op) == self.tenant());
+        let refused = own.filter(|(_, op)| is_refused(op));
+        for step in refused.map(|(behind, _)| behind - 1).collect::<Vec<_>>() {
+            self.trial.cut_off(step, refusal.clone());
+        }
     }
 
     /// The refusal of a script's writes that may add data.
@@ -237,13 +238,6 @@ fn tenant_of(op: &OpRef<'_>) -> Option<u64> {
         CommandId::InternalExec => tenant_in(op.argv().get(1)?),
         CommandId::InternalAs => database::tenant(op.db),
         command => database::tenant(op.db).filter(|_| !command.spec().is_internal()),
-    }
-}
-
-fn may_add(op: &OpRef<'_>) -> bool {
-    match op.argv().get(1).filter(|_| op.command == CommandId::InternalExec) {
-        Some(body) => operations(body).flatten().any(|part| may_add(&part)),
-        None => op.command.spec().flags.contains(Flags::DENYOOM),
     }
 }
 

@@ -1,9 +1,11 @@
 //! Entries between proposing and applying.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_engine::{ENGINE_VERSION_USUAL, Staged};
+use cairn_protocol::checksum::Summed;
 use cairn_protocol::ids::Term;
 use cairn_protocol::op::EntryHeader;
 use cairn_store::Demand;
@@ -31,6 +33,21 @@ pub(super) struct InFlight {
     pub(super) staged: Option<Staged>,
     /// Keys are evicted for what it adds, so the shard's limit refuses nothing of it.
     pub(super) evicts_behind: bool,
+    pub(super) long_values: Option<Box<LongValues>>,
+}
+
+/// The bytes of an entry with long values. Its batches are applied from there, where the checksums are known.
+#[derive(Debug)]
+pub(super) struct LongValues {
+    pub(super) payload: Summed,
+    /// The place of each submission's writes, unless they are staged or mixed with hand-overs.
+    pub(super) writes: Vec<Option<Range<usize>>>,
+}
+
+impl LongValues {
+    pub(super) fn writes_of(&self, submission: usize) -> Option<&[u8]> {
+        self.writes.get(submission)?.clone().map(|range| &self.payload[range])
+    }
 }
 
 impl InFlight {
@@ -50,6 +67,7 @@ impl InFlight {
             may_take_long,
             staged,
             evicts_behind,
+            long_values: None,
         }
     }
 

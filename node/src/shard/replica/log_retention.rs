@@ -1,5 +1,5 @@
-//! Which entries the log keeps though the pool has them: those that members will need who were away, or are
-//! being sent the pool.
+//! Which entries the log keeps though the pool has them: those that members will need who were away, are slow,
+//! or are being sent the pool.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,8 +10,9 @@ use cairn_store::Export;
 use cairn_store::log::{Log, LogError, LogId};
 use parking_lot::Mutex;
 
+use crate::raft::positions::Positions;
 use crate::raft::runtime::Executor;
-use crate::raft::snapshot::offer::{Offer, Offers};
+use crate::raft::snapshot::offer::{Offer, Offers, kept_bytes_max};
 
 /// Into pieces of that many bytes what earlier runs have left is divided: it goes piece by piece.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -23,11 +24,14 @@ pub(super) struct LogRetention {
     /// What will be purged once so many more bytes of entries have come: the bytes that there were up to it,
     /// those counted that the log held at the start.
     marks: Mutex<VecDeque<(LogId, u64)>>,
+    /// The pool needs no entry up to this one.
+    committed: Mutex<Option<LogIndex>>,
     /// Bytes that the log held at the start.
     held_bytes: AtomicU64,
     keep_bytes: AtomicU64,
     /// The pool that is on its way to members, and which entries they will need behind it.
     pub(super) offers: Offers,
+    pub(super) positions: Arc<Positions>,
 }
 
 impl LogRetention {
@@ -38,6 +42,8 @@ impl LogRetention {
             held_bytes: AtomicU64::new(0),
             keep_bytes: AtomicU64::new(0),
             offers: Offers::new(executor),
+            positions: Arc::default(),
+            committed: Mutex::default(),
         }
     }
 
@@ -75,26 +81,42 @@ impl LogRetention {
         self.offers.offer(applied_bytes, self.keep_bytes.load(Ordering::Relaxed), export)
     }
 
-    /// Takes note that the pool has no more need of the entries up to `upto`; says whether more may be
-    /// purged now than before. On a medium that is full nothing is kept for members that were away: they get the pool.
-    pub(super) fn note_committed(&self, upto: LogId, applied_bytes: u64, is_full: bool) -> bool {
-        let keep_bytes = if is_full { 0 } else { self.keep_bytes.load(Ordering::Relaxed) };
+    /// Takes note that the pool has no more need of the entries up to `upto`.
+    pub(super) fn note_committed(&self, upto: LogId, applied_bytes: u64) {
+        self.marks
+            .lock()
+            .push_back((upto, self.held_bytes.load(Ordering::Relaxed) + applied_bytes));
+        *self.committed.lock() = Some(upto.index);
+    }
+
+    /// The entry up to which the log may be purged, if that is a later one than before. On a medium that is full
+    /// nothing is kept for members that were away: they get the pool.
+    pub(super) fn advance(
+        &self,
+        applied_bytes: u64,
+        pool_bytes: u64,
+        is_full: bool,
+    ) -> Option<LogId> {
+        let committed = (*self.committed.lock())?;
+        let keep_bytes = self.keep_bytes.load(Ordering::Relaxed);
+        let (for_absent_bytes, for_slow_bytes) = match is_full {
+            true => (0, keep_bytes),
+            false => (keep_bytes, kept_bytes_max(pool_bytes, keep_bytes)),
+        };
         let come_bytes = self.held_bytes.load(Ordering::Relaxed) + applied_bytes;
-        let mut marks = self.marks.lock();
-        marks.push_back((upto, come_bytes));
-        let mut purge = None;
-        let needed = self.offers.behind(applied_bytes);
+        let (needed, slowest) = (self.offers.behind(applied_bytes), self.positions.slowest());
         let may_go = |(mark, at): &(LogId, u64)| {
-            at + keep_bytes <= come_bytes
-                && mark.index <= upto.index
+            let is_lacked = slowest.is_some_and(|slowest| slowest < mark.index);
+            at.saturating_add(if is_lacked { for_slow_bytes } else { for_absent_bytes })
+                <= come_bytes
+                && mark.index <= committed
                 && needed.is_none_or(|needed| mark.index <= needed)
         };
-        while marks.front().is_some_and(may_go) {
-            purge = marks.pop_front();
-        }
-        let Some((upto, _)) = purge else { return false };
+        let mut marks = self.marks.lock();
+        let (upto, _) = std::iter::from_fn(|| marks.pop_front_if(|mark| may_go(mark))).last()?;
         *self.purge_upto.lock() = Some(upto);
-        true
+        self.positions.note_purged(upto.index);
+        Some(upto)
     }
 }
 
@@ -124,10 +146,13 @@ mod tests {
                 index: id.index,
                 kind: EntryKind::Normal,
                 payload: &[&payload],
+                crc: None,
             };
             log.append_now(&[entry]).expect("there is room");
-            if retention.note_committed(id, number * payload.len() as u64, false) {
-                log.purge(SHARD, retention.purge_upto().expect("it was said")).expect("purges");
+            let applied_bytes = number * payload.len() as u64;
+            retention.note_committed(id, applied_bytes);
+            if let Some(upto) = retention.advance(applied_bytes, 0, false) {
+                log.purge(SHARD, upto).expect("purges");
             }
         }
         (last + count, log.usage().held_bytes)

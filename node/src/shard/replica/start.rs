@@ -159,7 +159,9 @@ impl Replica {
             // It is set here alone.
             let _ = replica.transport.set(Arc::clone(&transport));
             let (quorum, pacing) = (Arc::clone(&replica.quorum), Arc::clone(&replica.pacing));
-            let network = Network::new(shard, transport, quorum, pacing, log.steady(), timeouts);
+            let positions = Arc::clone(&replica.retention.positions);
+            let network =
+                Network::new(shard, transport, quorum, pacing, positions, log.steady(), timeouts);
             let machine = StateMachine::new(weak);
             let consensus = Consensus::start(node, timeouts, network, log, machine).await?;
             let [votes_alone, is_only] = consensus.is_by_itself(node).await;

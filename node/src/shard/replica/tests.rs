@@ -6,6 +6,7 @@ use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use cairn_engine::{ENGINE_VERSION, Eviction, EvictionPolicy, Piece};
+use cairn_protocol::checksum::Summed;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{EntryHeader, encode_entry_header, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -114,17 +115,8 @@ fn an_entry_that_fails_half_way_leaves_nobody_waiting() {
     unreadable.batch().push_exec(b"no operations", &[], false);
     unreadable.start();
     let submissions = vec![set(b"a"), unreadable, set(b"b")];
-    let entry = InFlight {
-        now_ms: 1_700_000_000_000,
-        engine_version: ENGINE_VERSION,
-        seed: 1,
-        submissions: submissions.clone(),
-        foreseen: Default::default(),
-        may_take_long: false,
-        staged: None,
-        evicts_behind: false,
-        term: Term(1),
-    };
+    let entry = InFlight::new(1_700_000_000_000, 1, submissions.clone());
+    let entry = InFlight { engine_version: ENGINE_VERSION, term: Term(1), ..entry };
     let id = LogId::new(Term(1), LogIndex(group.applied().0 + 1));
     let applying = applying::begin_entry(&group, id, &entry.header(3)).expect("of this build");
     let mut run = applying::Run::new(applying, applying::Source::own(entry));
@@ -193,18 +185,7 @@ fn what_others_may_take_on_their_way_is_waited_for_and_denies_nothing() {
     let group = group(dir.path());
     const SEED: u64 = 77;
     let foreseen = Foreseen { demand: Demand::of_any_size(1 << 40), ..Foreseen::default() };
-    let (now_ms, submissions) = (0, Vec::new());
-    let ahead = InFlight {
-        now_ms,
-        engine_version: ENGINE_VERSION,
-        seed: SEED,
-        submissions,
-        foreseen,
-        may_take_long: false,
-        staged: None,
-        evicts_behind: false,
-        term: Term(1),
-    };
+    let ahead = InFlight { foreseen, term: Term(1), ..InFlight::new(0, SEED, Vec::new()) };
     group.in_flight.lock().push_back(ahead);
     let submission = set(b"key", b"value");
     group.submit(&submission);
@@ -339,7 +320,7 @@ fn pieces_that_are_staged_at_once_are_in_the_log_as_any_others() {
     assert_eq!(entries.len(), 3);
     for entry in entries {
         let (id, payload) = (LogId::new(entry.term, entry.index), entry.payload.to_vec());
-        let applied = other.apply(id, Agreed::Operations(payload.into())).expect("applies");
+        let applied = other.apply(id, Agreed::Operations(Summed::new(payload))).expect("applies");
         assert!(applied.is_none(), "nothing is left to do aside");
     }
     for replica in [own, other] {

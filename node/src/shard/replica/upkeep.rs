@@ -223,10 +223,18 @@ impl Replica {
             // An error of the log is told to whoever appends next.
             let _ = self.log.relocate(RELOCATED_BYTES);
         }
+        self.retention.note_committed(upto, self.pace.applied_bytes());
+        self.purge_unneeded();
+    }
+
+    /// Has those entries purged that neither the pool nor a member needs any more.
+    pub(crate) fn purge_unneeded(&self) {
         let is_full = self.is_medium_full() || self.log.refusal().is_some();
-        if !self.retention.note_committed(upto, self.pace.applied_bytes(), is_full) {
+        let pool_bytes = self.read().store().usage().extents_bytes;
+        let Some(upto) = self.retention.advance(self.pace.applied_bytes(), pool_bytes, is_full)
+        else {
             return;
-        }
+        };
         if let Some(alone) = self.alone.get() {
             alone.purge(upto);
         } else if let Some(consensus) = self.consensus.get() {

@@ -1,4 +1,5 @@
 use super::*;
+use cairn_protocol::checksum::Summed;
 use cairn_protocol::cluster::message::{
     AppendEntries, AppendReply, Entry, EntryKind, Introduce, LogId, Member, ReadIndex,
     ReadIndexRequest, Vote,
@@ -76,7 +77,7 @@ async fn entries_arrive_as_they_were_sent() {
         .map(|(i, len)| Entry {
             id: log_id(i as u64 + 1),
             kind: EntryKind::Operations,
-            payload: Bytes::from(vec![i as u8; *len]),
+            payload: Summed::new(vec![i as u8; *len]),
         })
         .collect();
     let append = AppendEntries { vote: Vote::default(), prev: None, commit: None, entries };

@@ -3,6 +3,8 @@
 //! By the lane such a call would go from thread to thread and back, and each of these steps takes longer than a short
 //! message does. A shortcut has no class, so its peer only answers on it. It is used only while the link for
 //! replication has a trunk, and that trunk is used whenever there is no shortcut.
+//!
+//! This path saves 13 % of the processor time of a SET on three nodes (ARCHITECTURE.md, "Special paths").
 
 use std::cell::Cell;
 use std::net::SocketAddr;

@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 
+use cairn_protocol::checksum::Summed;
 use cairn_protocol::cluster::message::{
     AppendEntries, AppendReply, Beat, BeatAnswer, Entry, EntryKind, Forward, ForwardKind,
     Forwarded, Heartbeat, HeartbeatReply, Introduce, LogId, Member, ReadIndex, ReadIndexRequest,
@@ -268,7 +269,7 @@ fn payload_arrives_as_it_was_sent_whatever_its_length() {
 #[test]
 fn the_handler_is_told_who_asks_by_the_certificate() {
     let (a, _b) = pair();
-    let entry = Entry { id: log_id(1), kind: EntryKind::Blank, payload: Bytes::new() };
+    let entry = Entry { id: log_id(1), kind: EntryKind::Blank, payload: Summed::default() };
     let append =
         AppendEntries { vote: Vote::default(), prev: None, commit: None, entries: vec![entry] };
     let reply = wait(a.call(Call { request: Request::Append(append), ..ask() }));

@@ -97,6 +97,7 @@ impl Store {
     ) -> Result<()> {
         let record = Record::read(&self.heap.mem, at)?;
         let (len, cell) = (record.len(), Cell { at: record.fields_at() });
+        self.recycle_for_chunks(record.value().len());
         let done = fill(&mut self.heap, &Writing { cell });
         self.heap.seal(at, len)?;
         if done.is_err() {

@@ -4,6 +4,8 @@ use super::{Db, Key, Store};
 use crate::blob::{self, Body, Encoding, Meta, Record, Value, Writing};
 use crate::error::Result;
 use crate::heap::{Cell, Offset};
+use cairn_protocol::checksum::Checksums;
+use std::sync::Arc;
 
 impl Store {
     /// Appends to a value that is there; returns its new length. Only its last chunk is written
@@ -36,6 +38,11 @@ impl Store {
         bytes: &[u8],
     ) -> Result<u64> {
         self.within(db, |store| store.write_at_within(db, key, encoding, offset, bytes))
+    }
+
+    /// Has long values take their checksums from these. The caller sets None before it lets go of their bytes.
+    pub fn set_checksums(&mut self, checksums: Option<Arc<Checksums>>) {
+        self.heap.checksums = checksums;
     }
 
     fn write_at_within(
@@ -102,6 +109,7 @@ impl Store {
         offset: u64,
         bytes: &[u8],
     ) -> Result<()> {
+        self.recycle_for_chunks(bytes.len() as u64);
         let body = Body::Chunks { tree, len };
         let at = self.write_blob(key, meta, &body)?;
         let record = Record::read(&self.heap.mem, at)?;

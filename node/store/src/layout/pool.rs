@@ -588,6 +588,7 @@ pub mod blob {
 
 /// Chunk of a long value: a header and up to this many bytes; its count says how many are there.
 pub const CHUNK_BYTES: usize = BLOCK_MAX - HEADER;
+const _: () = assert!(CHUNK_BYTES == cairn_protocol::checksum::CHUNK_BYTES);
 
 /// B+tree: nodes of 512 bytes, entries of K key words and V value words; an inner entry is the
 /// smallest key below a child, the child's offset and the number of leaf entries below it.

@@ -8,27 +8,25 @@ use std::sync::Arc;
 
 use parking_lot::MutexGuard;
 
-use super::state::{Chunk, Position, State, crc_of, write, write_ahead};
+use super::state::{Chunk, Position, State, write, write_ahead};
 use super::{Entry, Inner, LogError, LogKind, Result};
 
 type Locked<'a> = MutexGuard<'a, State>;
 
 impl Inner {
     pub(super) fn append_now(&self, entries: &[Entry<'_>]) -> Result<()> {
-        let sum = |entry: &Entry<'_>| (!self.goes_ahead(entry)).then(|| crc_of(entry.payload));
         // One entry is the usual case, and allocates nothing.
-        let first = entries.first().map(sum);
-        let others: Vec<_> = entries.iter().skip(1).map(sum).collect();
+        let first = entries.first().map(Entry::payload_crc);
+        let others: Vec<_> = entries.iter().skip(1).map(Entry::payload_crc).collect();
         let mut state = self.state.lock();
         state.admit(entries)?;
         for ((at, entry), crc) in entries.iter().enumerate().zip(first.into_iter().chain(others)) {
-            match crc {
-                Some(crc) => state.append(entry, crc),
-                None => {
-                    self.append_ahead(&mut state, entry)?;
-                    // The lock was released.
-                    state.admit(&entries[at + 1..])?;
-                }
+            if self.goes_ahead(entry) {
+                self.append_ahead(&mut state, entry, crc)?;
+                // The lock was released.
+                state.admit(&entries[at + 1..])?;
+            } else {
+                state.append(entry, crc);
             }
         }
         self.drain(&mut state)
@@ -41,15 +39,15 @@ impl Inner {
             && entry.payload_len() as u64 >= (self.spares.segment_bytes / 512).max(128)
     }
 
-    fn append_ahead(&self, state: &mut Locked<'_>, entry: &Entry<'_>) -> Result<()> {
-        let (segment, offset) = state.reserve(entry);
+    fn append_ahead(&self, state: &mut Locked<'_>, entry: &Entry<'_>, crc: u32) -> Result<()> {
+        let (segment, offset) = state.reserve(entry, crc);
         // The segment has a file once its opening is written.
         self.write_upto(state, (segment.seq, 1))?;
-        let crc = MutexGuard::unlocked(state, || write_ahead(&segment, offset, entry.payload));
-        let crc = crc.map_err(|e| self.end(state, e))?;
+        let written = MutexGuard::unlocked(state, || write_ahead(&segment, offset, entry.payload));
+        written.map_err(|e| self.end(state, e))?;
         // This thread writes the header too: on DAX only its own fence makes the payload durable.
         self.write_upto(state, (segment.seq, offset))?;
-        let end = state.note_filled(crc);
+        let end = state.note_filled();
         self.write_upto(state, end)
     }
 

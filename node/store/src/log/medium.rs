@@ -8,7 +8,6 @@ use crate::layout::log as layout;
 use crate::media::lines::{self, Asked, WriteBack};
 use crate::media::map::{Map, Sharing};
 use crate::media::{allocate, streaming, uninterrupted};
-use crc32fast::Hasher;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -70,14 +69,6 @@ pub trait LogFile: Send + Sync {
     /// # Errors
     /// The system's.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// The same, and adds them to `crc`.
-    ///
-    /// # Errors
-    /// The system's.
-    fn write_summed(&self, offset: u64, bytes: &[u8], crc: &mut Hasher) -> io::Result<()> {
-        crc.update(bytes);
-        self.write_at(offset, bytes)
-    }
     /// Returns once everything that this thread wrote before is durable. It promises nothing of what
     /// others wrote, an earlier process among them.
     ///
@@ -318,10 +309,6 @@ impl LogFile for MappedFile {
         self.mapping(false)?.write(offset, bytes, self.write_back)
     }
 
-    fn write_summed(&self, offset: u64, bytes: &[u8], crc: &mut Hasher) -> io::Result<()> {
-        self.mapping(false)?.write_summed(offset, bytes, self.write_back, crc)
-    }
-
     fn persist(&self) -> io::Result<()> {
         if self.write_back.is_some() {
             lines::fence();
@@ -358,7 +345,6 @@ struct Mapping {
 
 impl Mapping {
     fn new(file: &File, len: u64, populate: bool, sharing: Sharing) -> io::Result<Self> {
-        const MADV_POPULATE_WRITE: libc::c_int = 23;
         let len = usize::try_from(len).map_err(|_| io::ErrorKind::OutOfMemory)?;
         // A mapping beyond the end would fault when it is touched.
         let found = uninterrupted(|| file.metadata())?;
@@ -372,7 +358,7 @@ impl Mapping {
         let map = Map::reserve(len, crate::layout::pool::PAGE as usize)?;
         map.map(file, 0, len as u64, sharing)?;
         if populate {
-            map.advise(0, len as u64, MADV_POPULATE_WRITE);
+            map.advise(0, len as u64, libc::MADV_POPULATE_WRITE);
         }
         Ok(Self { map, len })
     }
@@ -410,31 +396,9 @@ impl Mapping {
             let at = self.map.base().add(start);
             match word {
                 Some(word) => at.cast::<u64>().write_volatile(u64::from_ne_bytes(*word)),
+                None if bytes.len() >= streaming::FROM_BYTES => streaming::copy(bytes, at),
                 None => std::ptr::copy_nonoverlapping(bytes.as_ptr(), at, bytes.len()),
             }
-            if let Some(write_back) = write_back {
-                write_back.write_back(at, bytes.len());
-            }
-        }
-        Ok(())
-    }
-
-    fn write_summed(
-        &self,
-        offset: u64,
-        bytes: &[u8],
-        write_back: Option<WriteBack>,
-        crc: &mut Hasher,
-    ) -> io::Result<()> {
-        if bytes.len() < streaming::FROM_BYTES {
-            crc.update(bytes);
-            return self.write(offset, bytes, write_back);
-        }
-        let start = self.offset(offset, bytes.len())?;
-        // SAFETY: as in `write`.
-        unsafe {
-            let at = self.map.base().add(start);
-            streaming::copy_summed(bytes, at, crc);
             if let Some(write_back) = write_back {
                 write_back.write_back(at, bytes.len());
             }

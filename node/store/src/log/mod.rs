@@ -176,6 +176,8 @@ pub struct Entry<'a> {
     pub kind: EntryKind,
     /// Its bytes, in parts.
     pub payload: &'a [&'a [u8]],
+    /// Their CRC-32, if the caller has it.
+    pub crc: Option<u32>,
 }
 
 impl Entry<'_> {
@@ -183,6 +185,11 @@ impl Entry<'_> {
     #[must_use]
     pub fn log_id(&self) -> LogId {
         LogId::new(self.term, self.index)
+    }
+
+    fn payload_crc(&self) -> u32 {
+        debug_assert!(self.crc.is_none_or(|crc| crc == crc_of(self.payload)));
+        self.crc.unwrap_or_else(|| crc_of(self.payload))
     }
 
     fn payload_len(&self) -> usize {
@@ -392,7 +399,7 @@ impl Log {
     /// To `done`: [`LogError::OutOfOrder`] and [`LogError::TooLarge`] when nothing was appended;
     /// [`LogError::Io`], after which the log is of no more use.
     pub fn append(&self, entries: &[Entry<'_>], done: Done) {
-        let crcs: Vec<u32> = entries.iter().map(|entry| crc_of(entry.payload)).collect();
+        let crcs: Vec<u32> = entries.iter().map(Entry::payload_crc).collect();
         let append = |state: &mut State| {
             state.admit(entries)?;
             entries.iter().zip(crcs).for_each(|(entry, crc)| state.append(entry, crc));

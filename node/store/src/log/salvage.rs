@@ -187,7 +187,7 @@ impl Salvage {
             self.show(place, &mut window, |entry| {
                 let EntryRef { shard, term, index, kind, payload } = entry;
                 log.append(
-                    &[Entry { shard, term, index, kind, payload: &[payload] }],
+                    &[Entry { shard, term, index, kind, payload: &[payload], crc: None }],
                     Box::new(drop),
                 );
             })?;

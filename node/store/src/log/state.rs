@@ -354,14 +354,14 @@ impl State {
 
     /// Takes an admitted entry without its payload, and returns its place. Its header is a chunk of its own, which
     /// waits for [`State::note_filled`].
-    pub(crate) fn reserve(&mut self, entry: &Entry<'_>) -> (Arc<Segment>, u32) {
+    pub(crate) fn reserve(&mut self, entry: &Entry<'_>, payload_crc: u32) -> (Arc<Segment>, u32) {
         let len = entry.payload_len();
         self.make_room(len);
         let (seq, offset) = self.head;
         let chunk = self.new_chunk();
         let segment = Arc::clone(&chunk.segment);
         let record = blank(segment.generation, entry.shard, entry.kind.code(), 0, entry.log_id());
-        let record = Record { payload_len: len as u32, ..record };
+        let record = Record { payload_len: len as u32, payload_crc, ..record };
         chunk.buf.extend_from_slice(&record.encode());
         chunk.ahead_bytes = (record.bytes() - layout::RECORD_BYTES) as u32;
         chunk.filling = Some((entry.shard, entry.index));
@@ -371,11 +371,9 @@ impl State {
     }
 
     /// Notes that the payload of the oldest chunk was written ahead, and returns where it ends.
-    pub(crate) fn note_filled(&mut self, payload_crc: u32) -> Position {
+    pub(crate) fn note_filled(&mut self) -> Position {
         let chunk = &mut self.queue[0];
         assert!(chunk.filling.take().is_some(), "all chunks before it are written");
-        let record = Record { payload_crc, ..Record::fields(&chunk.buf) };
-        chunk.buf.copy_from_slice(&record.encode());
         (chunk.segment.seq, chunk.end())
     }
 
@@ -794,20 +792,20 @@ fn put(buf: &mut Vec<u8>, record: Record, len: usize, payload: &[&[u8]]) {
     buf.resize(buf.len().next_multiple_of(layout::ALIGN), 0);
 }
 
-/// Writes the payload of the record at `offset`, and the zeros behind it; returns its checksum.
-pub(crate) fn write_ahead(segment: &Segment, offset: u32, payload: &[&[u8]]) -> Result<u32> {
-    let (file, mut crc) = (segment.log_file()?, crc32fast::Hasher::new());
+/// Writes the payload of the record at `offset`, and the zeros behind it.
+pub(crate) fn write_ahead(segment: &Segment, offset: u32, payload: &[&[u8]]) -> Result<()> {
+    let file = segment.log_file()?;
     let failed = |e: io::Error| LogError::io("writing", segment.path(), offset.into(), &e);
     let mut at = u64::from(offset) + layout::RECORD_BYTES as u64;
     for part in payload.iter().filter(|part| !part.is_empty()) {
-        file.write_summed(at, part, &mut crc).map_err(failed)?;
+        file.write_at(at, part).map_err(failed)?;
         at += part.len() as u64;
     }
     let zeros = (at.next_multiple_of(layout::ALIGN as u64) - at) as usize;
     if zeros > 0 {
         file.write_at(at, &[0; layout::ALIGN][..zeros]).map_err(failed)?;
     }
-    Ok(crc.finalize())
+    Ok(())
 }
 
 /// Writes a closed chunk, and returns once it is as durable as it has to be.

@@ -14,7 +14,7 @@ use std::io;
 /// The file is empty, or cannot be mapped.
 pub fn hold_in_cache(file: &File) -> io::Result<()> {
     // Unlike a load it ends nobody whose disk fails.
-    first_page(file)?.advise(0, PAGE, super::page_cache::MADV_POPULATE_READ);
+    first_page(file)?.advise(0, PAGE, libc::MADV_POPULATE_READ);
     Ok(())
 }
 

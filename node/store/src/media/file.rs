@@ -144,12 +144,11 @@ impl FileMedia {
 
     /// Reads a range ahead and maps it.
     fn populate(&self, offset: u64, len: u64) {
-        const MADV_POPULATE_READ: libc::c_int = 22;
         let mapped = self.len.load(Ordering::Acquire);
         if offset.checked_add(len).is_none_or(|end| end > mapped) {
             return;
         }
-        for advice in [libc::MADV_WILLNEED, MADV_POPULATE_READ] {
+        for advice in [libc::MADV_WILLNEED, libc::MADV_POPULATE_READ] {
             self.map.advise(offset, len, advice);
         }
     }

@@ -10,7 +10,6 @@ use std::os::fd::AsRawFd;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-pub(super) const MADV_POPULATE_READ: libc::c_int = 22;
 /// The kernel reads no more for one piece of advice than it would read ahead: 128 KiB on most disks.
 const RUN_PAGES_MAX: usize = 32;
 
@@ -69,7 +68,7 @@ impl PageCache<'_> {
         }
         // The last request is mostly answered last, so this thread sleeps once and not for each.
         for run in runs(&pages).rev() {
-            self.map.advise(run.start, run.end - run.start, MADV_POPULATE_READ);
+            self.map.advise(run.start, run.end - run.start, libc::MADV_POPULATE_READ);
         }
         for (word, bit) in pages.iter().map(|&page| self.bit_of(page)) {
             word.fetch_or(bit, Ordering::Relaxed);

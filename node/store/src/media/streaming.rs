@@ -1,39 +1,26 @@
 //! Copies that go around the processor's caches. An ordinary store first reads the line that it changes, and pushes
 //! another line out. For long values on their way into the log and the pool, that takes as long as the copy itself.
 
-use crc32fast::Hasher;
-
 /// Bytes of one write from which it goes around the caches. A shorter one is likely to be read again soon.
 pub(crate) const FROM_BYTES: usize = 16 << 10;
 
-/// Bytes that are summed before they are copied. So few are still on their way to memory while the next are summed,
-/// and the checksum costs less than half.
-const STEP_BYTES: usize = 4 << 10;
-
 const LINE: usize = super::lines::LINE as usize;
 
-/// Copies `bytes` to `to`, and adds them to `crc`. All of them are stored before any store that follows.
+/// Copies `bytes` to `to`. All of them are stored before any store that follows.
 ///
 /// # Safety
 /// As [`std::ptr::copy_nonoverlapping`].
-pub(crate) unsafe fn copy_summed(bytes: &[u8], to: *mut u8, crc: &mut Hasher) {
+pub(crate) unsafe fn copy(bytes: &[u8], to: *mut u8) {
     // Only whole lines are streamed: the processor would have to read the others all the same.
     let (head, rest) = bytes.split_at((to.addr().wrapping_neg() % LINE).min(bytes.len()));
     let (lines, tail) = rest.split_at(rest.len() / LINE * LINE);
-    crc.update(head);
-    // SAFETY: the three parts cover `bytes`, and so the range that the caller vouches for. Each step begins at a line.
+    // SAFETY: the three parts cover `bytes`, and so the range that the caller vouches for. The second begins at a line.
     unsafe {
         std::ptr::copy_nonoverlapping(head.as_ptr(), to, head.len());
-        let mut to = to.add(head.len());
-        for step in lines.chunks(STEP_BYTES) {
-            crc.update(step);
-            stream(step, to);
-            to = to.add(step.len());
-        }
+        stream(lines, to.add(head.len()));
         fence();
-        std::ptr::copy_nonoverlapping(tail.as_ptr(), to, tail.len());
+        std::ptr::copy_nonoverlapping(tail.as_ptr(), to.add(head.len() + lines.len()), tail.len());
     }
-    crc.update(tail);
 }
 
 /// Copies whole lines. A [`fence`] must follow before anybody reads them.
@@ -73,17 +60,14 @@ mod tests {
 
     #[test]
     fn any_length_arrives_at_any_place_and_nothing_beside_it() {
-        const MOST: usize = 2 * STEP_BYTES + 100;
+        const MOST: usize = 300;
         let bytes: Vec<u8> = (0..MOST).map(|at| (at % 251) as u8 + 1).collect();
-        let lengths = || (0..=200).chain(MOST - 200..=MOST);
-        for (at, len) in (0..LINE).flat_map(|at| lengths().map(move |len| (at, len))) {
+        for (at, len) in (0..LINE).flat_map(|at| (0..=MOST).map(move |len| (at, len))) {
             let (mut found, mut wanted) = ([0; MOST + 100], [0; MOST + 100]);
-            let mut crc = Hasher::new();
             // SAFETY: `found` has room for all bytes behind any of these places.
-            unsafe { copy_summed(&bytes[..len], found.as_mut_ptr().add(at), &mut crc) };
+            unsafe { copy(&bytes[..len], found.as_mut_ptr().add(at)) };
             wanted[at..at + len].copy_from_slice(&bytes[..len]);
             assert!(found == wanted, "{len} bytes at {at}");
-            assert_eq!(crc.finalize(), crc32fast::hash(&bytes[..len]), "{len} bytes at {at}");
         }
     }
 }

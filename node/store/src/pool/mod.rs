@@ -640,6 +640,17 @@ impl Store {
         if self.heap.kept.len() >= KEPT_AT_ONCE && !self.is_on_trial() {
             let _ = self.enter_kept();
         }
+        self.reuse_dead(budget);
+    }
+
+    /// The same before so many bytes are written in chunks. They take more places than a write frees otherwise, and
+    /// the file would grow beside its dead blocks.
+    pub(crate) fn recycle_for_chunks(&mut self, bytes: u64) {
+        self.reuse_dead(2 * (bytes as usize).div_ceil(crate::layout::pool::CHUNK_BYTES));
+    }
+
+    #[inline]
+    fn reuse_dead(&mut self, budget: usize) {
         for _ in 0..budget {
             // What is known of their slabs lies scattered: it comes while others are being freed.
             if let Some(block) = self.dead.after(RECYCLED_AHEAD) {

@@ -145,7 +145,7 @@ pub(super) fn parse(bytes: &[u8], number: u64, head_crc: u32, epoch: u64) -> Res
 /// The slab at the start of `bytes`, and what follows it; `None` when it cannot be one.
 fn parse_slab(bytes: &[u8], number: u64, epoch: u64) -> Option<(Slab<'_>, &[u8])> {
     let (fixed, rest) = bytes.split_at_checked(chunk::SLAB_BITMAP)?;
-    let within = u64::from(u16::from_le_bytes([fixed[0], fixed[1]]));
+    let within = u64::from(u16::from_le_bytes(*fixed[chunk::SLAB_WITHIN..].first_chunk()?));
     let class = fixed[chunk::SLAB_CLASS];
     if within >= SLABS_PER_CHUNK || usize::from(class) >= CLASS_BYTES.len() {
         return None;

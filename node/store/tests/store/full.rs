@@ -1,7 +1,7 @@
 //! What a full pool leaves: whatever finds no room has changed nothing, whichever step of it that
 //! was.
 
-use crate::common::{Rng, assert_sound};
+use crate::common::{Rng, assert_sound, commit};
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::media::{HeapMedia, Media, Medium};
 use cairn_store::persist::Mem;
@@ -353,4 +353,29 @@ fn a_pool_that_is_running_out_of_slabs_says_so_before_it_is_full() {
     let cramped_at = cramped_at.expect("it was said");
     println!("cramped after {cramped_at}, full after {puts}");
     assert!((cramped_at + 50..cramped_at + 200).contains(&puts));
+}
+
+#[test]
+fn long_values_that_replace_each_other_use_the_same_room_again() {
+    const MIB: u64 = 1 << 20;
+    let piece = vec![7; MIB as usize];
+    for pieces in [1, 2] {
+        let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(512 * MIB))));
+        let options =
+            PoolOptions { capacity_bytes: 256 * MIB, new_hash_key: [7, 11], new_uuid: [3; 16] };
+        let (mut store, mut committer, _) = Store::open(mem.clone(), &options).unwrap();
+        let key = store.key(b"long");
+        for _ in 0..100 {
+            store.put(DB, &key, TEXT, &piece).unwrap();
+            for at in 1..pieces {
+                store.write_at(DB, &key, Encoding::Raw, at * MIB, &piece).unwrap();
+            }
+            while store.has_dropped() {
+                store.reclaim(1).unwrap();
+            }
+            commit(&mut store, &mut committer);
+        }
+        assert!(store.usage().extents_bytes < 24 * MIB, "{pieces}: {:?}", store.usage());
+        assert_sound(&mem);
+    }
 }

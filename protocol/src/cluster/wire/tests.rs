@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use proptest::prelude::*;
-use proptest::test_runner::{Config, TestRunner};
+use proptest::test_runner::{Config, RngSeed, TestRunner};
 
 use super::*;
 
@@ -32,10 +32,16 @@ fn reply_bytes(reply: &Reply) -> Bytes {
     join(encode_reply(&STAMP, reply).expect("fits"))
 }
 
-/// How often random tests try, `CAIRN_SEEDS` times a small number.
+/// Random tests try `CAIRN_SEEDS` times a small number of cases, drawn from `CAIRN_SEED`.
 fn runner() -> TestRunner {
-    let seeds = std::env::var("CAIRN_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(1);
-    TestRunner::new(Config { cases: 256 * seeds, failure_persistence: None, ..Config::default() })
+    let number = |name| std::env::var(name).ok().and_then(|s| s.parse().ok()).unwrap_or(1u64);
+    println!("CAIRN_SEED={}", number("CAIRN_SEED"));
+    TestRunner::new(Config {
+        cases: 256 * number("CAIRN_SEEDS") as u32,
+        rng_seed: RngSeed::Fixed(number("CAIRN_SEED")),
+        failure_persistence: None,
+        ..Config::default()
+    })
 }
 
 fn vote() -> impl Strategy<Value = Vote> {
@@ -75,7 +81,11 @@ fn members() -> impl Strategy<Value = Vec<Member>> {
 fn entry() -> impl Strategy<Value = Entry> {
     let kinds = [EntryKind::Blank, EntryKind::Operations, EntryKind::Membership];
     let kind = prop::sample::select(kinds.to_vec());
-    (log_id(), kind, payload()).prop_map(|(id, kind, payload)| Entry { id, kind, payload })
+    (log_id(), kind, payload().prop_map(Summed::new)).prop_map(|(id, kind, payload)| Entry {
+        id,
+        kind,
+        payload,
+    })
 }
 
 fn cluster() -> impl Strategy<Value = ClusterId> {
@@ -434,7 +444,7 @@ fn long_payload_is_sent_as_it_lies() {
     let entry = |payload: &Bytes| Entry {
         id: LogId::default(),
         kind: EntryKind::Operations,
-        payload: payload.clone(),
+        payload: Summed::new(payload.clone()),
     };
     let entries = vec![entry(&small), entry(&big), entry(&small), entry(&small)];
     let append = AppendEntries { vote: Vote::default(), prev: None, commit: None, entries };
@@ -442,6 +452,28 @@ fn long_payload_is_sent_as_it_lies() {
     assert_eq!(pieces.len(), 3);
     assert_eq!(pieces[1].as_ptr(), big.as_ptr(), "not copied");
     assert_eq!(&pieces[2][..], b"smallsmall");
+}
+
+#[test]
+fn a_long_append_has_the_checksum_of_all_its_bytes() {
+    let entry = |len| Entry {
+        id: LogId::default(),
+        kind: EntryKind::Operations,
+        payload: Summed::new(vec![7; len]),
+    };
+    let entries = [5, LONG_BYTES, 0, 3 * LONG_BYTES + 1, 9].map(entry).into();
+    let request = Request::Append(AppendEntries { vote: VOTE, prev: None, commit: None, entries });
+    let bytes = encode_request(&STAMP, &request).expect("fits").concat();
+    let (envelope, body) = bytes.split_at(envelope::BYTES);
+    let envelope = Envelope::decode(envelope).expect("as encoded");
+    assert_eq!(envelope.body_crc, crc32fast::hash(body));
+    assert_eq!(decode_request(&envelope, body.to_vec().into()), Ok(request));
+    for at in (0..300).chain((0..body.len()).rev().step_by(1000)) {
+        let mut damaged = body.to_vec();
+        damaged[at] ^= 1;
+        let read = decode_request(&envelope, damaged.into());
+        assert!(read == Err(EnvelopeError::BodyCrc.into()), "byte {at}");
+    }
 }
 
 fn id(index: u64) -> Option<LogId> {
@@ -478,7 +510,7 @@ fn sample_introduce() -> Introduce {
 
 fn sample_entry(index: u64, payload: &'static [u8]) -> Entry {
     let id = LogId { term: Term(5), index: LogIndex(index) };
-    Entry { id, kind: EntryKind::Operations, payload: Bytes::from_static(payload) }
+    Entry { id, kind: EntryKind::Operations, payload: Summed::new(payload) }
 }
 
 /// One of each request, every field set.

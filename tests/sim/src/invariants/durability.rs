@@ -48,7 +48,7 @@ impl Durability {
         }
         // A member whose machine is gone for good had what it had. So had one of a new shard that was given up.
         let is_there = |id: &NodeId| {
-            machines.iter().any(|machine| machine.id == *id && machine.pools().contains_key(&shard))
+            machines.iter().any(|machine| machine.id == *id && !machine.has_given_up(shard))
         };
         let lost = voters.iter().filter(|voter| !is_there(voter)).count();
         let have = voters.iter().filter(|voter| having.contains(voter)).count();

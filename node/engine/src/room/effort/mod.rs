@@ -128,7 +128,15 @@ impl Engine {
 
     fn effort_by_row(&self, op: &OpRef<'_>) -> u64 {
         let spec = op.command.spec();
-        let own = EACH_BYTES + op.argv().total_bytes() as u64 + self.staged_bytes(op);
+        let given = op.argv().total_bytes() as u64;
+        let own = EACH_BYTES
+            + match spec.id {
+                // A piece is one plain copy, which is much faster than elements.
+                CommandId::InternalStage => given / 4,
+                // A value that is adopted beside a snapshot is such a copy too.
+                _ if spec.space.adopts_values() => given + self.staged_bytes(op) / 4,
+                _ => given + self.staged_bytes(op),
+            };
         let is_indexed = !spec.keys.is_empty() && spec.is_write() && self.has_derived();
         let indexed = match is_indexed {
             _ if spec.value_type == ValueType::VectorSet => own,
@@ -320,7 +328,7 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use cairn_protocol::command::resolve;
-    use cairn_protocol::op::encode_op;
+    use cairn_protocol::op::{encode_op, encode_op_staged};
 
     use crate::commands::test::Bench;
 
@@ -336,6 +344,15 @@ mod tests {
 
     fn run(bench: &mut Bench, command: &str) {
         assert!(!bench.run_line(command).starts_with(b"-"), "{command}");
+    }
+
+    #[test]
+    fn a_staged_value_counts_though_it_may_need_no_copy() {
+        let (mut bench, mut set) = (Bench::new(), Vec::new());
+        bench.stage(7, &vec![1; 1 << 20]);
+        let argv = [&b"SET"[..], b"k", b""];
+        encode_op_staged(&mut set, CommandId::Set, 0, Argv::from(&argv), &[(2, 7)]);
+        assert!(bench.engine.effort(&OpRef::decode(&set).expect("as encoded")) > 200_000);
     }
 
     #[test]

@@ -231,9 +231,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "BYTES",
         default: "128mb",
-        help: "Entries that the log keeps for nodes that were away (more of them while a pool is on its \
-               way to one, up to the size of that or eight times this; fewer on a medium that has no room \
-               for them); one that was away for longer gets the whole pool",
+        help: "Entries that the log keeps for nodes that were away; one that was away for longer gets the \
+               whole pool. For a node that is slow or is being sent the pool it keeps up to eight times this, \
+               or the pool's size; on a medium without room it keeps fewer",
         change: Change::AtStart,
         several: false,
         set: |s, text| {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_engine::{Applying, Engine, Fatal, Unapplied, staged_for, unless_panic};
+use cairn_protocol::checksum::Summed;
 use cairn_protocol::op::{EntryHeader, EntryRef as Operations};
 use cairn_store::log::LogId;
 use cairn_store::{Demand, Imported, StoreError};
@@ -39,7 +39,7 @@ const ROOM_WAIT: Duration = Duration::from_millis(500);
 /// The part of an entry that is done aside.
 enum Work {
     /// All of it; these are its bytes in the log.
-    Begin(Bytes),
+    Begin(Summed),
     /// The operation that has failed is taken back.
     GoBack(Failure),
     /// The rest of it.
@@ -70,7 +70,7 @@ fn apply_agreed(replica: &Replica, id: LogId, entry: Agreed) -> Result<Option<As
 fn apply_operations(
     replica: &Replica,
     id: LogId,
-    payload: Bytes,
+    payload: Summed,
 ) -> Result<Option<Aside>, GroupError> {
     let operations = read_entry(replica, id, &payload)?;
     let applying = begin_entry(replica, id, operations.header())?;
@@ -109,13 +109,13 @@ fn read_entry<'p>(
 }
 
 /// An entry of another node's with all its operations in it.
-fn unfolded(replica: &Replica, id: LogId, payload: Bytes) -> Result<Bytes, GroupError> {
+fn unfolded(replica: &Replica, id: LogId, payload: Summed) -> Result<Summed, GroupError> {
     if !read_entry(replica, id, &payload).is_ok_and(|entry| staged_for(&entry).is_some()) {
         return Ok(payload);
     }
     let whole = replica.read().unfold(&payload);
     let whole = whole.map_err(|damage| halted_at(replica, id.index.0, &damage))?;
-    Ok(whole.map_or(payload, Bytes::from))
+    Ok(whole.map_or(payload, Summed::on_demand))
 }
 
 /// Whether an entry is applied aside, and whether readers get a stand-in meanwhile. The group's heartbeats must not
@@ -304,7 +304,9 @@ impl Run<'_> {
             replica.engine.put_up_stand_in(turn.engine());
             turn.engine().hold_events(true);
         }
+        turn.engine().set_checksums(self.source.checksums().cloned());
         let executed = unless_panic(|| self.execute(replica, &mut turn));
+        turn.engine().set_checksums(None);
         if turn.has_stand_in {
             replica.engine.withdraw_stand_in();
             turn.engine().hold_events(false);

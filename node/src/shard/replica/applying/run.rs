@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use cairn_engine::{
     Applying, Engine, Executes, Fatal, LOST_STAGE, Piece, Prefetch, Unapplied, WINDOW, apply_entry,
 };
+use cairn_protocol::checksum::{Checksums, Summed};
 use cairn_protocol::op::{EntryRef as Operations, OpRef};
 use cairn_protocol::resp::{Proto, Writer};
 
@@ -35,9 +35,9 @@ pub(crate) enum Source<'p> {
     /// In the batches that were proposed here, and that wait for their replies.
     Own(Own),
     /// In the bytes of another node's entry, or of an earlier run's.
-    Foreign(Bytes, Option<Address>),
-    /// In a connection's buffer, with the reply.
-    Piece(Piece<'p>, Vec<u8>),
+    Foreign(Summed, Option<Address>),
+    /// In a connection's buffer, with its checksums and the reply.
+    Piece(Piece<'p>, Arc<Checksums>, Vec<u8>),
 }
 
 /// The batches of an entry.
@@ -52,6 +52,15 @@ pub(crate) struct Own {
 impl Source<'_> {
     pub(crate) fn own(entry: InFlight) -> Source<'static> {
         Source::Own(Own { entry, done: Default::default(), has_staged: None })
+    }
+
+    /// The checksums of its long values, whose bytes it keeps alive.
+    pub(super) fn checksums(&self) -> Option<&Arc<Checksums>> {
+        match self {
+            Source::Own(own) => own.entry.long_values.as_ref()?.payload.chunks(),
+            Source::Foreign(payload, _) => payload.chunks(),
+            Source::Piece(_, checksums, _) => Some(checksums),
+        }
     }
 }
 
@@ -78,7 +87,7 @@ impl<'p> Run<'p> {
                 apply_entry(&mut following, &operations, applying, None)?;
                 self.size = (count.into(), payload.len() as u64);
             }
-            Source::Piece(piece, reply) => {
+            Source::Piece(piece, _, reply) => {
                 let mut w = Writer::new(reply, Proto::Resp2);
                 piece.with_op(|op| applying.next(turn.engine(), op, None, &mut w))?;
                 self.size = (1, piece.bytes.len() as u64);
@@ -130,10 +139,11 @@ impl Own {
                 prefetch(turn.engine(), &submissions[at..]);
             }
             let (mut batch, is_last) = (submission.batch(), at + 1 == submissions.len());
+            let writes = self.entry.long_values.as_ref().and_then(|long| long.writes_of(at));
             match self.has_staged {
                 // The other replicas have not got these operations either.
                 Some(false) if is_last => batch.fail(LOST_STAGE),
-                _ => batch.apply(turn, applying, &mut self.done.1)?,
+                _ => batch.apply(turn, applying, &mut self.done.1, writes)?,
             }
             self.done = (at + 1, Done::default());
             *bytes += batch.write_bytes() as u64;

@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_engine::{Engine, Position, Unapplied, Void, VoidCause, unless_panic};
+use cairn_protocol::checksum::Summed;
 use cairn_protocol::cluster::forward::{Ask, STUCK};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
@@ -164,7 +164,7 @@ impl Failures {
     ) -> Result<(), GroupError> {
         let void = failure.void(failure.cause.unwrap_or(VoidCause::Panic));
         if replica.log.refusal().is_none() {
-            alone.propose(Bytes::from(void.entry(0)));
+            alone.propose(Summed::new(void.entry(0)));
             let is_durable = replica.log.wait_durable(replica.shard, alone.last()).is_ok();
             if is_durable && replica.stop_reason().is_none() {
                 self.learn_voids(replica, failure, &[(void, alone.last())]);
@@ -460,7 +460,7 @@ impl<'f> Stand<'f> {
         };
         let seed = replica.executor.seeds().next_seed();
         let proposer: Weak<Replica> = Arc::downgrade(replica);
-        consensus.propose(Bytes::from(failure.void(cause).entry(seed)), term, proposer, seed);
+        consensus.propose(Summed::new(failure.void(cause).entry(seed)), term, proposer, seed);
         self.tried = Some(now);
         None
     }

@@ -2,6 +2,8 @@
 //!
 //! The engine stays locked from the first script until the entry is in the log, so nobody sees a write that a crash
 //! could take away. The entry is an ordinary one, and a replay applies it like any other.
+//!
+//! This path saves 30 % of the processor time of a short script (ARCHITECTURE.md, "Special paths").
 
 use cairn_engine::{Applying, Engine};
 use parking_lot::RwLockWriteGuard;
@@ -33,7 +35,7 @@ pub(super) fn log_to_keep(
         count += batch.write_count();
     }
     let payload = (count > 0).then(|| payload_of(replica, entry, count))?;
-    let id = alone.agree_now(&[&payload])?;
+    let id = alone.agree_now(&[&payload], payload.crc())?;
     begin_entry(replica, id, &entry.header(count)).ok()
 }
 

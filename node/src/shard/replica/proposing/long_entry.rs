@@ -13,10 +13,9 @@ use super::{Proposer, propose};
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::InFlight;
-use crate::shard::room::RECORD_BYTES;
+use crate::shard::room::{PIECE_BYTES, RECORD_BYTES};
 
-/// Bytes of a piece, and pieces that are on their way together.
-const PIECE_BYTES: usize = 1 << 20;
+/// Pieces that are on their way together.
 const PIECES: usize = 16;
 /// Bytes of operations that are weighed under one hold of the lock.
 const RUN_BYTES: usize = 32 << 10;

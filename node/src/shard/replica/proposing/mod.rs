@@ -9,12 +9,13 @@ mod piece;
 pub(crate) mod switches;
 mod trials;
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
 use cairn_engine::{FOURTH_ENGINE, LONG_OPERATIONS};
+use cairn_protocol::checksum::{CHUNK_BYTES, Summed};
 use cairn_protocol::op::{ENTRY_HEADER_BYTES, encode_entry_header};
 
 use self::long_entry::LongEntry;
@@ -24,7 +25,7 @@ use crate::raft::runtime::Instant;
 use crate::shard::batch::Submission;
 use crate::shard::eviction::Reserve;
 use crate::shard::replica::Replica;
-use crate::shard::replica::in_flight::InFlight;
+use crate::shard::replica::in_flight::{InFlight, LongValues};
 use crate::shard::room;
 use crate::shard::room::RoomWait;
 
@@ -153,16 +154,16 @@ fn propose(replica: &Arc<Replica>, mut entry: InFlight, mut count: u32) {
     let term = replica.view.term();
     replica.in_flight.lock().push_back(InFlight { term, ..entry });
     if let Some(alone) = replica.alone.get() {
-        alone.propose(Bytes::from(payload));
+        alone.propose(payload);
     } else if let Some(consensus) = replica.consensus.get() {
         // The checks that the entry has passed hold only in this term.
         let answers: Weak<Replica> = Arc::downgrade(replica);
-        consensus.propose(Bytes::from(payload), term, answers, seed);
+        consensus.propose(payload, term, answers, seed);
     }
 }
 
 /// The bytes of an entry of `count` operations. They ask for the best engine that all members have.
-fn payload_of(replica: &Replica, entry: &mut InFlight, count: u32) -> Vec<u8> {
+fn payload_of(replica: &Replica, entry: &mut InFlight, count: u32) -> Summed {
     let (mut bytes, mut better_with) = (0, 0);
     for submission in &entry.submissions {
         let batch = submission.batch();
@@ -179,8 +180,17 @@ fn payload_of(replica: &Replica, entry: &mut InFlight, count: u32) -> Vec<u8> {
             entry.foreseen.demand.bytes.div_ceil(1 << 10).try_into().unwrap_or(u32::MAX);
     }
     encode_entry_header(&mut payload, &header);
+    let mut writes = Vec::new();
     for submission in &entry.submissions {
-        payload.extend_from_slice(&submission.batch().proposed());
+        let (batch, start) = (submission.batch(), payload.len());
+        let proposed = batch.proposed();
+        payload.extend_from_slice(&proposed);
+        if bytes > CHUNK_BYTES {
+            writes.push(matches!(proposed, Cow::Borrowed(_)).then_some(start..payload.len()));
+        }
     }
+    let payload = Summed::new(payload);
+    entry.long_values =
+        payload.chunks().map(|_| Box::new(LongValues { payload: payload.clone(), writes }));
     payload
 }

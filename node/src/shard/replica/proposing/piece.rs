@@ -3,10 +3,13 @@
 //!
 //! The entry is an ordinary one, and a replay applies it like any other. A piece that would have to wait for anything,
 //! or to have keys evicted, goes the ordinary way.
+//!
+//! This path saves 7 % of the processor time of a SET of 4 MB (ARCHITECTURE.md, "Special paths").
 
 use std::sync::Arc;
 
 use cairn_engine::{ENGINE_VERSION_USUAL, Piece, demand_at_most};
+use cairn_protocol::checksum::Checksums;
 use cairn_protocol::ids::Epoch;
 use cairn_protocol::op::{EntryHeader, encode_entry_header};
 use cairn_protocol::resp::Writer;
@@ -54,13 +57,14 @@ impl Proposer {
         let mut head = Vec::with_capacity(128);
         encode_entry_header(&mut head, &header);
         piece.encode_head(&mut head);
-        let id = alone.agree_now(&[&head, piece.bytes])?;
+        let checksums = Arc::new(Checksums::of_value(&head, piece.bytes));
+        let id = alone.agree_now(&[&head, piece.bytes], Some(checksums.crc()))?;
         let applied = begin_entry(replica, id, &header).and_then(|applying| {
-            let mut run = Run::new(applying, Source::Piece(piece, Vec::new()));
+            let mut run = Run::new(applying, Source::Piece(piece, checksums, Vec::new()));
             run.apply_or_go_back(replica, replica.engine.write()).map(|_| run.source)
         });
         match applied {
-            Ok(Source::Piece(_, reply)) => w.raw(&reply),
+            Ok(Source::Piece(.., reply)) => w.raw(&reply),
             Ok(_) => unreachable!("a run keeps its source"),
             Err(halted) => w.error_text(&format!("MISCONF {halted}")),
         }

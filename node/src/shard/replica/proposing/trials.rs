@@ -405,7 +405,7 @@ fn answer_at_once(replica: &Replica, submissions: &[Arc<Submission>], at: At) {
     for submission in submissions {
         let mut batch = submission.batch();
         if let Err(fatal) =
-            batch.apply(&mut turn, &mut Applying::without_entry(at), &mut Done::default())
+            batch.apply(&mut turn, &mut Applying::without_entry(at), &mut Done::default(), None)
         {
             batch.fail(&format!("CORRUPT {fatal}"));
         }

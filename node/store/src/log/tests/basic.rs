@@ -11,7 +11,7 @@ pub(super) fn id(term: u64, index: u64) -> LogId {
 
 pub(super) fn entry<'a>(term: u64, index: u64, payload: &'a [&'a [u8]]) -> Entry<'a> {
     let (term, index) = (Term(term), LogIndex(index));
-    Entry { shard: SHARD, term, index, kind: EntryKind::Normal, payload }
+    Entry { shard: SHARD, term, index, kind: EntryKind::Normal, payload, crc: None }
 }
 
 /// A directory that goes with the test.

@@ -19,6 +19,7 @@ fn append(rig: &mut Rig, shard: ShardId, term: u64, indices: Range<u64>, len: us
             index: LogIndex(index),
             kind: EntryKind::Normal,
             payload: &parts,
+            crc: None,
         })
         .collect();
     rig.append(&entries);
@@ -133,6 +134,7 @@ fn the_first_failed_sync_is_final() {
                     index: LogIndex(index),
                     kind: EntryKind::Blank,
                     payload: &[&[0; 700]],
+                    crc: None,
                 }];
                 let (tx, rx) = std::sync::mpsc::channel();
                 rig.log.append(&entries, Box::new(move |r| tx.send(r).expect("the test waits")));

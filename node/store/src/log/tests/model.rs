@@ -264,7 +264,7 @@ impl Rig {
             let index = LogIndex(log.last.map_or(1, |id| id.index.0 + 1));
             let kind =
                 [EntryKind::Normal, EntryKind::Membership, EntryKind::Blank][rng.below(3) as usize];
-            let entry = Entry { shard: *shard, term, index, kind, payload: parts };
+            let entry = Entry { shard: *shard, term, index, kind, payload: parts, crc: None };
             log.append(&entry);
             entries.push(entry);
         }

@@ -94,6 +94,7 @@ impl Pair {
             index: LogIndex(index),
             kind: EntryKind::Normal,
             payload: &parts,
+            crc: None,
         };
         self.disk.progress(|p| p.submitted = index as usize);
         let disk = self.disk.clone();

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_engine::Watch;
+use cairn_protocol::checksum::Summed;
 use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3, ENGINE_4};
 use cairn_protocol::cluster::forward::Ask;
 use cairn_protocol::cluster::message::{
@@ -27,6 +28,7 @@ use cairn_store::log::Log;
 use cairn_store::log::crash_disk::{CrashDisk, Unit};
 use cairn_store::{Db, log};
 use parking_lot::Mutex;
+use tokio::sync::SetOnce;
 
 use super::router::Router;
 use crate::ops::config::{Durability, Reads};
@@ -52,9 +54,10 @@ use crate::transport::{
 const SELF: NodeId = NodeId(1);
 const OTHERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
 
-/// The others, as the test has them answer.
+/// The others, as the test has them answer. No answer arrives before the first tick: a quick disk would else have
+/// the member lead before the test has given it another leader.
 #[derive(Debug, Default)]
-struct Others(Mutex<Manners>);
+struct Others(Mutex<Manners>, Arc<SetOnce<()>>);
 
 #[derive(Debug, Default)]
 struct Manners {
@@ -102,7 +105,12 @@ impl Transport for Others {
     }
 
     fn call(&self, call: Call) -> BoxFuture<Result<Reply, CallError>> {
-        Box::pin(std::future::ready(self.0.lock().answer(call.to, call.request)))
+        let (answer, first_tick) =
+            (self.0.lock().answer(call.to, call.request), Arc::clone(&self.1));
+        Box::pin(async move {
+            first_tick.wait().await;
+            answer
+        })
     }
 
     fn ask_address(
@@ -222,6 +230,7 @@ impl Scene {
 
     /// A moment passes.
     fn tick(&self) {
+        let _ = self.others.1.set(());
         self.clock.fetch_add(2_000_000, Ordering::Relaxed);
         self.replica.attend();
         // The log's thread lives by another clock: a disk that is busy must not cost an election. One that
@@ -335,11 +344,11 @@ fn set_at(now_ms: u64, term: u64, index: u64, value: &str) -> Entry {
     let mut payload = begun_entry(1, now_ms);
     let argv = [&b"SET"[..], b"k", value.as_bytes()];
     encode_op(&mut payload, CommandId::Set, 0, Argv::from(&argv));
-    Entry { id: id(term, index), kind: EntryKind::Operations, payload: payload.into() }
+    Entry { id: id(term, index), kind: EntryKind::Operations, payload: Summed::new(payload) }
 }
 
 fn blank(term: u64, index: u64) -> Entry {
-    Entry { id: id(term, index), kind: EntryKind::Blank, payload: Bytes::new() }
+    Entry { id: id(term, index), kind: EntryKind::Blank, payload: Summed::default() }
 }
 
 /// A leader's last write is acknowledged and here, but nobody has said so yet when it dies: who
@@ -516,7 +525,7 @@ fn a_node_that_joins_never_says_that_it_was_taken_out() {
     assert_eq!(scene.replica.unready(), being_filled);
     let members = |term, index, voters: &[NodeId]| {
         let members = types::voters(voters.iter().map(|node| (*node, format!("peer:{node}"))));
-        let payload = types::encode_membership(&members).into();
+        let payload = Summed::new(types::encode_membership(&members));
         Entry { id: id(term, index), kind: EntryKind::Membership, payload }
     };
     scene.follow(5, None, 1, vec![members(0, 0, &OTHERS), blank(5, 1)]);
@@ -597,7 +606,10 @@ fn left_by_a_kill() -> CrashDisk {
     let members = types::voters([SELF].into_iter().chain(OTHERS).map(|node| (node, String::new())));
     let entry = |term, index, kind, payload: &[&[u8]]| {
         let (term, index) = (Term(term), LogIndex(index));
-        log.append(&[log::Entry { shard: ShardId(0), term, index, kind, payload }], Box::new(drop));
+        log.append(
+            &[log::Entry { shard: ShardId(0), term, index, kind, payload, crc: None }],
+            Box::new(drop),
+        );
     };
     entry(0, 0, log::EntryKind::Membership, &[&types::encode_membership(&members)[..]]);
     entry(5, 1, log::EntryKind::Blank, &[]);
@@ -735,6 +747,7 @@ fn a_member_that_died_while_being_born_starts() {
         index: LogIndex(0),
         kind: log::EntryKind::Membership,
         payload: &[&types::encode_membership(&first)],
+        crc: None,
     };
     recovery.log.append(&[entry], Box::new(|appended| appended.expect("durable")));
     let counts = Counts::new(0);

@@ -1,0 +1,227 @@
+//! A node computes the CRC-32 of a long entry once. Its messages, its log and its pool derive theirs from that.
+//!
+//! A CRC is linear. Its values before and behind a chunk tell what that chunk makes of any other value.
+
+use std::ops::Deref;
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use crc32fast::Hasher;
+
+use crate::command::CommandId;
+use crate::op::{ENTRY_HEADER_BYTES, OpRef, runs};
+
+/// The pool cuts a long value into chunks of this length, each with a checksum.
+pub const CHUNK_BYTES: usize = (16 << 10) - 16;
+/// Fewer bytes are summed again sooner than two checksums are combined.
+pub(crate) const LONG_BYTES: usize = 32 << 10;
+
+/// The checksum of some bytes, and of each whole chunk of the values among them.
+///
+/// Chunks are known by their addresses, so this is valid only while those bytes are borrowed.
+#[derive(Debug, Default)]
+pub struct Checksums {
+    crc: u32,
+    /// In the order of their addresses.
+    chunks: Vec<Chunk>,
+}
+
+#[derive(Debug)]
+struct Chunk {
+    address: usize,
+    crc_before: u32,
+    crc_behind: u32,
+}
+
+impl Checksums {
+    /// The checksums of `head` followed by one value.
+    #[must_use]
+    pub fn of_value(head: &[u8], value: &[u8]) -> Checksums {
+        let mut all = Checksums::default();
+        all.add(head, value);
+        all
+    }
+
+    /// Bytes that are no entry get their checksum too, and have no chunks.
+    fn of_entry(entry: &[u8]) -> Checksums {
+        let (mut all, mut rest) = (Checksums::default(), entry);
+        for op in long_operations(entry.get(ENTRY_HEADER_BYTES..).unwrap_or_default()) {
+            let body = op.argv().get(1).filter(|_| op.command == CommandId::InternalExec);
+            let parts =
+                long_operations(body.unwrap_or_default()).chain(body.is_none().then_some(op));
+            let values = parts.flat_map(|part| part.argv().iter());
+            for value in values.filter(|value| value.len() >= CHUNK_BYTES) {
+                let (head, behind) = rest.split_at(value.as_ptr().addr() - rest.as_ptr().addr());
+                all.add(head, value);
+                rest = &behind[value.len()..];
+            }
+        }
+        all.add(rest, &[]);
+        all
+    }
+
+    fn add(&mut self, head: &[u8], value: &[u8]) {
+        let (chunks, tail) = value.as_chunks::<CHUNK_BYTES>();
+        self.crc = update(self.crc, head);
+        self.chunks.extend(chunks.iter().map(|chunk| {
+            let crc_before = self.crc;
+            self.crc = update(crc_before, chunk);
+            Chunk { address: chunk.as_ptr().addr(), crc_before, crc_behind: self.crc }
+        }));
+        self.crc = update(self.crc, tail);
+    }
+
+    /// The checksum of all the bytes.
+    #[must_use]
+    pub fn crc(&self) -> u32 {
+        self.crc
+    }
+
+    /// The result of [`update`] without a look at the bytes; None if they are none of its chunks.
+    #[must_use]
+    pub fn update(&self, crc: u32, bytes: &[u8]) -> Option<u32> {
+        /// The effect of each bit of a checksum, one chunk later.
+        static SHIFTED: LazyLock<[u32; 32]> =
+            LazyLock::new(|| std::array::from_fn(|bit| combine(1 << bit, 0, CHUNK_BYTES)));
+        let found = self.chunks.binary_search_by_key(&bytes.as_ptr().addr(), |it| it.address);
+        let chunk = &self.chunks[found.ok().filter(|_| bytes.len() == CHUNK_BYTES)?];
+        let differs = crc ^ chunk.crc_before;
+        let effects = SHIFTED.iter().zip(0..).map(|(effect, bit)| effect * (differs >> bit & 1));
+        let derived = effects.fold(chunk.crc_behind, |all, effect| all ^ effect);
+        debug_assert_eq!(derived, update(crc, bytes), "a chunk has changed since it was summed");
+        Some(derived)
+    }
+}
+
+fn long_operations(body: &[u8]) -> impl Iterator<Item = OpRef<'_>> {
+    runs(body, 1).filter(|op| op.len() > CHUNK_BYTES).flat_map(OpRef::decode)
+}
+
+/// The checksum of what `crc` stands for, followed by `bytes`.
+#[must_use]
+#[inline]
+pub fn update(crc: u32, bytes: &[u8]) -> u32 {
+    let mut hasher = Hasher::new_with_initial(crc);
+    hasher.update(bytes);
+    hasher.finalize()
+}
+
+fn combine(first: u32, second: u32, second_bytes: usize) -> u32 {
+    let mut hasher = Hasher::new_with_initial(first);
+    hasher.combine(&Hasher::new_with_initial_len(second, second_bytes as u64));
+    hasher.finalize()
+}
+
+/// An entry's bytes, with their [`Checksums`] if they are long.
+#[derive(Clone, Debug, Default)]
+pub struct Summed {
+    bytes: Bytes,
+    checksums: Option<Arc<Checksums>>,
+}
+
+impl Summed {
+    /// Sums the bytes if they are long.
+    pub fn new(entry: impl Into<Bytes>) -> Summed {
+        let bytes: Bytes = entry.into();
+        let checksums = (bytes.len() >= LONG_BYTES).then(|| Arc::new(Checksums::of_entry(&bytes)));
+        Summed { bytes, checksums }
+    }
+
+    /// For bytes of which only one checksum will be needed.
+    pub fn on_demand(bytes: impl Into<Bytes>) -> Summed {
+        Summed { bytes: bytes.into(), checksums: None }
+    }
+
+    /// The bytes alone.
+    #[must_use]
+    pub fn into_bytes(self) -> Bytes {
+        self.bytes
+    }
+
+    /// The checksum, if it is known.
+    #[must_use]
+    pub fn crc(&self) -> Option<u32> {
+        self.checksums.as_deref().map(Checksums::crc)
+    }
+
+    /// The checksums, if there are chunks among them.
+    #[must_use]
+    #[inline]
+    pub fn chunks(&self) -> Option<&Arc<Checksums>> {
+        self.checksums.as_ref().filter(|all| !all.chunks.is_empty())
+    }
+
+    /// As [`update`].
+    pub(crate) fn update(&self, crc: u32) -> u32 {
+        self.crc().map_or_else(|| update(crc, self), |own| combine(crc, own, self.len()))
+    }
+}
+
+impl Deref for Summed {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl PartialEq for Summed {
+    fn eq(&self, other: &Summed) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+impl Eq for Summed {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::op::{encode_op, operations};
+    use crate::resp::Argv;
+
+    fn value(len: usize) -> Vec<u8> {
+        (0..len).map(|at| (at % 251) as u8).collect()
+    }
+
+    /// An MSET with values of these lengths, and a transaction with the same.
+    fn entry(first: usize, second: usize) -> Vec<u8> {
+        let mut set = Vec::new();
+        let words: [&[u8]; 5] = [b"MSET", b"a", &value(first), b"b", &value(second)];
+        encode_op(&mut set, CommandId::MSet, 0, Argv::from(&words));
+        let mut entry = [&[0; ENTRY_HEADER_BYTES][..], &set].concat();
+        encode_op(&mut entry, CommandId::InternalExec, 0, Argv::from(&[&b"_exec"[..], &set]));
+        entry
+    }
+
+    #[test]
+    fn each_whole_chunk_of_a_value_is_known_and_nothing_else() {
+        for first in [0, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES] {
+            let summed = Summed::new(entry(first, 40_000));
+            assert_eq!(summed.crc(), Some(crc32fast::hash(&summed)));
+            assert_eq!(summed.update(7), update(7, &summed));
+            let known = summed.chunks().unwrap();
+            let ops: Vec<_> = operations(&summed[ENTRY_HEADER_BYTES..]).flatten().collect();
+            let inner = OpRef::decode(ops[1].argv().get(1).unwrap()).unwrap();
+            let values = ops[0].argv().iter().chain(inner.argv().iter());
+            for chunk in values.flat_map(|value| value.chunks(CHUNK_BYTES)) {
+                let wanted = (chunk.len() == CHUNK_BYTES).then(|| update(0xdead_beef, chunk));
+                assert_eq!(known.update(0xdead_beef, chunk), wanted);
+                assert_eq!(known.update(1, &chunk[..chunk.len() - 1]), None);
+                assert_eq!(known.update(1, &Bytes::copy_from_slice(chunk)), None);
+            }
+        }
+    }
+
+    #[test]
+    fn a_damaged_entry_has_the_checksum_of_its_bytes() {
+        let whole = entry(20_000, 20_000);
+        let heads = (0..120).chain(40_050..40_200);
+        for (at, bit) in heads.flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+            let mut damaged = whole.clone();
+            damaged[at] ^= 1 << bit;
+            let wanted = crc32fast::hash(&damaged);
+            assert_eq!(Summed::new(damaged).crc(), Some(wanted), "bit {bit} of byte {at}");
+        }
+    }
+}
