@@ -1,6 +1,8 @@
 //! What must hold for any bytes whatever: one body a decoder, run by the fuzzer (`tests/fuzz`) and,
 //! from a seed, by `cargo test`. Not for use: the bodies panic, that is their purpose.
 
+mod peers;
+
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use crate::glob;
@@ -8,6 +10,8 @@ use crate::once::Once;
 use crate::op::{self, EntryRef};
 use crate::resp::inline_split;
 use crate::resp::{Frames, Limits, Proto, RequestDecoder, Value, ValueDecoder, Writer};
+
+pub use peers::{payloads, sample_payload};
 
 /// Small limits, so that a few bytes reach them.
 const TIGHT: Limits = Limits {

@@ -75,6 +75,14 @@ fn entries_come_back_or_are_refused() {
 }
 
 #[test]
+fn payloads_between_nodes_come_back_or_are_refused() {
+    rounds(40_000, |rng| {
+        let sample = fuzzing::sample_payload(rng);
+        sound_and_damaged(rng, sample, fuzzing::payloads);
+    });
+}
+
+#[test]
 fn claimed_counts_are_not_believed() {
     let mut bytes = vec![1, 0, 0, 0, 0xff, 0xff, 0xff, 0xff];
     bytes.extend([0; 24]);

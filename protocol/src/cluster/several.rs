@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 
-use super::forward::{Ask, Commands};
+use super::forward::{Ask, Commands, SEVERAL};
 use super::message::{Forward, ForwardKind, Forwarded, Refused, RefusedCode};
 use crate::ids::NodeId;
 
@@ -64,7 +64,8 @@ pub fn decode_commands(payload: &Bytes) -> Option<Vec<Commands>> {
         let kind = if kind == 0 { ForwardKind::Read } else { ForwardKind::Write };
         let (flags, session) = (u32_at(&head, 2)?, u64_at(&head, 6)?);
         let (count, len) = (u32_at(&head, 14)?, u32_at(&head, 18)?);
-        let payload = take(&mut rest, len as usize)?;
+        // Nested lists would take a frame of the stack each.
+        let payload = take(&mut rest, len as usize).filter(|_| flags & SEVERAL == 0)?;
         let forward = Forward { kind, session, sequence: 0, resp, flags, count, payload };
         match Ask::from(forward) {
             Ask::Commands(commands) => all.push(commands),
@@ -195,5 +196,15 @@ mod tests {
         let mut odd = bytes.to_vec();
         odd[0] = 3;
         assert_eq!(decode_outcomes(&odd.into()), None);
+    }
+
+    #[test]
+    fn a_list_inside_a_list_is_refused_however_deep() {
+        let mut payload = Vec::new();
+        for inner in (0..100_000).rev() {
+            let len = (inner * COMMANDS_BYTES as u32).to_le_bytes();
+            payload.extend([&[1, 2][..], &SEVERAL.to_le_bytes(), &[0; 12], &len].concat());
+        }
+        assert_eq!(decode_commands(&payload.into()), None);
     }
 }
