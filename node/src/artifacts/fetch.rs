@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_protocol::artifact::Artifact;
 use cairn_protocol::cluster::artifacts::{Answer, PIECE_BYTES, Question};
-use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_protocol::ids::NodeId;
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -18,34 +18,17 @@ use super::shelf::Asker;
 use super::{Artifacts, Draft, aside, reason};
 use crate::ops::clock;
 use crate::routing::Way;
-use crate::routing::router::Router;
 
 /// The pieces that are asked for before the first has come.
 const PIECES_AHEAD: usize = 4;
 /// A node that cannot be reached for this long does not count towards a majority.
 const REACHED_WITHIN: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
-/// Between two looks whether a replica has caught up.
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
 
 /// A fetch that is under way. Everybody who needs the file waits for the same one.
 pub(super) struct Fetch {
     pub(super) artifact: Artifact,
     done: Shared<BoxFuture<'static, Result<(), String>>>,
-}
-
-/// The voters of a shard. A replica that lags knows none yet, or former ones, whose majority may be none today.
-async fn current_voters(router: &Router) -> Result<Vec<NodeId>, String> {
-    let upto = router.find_acknowledged().await.map_err(|why| format!("NOREPLICAS {why}"))?;
-    let start = clock::now();
-    while start.elapsed() < REACHED_WITHIN {
-        if let Some(voters) = router.replica().voters_after(upto) {
-            return Ok(voters.into_iter().collect());
-        }
-        tokio::time::sleep(LOOK_AGAIN).await;
-    }
-    Err("NOREPLICAS this node lags behind its cluster, so it cannot tell which nodes must take the artifact: put it \
-         through another node".to_owned())
 }
 
 impl Artifacts {
@@ -226,25 +209,9 @@ impl Artifacts {
     /// # Errors
     /// The reply for the client.
     pub async fn replicate(&self, artifact: Artifact, way: &Way) -> Result<(), String> {
-        let placed = || {
-            let table = self.shards.table();
-            table
-                .map
-                .shards
-                .get(&way.shard())
-                .map(|placed| placed.nodes.clone())
-                .unwrap_or_default()
-        };
-        let nodes = match way {
-            Way::Here(router) => match current_voters(router).await {
-                // The replica has moved to another node meanwhile.
-                Err(_) if way.shard() != ShardId::FIRST && !placed().contains(&self.node()) => {
-                    placed()
-                }
-                voters => voters?,
-            },
-            Way::There(_) => placed(),
-        };
+        let nodes = way.voters().await.ok_or(
+            "NOREPLICAS no leader names the nodes that must take the artifact: see which nodes are down",
+        )?;
         let mut answers: FuturesUnordered<_> =
             nodes.iter().map(|node| self.have_fetched(*node, artifact)).collect();
         let (mut held, mut refusals) = (0, Vec::new());

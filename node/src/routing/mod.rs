@@ -8,7 +8,7 @@
 //! [`serve_waits`] has their clients wait, [`feed`] tells them what happens to keys, [`remote_watch`] remembers what
 //! their clients watch, [`reply_parts`] keeps what of a reply is too long for one message.
 //! [`several`] asks several shards at once and makes one answer of theirs. [`uses`] has the log learn of a
-//! database's use before it is read.
+//! database's use before it is read. [`voters`] asks a leader whose votes count.
 
 pub mod blocking;
 pub mod client;
@@ -33,6 +33,7 @@ pub mod target;
 mod tests;
 mod together;
 mod uses;
+mod voters;
 
 pub use remote_watch::session_of;
 pub use shards::{Shards, Table, Way};

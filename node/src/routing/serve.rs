@@ -7,7 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_engine::{At, EventClasses, Fatal, LOST_STAGE, Staged};
 use cairn_protocol::cluster::envelope::KEEPS_DELIVERIES;
-use cairn_protocol::cluster::forward::{Ask, BACKUP, BROKEN, Commands, REMOVE, SEVERAL, TIMED};
+use cairn_protocol::cluster::forward::{
+    Ask, BACKUP, BROKEN, Commands, REMOVE, SEVERAL, TIMED, encode_in_step,
+};
 use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
 use cairn_protocol::cluster::several;
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
@@ -124,7 +126,7 @@ impl Router {
                 Ok(Forwarded::Done { count: 0, flags: REMOVE, payload: why_not.into() })
             }
             Ask::InStep { is_proven: true, .. } if !self.replica.confirm().await => Ok(nobody()),
-            Ask::InStep { upto, .. } => Ok(self.count_in_step(upto)),
+            Ask::InStep { upto, is_proven } => Ok(self.count_in_step(upto, is_proven)),
             Ask::Forget { session } => {
                 self.watches.take((from, session));
                 Ok(done())
@@ -349,13 +351,14 @@ impl Router {
     }
 
     /// How many other members have the entry `upto`, or the last that may have been acknowledged.
-    fn count_in_step(&self, upto: Option<LogIndex>) -> Forwarded {
+    fn count_in_step(&self, upto: Option<LogIndex>, is_proven: bool) -> Forwarded {
+        let voters = if is_proven { self.replica.newest_voters() } else { Vec::new() };
         upto.inspect(|_| self.replica.hurry_followers());
         let upto = upto.unwrap_or_else(|| self.replica.acknowledged());
         Forwarded::Done {
             count: u32::try_from(self.replica.replicas_with(upto)).unwrap_or(u32::MAX),
             flags: 0,
-            payload: upto.0.to_le_bytes().to_vec().into(),
+            payload: encode_in_step(upto, &voters),
         }
     }
 }

@@ -174,7 +174,7 @@ pub enum Ask {
         /// Its name.
         ticket: u64,
     },
-    /// How many other members have an entry. The answer's payload is its index.
+    /// How many other members have an entry. The answer's payload is made by [`encode_in_step`].
     InStep {
         /// Which one; None for the last that is applied.
         upto: Option<LogIndex>,
@@ -269,6 +269,20 @@ fn index_bytes(index: Option<LogIndex>) -> Bytes {
 
 fn index_of(payload: &Bytes) -> Option<LogIndex> {
     payload.first_chunk().map(|bytes| LogIndex(u64::from_le_bytes(*bytes)))
+}
+
+/// The payload that answers [`Ask::InStep`]: the entry's index, then the shard's voters, in eight bytes each.
+#[must_use]
+pub fn encode_in_step(upto: LogIndex, voters: &[NodeId]) -> Bytes {
+    let numbers = std::iter::once(upto.0).chain(voters.iter().map(|node| node.0));
+    numbers.flat_map(u64::to_le_bytes).collect()
+}
+
+/// The voters in that payload. Only a proven answer names them, and none of a released build.
+#[must_use]
+pub fn decode_voters(payload: &[u8]) -> Option<Vec<NodeId>> {
+    let voters = payload.as_chunks().0.get(1..).filter(|voters| !voters.is_empty())?;
+    Some(voters.iter().map(|bytes| NodeId(u64::from_le_bytes(*bytes))).collect())
 }
 
 impl From<Ask> for Forward {
@@ -448,6 +462,14 @@ mod tests {
     use crate::ids::Term;
 
     /// The flags are those that nodes of earlier builds send and know.
+    #[test]
+    fn voters_follow_the_index_that_released_builds_read() {
+        let (upto, voters) = (LogIndex(5), vec![NodeId(7), NodeId(u64::MAX)]);
+        let payload = encode_in_step(upto, &voters);
+        assert_eq!((index_of(&payload), decode_voters(&payload)), (Some(upto), Some(voters)));
+        assert_eq!(decode_voters(&index_bytes(Some(upto))), None);
+    }
+
     #[test]
     fn every_request_travels_under_the_flags_it_always_had() {
         let commands = Commands {

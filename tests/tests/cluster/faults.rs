@@ -6,7 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_needs::needs;
-use cairn_tests::cluster::insist;
+use cairn_tests::artifacts;
+use cairn_tests::cluster::{await_spread, insist, open};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::eventually;
 use cairn_tests::rig::scene::{Scene, Setup};
@@ -126,4 +127,31 @@ fn a_follower_that_is_always_too_slow_does_not_fill_its_leaders_log() {
     println!("the log held {most_bytes} bytes");
     assert!(most_bytes < 120_000_000, "seed {seed}: of 150 MB the log held {most_bytes} bytes");
     scene.judge().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+}
+
+// Promise: artifacts.md#what-you-can-rely-on
+#[needs(namespaces)]
+#[test]
+fn a_node_seals_artifacts_while_its_replicas_are_on_their_way() {
+    const PATIENCE: Duration = Duration::from_secs(60);
+    let _turn = turn();
+    let setup = Setup { seed: 1, nodes: 3, spare: 1, medium: Medium::Memory, disk_mib: None };
+    let mut scene = Scene::start(&setup, |_, options| options).expect("a cluster");
+    scene.order(&["SHARDS", "2"]);
+    await_spread(scene.address(0), 2, PATIENCE);
+    for n in 0..600 {
+        insist(scene.address(0), &["SET", &format!("long:{n}"), &"v".repeat(100_000)]);
+    }
+    // A replica takes a minute over these links.
+    (0..3).for_each(|at| scene.switch.set(at, 3, Link { bytes_per_ms: 500, ..Link::default() }));
+    scene.join(1, 3);
+    let is_on_its_way = |scene: &Scene| !scene.moving_replicas().is_empty();
+    assert!(eventually(PATIENCE, || is_on_its_way(&scene)));
+    scene.pause_for(2000..2001);
+    let conn = &mut open(scene.address(3), PATIENCE).expect("it listens");
+    for key in ["a", "b", "c", "d"] {
+        artifacts::put(conn, key, key.as_bytes()).expect("the voters take it");
+        assert_eq!(artifacts::insist_on_reading(scene.address(0), key), Some(key.into()));
+    }
+    assert!(is_on_its_way(&scene), "late: the move has ended before the artifacts were sealed");
 }

@@ -87,10 +87,7 @@ fn a_new_node_gives_an_artifact_to_the_voters_of_today() {
         cluster.wipe(victim);
         cluster.up(victim);
         let conn = &mut open(cluster.node(victim).address(), PATIENCE).expect("it listens");
-        assert!(eventually(PATIENCE, || {
-            let refusal = artifacts::put(conn, "weights", b"123").err().map(|why| why.to_string());
-            refusal.inspect(|why| assert!(why.contains("this node lags"), "{why}")).is_none()
-        }));
+        artifacts::put(conn, "weights", b"123").expect("two voters take it");
         let new = cluster.node(victim).info("raft_node");
         assert!(eventually(PATIENCE, || {
             let layout = layout(address);

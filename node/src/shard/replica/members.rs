@@ -248,14 +248,12 @@ impl Replica {
         }
     }
 
-    /// The same, once the entries up to `upto` and the newest membership are applied here.
-    pub(crate) fn voters_after(&self, upto: LogIndex) -> Option<BTreeSet<NodeId>> {
-        let Some(consensus) = self.consensus.get().filter(|_| !self.is_alone()) else {
-            return Some(self.agreed_voters());
-        };
-        let look = consensus.look();
-        let applied = look.applied()?;
-        (applied >= upto && look.members_from() <= applied.0 + 1).then(|| look.lasting_voters())
+    /// The same by the newest membership in this node's log.
+    pub(crate) fn newest_voters(&self) -> Vec<NodeId> {
+        match self.consensus.get().filter(|_| !self.is_alone()) {
+            Some(consensus) => Vec::from_iter(consensus.look().lasting_voters()),
+            None => Vec::from_iter(self.agreed_voters()),
+        }
     }
 
     /// Whether the group has agreed on the membership that counts. Until then a member that leaves votes on it.

@@ -1,0 +1,68 @@
+//! The voters of a shard, as its leader knows them.
+//!
+//! A replica that lags knows none yet, or former ones. The map names nodes that are only to get a replica.
+
+use std::time::Duration;
+
+use cairn_protocol::cluster::forward::{Ask, decode_voters};
+use cairn_protocol::cluster::message::Forwarded;
+use cairn_protocol::ids::NodeId;
+
+use super::Way;
+use super::remote::RemoteShard;
+use super::router::Router;
+use crate::shard::replica::Role;
+use crate::transport::Class;
+
+const PAUSE: Duration = Duration::from_millis(20);
+const QUESTION: Ask = Ask::InStep { upto: None, is_proven: true };
+
+impl Way {
+    /// The nodes whose votes count now; None if no leader is found in time.
+    pub async fn voters(&self) -> Option<Vec<NodeId>> {
+        let line = match self {
+            Way::Here(router) => router.line(),
+            Way::There(remote) => remote.line(),
+        };
+        let mut patience = line.search();
+        while !patience.is_over(line.now()) {
+            // This node's replica may come or go meanwhile.
+            let other = match self {
+                Way::Here(router) => router.left_to_others().map(Way::There),
+                Way::There(remote) => remote.here().map(Way::Here),
+            };
+            let voters = match other.as_ref().unwrap_or(self) {
+                Way::Here(router) => ask_from_replica(router).await,
+                Way::There(remote) => ask_others(remote).await,
+            };
+            if voters.as_ref().is_some_and(|voters| !voters.is_empty()) {
+                return voters;
+            }
+            line.rest(PAUSE).await;
+        }
+        None
+    }
+}
+
+async fn ask_from_replica(router: &Router) -> Option<Vec<NodeId>> {
+    let replica = router.replica();
+    let Role::Follower(leader) = replica.role() else {
+        return (replica.is_alone() || replica.confirm().await).then(|| replica.newest_voters());
+    };
+    let said = router.ask_leader(leader?, QUESTION).await.ok()?;
+    let Forwarded::Done { payload, .. } = said else { return None };
+    // A released build names no voters.
+    decode_voters(&payload).or_else(|| replica.has_caught_up().then(|| replica.newest_voters()))
+}
+
+async fn ask_others(remote: &RemoteShard) -> Option<Vec<NodeId>> {
+    let asked = remote.leader();
+    match remote.ask(asked, Class::Replication, QUESTION).await {
+        Ok(Forwarded::Done { payload, .. }) => {
+            return decode_voters(&payload).or_else(|| Some(remote.nodes()));
+        }
+        Ok(Forwarded::NotLeader { leader }) => remote.pass_over(asked, leader),
+        Err(_) => remote.pass_over(asked, None),
+    }
+    None
+}
