@@ -49,6 +49,8 @@ struct Run {
     queued: Vec<Vec<Vec<u8>>>,
     /// SORT has run.
     sorted: bool,
+    /// A pause fell into a transaction, whose short times to live begin only with its EXEC.
+    owes_pause: bool,
 }
 
 impl Run {
@@ -58,7 +60,14 @@ impl Run {
         let mut redis = open(pair.oracle.address(), protocol)?;
         node.call(&["FLUSHALL"])?;
         redis.call(&["FLUSHALL"])?;
-        Ok(Run { node, redis, pending: Vec::new(), queued: Vec::new(), sorted: false })
+        Ok(Run {
+            node,
+            redis,
+            pending: Vec::new(),
+            queued: Vec::new(),
+            sorted: false,
+            owes_pause: false,
+        })
     }
 
     fn step(&mut self, step: &Step) -> Result<(), Mismatch> {
@@ -69,6 +78,9 @@ impl Run {
                     self.sorted = true;
                 }
                 self.pending.push(args.clone());
+                if self.owes_pause && args[0].eq_ignore_ascii_case(b"EXEC") {
+                    self.step(&Step::Pause)?;
+                }
                 Ok(())
             }
             Step::Scan { command, options } => {
@@ -83,6 +95,7 @@ impl Run {
             }
             Step::Pause => {
                 self.settle()?;
+                self.owes_pause = !self.queued.is_empty();
                 std::thread::sleep(Duration::from_millis(6));
                 Ok(())
             }
