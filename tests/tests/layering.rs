@@ -1,8 +1,10 @@
 //! The walls of the house: which crate may import which, what must not stand in the core, and the
 //! floors of the engine, the node and its server.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("the workspace")
@@ -62,6 +64,21 @@ fn crates_import_downwards() {
             assert_eq!(uses_of(&sources, word), Vec::<String>::new(), "{dir} imports {word}");
         }
     }
+}
+
+/// Other features would have the short command of `tests/README.md` compile libraries again, for minutes.
+#[test]
+fn tests_of_the_engine_alone_use_the_libraries_of_the_workspace() {
+    let libraries = |packages: &str| {
+        let words = format!("tree --offline --prefix none --format {{p}}:{{f}} {packages}");
+        let mut cargo = Command::new(env!("CARGO"));
+        let tree = cargo.args(words.split(' ')).current_dir(root()).output().expect("cargo runs");
+        assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
+        let tree = String::from_utf8_lossy(&tree.stdout).replace(" (*)", "");
+        tree.lines().map(str::to_owned).collect::<BTreeSet<_>>()
+    };
+    let again = &libraries("-p cairn-engine -p cairn-tests") - &libraries("--workspace");
+    assert!(again.is_empty(), "tests/Cargo.toml must ask for more features of {again:#?}");
 }
 
 #[test]
