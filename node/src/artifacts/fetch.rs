@@ -209,9 +209,20 @@ impl Artifacts {
     /// # Errors
     /// The reply for the client.
     pub async fn replicate(&self, artifact: Artifact, way: &Way) -> Result<(), String> {
-        let nodes = way.voters().await.ok_or(
-            "NOREPLICAS no leader names the nodes that must take the artifact: see which nodes are down",
-        )?;
+        const UNLED: &str = "NOREPLICAS no leader names the nodes that must take the artifact: see which nodes are down";
+        let mut asked = way.voters().await.ok_or(UNLED)?;
+        loop {
+            let outcome = self.give_to_majority(artifact, &asked).await;
+            // The voters may change while a large file travels.
+            match way.voters().await {
+                Some(voters) if voters != asked => asked = voters,
+                Some(_) => return outcome,
+                None => return outcome.and(Err(UNLED.to_owned())),
+            }
+        }
+    }
+
+    async fn give_to_majority(&self, artifact: Artifact, nodes: &[NodeId]) -> Result<(), String> {
         let mut answers: FuturesUnordered<_> =
             nodes.iter().map(|node| self.have_fetched(*node, artifact)).collect();
         let (mut held, mut refusals) = (0, Vec::new());
@@ -240,6 +251,10 @@ impl Artifacts {
                 .ok_or_else(|| "its file is gone".to_owned());
         }
         let mut heard = clock::now();
+        // This node gives pieces only to members that it knows, and its log may lag.
+        while !self.shards.first().replica().has_member(node) && heard.elapsed() < REACHED_WITHIN {
+            tokio::time::sleep(PAUSE).await;
+        }
         loop {
             // No stage names the file while a slow node keeps the others waiting.
             self.shelf.hold(artifact.id);

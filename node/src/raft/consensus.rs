@@ -158,6 +158,11 @@ impl Look<'_> {
         lasting_voters(self.membership())
     }
 
+    /// The voters once that change is over.
+    pub fn final_voters(&self) -> Vec<NodeId> {
+        self.membership().get_joint_config().last().into_iter().flatten().copied().collect()
+    }
+
     /// Whether `node` votes once that change is over.
     pub fn will_vote(&self, node: NodeId) -> bool {
         self.membership().get_joint_config().last().is_some_and(|last| last.contains(&node))

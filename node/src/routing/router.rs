@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_protocol::cluster::forward::{Ask, REMOVE};
+use cairn_protocol::cluster::forward::{Ask, REMOVE, index_of};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{LogIndex, NodeId};
@@ -482,7 +482,7 @@ impl Router {
         };
         let said = self.ask_leader(leader, Ask::InStep { upto, is_proven: false }).await.ok()?;
         let Forwarded::Done { count, payload, .. } = said else { return None };
-        let upto = payload.first_chunk().map(|bytes| LogIndex(u64::from_le_bytes(*bytes)))?;
+        let upto = index_of(&payload)?;
         Some((count as usize, upto))
     }
 
@@ -530,7 +530,7 @@ impl Router {
         let said =
             self.ask_leader(leader, Ask::InStep { upto: None, is_proven: true }).await.ok()?;
         let Forwarded::Done { payload, .. } = said else { return None };
-        payload.first_chunk().map(|bytes| LogIndex(u64::from_le_bytes(*bytes)))
+        index_of(&payload)
     }
 }
 

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use cairn_protocol::cluster::forward::{Ask, decode_voters};
+use cairn_protocol::cluster::forward::{Ask, decode_voters, index_of};
 use cairn_protocol::cluster::message::Forwarded;
-use cairn_protocol::ids::NodeId;
+use cairn_protocol::ids::{LogIndex, NodeId};
 
 use super::Way;
 use super::remote::RemoteShard;
@@ -24,7 +24,7 @@ impl Way {
             Way::Here(router) => router.line(),
             Way::There(remote) => remote.line(),
         };
-        let mut patience = line.search();
+        let (mut patience, mut upto) = (line.search(), None);
         while !patience.is_over(line.now()) {
             // This node's replica may come or go meanwhile.
             let other = match self {
@@ -32,7 +32,7 @@ impl Way {
                 Way::There(remote) => remote.here().map(Way::Here),
             };
             let voters = match other.as_ref().unwrap_or(self) {
-                Way::Here(router) => ask_from_replica(router).await,
+                Way::Here(router) => ask_from_replica(router, &mut upto).await,
                 Way::There(remote) => ask_others(remote).await,
             };
             if voters.as_ref().is_some_and(|voters| !voters.is_empty()) {
@@ -44,15 +44,18 @@ impl Way {
     }
 }
 
-async fn ask_from_replica(router: &Router) -> Option<Vec<NodeId>> {
+async fn ask_from_replica(router: &Router, upto: &mut Option<LogIndex>) -> Option<Vec<NodeId>> {
     let replica = router.replica();
     let Role::Follower(leader) = replica.role() else {
         return (replica.is_alone() || replica.confirm().await).then(|| replica.newest_voters());
     };
     let said = router.ask_leader(leader?, QUESTION).await.ok()?;
     let Forwarded::Done { payload, .. } = said else { return None };
-    // A released build names no voters.
-    decode_voters(&payload).or_else(|| replica.has_caught_up().then(|| replica.newest_voters()))
+    decode_voters(&payload).or_else(|| {
+        // A released build names only its index. This replica must have the entries up to there.
+        let upto = *upto.get_or_insert(index_of(&payload)?);
+        (replica.status().last >= Some(upto)).then(|| replica.newest_voters())
+    })
 }
 
 async fn ask_others(remote: &RemoteShard) -> Option<Vec<NodeId>> {

@@ -267,7 +267,9 @@ fn index_bytes(index: Option<LogIndex>) -> Bytes {
     index.map_or(Bytes::new(), |index| index.0.to_le_bytes().to_vec().into())
 }
 
-fn index_of(payload: &Bytes) -> Option<LogIndex> {
+/// The index at the front of a payload.
+#[must_use]
+pub fn index_of(payload: &Bytes) -> Option<LogIndex> {
     payload.first_chunk().map(|bytes| LogIndex(u64::from_le_bytes(*bytes)))
 }
 
@@ -461,7 +463,6 @@ mod tests {
     use super::*;
     use crate::ids::Term;
 
-    /// The flags are those that nodes of earlier builds send and know.
     #[test]
     fn voters_follow_the_index_that_released_builds_read() {
         let (upto, voters) = (LogIndex(5), vec![NodeId(7), NodeId(u64::MAX)]);
@@ -470,6 +471,7 @@ mod tests {
         assert_eq!(decode_voters(&index_bytes(Some(upto))), None);
     }
 
+    /// The flags are those that nodes of earlier builds send and know.
     #[test]
     fn every_request_travels_under_the_flags_it_always_had() {
         let commands = Commands {

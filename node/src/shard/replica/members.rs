@@ -248,10 +248,10 @@ impl Replica {
         }
     }
 
-    /// The same by the newest membership in this node's log.
+    /// The voters that the newest membership in this node's log leads to.
     pub(crate) fn newest_voters(&self) -> Vec<NodeId> {
         match self.consensus.get().filter(|_| !self.is_alone()) {
-            Some(consensus) => Vec::from_iter(consensus.look().lasting_voters()),
+            Some(consensus) => consensus.look().final_voters(),
             None => Vec::from_iter(self.agreed_voters()),
         }
     }

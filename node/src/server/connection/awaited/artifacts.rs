@@ -178,8 +178,15 @@ impl Connection {
         let mut lost = String::new();
         for _ in 0..SEAL_ATTEMPTS {
             self.ask_about(spec, key, push(ArtifactStep::Stage)).await?;
-            let way = self.current();
-            self.socket.attend(artifacts.replicate(artifact, &way)).await??;
+            let (way, shards) = (self.current(), &self.thread.shared.shards);
+            match self.socket.attend(artifacts.replicate(artifact, &way)).await? {
+                // The shard was given up meanwhile, and another has the key.
+                Err(why) if shards.is_spread() && shards.table().way(way.shard()).is_none() => {
+                    lost = why;
+                    continue;
+                }
+                outcome => outcome?,
+            }
             match self.ask_about(spec, key, push(last)).await {
                 Err(Refusal::Told(text)) if Cause::of(&text) == Some(Cause::ArtifactLost) => {
                     lost = text
