@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use cairn_tests::cluster::{Cluster, SECRET, await_spread, insist, layout, open};
-use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::node::{Node, NodeOptions, lone_node};
 use cairn_tests::process::{assert_in_time, eventually};
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -467,4 +467,31 @@ fn nobody_waits_long_for_a_shard_whose_only_replica_moves() {
         let longest = writing.join().expect("all were answered");
         assert_in_time(longest, Duration::from_secs(3));
     }
+}
+
+#[test]
+fn keys_migrate_with_their_deadlines_while_they_move_between_shards() {
+    let ((_here, source), (_there, target)) = (lone_node(), lone_node());
+    let (address, port) = (source.address(), target.address().port());
+    let migrate = |client: usize, is_spread: &AtomicBool| {
+        let (mut from, mut to) = (source.connect(), target.connect());
+        for round in (0..100_000).take_while(|_| !is_spread.load(Ordering::Relaxed)) {
+            let (key, copies) = (format!("{client}:{}", round % 50), client > 0);
+            if round < 50 || !copies {
+                check(&mut from, &[(&format!("SET {key} value EX 1000"), "OK")]);
+            }
+            let how = if copies { "REPLACE COPY" } else { "REPLACE" };
+            check(&mut from, &[(&format!("MIGRATE 127.0.0.1 {port} {key} 0 30000 {how}"), "OK")]);
+            check(&mut to, &[(&format!("PERSIST {key}"), "1")]);
+        }
+    };
+    let is_spread = &AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        for client in 0..3 {
+            scope.spawn(move || migrate(client, is_spread));
+        }
+        insist(address, &["CAIRN.CLUSTER", "SHARDS", "6"]);
+        await_spread(address, 6, PATIENCE);
+        is_spread.store(true, Ordering::Relaxed);
+    });
 }

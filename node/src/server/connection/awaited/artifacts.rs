@@ -10,20 +10,17 @@ use cairn_engine::{ArtifactStep, EvictionPolicy};
 use cairn_protocol::artifact::{Artifact, KEY_MAX};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::number::parse_u64;
-use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
+use cairn_protocol::resp::{Argv, Value};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::Db;
 
 use super::whole::Refusal;
 use crate::artifacts::{Draft, aside};
-use crate::ops::clock;
 use crate::server::clients::holdings::HeldDraft;
 use crate::server::commands::session::OwnDraft;
-use crate::server::connection::spread::on_the_move;
 use crate::server::connection::thread::Scratch;
 use crate::server::connection::{Connection, Gone};
 use crate::shard::batch::Batch;
-use crate::shard::replica::Replica;
 
 /// The most bytes of one CAIRN.READ.
 const READ_BYTES_MAX: u64 = 64 << 20;
@@ -199,42 +196,8 @@ impl Connection {
 
     /// The artifact at a key, by all that was acknowledged.
     pub(super) async fn artifact_at(&mut self, key: &[u8]) -> Result<Option<Artifact>, Refusal> {
-        let (spec, db) = (CommandId::InternalArtifactOf.spec(), self.session.db);
-        let words = [spec.name.as_bytes(), key];
-        let reply = self
-            .ask_about(spec, key, |batch| batch.push_read(spec, db, Argv::from(&words), false))
-            .await?;
+        let reply = self.read_whole(CommandId::InternalArtifactOf, key).await?;
         Ok(reply.as_bytes().and_then(Artifact::decode))
-    }
-
-    /// Has the shard that has `key` by now execute one operation; its reply, unless that is an error.
-    async fn ask_about(
-        &mut self,
-        operation: &Spec,
-        key: &[u8],
-        fill: impl Fn(&mut Batch),
-    ) -> Result<Value, Refusal> {
-        let (spec, start) = (CommandId::ArtifactStat.spec(), clock::now());
-        let words = [spec.name.as_bytes(), key];
-        loop {
-            // The leader checks the version only of batches that come from other nodes.
-            let is_too_new =
-                |replica: &Arc<Replica>| !replica.takes_version(operation.engine_version);
-            if operation.is_write() && self.replica().is_some_and(is_too_new) {
-                return Err(WireError::NotUpgraded(self.last_command.spec().name).into());
-            }
-            let asked = self.ask(&self.current(), &fill).await?;
-            if !asked.is_elsewhere {
-                return match ValueDecoder::new(Limits::AUTHENTICATED).decode(&asked.reply) {
-                    Ok((_, Some(Value::Error(text)))) => Err(text.into()),
-                    Ok((_, Some(value))) => Ok(value),
-                    _ => Err(Refusal::Gone),
-                };
-            }
-            if !self.goes_elsewhere(spec, Argv::from(&words), start).await {
-                return Err(on_the_move().into());
-            }
-        }
     }
 
     /// CAIRN.READ key offset count [ID id]

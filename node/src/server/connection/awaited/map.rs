@@ -5,7 +5,6 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use cairn_engine::{At, has_passed};
-use cairn_protocol::Cause;
 use cairn_protocol::artifact::Artifact;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Value as Reply, Writer};
@@ -17,7 +16,6 @@ use crate::routing::Way;
 use crate::routing::router::Router;
 use crate::server::clients::mapped::{MappedValue, Room, Short, Source};
 use crate::server::connection::run::Right;
-use crate::server::connection::spread::on_the_move;
 use crate::server::connection::thread::Scratch;
 use crate::server::connection::{Connection, Gone};
 use crate::shard::replica::Replica;
@@ -37,7 +35,7 @@ enum Look {
 impl Connection {
     /// Answers the length of a string or an artifact, and passes a descriptor with the reply.
     pub(super) async fn map(&mut self, scratch: &mut Scratch, key: &[u8]) -> Result<(), Gone> {
-        let opened = self.open_mapped(scratch, key).await;
+        let opened = self.open_mapped(key).await;
         let mut w = Writer::new(&mut scratch.out, self.session.proto);
         match opened {
             Ok(Some((file, len_bytes))) if !self.session.is_silent() => {
@@ -51,11 +49,7 @@ impl Connection {
         Ok(())
     }
 
-    async fn open_mapped(
-        &mut self,
-        scratch: &mut Scratch,
-        key: &[u8],
-    ) -> Result<Option<(File, u64)>, Refusal> {
+    async fn open_mapped(&mut self, key: &[u8]) -> Result<Option<(File, u64)>, Refusal> {
         if self.client.unixsocket.is_none() {
             return Err(NOT_LOCAL.to_owned().into());
         }
@@ -67,37 +61,22 @@ impl Connection {
             Look::Found(value) => value,
             Look::Artifact(artifact) => return self.open_artifact(artifact).await,
             Look::Missing => return Ok(None),
-            Look::Unknown => match self.get_anywhere(scratch, key).await? {
-                Reply::Bulk(bytes) => {
+            Look::Unknown => match self.read_whole(CommandId::Get, key).await {
+                Ok(Reply::Bulk(bytes)) => {
                     let source = Source::Fetched(entropy::random_u64());
                     let value = self.reserve(source, bytes.len() as u64)?;
                     fill_aside(value, move |value| value.fill(Value::Inline(&bytes))).await?
                 }
-                Reply::Error(text) => match self.artifact_at(key).await {
+                Err(Refusal::Told(text)) => match self.artifact_at(key).await {
                     Ok(Some(artifact)) => return self.open_artifact(artifact).await,
                     Ok(None) => return Ok(None),
                     Err(_) => return Err(text.into()),
                 },
-                _ => return Ok(None),
+                other => return other.map(|_| None),
             },
         };
         let file = value.open().map_err(|why| format!("ERR the value cannot be mapped: {why}"))?;
         Ok(Some((file, value.len_bytes)))
-    }
-
-    /// The reply to a GET, from the shard that has the key by now.
-    async fn get_anywhere(&mut self, scratch: &mut Scratch, key: &[u8]) -> Result<Reply, Refusal> {
-        let (spec, start) = (CommandId::Get.spec(), clock::now());
-        let words = [spec.name.as_bytes(), key];
-        loop {
-            let reply = self.read_whole(scratch, spec, key).await?;
-            if !matches!(&reply, Reply::Error(text) if Cause::of(text) == Some(Cause::Elsewhere)) {
-                return Ok(reply);
-            }
-            if !self.goes_elsewhere(spec, Argv::from(&words), start).await {
-                return Err(on_the_move().into());
-            }
-        }
     }
 
     async fn open_artifact(&self, artifact: Artifact) -> Result<Option<(File, u64)>, Refusal> {

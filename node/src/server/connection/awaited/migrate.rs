@@ -71,7 +71,12 @@ impl Connection {
             if !migration.copies {
                 self.watch_keys(scratch, group).await?;
             }
-            let (taken, sent) = self.read_keys(scratch, group).await?;
+            let watched_in = self.current().shard();
+            let (taken, sent) = self.read_keys(group).await?;
+            if self.current().shard() != watched_in {
+                // The keys have moved, and are not watched in their new shard.
+                continue;
+            }
             if sent.is_empty() {
                 left = &left[taken..];
                 continue;
@@ -127,21 +132,17 @@ impl Connection {
 
     /// Reads what keys hold, until that is much: how many of them it has looked at, and those that are there.
     async fn read_keys<'k>(
-        &self,
-        scratch: &mut Scratch,
+        &mut self,
         keys: &'k [Vec<u8>],
     ) -> Result<(usize, Vec<Sent<'k>>), Refusal> {
         let (mut taken, mut bytes, mut sent) = (0, 0, Vec::new());
         while taken < keys.len() && bytes < BYTES_AT_ONCE {
             let key = &keys[taken][..];
             taken += 1;
-            let payload = match self.read_whole(scratch, CommandId::Dump.spec(), key).await? {
-                Value::Bulk(payload) => payload,
-                Value::Error(text) => return Err(text.into()),
-                _ => continue,
+            let Value::Bulk(payload) = self.read_whole(CommandId::Dump, key).await? else {
+                continue;
             };
-            let deadline = self.read_whole(scratch, CommandId::PExpireTime.spec(), key).await?;
-            let ttl_ms = match deadline {
+            let ttl_ms = match self.read_whole(CommandId::PExpireTime, key).await? {
                 Value::Int(deadline @ 0..) => {
                     let now_ms = self.thread.shared.first_replica().wall_ms();
                     deadline.unsigned_abs().saturating_sub(now_ms).max(1)
