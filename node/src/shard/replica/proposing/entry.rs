@@ -33,7 +33,8 @@ impl Proposer {
         let (mut bytes, mut count, mut work, mut wide) = (0, 0u32, 0u32, false);
         let (mut engine_version, mut reads_long) = (ENGINE_VERSION_USUAL, false);
         let evicts = replica.eviction().is_on();
-        let MadeRoom { evicting, mut foreseen, goes_alone } = self.make_room(replica)?;
+        let MadeRoom { evicting, mut foreseen, goes_alone: mut is_closed } =
+            self.make_room(replica)?;
         if let Some(evicting) = evicting {
             count += evicting.batch().write_count();
             submissions.push(evicting);
@@ -41,7 +42,7 @@ impl Proposer {
         // Held for all of them: whoever applies meanwhile would have it waited for once each. But not
         // beyond one that must be weighed, which takes long.
         let mut held = None;
-        while !goes_alone
+        while !is_closed
             && bytes < ENTRY_BYTES
             && work < ENTRY_OPS
             && let Some(submission) = self.taken.pop_front()
@@ -149,6 +150,8 @@ impl Proposer {
             count += batch.write_count();
             work += batch.work();
             wide |= batch.is_wide();
+            // Followers look for the name of staged operations only at an entry's end.
+            is_closed = batch.staged().is_some();
             reads_long |=
                 batch.has_transaction() && batch.commands().iter().any(|spec| is_long_read(spec));
             engine_version = engine_version.max(batch.engine_version());

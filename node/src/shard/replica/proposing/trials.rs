@@ -179,7 +179,8 @@ impl Proposer {
                 self.taken.push_front(submission);
                 break;
             }
-            let is_last = !batch.has_scripts() && batch.has_forks();
+            // Later scripts would not see the forks that a trial leaves out, and staged operations end their entry.
+            let is_last = (!batch.has_scripts() && batch.has_forks()) | batch.staged().is_some();
             batch.fetch_keys(held.engine);
             let at = At { seed: at.seed.wrapping_add(written), ..at };
             let (databases, engine_version) = (Db::CLASSIC, replica.engine_version());
@@ -212,7 +213,6 @@ impl Proposer {
             drop(batch);
             submissions.push(submission);
             if is_last {
-                // Later scripts would not see what the trial has left out.
                 break;
             }
             // A batch that is cut off is executed again, so each one that begins has all of the time.
