@@ -485,7 +485,8 @@ impl Executor {
         Sleep { executor: self, deadline, id: None }
     }
 
-    fn seed(&self) -> u64 {
+    /// A number by chance. A simulation repeats it.
+    pub(crate) fn seed(&self) -> u64 {
         self.seeds.lock().next_seed()
     }
 }

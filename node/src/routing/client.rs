@@ -10,6 +10,7 @@ use parking_lot::MutexGuard;
 use super::router::{Lost, Router};
 use super::shards::Way;
 use crate::ops::metrics::Shard as Stats;
+use crate::shard::batch::staged::stage_id;
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::Replica;
 
@@ -72,9 +73,18 @@ impl<'a> ShardClient<'a> {
 
     /// Names the operations of a batch that is about to be staged: afterwards they cannot be changed.
     pub(super) fn name(&self, batch: &mut Batch) {
+        self.near().name(batch, true);
+    }
+
+    pub(super) fn new_stage_id(&self) -> u64 {
+        stage_id(|| self.near().executor().seed())
+    }
+
+    /// This node's replica of the shard, or else of another.
+    fn near(&self) -> &'a Arc<Replica> {
         match self.to {
-            To::Here(router) | To::Any(Way::Here(router)) => router.replica().name(batch, true),
-            To::Any(Way::There(remote)) => remote.near.name(batch, true),
+            To::Here(router) | To::Any(Way::Here(router)) => router.replica(),
+            To::Any(Way::There(remote)) => &remote.near,
         }
     }
 

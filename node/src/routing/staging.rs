@@ -7,22 +7,19 @@
 //! Of many short arguments, and of scripts, the whole operation is staged.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_engine::{LONG_OPERATIONS, Piece, encode_drop_stages, encode_stage};
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
-use cairn_protocol::once::{Once, SenderKind};
+use cairn_protocol::once::Once;
 use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations};
 use cairn_protocol::resp::{Argv, Proto, Writer};
-use cairn_protocol::slot::slot_of;
 use cairn_store::layout::pool::CHUNK_BYTES;
 use cairn_store::layout::pool::blob::KEY_MAX;
 use tokio::task::yield_now;
 
 use super::client::ShardClient;
-use crate::ops::entropy;
 use crate::shard::batch::Batch;
 use crate::shard::replica::Replica;
 use crate::shard::room::{PIECE_BYTES, RECORD_BYTES};
@@ -96,7 +93,7 @@ pub async fn propose(way: &mut ShardClient<'_>, write: Write<'_>) -> Result<(), 
         return run_staged(way).await;
     };
     let staged: Vec<(usize, u64)> =
-        positions.into_iter().flatten().map(|position| (position, next_stage_id())).collect();
+        positions.into_iter().flatten().map(|position| (position, way.new_stage_id())).collect();
     for (position, id) in &staged {
         if let Err(error) = stage(way, *id, &write.argv[*position]).await {
             drop_stages(way, &staged).await;
@@ -125,7 +122,7 @@ pub async fn run_staged(way: &mut ShardClient<'_>) -> Result<(), WireError> {
             "ERR so long a command can be used once all nodes of the cluster run this version",
         ));
     }
-    let id = next_stage_id();
+    let id = way.new_stage_id();
     // The pieces take the same way, one batch after the other.
     let mut whole = std::mem::take(&mut *way.batch());
     way.name(&mut whole);
@@ -163,7 +160,7 @@ pub async fn stage_transaction(
     let (mut shorter, mut all) = (Vec::new(), Vec::new());
     for (op, positions) in ops.iter().zip(positions) {
         let (argv, from) = (op.argv(), all.len());
-        all.extend(positions.into_iter().map(|position| (position, next_stage_id())));
+        all.extend(positions.into_iter().map(|position| (position, way.new_stage_id())));
         for (position, id) in &all[from..] {
             if let Err(error) = stage(way, *id, &argv[*position]).await {
                 drop_stages(way, &all).await;
@@ -286,17 +283,6 @@ fn first_error(replies: &[u8]) -> Result<(), WireError> {
     }
 }
 
-/// Ids start at random, so that a stage left by an earlier run is not taken for a new one.
-fn next_stage_id() -> u64 {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
-    let _ =
-        NEXT.compare_exchange(0, entropy::random_u64() | 1, Ordering::Relaxed, Ordering::Relaxed);
-    let id = NEXT.fetch_add(1, Ordering::Relaxed);
-    // A stage in a slot of receipts would use up their budget.
-    let is_taken = SenderKind::ALL.map(SenderKind::slot).contains(&slot_of(&id.to_le_bytes()));
-    if is_taken { next_stage_id() } else { id }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -326,10 +312,5 @@ mod tests {
         assert_eq!(first_error(b":1\r\n:2\r\n"), Ok(()));
         let error = first_error(b":1\r\n-OOM full\r\n-ERR x\r\n").expect_err("an error");
         assert_eq!(error.text(), "OOM full");
-    }
-
-    #[test]
-    fn stage_ids_differ() {
-        assert_ne!(next_stage_id(), next_stage_id());
     }
 }

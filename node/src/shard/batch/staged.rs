@@ -5,7 +5,9 @@ use std::borrow::Cow;
 
 use cairn_engine::{Estimate, LONG_OPERATIONS, Staged, encode_long, staged_by};
 use cairn_protocol::cluster::forward::Commands;
+use cairn_protocol::once::SenderKind;
 use cairn_protocol::op::OpRef;
+use cairn_protocol::slot::slot_of;
 use cairn_store::Demand;
 
 use super::Batch;
@@ -82,4 +84,28 @@ pub fn with_staged(commands: &Commands, ops: &[u8]) -> Commands {
     steps.extend_from_slice(&(ops.len() as u32).to_le_bytes());
     steps.extend_from_slice(ops);
     Commands { steps: steps.into(), ..commands.clone() }
+}
+
+/// The id of a new stage. It is drawn by chance, so that no stage of another node or an earlier run has it.
+pub(crate) fn stage_id(mut draw: impl FnMut() -> u64) -> u64 {
+    loop {
+        let id = draw();
+        // A stage in a slot of receipts would use up their budget.
+        if !SenderKind::ALL.map(SenderKind::slot).contains(&slot_of(&id.to_le_bytes())) {
+            return id;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_stage_lies_in_a_slot_of_receipts() {
+        let among =
+            |kind: SenderKind| (0..u64::MAX).find(|id| slot_of(&id.to_le_bytes()) == kind.slot());
+        let mut drawn = SenderKind::ALL.into_iter().filter_map(among).chain([u64::MAX]);
+        assert_eq!(stage_id(|| drawn.next().expect("the last one fits")), u64::MAX);
+    }
 }

@@ -10,6 +10,7 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{OpRef, operations, runs};
 
 use super::{Proposer, propose};
+use crate::shard::batch::staged::stage_id;
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::InFlight;
@@ -50,7 +51,7 @@ impl Proposer {
         if !is_long || !replica.takes_version(LONG_OPERATIONS) {
             return propose(replica, entry, count);
         }
-        let id = self.seeds.next_seed();
+        let id = stage_id(|| self.seeds.next_seed());
         self.long = Some(LongEntry { entry, count, id, sent_bytes: 0 });
         replica.has_long.store(true, Ordering::SeqCst);
     }
