@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use cairn_engine::Touch;
 use cairn_node::routing::Way;
+use cairn_node::routing::client::ShardClient;
 use cairn_node::routing::several::Asker;
+use cairn_node::routing::staging::run_staged;
 use cairn_node::routing::target::{self, Target};
-use cairn_node::shard::batch::Batch;
+use cairn_node::shard::batch::{Batch, Submission};
 use cairn_protocol::command::{AnsweredBy, resolve};
 use cairn_protocol::ids::ShardId;
-use cairn_protocol::resp::{Argv, Proto};
+use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::slot_map::Unit;
 use cairn_tests::history::{Operation, State, Value};
 use parking_lot::Mutex;
@@ -91,6 +93,16 @@ pub(crate) enum Answer {
     Unknown,
 }
 
+impl Answer {
+    fn of(reply: Vec<u8>, shard: ShardId) -> Answer {
+        match reply.starts_with(b"-MISCONF") {
+            // A replica that stopped meanwhile does not say whether it executed the batch.
+            true => Answer::Unknown,
+            false => Answer::Reply(String::from_utf8(reply).expect("text"), shard),
+        }
+    }
+}
+
 /// A client, until the world says that it is enough.
 pub async fn run(world: Arc<World>, history: History, client: u64, until: u64) {
     let mut node = None;
@@ -164,9 +176,9 @@ async fn operate(
             world.count("operations without an answer");
             return false;
         }
-        // Nothing was done: nobody leads, or there is no room until a commit has freed some.
+        // Nothing was done: nobody leads, the leader has changed, or there is no room until a commit has freed some.
         Answer::Reply(reply, _)
-            if reply.starts_with("-CLUSTERDOWN") || reply.starts_with("-OOM") =>
+            if ["-CLUSTERDOWN", "-TRYAGAIN", "-OOM"].iter().any(|code| reply.starts_with(code)) =>
         {
             history.take_back(value);
             world.count("operations refused");
@@ -192,6 +204,8 @@ async fn operate(
         }
     };
     world.invariants(shard, |all| match does {
+        // A lone node has no lease to judge. The history judges its reads.
+        Does::Read if world.plan().is_lone() => {}
         Does::Read => all.fresh_reads.answer(value),
         _ => all.acknowledged.note(text(value)),
     });
@@ -233,12 +247,31 @@ pub(crate) async fn call(
         AnsweredBy::Read => batch.push_read(spec, 0, argv, false),
         _ => batch.push_write(spec, 0, argv, false),
     };
+    let is_staged = spec.is_write() && world.plan().workload == Some(Workload::Staged);
+    // A new cluster refuses that until it has heard the version of each member.
+    if is_staged && member.group.read().store().has_fourth_engine() {
+        world.count("writes staged");
+        return stage(world, member, session, fill).await;
+    }
     let unit = match target::of(spec, 0, argv) {
         Ok(Target::Unit(unit)) => unit,
         // Only runs with one shard have such commands.
         _ => Unit::default(),
     };
     submit(world, member, session, unit, fill).await
+}
+
+/// The same for a write that is staged in the first shard.
+async fn stage(world: &World, member: &Member, session: u64, fill: impl Fn(&mut Batch)) -> Answer {
+    let (mut submission, mut reply) = (Submission::new(), Vec::new());
+    let mut way = ShardClient::new(member.shards.first(), session, &member.stats, &mut submission);
+    fill(&mut way.batch());
+    match mortal(world, member, PATIENCE, run_staged(&mut way)).await.filter(|_| !way.is_lost()) {
+        Some(Ok(())) => drop(way.batch().take_replies(&mut reply)),
+        Some(Err(refusal)) => Writer::new(&mut reply, Proto::Resp2).error(&refusal),
+        None => return Answer::Unknown,
+    }
+    Answer::of(reply, ShardId::FIRST)
 }
 
 /// The same for any batch about `unit`. It follows keys that move, as a connection does.
@@ -271,16 +304,13 @@ pub(crate) async fn submit(
             });
             let asked = asker.ask(way, &fill).await.ok()?;
             if !asked.is_elsewhere {
-                return Some((String::from_utf8(asked.reply).expect("text"), way.shard()));
+                return Some(Answer::of(asked.reply, way.shard()));
             }
             table.note_elsewhere(unit, way.shard());
             world.count("keys that were elsewhere");
             world.sleep_us(world.draw(50_000)).await;
         }
     };
-    match mortal(world, member, PATIENCE, on_behalf_of(world, session, ask)).await.flatten() {
-        // A replica that stopped meanwhile does not say whether it executed the batch.
-        Some((reply, shard)) if !reply.starts_with("-MISCONF") => Answer::Reply(reply, shard),
-        _ => Answer::Unknown,
-    }
+    let answer = mortal(world, member, PATIENCE, on_behalf_of(world, session, ask)).await;
+    answer.flatten().unwrap_or(Answer::Unknown)
 }

@@ -68,7 +68,8 @@ impl Member {
         let transport = world.network().join(machine.id, &machine.address, CLUSTER);
         let shared: SharedTransport = Arc::new(transport.clone());
         let own = recovery::Member { node: machine.id, hash_key: HASH_KEY };
-        let group = host.begin(ShardId::FIRST, Some(own), config(world, &shared, first))?;
+        let own = (!world.plan().is_lone()).then_some(own);
+        let group = host.begin(ShardId::FIRST, own, config(world, &shared, first))?;
         if world.plan().bug == Some(Bug::LeaseForgotten) {
             machine.leap(LEAP_NANOS);
         }
@@ -147,6 +148,9 @@ fn config(
     transport: &SharedTransport,
     first: Option<Vec<(NodeId, String)>>,
 ) -> ReplicaConfig {
+    if world.plan().is_lone() {
+        return ReplicaConfig::Alone;
+    }
     let (keep_bytes, reads) = (world.plan().keep_bytes, world.plan().reads);
     let (transport, timeouts) = (Arc::clone(transport), Timeouts::default());
     ReplicaConfig::Member { transport, first, has_voted: false, keep_bytes, reads, timeouts }
@@ -156,10 +160,10 @@ fn new_keeper(
     world: &Arc<World>,
     host: &Arc<Host>,
     shards: &Shards,
-    peers: (SharedTransport, recovery::Member),
+    (transport, member): (SharedTransport, Option<recovery::Member>),
 ) -> Arc<Keeper> {
     let (id, address) = (host.machine.id, host.machine.address.clone());
-    let (own, transport) = (Arc::clone(world), Arc::clone(&peers.0));
+    let (own, peers) = (Arc::clone(world), member.map(|member| (Arc::clone(&transport), member)));
     let configure = Box::new(move |is_seed: bool| {
         config(&own, &transport, is_seed.then(|| vec![(id, address.clone())]))
     });
@@ -173,7 +177,7 @@ fn new_keeper(
     let settings =
         Settings { capacity_bytes: CAPACITY_BYTES, replicas: REPLICAS, ..Settings::default() };
     let stats = host.metrics.shard();
-    Keeper::new(Arc::clone(host), shards.clone(), settings, Some(peers), configure, hooks, stats)
+    Keeper::new(Arc::clone(host), shards.clone(), settings, peers, configure, hooks, stats)
 }
 
 /// What a member answers the others.

@@ -149,6 +149,25 @@ impl Plan {
         }
     }
 
+    /// The same run on a lone node in memory, which has special paths.
+    pub fn lone(self) -> Plan {
+        Plan {
+            members: 1,
+            kind: LogKind::Memory,
+            // No round trip holds its clients back.
+            think_us: self.think_us.max(50_000),
+            trouble_us: self.trouble_us / 2,
+            troubles: Troubles { crashes: true, network: false, members: false, ..self.troubles },
+            scene: None,
+            ..self
+        }
+    }
+
+    /// Whether the node has no peers, and so no openraft.
+    pub fn is_lone(&self) -> bool {
+        self.members == 1
+    }
+
     /// The run of a seed in which nothing goes wrong.
     pub fn calm(seed: u64) -> Plan {
         let chaos = Duration::from_secs(2);

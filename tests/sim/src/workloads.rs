@@ -33,6 +33,8 @@ pub enum Workload {
     Documents,
     /// The clients swap their values by a script.
     Scripts,
+    /// The clients' writes are staged first, as long ones are.
+    Staged,
     /// Keys with deadlines overflow the memory. The clients' own have none, and must stay.
     FullCache,
     /// Workers wait for the jobs in a list.
@@ -54,7 +56,7 @@ pub struct Jobs {
 pub fn start(world: &Arc<World>, history: &History, until: u64) -> Arc<Mutex<Jobs>> {
     let (own, jobs) = (|| Arc::clone(world), Arc::default());
     match world.plan().workload {
-        None | Some(Workload::Scripts) => {}
+        None | Some(Workload::Scripts | Workload::Staged) => {}
         Some(Workload::Documents) => world.spawn(change_documents(own(), history.clone(), until)),
         Some(Workload::FullCache) => world.spawn(overflow(own(), history.clone(), until)),
         Some(Workload::Counters) => {
@@ -114,6 +116,9 @@ async fn overflow(world: Arc<World>, history: History, until: u64) {
     let (mut has_limit, mut written_bytes) = (false, 0);
     while let Some(member) = next_member(&world, until).await {
         let number = history.next_value();
+        // A lone node takes the limit of its options at each start.
+        has_limit &=
+            !world.plan().is_lone() || member.group.read().store().limit_bytes() == CACHE_BYTES;
         if !has_limit {
             let spec = CommandId::InternalMemory.spec();
             let fill =

@@ -154,6 +154,21 @@ fn each_command_is_executed_once_whatever_goes_wrong() {
     run_with(Workload::Counters, "pipelines counted");
 }
 
+#[test]
+fn a_staged_write_is_done_whole_or_not_at_all_whatever_goes_wrong() {
+    run_with(Workload::Staged, "writes staged");
+}
+
+/// Its scripts keep their trials, and its stages are applied in place.
+#[test]
+fn a_lone_node_loses_nothing_whatever_goes_wrong() {
+    use Workload::{Counters, Documents, FullCache, Jobs, Scripts, Staged};
+    for workload in [Scripts, Staged, Counters, FullCache, Jobs, Documents].map(Some) {
+        println!("{workload:?}");
+        run_all(fixed, 2, |seed| Plan { workload, tail_bytes: 0, ..Plan::draw(seed) }.lone());
+    }
+}
+
 /// In this run a script waits behind the entry that sets the clock back, which openraft refuses.
 #[test]
 fn a_leader_that_hands_over_does_not_spin() {
