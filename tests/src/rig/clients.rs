@@ -15,7 +15,8 @@ const KEYS: u64 = 6;
 /// After so long others are, so that no key's history grows without bound.
 const KEYS_FOR: Duration = Duration::from_secs(2);
 /// A client waits up to so long between two operations: the machine is to be busy, not full.
-const PAUSE_US: u64 = 6000;
+/// The nodes of a test are slower than those of the benchmark, and share it with other tests.
+const PAUSE_US: u64 = if cfg!(debug_assertions) { 24_000 } else { 6000 };
 /// How long a client waits for an answer. Every third waits longer than a node tries for.
 const PATIENCE: [Duration; 3] =
     [Duration::from_secs(12), Duration::from_secs(3), Duration::from_secs(3)];

@@ -9,6 +9,7 @@ use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
@@ -33,11 +34,11 @@ impl Namespaces {
     /// # Errors
     /// What `ip` said; only root can, and not in every container.
     pub fn new(nodes: usize) -> Result<Namespaces, String> {
+        static MADE: AtomicU32 = AtomicU32::new(0);
         remove_left_over();
         let pid = std::process::id();
-        // Clusters follow each other within a process.
-        let net = 20 + (pid % 200) as u8;
-        let made = Namespaces { nodes, name: format!("cairn-{pid}"), net };
+        let net = 20 + ((pid + MADE.fetch_add(1, Ordering::Relaxed)) % 200) as u8;
+        let made = Namespaces { nodes, name: format!("cairn-{pid}-{net}"), net };
         (0..nodes).try_for_each(|at| made.add(at))?;
         Ok(made)
     }

@@ -2,7 +2,6 @@
 //! nodes in network namespaces, a leader killed, cut off and paused under a judge; and nodes killed while keys
 //! are spread over shards. Only root can.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_needs::needs;
@@ -14,12 +13,6 @@ use cairn_tests::rig::scene::{Scene, Setup};
 use cairn_tests::rig::switch::Link;
 use cairn_tests::rng::seeds;
 use cairn_tests::scratch::Medium;
-
-/// The namespaces of a process bear its name: one test at a time has them.
-fn turn() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Three nodes, and the seed that chance follows from.
 fn three_nodes() -> (Scene, u64) {
@@ -36,7 +29,6 @@ fn three_nodes_with(adapt: fn(usize, NodeOptions) -> NodeOptions) -> (Scene, u64
 #[needs(namespaces)]
 #[test]
 fn writes_that_a_full_cluster_refuses_are_never_seen() {
-    let _turn = turn();
     let (scene, seed) = three_nodes();
     insist(scene.address(scene.leader()), &["SET", "long", &"v".repeat(20_000_000)]);
     let limit = |limit| {
@@ -58,7 +50,6 @@ fn writes_that_a_full_cluster_refuses_are_never_seen() {
 #[needs(namespaces)]
 #[test]
 fn every_slot_has_one_owner_while_keys_move_and_nodes_are_killed() {
-    let _turn = turn();
     let (mut scene, seed) = three_nodes();
     scene.load(5000);
     scene.order(&["SHARDS", "6"]);
@@ -79,7 +70,6 @@ fn every_slot_has_one_owner_while_keys_move_and_nodes_are_killed() {
 #[needs(namespaces)]
 #[test]
 fn a_cluster_stays_linearizable_when_its_leader_is_killed_cut_off_and_paused() {
-    let _turn = turn();
     let (mut scene, seed) = three_nodes();
     let killed = scene.leader();
     scene.measured(|scene| {
@@ -113,7 +103,6 @@ fn a_cluster_stays_linearizable_when_its_leader_is_killed_cut_off_and_paused() {
 #[needs(namespaces)]
 #[test]
 fn a_follower_that_is_always_too_slow_does_not_fill_its_leaders_log() {
-    let _turn = turn();
     let (mut scene, seed) =
         three_nodes_with(|_, options| options.set("log-keep", "1mb").set("epoch-ms", "50"));
     let (leader, slow) = (scene.leader(), scene.follower());
@@ -134,7 +123,6 @@ fn a_follower_that_is_always_too_slow_does_not_fill_its_leaders_log() {
 #[test]
 fn a_node_seals_artifacts_while_its_replicas_are_on_their_way() {
     const PATIENCE: Duration = Duration::from_secs(60);
-    let _turn = turn();
     let setup = Setup { seed: 1, nodes: 3, spare: 1, medium: Medium::Memory, disk_mib: None };
     let mut scene = Scene::start(&setup, |_, options| options).expect("a cluster");
     scene.order(&["SHARDS", "2"]);

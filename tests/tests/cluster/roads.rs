@@ -110,6 +110,8 @@ fn an_empty_transaction_without_a_leader_has_one_reply() {
     insist(address, &["SET", "key", "value"]);
     cluster.kill9(leader);
     cluster.kill9((leader + 2) % 3);
+    // A read ends when the node has given its leader up. A write before that would be in doubt for half a minute.
+    assert!(call(&mut cluster.node(left).connect(), "GET key").is_error());
     // What is sent to a leader that has just died may have been executed: the connection is closed.
     let (mut conn, reply) = (0..10)
         .find_map(|_| {

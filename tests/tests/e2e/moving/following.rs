@@ -85,7 +85,7 @@ fn a_source_that_is_busy_is_waited_for() {
 #[needs(redis)]
 #[test]
 fn databases_that_the_target_lacks_are_left_out_and_counted() {
-    let mut scene = Scene::new(&["--databases", "32"]);
+    let mut scene = Scene::new(&["--databases", "32", "--repl-diskless-sync-delay", "0"]);
     // With 16 or more it would have them all.
     scene.node = scene.node.kill9().set("databases", "8").start();
     let mut conn = scene.redis.connect();
