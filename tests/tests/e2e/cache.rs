@@ -182,9 +182,10 @@ fn indexed_documents_move_to_a_shard_that_has_room_for_them() {
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
 fn a_full_cache_takes_all_types_through_snapshots_and_kills() {
-    for is_cluster in [false, true] {
+    // Five rounds have two sizes, a kill and a snapshot. The benchmark `cache` goes on for an hour.
+    for (is_cluster, rounds) in [(false, 9), (true, 5)] {
         let mut cache = FullCache::start(is_cluster, 64 << 20, seeds(1)[0]);
-        (0..9).for_each(|_| cache.round());
+        (0..rounds).for_each(|_| cache.round());
         cache.end();
     }
 }

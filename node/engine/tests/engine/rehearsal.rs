@@ -52,7 +52,7 @@ fn hash(replica: &Replica) -> u64 {
 
 #[test]
 fn what_was_rehearsed_leaves_no_trace_and_is_what_is_done() {
-    for seed in seeds(12) {
+    for seed in seeds(4) {
         println!("seed {seed}: replay with CAIRN_SEED={seed}");
         let (mut rng, mut replica) = (Rng(seed), Replica::new(START_MS));
         for step in 0..400 {

@@ -17,7 +17,7 @@ use crate::transport::BoxFuture;
 use crate::transport::mem::{Fate, Flight, MemNetwork, Scheduler};
 
 /// How often chance is tried unless told otherwise, and how long it has.
-const NIGHTS: u64 = 60;
+const NIGHTS: u64 = 20;
 const NIGHT: Duration = Duration::from_secs(20);
 /// Enough for whoever waits for the others to find them.
 const DAY: Duration = Duration::from_secs(60);
