@@ -99,6 +99,8 @@ fn long_replies_come_through_any_node() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
     plan.set("memory", "512mb");
+    // A busy machine must not cause a failover: receipts keep no replies of this length.
+    plan.set("peer-rtt-ms", "300");
     let cluster = plan.started();
     let follower = (cluster.leader() + 1) % 3;
     let mut conn = open(cluster.node(follower).address(), Duration::from_secs(30)).expect("opens");
@@ -112,7 +114,8 @@ fn long_replies_come_through_any_node() {
     conn.flush().expect("sent");
     for count in 1..=3 {
         assert_eq!(conn.receive().expect("answered").int(), Some(count));
-        assert!(conn.receive().expect("answered").text() == long, "another value");
+        let value = conn.receive().expect("answered").text();
+        assert!(value == long, "another value: {value:.100}");
     }
     let both = conn.receive().expect("answered");
     assert!(both.items()[0].text() == long && both.items()[2].text() == long, "other values");

@@ -167,13 +167,12 @@ fn first_packets(count: usize) -> Vec<Vec<u8>> {
     let mut packet = [0; 2000];
     let one = |_| {
         // Each to a socket of its own, which takes the first and no later one.
-        let sink = UdpSocket::bind(any_port()).expect("a socket");
-        sink.set_read_timeout(Some(DEADLINE)).expect("a timeout");
+        let sink = runtime.block_on(tokio::net::UdpSocket::bind(any_port())).expect("a socket");
         let there = sink.local_addr().expect("its address");
         let connecting = endpoint.connect_with(client.clone(), there, tls::NAME_OF_ANY);
         let _connecting = connecting.expect("a way");
-        runtime.block_on(time::sleep(Duration::from_millis(1)));
-        let len = sink.recv(&mut packet).expect("a packet");
+        let received = runtime.block_on(time::timeout(DEADLINE, sink.recv(&mut packet)));
+        let len = received.expect("in time").expect("a packet");
         packet[..len].to_vec()
     };
     (0..count).map(one).collect()
