@@ -226,10 +226,17 @@ pub fn open(address: SocketAddr, patience: Duration) -> std::io::Result<Conn> {
 pub fn insist(address: SocketAddr, args: &[&str]) -> Reply {
     let start = Instant::now();
     loop {
-        let answer = open(address, Duration::from_secs(5)).and_then(|mut conn| conn.call(args));
+        // Each attempt gets longer, or one that is merely slow would never end.
+        let patience = Duration::from_secs(5) + start.elapsed();
+        let answer = open(address, patience).and_then(|mut conn| conn.call(args));
         match answer {
             Ok(reply) if !reply.is_error() => return reply,
-            other => assert!(start.elapsed() < PATIENCE, "{args:?} is answered with {other:?}"),
+            // The answer comes first, since a value may be long.
+            other => assert!(
+                start.elapsed() < PATIENCE,
+                "{other:?} is the answer to {:.200}",
+                args.join(" ")
+            ),
         }
         std::thread::sleep(Duration::from_millis(20));
     }

@@ -30,7 +30,11 @@ fn three_nodes_with(adapt: fn(usize, NodeOptions) -> NodeOptions) -> (Scene, u64
 #[test]
 fn writes_that_a_full_cluster_refuses_are_never_seen() {
     let (scene, seed) = three_nodes();
-    insist(scene.address(scene.leader()), &["SET", "long", &"v".repeat(20_000_000)]);
+    // The switch is slow on a busy machine, so the value goes in pieces.
+    let (leader, piece) = (scene.address(scene.leader()), "v".repeat(200_000));
+    for _ in 0..100 {
+        insist(leader, &["APPEND", "long", &piece]);
+    }
     let limit = |limit| {
         for at in scene.up() {
             insist(scene.address(at), &["CONFIG", "SET", "maxmemory", limit]);
