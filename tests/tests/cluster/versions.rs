@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_protocol::cluster::envelope::FEATURES;
-use cairn_tests::cluster::{Cluster, insist, open};
+use cairn_tests::cluster::{Cluster, await_spread, insist, open};
 use cairn_tests::node::binary;
 use cairn_tests::process::eventually;
 use cairn_tests::queues::Queues;
@@ -523,6 +523,33 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
         assert!(eventually(PATIENCE, taken), "{}: {:?}", request[0], ask(&cluster, 0, request));
     }
     cluster.assert_equal();
+}
+
+/// A node that follows the first shard may lead another, where a released member would stop at a new command.
+#[test]
+#[ignore = "tests/rigs/versions/run runs it"]
+fn no_shard_logs_what_a_released_member_does_not_know() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = of_released(&scratch);
+    for at in 0..2 {
+        cluster.stop(at);
+        cluster.program_for(at, binary());
+        cluster.up(at);
+        assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
+    }
+    insist(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "6"]);
+    await_spread(cluster.node(0).address(), 6, PATIENCE);
+    for at in 0..2 {
+        let mut conn = cluster.node(at).connect();
+        for key in (0..40).map(|number| format!("key:{number}")) {
+            conn.call(&["CAIRN.CREATE", &key, "1"]).expect("answered");
+            for request in [&["CAIRN.SEAL", &key][..], &["JSON.SET", &key, "$", "1"]] {
+                let reply = conn.call(request).expect("answered");
+                assert!(reply.is_error(), "{request:?} through {at}: {reply:?}");
+            }
+            insist(cluster.node(2).address(), &["INCR", &key]);
+        }
+    }
 }
 
 /// A branch that is made beside the released build has no base on any replica.

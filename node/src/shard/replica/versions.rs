@@ -22,12 +22,10 @@ impl Replica {
         !self.leads() || self.have_all(engine_version)
     }
 
-    /// The last check before the log. A node lets a command of the fourth engine pass while it follows the first shard,
-    /// and may lead the command's own shard, now or after an election.
+    /// The last check before the log. A node lets a new command pass while it follows the first shard, and may lead
+    /// the command's own shard, now or after an election. All builds with shards have the second engine.
     pub(super) fn may_log(&self, engine_version: u16) -> bool {
-        engine_version < FOURTH_ENGINE
-            || self.is_cluster_upgraded()
-            || self.have_all(engine_version)
+        engine_version <= 2 || self.is_cluster_upgraded() || self.have_all(engine_version)
     }
 
     /// Whether every member is known to have that engine.

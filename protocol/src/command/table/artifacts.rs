@@ -34,11 +34,13 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(N) where N is the number of bytes")
         .args(&[KEY, OFFSET, Arg::value("bytes", ArgType::String)]),
     row(Id::ArtifactSeal, "cairn.seal", -2, Flags::WRITE)
+        .engine_version(3)
         .keys(WRITTEN)
         .summary("Makes the connection's draft the key's artifact, once a majority has its bytes.")
         .complexity("O(N) where N is the size")
         .args(&[KEY, NX]),
     row(Id::ArtifactAdopt, "cairn.adopt", -3, Flags::WRITE)
+        .engine_version(3)
         .acl(Categories::DANGEROUS)
         .keys(WRITTEN)
         .for_tenants(false)
