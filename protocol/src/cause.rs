@@ -34,10 +34,12 @@ pub enum Cause {
     TryAgain,
     /// The shard can keep no receipt of the command now.
     NoReceipt,
+    /// The key holds another type.
+    WrongType,
 }
 
 /// The code of each, and the end of its text where others share the code. The first row that fits counts.
-const WORDS: [(Cause, &str, &str); 12] = [
+const WORDS: [(Cause, &str, &str); 13] = [
     (Cause::NameTaken, "ERR", " already exists"),
     (Cause::KeysLeft, "ERR", ": send the same command again until it answers OK"),
     (Cause::ArtifactLost, "TRYAGAIN", ": seal it again"),
@@ -50,6 +52,7 @@ const WORDS: [(Cause, &str, &str); 12] = [
     (Cause::Busy, "BUSY", ""),
     (Cause::TryAgain, "TRYAGAIN", ""),
     (Cause::NoReceipt, "NOONCE", ""),
+    (Cause::WrongType, "WRONGTYPE", ""),
 ];
 
 impl Cause {

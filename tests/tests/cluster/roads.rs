@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_tests::cluster::{Cluster, insist, open};
+use cairn_tests::cluster::{Cluster, await_spread, insist, open};
 use cairn_tests::process;
 use cairn_tests::resp::{Conn, Reply, push_request};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -590,6 +590,22 @@ fn what_is_read_behind_watch_is_never_old() {
         assert_eq!(call(&mut reader, "MULTI").text(), "OK");
         assert_eq!(call(&mut reader, "GET k").text(), "QUEUED");
         assert_eq!(call(&mut reader, "EXEC").items()[0].text(), n.to_string());
+    }
+}
+
+#[test]
+fn what_is_read_of_several_shards_behind_watch_is_never_old() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start(scratch.path());
+    insist(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "3"]);
+    await_spread(cluster.node(0).address(), 3, PATIENCE);
+    let [mut writer, mut reader] = [0, 1].map(|at| cluster.node(at).connect());
+    assert_eq!(call(&mut reader, "READONLY").text(), "OK");
+    assert_eq!(call(&mut reader, "WATCH a").text(), "OK");
+    for n in 0..150 {
+        let key = ["a", "b", "c"][n % 3];
+        assert_eq!(call(&mut writer, &format!("SET {key} {n}")).text(), "OK");
+        assert_eq!(call(&mut reader, "MGET a b c").items()[n % 3].text(), n.to_string());
     }
 }
 

@@ -275,6 +275,11 @@ impl Session {
         self.caching > 0
     }
 
+    /// Whether a read may be old. EXEC relies on what was read behind WATCH, also after READONLY.
+    pub fn takes_stale(&self) -> bool {
+        self.readonly && self.watching.is_none()
+    }
+
     /// Whether the running command's reply is dropped.
     pub fn is_silent(&self) -> bool {
         matches!(self.replies, ReplyMode::Off | ReplyMode::Skipping)

@@ -72,7 +72,7 @@ impl Connection {
             db: self.session.db,
             proto: self.session.proto,
             touch: self.session.touch,
-            takes_stale: self.session.readonly,
+            takes_stale: self.session.takes_stale(),
             means_led_here: self.session.is_direct,
             once: self.session.once,
         }

@@ -50,8 +50,7 @@ pub(super) enum Right {
 impl Right {
     /// What there is; None: whoever leads is to be asked.
     pub(super) fn of(replica: &Replica, session: &Session) -> Option<Right> {
-        // What is read behind WATCH is what EXEC will hold it to be, so that must not be old.
-        match session.readonly && session.watching.is_none() && replica.is_filled() {
+        match session.takes_stale() && replica.is_filled() {
             true => Some(Right::Readonly),
             false => replica.lease().map(Right::Lease),
         }

@@ -174,7 +174,7 @@ impl Connection {
         };
         let mut lost = String::new();
         for _ in 0..SEAL_ATTEMPTS {
-            self.ask_about(spec, key, push(ArtifactStep::Stage)).await?;
+            self.ask_about(key, push(ArtifactStep::Stage)).await?;
             let (way, shards) = (self.current(), &self.thread.shared.shards);
             match self.socket.attend(artifacts.replicate(artifact, &way)).await? {
                 // The shard was given up meanwhile, and another has the key.
@@ -184,7 +184,7 @@ impl Connection {
                 }
                 outcome => outcome?,
             }
-            match self.ask_about(spec, key, push(last)).await {
+            match self.ask_about(key, push(last)).await {
                 Err(Refusal::Told(text)) if Cause::of(&text) == Some(Cause::ArtifactLost) => {
                     lost = text
                 }

@@ -5,6 +5,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use cairn_engine::{At, has_passed};
+use cairn_protocol::Cause;
 use cairn_protocol::artifact::Artifact;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Value as Reply, Writer};
@@ -67,11 +68,12 @@ impl Connection {
                     let value = self.reserve(source, bytes.len() as u64)?;
                     fill_aside(value, move |value| value.fill(Value::Inline(&bytes))).await?
                 }
-                Err(Refusal::Told(text)) => match self.artifact_at(key).await {
-                    Ok(Some(artifact)) => return self.open_artifact(artifact).await,
-                    Ok(None) => return Ok(None),
-                    Err(_) => return Err(text.into()),
-                },
+                Err(Refusal::Told(text)) if Cause::of(&text) == Some(Cause::WrongType) => {
+                    match self.artifact_at(key).await? {
+                        Some(artifact) => return self.open_artifact(artifact).await,
+                        None => return Ok(None),
+                    }
+                }
                 other => return other.map(|_| None),
             },
         };

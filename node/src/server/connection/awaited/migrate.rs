@@ -44,7 +44,10 @@ impl Connection {
         scratch: &mut Scratch,
         migration: &Migration,
     ) -> Result<(), Gone> {
+        // A write must not go by old data.
+        let readonly = std::mem::take(&mut self.session.readonly);
         let moved = self.move_keys(scratch, migration).await;
+        self.session.readonly = readonly;
         self.session.watching = None;
         self.forget();
         scratch.out.clear();

@@ -1,18 +1,13 @@
 //! An operation that a command of the server makes for its client, wherever the key lies.
 
-use std::sync::Arc;
-
-use cairn_protocol::WireError;
-use cairn_protocol::command::{CommandId, Flags, Spec};
+use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
 use cairn_protocol::slot_map::Unit;
 
-use crate::ops::clock;
-use crate::routing::several::Asker;
-use crate::server::connection::spread::on_the_move;
 use crate::server::connection::{Connection, Gone};
 use crate::shard::batch::Batch;
-use crate::shard::replica::Replica;
+
+const NOT_WHOLE: &str = "ERR a value could not be read whole: send the command again";
 
 /// The reason why such a command stops.
 pub(super) enum Refusal {
@@ -43,42 +38,26 @@ impl Connection {
     ) -> Result<Value, Refusal> {
         let (spec, db) = (command.spec(), self.session.db);
         let words = [spec.name.as_bytes(), key];
-        self.ask_about(spec, key, |batch| batch.push_read(spec, db, Argv::from(&words), false))
-            .await
+        let read = |batch: &mut Batch| batch.push_read(spec, db, Argv::from(&words), false);
+        match self.ask_about(key, read).await {
+            // A read leaves nothing in doubt, so the connection can go on.
+            Err(Refusal::Gone) => Err(NOT_WHOLE.to_owned().into()),
+            reply => reply,
+        }
     }
 
     /// Has the shard that has `key` by now execute one operation; its reply, unless that is an error.
     pub(super) async fn ask_about(
         &mut self,
-        operation: &Spec,
         key: &[u8],
         fill: impl Fn(&mut Batch),
     ) -> Result<Value, Refusal> {
-        let (command, start) = (self.last_command.spec(), clock::now());
-        // A write must not go by old data, also after READONLY.
-        let takes_stale = self.session.readonly && !command.flags.contains(Flags::WRITE);
-        loop {
-            // The last check before the log is only for the fourth engine, and cannot name the client's command.
-            let is_too_new =
-                |replica: &Arc<Replica>| !replica.takes_version(operation.engine_version);
-            if operation.is_write() && self.replica().is_some_and(is_too_new) {
-                return Err(WireError::NotUpgraded(command.name).into());
-            }
-            let asker = Asker { takes_stale, ..self.asker() };
-            let asked = asker.ask(&self.current(), &fill).await.map_err(|_| Gone)?;
-            if !asked.is_elsewhere {
-                return match ValueDecoder::new(Limits::AUTHENTICATED).decode(&asked.reply) {
-                    Ok((_, Some(Value::Error(text)))) => Err(text.into()),
-                    Ok((_, Some(value))) => Ok(value),
-                    Ok((_, None)) => Err(Refusal::Gone),
-                    Err(error) => {
-                        Err(format!("ERR a value is too long to be sent: {error}").into())
-                    }
-                };
-            }
-            if !self.turn_away(Unit::of(self.session.db, key), start).await {
-                return Err(on_the_move().into());
-            }
+        let reply = self.ask_holder(Unit::of(self.session.db, key), fill).await?;
+        match ValueDecoder::new(Limits::AUTHENTICATED).decode(&reply) {
+            Ok((_, Some(Value::Error(text)))) => Err(text.into()),
+            Ok((_, Some(value))) => Ok(value),
+            Ok((_, None)) => Err(Refusal::Gone),
+            Err(error) => Err(format!("ERR a value is too long to be sent: {error}").into()),
         }
     }
 }
