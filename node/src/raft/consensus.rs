@@ -307,6 +307,7 @@ impl Consensus {
             return false;
         }
         let Some(needs_tick) = self.steady.accept(append) else { return false };
+        executor.cover("steady appends");
         if needs_tick {
             let tick_nanos =
                 executor.now().nanos().next_multiple_of(steady::TICK.as_nanos() as u64);

@@ -176,9 +176,11 @@ async fn operate(
             world.count("operations without an answer");
             return false;
         }
-        // Nothing was done: nobody leads, the leader has changed, or there is no room until a commit has freed some.
+        // Nothing was done: nobody leads, a commit has yet to free room, or a stage has ended with its leader.
         Answer::Reply(reply, _)
-            if ["-CLUSTERDOWN", "-TRYAGAIN", "-OOM"].iter().any(|code| reply.starts_with(code)) =>
+            if ["-CLUSTERDOWN", "-OOM"].iter().any(|code| reply.starts_with(code))
+                || reply.starts_with("-TRYAGAIN")
+                    && world.plan().workload == Some(Workload::Staged) =>
         {
             history.take_back(value);
             world.count("operations refused");

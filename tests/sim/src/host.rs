@@ -227,6 +227,10 @@ impl runtime::Machine for Surroundings {
         self.log.write_next();
     }
 
+    fn cover(&self, path: &'static str) {
+        self.world.count(path);
+    }
+
     /// One thread stands still, or all of the machine at that place: heartbeats too, so that others
     /// may come to lead meanwhile.
     fn pause(&self, at: PausePoint) -> Duration {

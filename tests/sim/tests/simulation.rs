@@ -65,6 +65,7 @@ fn busy_clients_share_the_entry_of_a_round_trip() {
 fn a_busy_writer_costs_less_than_an_append_for_each_follower() {
     let counts = busy(0, Some(Workload::FullCache));
     assert!(counts["appends"] < counts["entries applied"] * 2);
+    assert!(counts["steady appends"] > counts["appends"] / 4);
 }
 
 #[test]
@@ -80,8 +81,12 @@ fn two_runs_of_a_seed_are_the_same() {
     }
 }
 
-/// Runs the plans of many seeds; fails if one of them does.
-fn run_all(seeds: fn(u64) -> Vec<u64>, usual: u64, plan: impl Fn(u64) -> Plan) {
+/// Runs the plans of many seeds; fails if one of them does. Returns the sums of their counts.
+fn run_all(
+    seeds: fn(u64) -> Vec<u64>,
+    usual: u64,
+    plan: impl Fn(u64) -> Plan,
+) -> BTreeMap<&'static str, u64> {
     let start = Instant::now();
     let (mut runs, mut total, mut failures) = (0, BTreeMap::new(), Vec::new());
     for seed in seeds(wanted().unwrap_or(usual)) {
@@ -100,6 +105,7 @@ fn run_all(seeds: fn(u64) -> Vec<u64>, usual: u64, plan: impl Fn(u64) -> Plan) {
     if let Some(first) = failures.first() {
         panic!("{first}\n{} of {runs} runs failed; CAIRN_SEED=n repeats one", failures.len());
     }
+    total
 }
 
 // Promise: consistency.md#in-a-cluster
@@ -163,9 +169,14 @@ fn a_staged_write_is_done_whole_or_not_at_all_whatever_goes_wrong() {
 #[test]
 fn a_lone_node_loses_nothing_whatever_goes_wrong() {
     use Workload::{Counters, Documents, FullCache, Jobs, Scripts, Staged};
+    let mut counts = BTreeMap::new();
     for workload in [Scripts, Staged, Counters, FullCache, Jobs, Documents].map(Some) {
         println!("{workload:?}");
-        run_all(fixed, 2, |seed| Plan { workload, tail_bytes: 0, ..Plan::draw(seed) }.lone());
+        let plan = |seed| Plan { workload, tail_bytes: 0, ..Plan::draw(seed) }.lone();
+        counts.extend(run_all(fixed, 2, plan));
+    }
+    for path in ["trials kept", "pieces staged in place"] {
+        assert!(counts.contains_key(path), "no run had {path}");
     }
 }
 

@@ -37,6 +37,8 @@ pub trait Machine: Send + Sync {
     fn work(&self);
     /// For how long it stands still at a place where that could matter, to which it has just come.
     fn pause(&self, at: PausePoint) -> Duration;
+    /// Takes note that the node has taken a path which nothing else shows.
+    fn cover(&self, path: &'static str);
 }
 
 async fn on_a_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
@@ -166,6 +168,14 @@ impl Executor {
             if !pause.is_zero() {
                 self.rest(pause).await;
             }
+        }
+    }
+
+    /// Tells a simulation of a special path, so that its tests fail when they no longer reach it.
+    #[inline]
+    pub(crate) fn cover(&self, path: &'static str) {
+        if let Some(machine) = self.machine.get() {
+            machine.cover(path);
         }
     }
 

@@ -47,6 +47,7 @@ pub(super) fn keep(
     entry: InFlight,
     dead_bytes: u64,
 ) {
+    replica.executor.cover("trials kept");
     engine.keep_trial();
     entry.submissions.iter().for_each(|submission| submission.batch().note_kept());
     let mut run = Run { dead_before: Some(dead_bytes), ..Run::new(applying, Source::own(entry)) };

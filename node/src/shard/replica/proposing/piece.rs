@@ -59,6 +59,7 @@ impl Proposer {
         piece.encode_head(&mut head);
         let checksums = Arc::new(Checksums::of_value(&head, piece.bytes));
         let id = alone.agree_now(&[&head, piece.bytes], Some(checksums.crc()))?;
+        replica.executor.cover("pieces staged in place");
         let applied = begin_entry(replica, id, &header).and_then(|applying| {
             let mut run = Run::new(applying, Source::Piece(piece, checksums, Vec::new()));
             run.apply_or_go_back(replica, replica.engine.write()).map(|_| run.source)
