@@ -121,7 +121,7 @@ pub(crate) fn seek_anywhere<'a>(
 ) -> Result<Spot> {
     let Some((chunk, _)) = chunk_of(mem, root, 0)? else { return Ok(Spot::FIRST) };
     let spot = seek_in(mem, chunk, 0, &mut judge)?;
-    if spot.sought.place < chunk.sum.count {
+    if spot.sought.place < chunk.sum.count || chunk.sum.count == len(mem, root)? {
         Ok(spot)
     } else {
         seek_by_halves(mem, root, &mut judge)
