@@ -243,7 +243,7 @@ impl Artifacts {
     }
 
     async fn have_fetched(&self, node: NodeId, artifact: Artifact) -> Result<(), String> {
-        if node == self.node() {
+        if node == self.shards.node() {
             return self
                 .shelf
                 .hold(artifact.id)

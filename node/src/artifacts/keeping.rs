@@ -32,7 +32,7 @@ impl Artifacts {
         self.runtime.get_or_init(|| runtime.clone());
     }
 
-    /// Does that work for ever.
+    /// Does that work for ever. Each loop looks by itself, so that a long fetch does not keep files from going.
     pub async fn keep(self: &Arc<Self>) {
         join3(self.fetch_missing(), self.tidy(), self.scrub()).await;
     }
@@ -111,7 +111,7 @@ impl Artifacts {
                 let all = self.survey(true).await?;
                 let this = Arc::clone(self);
                 let groups = aside(move || Ok(this.groups())).await?;
-                idle = unneeded(idle, self.node(), &groups, &all);
+                idle = unneeded(idle, self.shards.node(), &groups, &all);
             }
         }
         let shelf = Arc::clone(&self.shelf);
@@ -128,8 +128,9 @@ impl Artifacts {
         let first = self.shards.first().replica();
         let map = read_shard_map(&first.read().store().view());
         // The map of a member that was made a lone node names its former peers.
-        let nodes =
-            |placed: Vec<NodeId>| if self.peers.is_some() { placed } else { vec![self.node()] };
+        let nodes = |placed: Vec<NodeId>| {
+            if self.peers.is_some() { placed } else { vec![self.shards.node()] }
+        };
         let others = map
             .into_iter()
             .flat_map(|map| map.shards)

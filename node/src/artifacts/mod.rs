@@ -119,14 +119,10 @@ impl Artifacts {
             && replica.may_have_artifacts()
     }
 
-    fn node(&self) -> NodeId {
-        self.peers.as_ref().map_or(crate::shard::recovery::LONE_NODE, |peers| peers.node())
-    }
-
     /// The other members of the cluster.
     fn others(&self) -> Vec<NodeId> {
         let members = self.peers.iter().flat_map(|_| self.shards.first().replica().members());
-        members.map(|member| member.node).filter(|node| *node != self.node()).collect()
+        members.map(|member| member.node).filter(|node| *node != self.shards.node()).collect()
     }
 }
 

@@ -64,7 +64,7 @@ impl Artifacts {
         };
         let (own, others) =
             join(self.needs(is_proven), join_all(self.others().into_iter().map(of))).await;
-        Ok(others.into_iter().flatten().chain([(self.node(), own?)]).collect())
+        Ok(others.into_iter().flatten().chain([(self.shards.node(), own?)]).collect())
     }
 
     /// Answers a member; None if the question makes no sense, or this node does not serve.
@@ -127,7 +127,7 @@ impl Artifacts {
                 if need.is_held { 1 } else { -1 };
         }
         for (id, _) in holders_ahead.into_iter().filter(|(_, by)| *by <= 0) {
-            let is_there = match node == self.node() {
+            let is_there = match node == self.shards.node() {
                 true => self.shelf.hold(id),
                 false => matches!(
                     self.ask(node, Question::Read(id, u64::MAX)).await,

@@ -17,6 +17,7 @@ use super::remote::RemoteShard;
 use super::router::{Lost, Router};
 use crate::ops::metrics::Shard as Stats;
 use crate::shard::batch::{Submission, Ticket};
+use crate::shard::recovery::LONE_NODE;
 use crate::shard::replica::{Replica, Role};
 use crate::transport::CallError;
 
@@ -209,6 +210,11 @@ struct Known {
 }
 
 impl Shards {
+    /// This node.
+    pub fn node(&self) -> NodeId {
+        self.first().replica().transport().map_or(LONE_NODE, |transport| transport.node())
+    }
+
     /// One shard, which has all keys.
     pub fn one(replica: Arc<Replica>) -> Shards {
         let table = Table::new(ShardMap::unspread(0), Ways::default(), None);

@@ -129,7 +129,7 @@ impl Keeper {
         for (shard, placed) in &self.shards.table().map.shards {
             if self.host.has_pool(*shard) {
                 // Its last process may have died before the group had begun.
-                self.begin(*shard, placed.seed == Some(self.node()))?;
+                self.begin(*shard, placed.seed == Some(self.shards.node()))?;
             }
         }
         Ok(())
@@ -179,7 +179,7 @@ impl Keeper {
                 let is_current = self.shards.first().replica().has_caught_up();
                 for (shard, placed) in &table.map.shards {
                     let here = self.shards.by_id(*shard);
-                    if is_current && here.is_none() && placed.nodes.contains(&self.node()) {
+                    if is_current && here.is_none() && placed.nodes.contains(&self.shards.node()) {
                         self.begin_new(*shard, placed).await;
                     }
                 }
@@ -196,7 +196,7 @@ impl Keeper {
     }
 
     async fn begin_new(&self, shard: ShardId, placed: &Placed) {
-        let is_seed = placed.seed == Some(self.node());
+        let is_seed = placed.seed == Some(self.shards.node());
         // Opening a pool takes some milliseconds, in which this thread's other tasks wait.
         if let Err(why) = self.begin(shard, is_seed) {
             tracing::error!("this node has no replica of shard {shard}, and should: {why}");
@@ -207,7 +207,7 @@ impl Keeper {
     /// Whether a replica is not to be here any more, and its group knows, as far as was heard by asking at `since`
     /// or later. A backup that is taken of it comes to its end first.
     fn is_over(&self, replica: &Arc<Replica>, since: Option<Instant>) -> bool {
-        let (shard, own, table) = (replica.shard(), self.node(), self.shards.table());
+        let (shard, own, table) = (replica.shard(), self.shards.node(), self.shards.table());
         if is_given_up(&table.map, shard) {
             return true;
         }

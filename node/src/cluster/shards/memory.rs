@@ -64,7 +64,7 @@ impl Keeper {
                 }
                 let (bytes, grown) = held[&replica.shard()];
                 let members = replica.members();
-                let others = members.iter().filter(|member| member.node != self.node());
+                let others = members.iter().filter(|member| member.node != self.shards.node());
                 let others = others.filter_map(|member| standings.get(&member.node));
                 let others =
                     others.map(|(_, standing)| share(standing, bytes, grown, grown_in_all));

@@ -40,7 +40,7 @@ use crate::ops::metrics::Shard as Stats;
 use crate::raft::runtime::Instant;
 use crate::routing::Shards;
 use crate::routing::router::Router;
-use crate::shard::recovery::{LONE_NODE, Member};
+use crate::shard::recovery::Member;
 use crate::shard::replica::{Replica, ReplicaConfig};
 use crate::transport::SharedTransport;
 pub use backup::SpreadBackup;
@@ -144,11 +144,6 @@ impl Keeper {
         })
     }
 
-    /// This node.
-    fn node(&self) -> NodeId {
-        self.peers.as_ref().map_or(LONE_NODE, |(transport, _)| transport.node())
-    }
-
     /// The time comes from an executor, so that a simulation can replace it.
     fn now(&self) -> Instant {
         self.shards.first().replica().executor().now()
@@ -214,7 +209,7 @@ impl Keeper {
 
     /// Asks all nodes how they stand.
     async fn ask_all(&self) {
-        self.standings.note(self.node(), self.standing(), self.now());
+        self.standings.note(self.shards.node(), self.standing(), self.now());
         if let Some((transport, _)) = &self.peers {
             let members = self.shards.first().replica().members();
             let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();

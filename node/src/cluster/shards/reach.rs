@@ -43,7 +43,7 @@ impl Keeper {
 
     /// The time since a node has answered; None if it never has.
     pub fn silence(&self, node: NodeId) -> Option<Duration> {
-        match node == self.node() {
+        match node == self.shards.node() {
             true => Some(Duration::ZERO),
             false => self.standings.heard(node, |at, _| at).map(|at| self.now() - at),
         }
@@ -67,7 +67,7 @@ impl Keeper {
 
     /// A text of another node's standing, or this node's `own`.
     fn said(&self, node: NodeId, own: &str, text: fn(&Standing) -> &String) -> String {
-        match node == self.node() {
+        match node == self.shards.node() {
             true => own.to_owned(),
             false => self.standings.heard(node, |_, said| text(said).clone()).unwrap_or_default(),
         }

@@ -230,7 +230,7 @@ impl Keeper {
     /// The cluster as this node sees it now.
     fn seen(&self, map: &ShardMap) -> Seen {
         let now = self.now();
-        self.standings.note(self.node(), self.standing(), now);
+        self.standings.note(self.shards.node(), self.standing(), now);
         let standings = self.standings.all();
         let members = self.shards.first().replica().members();
         let node = |member: &GroupMember| {
@@ -373,7 +373,7 @@ impl Keeper {
             );
         }
         let places = match self.peers {
-            None => vec![vec![self.node()]; count - there],
+            None => vec![vec![self.shards.node()]; count - there],
             Some(_) => place(&self.seen(map).situation(map), count - there),
         };
         if places.iter().any(Vec::is_empty) {

@@ -93,7 +93,7 @@ impl Keeper {
             Some(Step::HandOver(None))
         } else {
             self.readdress(replica, &members, &known).await;
-            next_step(self.node(), placed, &members, |node| address(node).is_some())
+            next_step(self.shards.node(), placed, &members, |node| address(node).is_some())
         };
         let shard = replica.shard();
         match step {
