@@ -495,3 +495,24 @@ fn keys_migrate_with_their_deadlines_while_they_move_between_shards() {
         is_spread.store(true, Ordering::Relaxed);
     });
 }
+
+#[test]
+fn a_migration_that_shards_overtake_ends_and_spares_the_keys_of_its_target() {
+    let ((_here, source), (_there, target)) = (lone_node(), lone_node());
+    let (mut from, mut to) = (source.connect(), target.connect());
+    let keys: Vec<_> = (0..100).map(|n| format!("key:{n}")).collect();
+    keys.iter().for_each(|key| check(&mut from, &[(&format!("SET {key} sent"), "OK")]));
+    check(&mut to, &[("SET key:0 own", "OK"), ("CLIENT PAUSE 120000 WRITE", "OK")]);
+    let port = target.address().port();
+    let migrate = format!("MIGRATE 127.0.0.1 {port}  0 120000 KEYS {}", keys.join(" "));
+    from.queue(&migrate.split(' ').collect::<Vec<_>>());
+    from.flush().expect("sent");
+    assert!(eventually(PATIENCE, || said(&mut to, "CLIENT LIST").matches("laddr=").count() > 1));
+    insist(source.address(), &["CAIRN.CLUSTER", "SHARDS", "3"]);
+    await_spread(source.address(), 3, PATIENCE);
+    check(&mut to, &[("CLIENT UNPAUSE", "OK")]);
+    let reply = from.receive().expect("answered").text();
+    assert!(reply.contains("BUSYKEY"), "{reply}");
+    check(&mut to, &[("GET key:0", "own"), ("DBSIZE", "100")]);
+    check(&mut from, &[("GET key:0", "sent"), ("DBSIZE", "1")]);
+}

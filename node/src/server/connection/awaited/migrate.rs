@@ -4,12 +4,14 @@
 //! them is a write like any other. They are watched from before they are read, and deleted only if nobody has
 //! changed them since; else they are sent once more.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::IntText;
 use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder, Writer};
+use cairn_protocol::slot_map::Unit;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -69,8 +71,10 @@ impl Connection {
     ) -> Result<bool, Refusal> {
         let (mut target, mut first_error) = (None, None);
         let (mut left, mut tries) = (&migration.keys[..], 0);
+        // The target has these from an earlier try. Its own keys are replaced only on request.
+        let mut outdated = HashSet::<&[u8]>::new();
         while !left.is_empty() {
-            let group = &left[..left.len().min(KEYS_AT_ONCE)];
+            let group = self.next_group(left);
             if !migration.copies {
                 self.watch_keys(scratch, group).await?;
             }
@@ -88,8 +92,8 @@ impl Connection {
                 Some(target) => target,
                 none => none.insert(Target::connect(migration).await?),
             };
-            // What came of an earlier try is not what is here any more.
-            let replies = target.restore(&sent, migration.replaces || tries > 0).await?;
+            let replaces = |key: &[u8]| migration.replaces || outdated.contains(key);
+            let replies = target.restore(&sent, replaces).await?;
             let mut arrived: Vec<&[u8]> = Vec::new();
             for (sent, error) in sent.iter().zip(replies) {
                 match error {
@@ -101,6 +105,7 @@ impl Connection {
                 && !arrived.is_empty()
                 && !self.delete_unchanged(scratch, &arrived).await?
             {
+                outdated.extend(arrived);
                 tries += 1;
                 if tries == TRIES {
                     return Err(Refusal::Told(
@@ -119,6 +124,14 @@ impl Connection {
             }
             None => Ok(target.is_some()),
         }
+    }
+
+    /// The first keys, as far as one shard deletes them together. The data may have been spread since the command began.
+    fn next_group<'k>(&self, keys: &'k [Vec<u8>]) -> &'k [Vec<u8>] {
+        let is_spread = self.thread.shared.shards.is_spread();
+        let unit = |key: &[u8]| is_spread.then(|| Unit::of(self.session.db, key));
+        let first = &keys[..keys.len().min(KEYS_AT_ONCE)];
+        first.chunk_by(|one, other| unit(one) == unit(other)).next().unwrap_or_default()
     }
 
     async fn watch_keys(&mut self, scratch: &mut Scratch, keys: &[Vec<u8>]) -> Result<(), Refusal> {
@@ -221,13 +234,13 @@ impl Target {
     async fn restore(
         &mut self,
         keys: &[Sent<'_>],
-        replaces: bool,
+        replaces: impl Fn(&[u8]) -> bool,
     ) -> Result<Vec<Option<String>>, String> {
         let (mut requests, greetings) = std::mem::take(&mut self.greeting);
         for Sent { key, payload, ttl_ms } in keys {
             let ttl = IntText::unsigned(*ttl_ms);
             let mut words: Vec<&[u8]> = vec![b"RESTORE", key, ttl.as_bytes(), payload];
-            words.extend(replaces.then_some(&b"REPLACE"[..]));
+            words.extend(replaces(key).then_some(&b"REPLACE"[..]));
             push_request(&mut requests, words.into_iter());
         }
         // Each piece may take so long, however many there are.
