@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use cairn_engine::{ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine, FOURTH_ENGINE};
 use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3};
+use cairn_protocol::ids::ShardId;
 
 use crate::shard::replica::Replica;
 
@@ -93,6 +94,12 @@ impl Replica {
             return true;
         };
         let (peers, own) = (transport.peers(), transport.node());
+        // A new shard begins with one member, and any node of the cluster may join it.
+        let mut hellos = peers.iter().filter_map(|peer| peer.hello.as_ref());
+        let is_open = self.shard != ShardId::FIRST && !self.is_cluster_upgraded();
+        if is_open && hellos.any(|hello| hello.features & feature == 0) {
+            return false;
+        }
         self.members().into_iter().filter(|member| member.node != own).all(|member| {
             let peer = peers.iter().find(|peer| peer.node == member.node);
             let hello = peer.and_then(|peer| peer.hello.as_ref());
