@@ -511,7 +511,8 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
         {
             let reply = ask(&cluster, through, request);
             // A follower of this build answers reads itself, and finds nothing.
-            let is_read = request.iter().any(|word| ["DBSIZE", "GET", "SUNIONCARD"].contains(word));
+            let is_read =
+                request.iter().any(|word| ["DBSIZE", "GET", "SUNIONCARD", "XREAD"].contains(word));
             let is_empty = is_read && through < at && (reply.is_null() || reply.int() == Some(0));
             assert!(reply.is_error() || is_empty, "{} through {through}: {reply:?}", request[0]);
             insist(cluster.node(through).address(), &["INCR", "count"]);
