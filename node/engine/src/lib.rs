@@ -35,7 +35,7 @@ pub use base::seed::At;
 #[doc(hidden)]
 pub use base::trap;
 pub use base::version::LONG_OPERATIONS;
-pub use base::version::{ENGINE_VERSION, ENGINE_VERSION_USUAL, FOURTH_ENGINE};
+pub use base::version::{ENGINE_VERSION, ENGINE_VERSION_USUAL, FIFTH_ENGINE, FOURTH_ENGINE};
 pub use chores::reclaim::{Expired, PassedOver};
 pub use chores::slices::Slice;
 pub use commands::artifacts::ArtifactStep;
@@ -44,7 +44,7 @@ pub use commands::databases::names::{NamesChange, UNKNOWN_NAME, VACANT_NAME};
 pub use commands::internal::{
     Piece, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict, encode_expire,
     encode_expire_fields, encode_fill_limit, encode_limits, encode_memory, encode_reclaim,
-    encode_stage, encode_upgrade,
+    encode_stage, encode_upgrade, encode_upgrade_5,
 };
 pub use commands::keys::slots_in;
 pub use commands::snapshots::KEEPS_USERS;

@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use cairn_protocol::cluster::envelope::ENGINE_4;
+use cairn_engine::FIFTH_ENGINE;
+use cairn_protocol::cluster::envelope::{ENGINE_4, ENGINE_5};
 use cairn_protocol::cluster::forward::Ask;
 use cairn_protocol::cluster::message::{
     Join, Joined, Member, Messages, MessagesTaken, Refused, RefusedCode,
@@ -20,10 +21,6 @@ use crate::routing::Shards;
 use crate::routing::router::{Router, TAKEN_OUT};
 use crate::shard::replica::{GroupMember, Replica, Role};
 use crate::transport::{BoxFuture, Handler, Incoming, SharedTransport, refused};
-
-/// Why a node of an older build is not taken in. It would stop at the first entry, and might count as a voter.
-const TOO_OLD: &str = "the cluster has switched to engine version 4, which the joining node's build \
-                       does not have: start a newer cairn there";
 
 /// Takes what a node says of what its clients publish; None while this one stops.
 pub type MessageTaker =
@@ -157,12 +154,19 @@ impl Service {
                 );
                 refused(RefusedCode::Unavailable, text)
             })?;
-            if replica.is_upgraded() && is_older(&birth, &transport, &join.member).await? {
+            // A node of an older build would stop at the first entry, and might count as a voter.
+            if let Some(version) = replica.switched_version()
+                && is_older(&birth, &transport, &join.member, version).await?
+            {
                 if known.is_none() {
                     transport.remove_peer(*node);
                 }
-                replica.tell_not_admitted(*node, &TOO_OLD);
-                return Err(refused(RefusedCode::Unavailable, TOO_OLD));
+                let text = format!(
+                    "the cluster has switched to engine version {version}, which the joining node's build \
+                     does not have: start a newer cairn there"
+                );
+                replica.tell_not_admitted(*node, &text);
+                return Err(refused(RefusedCode::Unavailable, text));
             }
         }
         if join.kept {
@@ -172,18 +176,20 @@ impl Service {
     }
 }
 
-/// Whether a node that asks to join lacks the fourth engine.
+/// Whether a node that asks to join lacks the engine that the cluster has switched to.
 async fn is_older(
     birth: &Birth,
     transport: &SharedTransport,
     Member { node, address }: &Member,
+    engine_version: u16,
 ) -> Result<bool, Refused> {
+    let feature = if engine_version >= FIFTH_ENGINE { ENGINE_5 } else { ENGINE_4 };
     // The transport keeps the Hello only of a node that it was told of.
     transport.set_peer(*node, address);
     let found = birth.find(transport, *node, address).await;
     found.map_err(|why| refused(RefusedCode::Unavailable, why))?;
     let hello = transport.peers().into_iter().find(|peer| peer.node == *node);
-    Ok(hello.and_then(|peer| peer.hello).is_some_and(|hello| hello.features & ENGINE_4 == 0))
+    Ok(hello.and_then(|peer| peer.hello).is_some_and(|hello| hello.features & feature == 0))
 }
 
 /// Who is in a group, and where.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_engine::Watch;
 use cairn_protocol::checksum::Summed;
-use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3, ENGINE_4};
+use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3, ENGINE_4, ENGINE_5};
 use cairn_protocol::cluster::forward::Ask;
 use cairn_protocol::cluster::message::{
     AppendEntries, AppendReply, Beat, BeatAnswer, Entry, EntryKind, Heartbeat, HeartbeatReply,
@@ -492,16 +492,24 @@ fn the_limit_is_filled_once_every_member_knows_how() {
 fn the_switch_is_logged_without_a_write_once_every_member_knows_it() {
     let scene = Scene::new();
     let ([one, other], newest) = (OTHERS, ENGINE_2 | ENGINE_3 | ENGINE_4);
-    let switches = || scene.comes_to(5 * ASKED, || scene.replica.is_upgraded());
+    let switches = || scene.comes_to(5 * ASKED, || scene.replica.switched_version().is_some());
     scene.manners().features.insert(one, newest);
     scene.lead();
     assert!(!switches(), "nobody knows what the other knows");
     scene.manners().features.insert(other, ENGINE_2 | ENGINE_3);
     assert!(!switches(), "it is of an older build");
     scene.manners().features.insert(other, newest);
-    assert!(scene.comes_to(SOON, || scene.replica.is_upgraded()), "it was upgraded");
+    assert!(
+        scene.comes_to(SOON, || scene.replica.switched_version() == Some(4)),
+        "it was upgraded"
+    );
     scene.manners().features.clear();
     assert!(scene.replica.takes_version(4), "nobody needs to say it again");
+    let has_fifth = || scene.replica.switched_version() == Some(5);
+    scene.manners().features = [(one, newest | ENGINE_5), (other, newest)].into();
+    assert!(!scene.comes_to(5 * ASKED, has_fifth) && !scene.replica.takes_version(5));
+    scene.manners().features.insert(other, newest | ENGINE_5);
+    assert!(scene.comes_to(SOON, has_fifth) && scene.replica.takes_version(5));
 }
 
 /// Any node of the cluster may come to have a replica of another shard, and a member may be down when it is made.
@@ -510,11 +518,13 @@ fn other_shards_switch_after_the_first_whatever_their_members_say() {
     let scene = Scene::of(ShardId(1), true, |log| log);
     scene.manners().features = OTHERS.map(|node| (node, ENGINE_2 | ENGINE_3 | ENGINE_4)).into();
     scene.lead();
-    assert!(!scene.comes_to(5 * ASKED, || scene.replica.is_upgraded()));
+    assert!(!scene.comes_to(5 * ASKED, || scene.replica.switched_version().is_some()));
     scene.manners().features.clear();
     scene.manners().gone.insert(OTHERS[1]);
-    scene.replica.note_cluster_upgraded();
-    assert!(scene.comes_to(SOON, || scene.replica.is_upgraded()));
+    for version in [4, 5] {
+        scene.replica.note_cluster_version(version);
+        assert!(scene.comes_to(SOON, || scene.replica.switched_version() == Some(version)));
+    }
 }
 
 /// The leader that has proposed a joining node's vote dies, and the next one drops that entry.

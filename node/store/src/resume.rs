@@ -460,13 +460,14 @@ impl Store {
         }
         self.note_events();
         let words = self.resume_words();
+        let version = match (self.has_fifth_engine(), self.has_fourth_engine()) {
+            (true, _) => layout::VERSION_WITH_FIFTH_ENGINE,
+            (_, true) => layout::VERSION_WITH_FOURTH_ENGINE,
+            _ => layout::VERSION_WITH_MORE,
+        };
         let Some(resume) = &mut self.heap.resume else { return };
         if self.features & !layout::FEATURES != 0 {
             // Before an older build could go on from here.
-            let version = match self.features & crate::layout::pool::FOURTH_ENGINE {
-                0 => layout::VERSION_WITH_MORE,
-                _ => layout::VERSION_WITH_FOURTH_ENGINE,
-            };
             resume.file().set(header::VERSION, version);
         }
         resume.set_savepoint(&self.heap.mem, words, &self.membership);
@@ -576,7 +577,7 @@ impl Store {
         let mark = self.heap.mem.word(layout::MARK_AT).ok()?;
         let sequence = file.get(header::SEQUENCE);
         let fits = file.get(header::MAGIC) == layout::MAGIC
-            && (layout::VERSION..=layout::VERSION_WITH_FOURTH_ENGINE)
+            && (layout::VERSION..=layout::VERSION_WITH_FIFTH_ENGINE)
                 .contains(&file.get(header::VERSION))
             && file.bytes(header::UUID, 16) == self.uuid()
             && file.bytes(header::BOOT_ID, 16) == boot_id

@@ -39,6 +39,7 @@ pub const FEATURES: u64 = ENGINE_2
     | KEEPS_DELIVERIES
     | ENGINE_3
     | ENGINE_4
+    | ENGINE_5
     | TELLS_READ_INDEX;
 /// The engine applies entries of version 2. A leader proposes none before every member says so.
 pub const ENGINE_2: u64 = 1;
@@ -46,6 +47,8 @@ pub const ENGINE_2: u64 = 1;
 pub const ENGINE_3: u64 = 64;
 /// The same of version 4.
 pub const ENGINE_4: u64 = 128;
+/// The same of version 5.
+pub const ENGINE_5: u64 = 2048;
 /// The node knows [`Ask::ReadIndex`](super::forward::Ask::ReadIndex) and [`Ask::Uses`](super::forward::Ask::Uses).
 pub const TELLS_READ_INDEX: u64 = 1024;
 /// A Hello may say behind the peers' address, with a blank between them, where clients reach the

@@ -1163,6 +1163,8 @@ command_ids! {
     InternalNames = 65307,
     /// Begins or ends the family of a tenant: what is to be done, and its arguments
     InternalTenant = 65308,
+    /// Has all later entries follow the rules of engine version 5
+    InternalUpgrade5 = 65309,
 }
 
 impl CommandId {

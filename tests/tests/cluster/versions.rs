@@ -608,8 +608,8 @@ fn the_released_build_is_not_taken_in_after_the_switch() {
     // It says every ten seconds why it waits.
     let newcomer = cluster.options(at).program(&released).within(&["timeout", "15"]);
     let told = newcomer.try_start().expect_err("it is not let in").text;
-    assert!(told.contains("switched to engine version 4"), "{told}");
-    assert!(cluster.node(leader).comes_to_log("switched to engine version 4"));
+    assert!(told.contains("switched to engine version 5"), "{told}");
+    assert!(cluster.node(leader).comes_to_log("switched to engine version 5"));
     cluster.up(at);
     assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
     cluster.assert_equal();

@@ -145,6 +145,11 @@ pub fn encode_upgrade(out: &mut Vec<u8>) {
     encode_op(out, CommandId::InternalUpgrade, 0, Argv::from(&[&b"_upgrade"[..]]));
 }
 
+/// The same for [`FIFTH_ENGINE`](crate::FIFTH_ENGINE).
+pub fn encode_upgrade_5(out: &mut Vec<u8>) {
+    encode_op(out, CommandId::InternalUpgrade5, 0, Argv::from(&[&b"_upgrade5"[..]]));
+}
+
 /// Appends the operation that deletes the keys `names` of `db` to make room, with `only_expiring`
 /// those of them that still have a deadline. The reply, and
 /// [`Effects::evicted`](crate::Effects::evicted), count them.
@@ -228,6 +233,13 @@ pub(super) fn fill_limit(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<
 /// _UPGRADE
 pub(super) fn upgrade(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     cx.store.begin_fourth_engine();
+    w.ok();
+    Ok(())
+}
+
+/// _UPGRADE5
+pub(super) fn upgrade_5(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    cx.store.begin_fifth_engine();
     w.ok();
     Ok(())
 }

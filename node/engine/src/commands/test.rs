@@ -28,7 +28,7 @@ pub(crate) struct Bench {
 impl Bench {
     pub(crate) fn new() -> Bench {
         let mut bench = Bench::beside_older_builds();
-        bench.engine.store_mut().begin_fourth_engine();
+        bench.engine.store_mut().begin_fifth_engine();
         bench
     }
 

@@ -16,7 +16,7 @@ use cairn_store::{Db, Key, Pin, Store, StoreError};
 use crate::base::effects::Effects;
 use crate::base::failure::{Failure, Fatal, unless_panic};
 use crate::base::seed::At;
-use crate::base::version::{ENGINE_VERSION_USUAL, FOURTH_ENGINE};
+use crate::base::version::{ENGINE_VERSION_USUAL, FIFTH_ENGINE, FOURTH_ENGINE};
 use crate::commands::{Handler, handler};
 use crate::entry::allowance::TimeLimits;
 use crate::entry::transaction::{Parts, Transaction};
@@ -205,7 +205,16 @@ impl Engine {
     /// The engine version by whose rules the next operation is executed.
     #[inline]
     pub(crate) fn rules(&self) -> u16 {
-        if self.store.has_fourth_engine() { FOURTH_ENGINE } else { self.version }
+        self.switched_version().unwrap_or(self.version)
+    }
+
+    /// The engine version of the last switch in the log. Versions before 4 have none.
+    #[inline]
+    pub fn switched_version(&self) -> Option<u16> {
+        match self.store.has_fifth_engine() {
+            true => Some(FIFTH_ENGINE),
+            false => self.store.has_fourth_engine().then_some(FOURTH_ENGINE),
+        }
     }
 
     /// Executes one replicated operation and writes its reply into `w`.

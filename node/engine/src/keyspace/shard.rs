@@ -49,6 +49,11 @@ impl Door<'_> {
         self.inner.begin_fourth_engine();
     }
 
+    /// The same for engine version 5.
+    pub(crate) fn begin_fifth_engine(&mut self) {
+        self.inner.begin_fifth_engine();
+    }
+
     /// Keeps a setting that all replicas share; None: what it is where nobody sets it.
     pub(crate) fn set_setting(&mut self, number: usize, value: Option<u64>) -> Result<()> {
         self.inner.set_setting(number, value)

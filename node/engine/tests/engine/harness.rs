@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use cairn_engine::{
-    Applying, At, ENGINE_VERSION, Effects, Engine, Executes, Unapplied, apply_entry, encode_upgrade,
+    Applying, At, ENGINE_VERSION, Effects, Engine, Executes, Unapplied, apply_entry,
+    encode_upgrade_5,
 };
 use cairn_protocol::command::{AnsweredBy, resolve};
 use cairn_protocol::ids::{LogIndex, Term};
@@ -48,7 +49,7 @@ impl Replica {
             log: Vec::new(),
         };
         // As whoever leads does first.
-        replica.propose(encode_upgrade, 0);
+        replica.propose(encode_upgrade_5, 0);
         replica
     }
 

@@ -146,8 +146,8 @@ impl Keeper {
 
     /// Tells a replica once all nodes of the cluster have the newest engine: any of them may join its group.
     fn pass_on_upgrade(&self, replica: &Replica) {
-        if self.shards.first().replica().is_upgraded() {
-            replica.note_cluster_upgraded();
+        if let Some(version) = self.shards.first().replica().switched_version() {
+            replica.note_cluster_version(version);
         }
     }
 

@@ -343,7 +343,7 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     (snapshot.applied_term, snapshot.applied_index) = (term.0, index.0);
     snapshot.uncommitted_entries = index.0.saturating_sub(snapshot.committed_index);
     snapshot.clock_ms = store.clock_ms();
-    snapshot.has_switched = store.has_fourth_engine();
+    snapshot.has_switched = store.has_fifth_engine();
     drop(engine);
     if shared.shards.is_spread() {
         from_other_shards(shared, databases, snapshot);
@@ -383,7 +383,7 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
         snapshot.pool_bytes += usage.extents_bytes;
         snapshot.pool_used_bytes += usage.used_bytes;
         snapshot.lazyfree |= store.has_dropped();
-        snapshot.has_switched &= store.has_fourth_engine();
+        snapshot.has_switched &= store.has_fifth_engine();
         snapshot.dropped_trees += store.trees_cut_off();
         snapshot.watched_keys += engine.watches().len() as u64;
         snapshot.index_bytes += engine.index_bytes();

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -144,8 +144,8 @@ pub(super) struct Membership {
     pub(super) has_voted: AtomicBool,
     /// This node was taken out of the group.
     taken_out: AtomicBool,
-    /// Every node of the cluster has the fourth engine.
-    pub(super) is_cluster_upgraded: AtomicBool,
+    /// The engine version that the first shard has switched to, and so every node of the cluster has.
+    pub(super) cluster_version: AtomicU16,
     /// The place in the log, plus one, of the membership whose addresses the transport knows.
     pub(super) named_for: AtomicU64,
     /// Whose votes count, for who asks while a long command is being applied.

@@ -26,7 +26,7 @@ impl Replica {
     /// The last check before the log. A node lets a new command pass while it follows the first shard, and may lead
     /// the command's own shard, now or after an election. All builds with shards have the second engine.
     pub(super) fn may_log(&self, engine_version: u16) -> bool {
-        engine_version <= 2 || self.is_cluster_upgraded() || self.have_all(engine_version)
+        engine_version <= self.cluster_version().max(2) || self.have_all(engine_version)
     }
 
     /// Whether every member is known to have that engine.
@@ -40,12 +40,12 @@ impl Replica {
         // The caller may be in a run of reads.
         let engine = self.engine.read_recursive();
         let store = engine.store();
-        let (has_fourth, had_third, is_filled) =
-            (store.has_fourth_engine(), store.needs_third_engine(), store.fills_limit());
+        let (switched, had_third, is_filled) =
+            (engine.switched_version(), store.needs_third_engine(), store.fills_limit());
         drop(engine);
-        // The fourth counts only from its switch on.
-        let found = if has_fourth {
-            FOURTH_ENGINE
+        // Versions from 4 on count only from their switch on.
+        let found = if let Some(version) = switched {
+            version
         } else if had_third || self.is_cluster_upgraded() || self.others_know(ENGINE_3, || false) {
             3
         } else if is_filled || self.others_know(ENGINE_2, || false) {
@@ -58,16 +58,19 @@ impl Replica {
 
     /// Takes note of a switch that has just been applied, for a caller that holds the engine.
     pub(super) fn note_switch(&self, engine: &Engine) {
-        if self.engine_version() < FOURTH_ENGINE && engine.store().has_fourth_engine() {
-            self.common_version.fetch_max(FOURTH_ENGINE, Ordering::Relaxed);
+        if let Some(version) = engine.switched_version().filter(|it| *it > self.engine_version()) {
+            self.common_version.fetch_max(version, Ordering::Relaxed);
         }
     }
 
-    /// Whether the switch to the fourth engine is applied here. It never waits for the engine.
-    pub(crate) fn is_upgraded(&self) -> bool {
-        let has_switched = |engine: &Engine| engine.store().has_fourth_engine();
-        self.common_version.load(Ordering::Relaxed) >= FOURTH_ENGINE
-            || self.engine.try_read_recursive().is_some_and(|engine| has_switched(&engine))
+    /// The engine version of the last switch that is applied here. It never waits for the engine.
+    pub(crate) fn switched_version(&self) -> Option<u16> {
+        let known = self.common_version.load(Ordering::Relaxed);
+        let known = (known >= FOURTH_ENGINE).then_some(known);
+        if known == Some(ENGINE_VERSION) {
+            return known;
+        }
+        known.max(self.engine.try_read_recursive().and_then(|engine| engine.switched_version()))
     }
 
     /// Whether every node of the cluster has the fourth engine, and so receipts and the names of databases.
@@ -78,14 +81,19 @@ impl Replica {
         is_known || has_switched() && self.note_upgraded() >= FOURTH_ENGINE
     }
 
-    /// Takes note that the first shard has switched: every node of the cluster has the fourth engine, also one that
-    /// is down, and no other is let in.
-    pub(crate) fn note_cluster_upgraded(&self) {
-        self.membership.is_cluster_upgraded.store(true, Ordering::Relaxed);
+    /// Takes note that the first shard has switched to `version`: every node of the cluster has that engine, also one
+    /// that is down, and no older one is let in.
+    pub(crate) fn note_cluster_version(&self, version: u16) {
+        self.membership.cluster_version.fetch_max(version, Ordering::Relaxed);
     }
 
-    pub(super) fn is_cluster_upgraded(&self) -> bool {
-        self.membership.is_cluster_upgraded.load(Ordering::Relaxed)
+    /// The version noted there, or 0.
+    pub(super) fn cluster_version(&self) -> u16 {
+        self.membership.cluster_version.load(Ordering::Relaxed)
+    }
+
+    fn is_cluster_upgraded(&self) -> bool {
+        self.cluster_version() >= FOURTH_ENGINE
     }
 
     /// Whether all other members know `feature`; `unheard` answers for one that has not said what it knows.

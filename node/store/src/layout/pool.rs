@@ -48,7 +48,8 @@ pub const INCOMPAT: u32 = FILLS_LIMIT
     | NUMBERED_FIELDS
     | DATABASES
     | ARTIFACTS
-    | FOURTH_ENGINE;
+    | FOURTH_ENGINE
+    | FIFTH_ENGINE;
 /// That of them which a pool gets when its group's memory limit admits content up to itself: an older
 /// build would refuse writes that the other replicas take.
 pub const FILLS_LIMIT: u32 = 1;
@@ -76,6 +77,8 @@ pub const DATABASES: u32 = 1024;
 pub const ARTIFACTS: u32 = 2048;
 /// Entries follow the rules of engine version 4, so an older build would apply them otherwise.
 pub const FOURTH_ENGINE: u32 = 4096;
+/// The same for engine version 5.
+pub const FIFTH_ENGINE: u32 = 8192;
 /// Features without which a build may only read the pool.
 pub const RO_COMPAT: u32 = 0;
 

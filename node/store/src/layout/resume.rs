@@ -24,6 +24,8 @@ pub const VERSION: u64 = 2;
 pub const VERSION_WITH_MORE: u64 = 3;
 /// The version from the switch to the fourth engine on, for the same reason.
 pub const VERSION_WITH_FOURTH_ENGINE: u64 = 4;
+/// The same for the fifth engine.
+pub const VERSION_WITH_FIFTH_ENGINE: u64 = 5;
 /// The features that a build knows if it knows only the first version.
 pub const FEATURES: u32 = FILLS_LIMIT | STREAMS | OVERFLOWING_KEYS | FIELD_DEADLINES | SPREAD;
 

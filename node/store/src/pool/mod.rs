@@ -562,6 +562,18 @@ impl Store {
         self.features |= crate::layout::pool::FOURTH_ENGINE;
     }
 
+    /// Whether entries follow the rules of engine version 5.
+    #[inline]
+    pub fn has_fifth_engine(&self) -> bool {
+        self.features & crate::layout::pool::FIFTH_ENGINE != 0
+    }
+
+    /// Has entries follow those rules from here on. They include those of version 4.
+    pub fn begin_fifth_engine(&mut self) {
+        self.begin_fourth_engine();
+        self.features |= crate::layout::pool::FIFTH_ENGINE;
+    }
+
     /// Holds what is there now for a long read that needs no lock.
     pub fn pin(&mut self) -> Pin {
         if self.heap.alloc.epoch_events() > 0 {

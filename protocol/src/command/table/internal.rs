@@ -99,4 +99,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::InternalTenant, "_tenant", -2, Space::Names, Effort::Keys, Shards::One)
         .changes(ChangedKeys::Any)
         .engine_version(4),
+    Spec::write(Id::InternalUpgrade5, "_upgrade5", 1, Space::Root, Effort::Short, Shards::One)
+        .changes(ChangedKeys::Nothing)
+        .engine_version(5),
 ];

@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_engine::{FOURTH_ENGINE, encode_clock, encode_fill_limit, encode_upgrade};
-use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_4};
+use cairn_engine::{
+    ENGINE_VERSION, FIFTH_ENGINE, FOURTH_ENGINE, encode_clock, encode_fill_limit, encode_upgrade,
+    encode_upgrade_5,
+};
+use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_4, ENGINE_5};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;
 
@@ -69,23 +72,28 @@ impl Proposer {
         let now = replica.executor.now();
         // A new shard takes the commands of an upgraded cluster at once, so its switch must come first.
         let is_overdue = || {
-            replica.is_cluster_upgraded() && replica.leads() && replica.in_flight.lock().is_empty()
+            replica.cluster_version() > replica.engine_version()
+                && replica.leads()
+                && replica.in_flight.lock().is_empty()
         };
         if now < due && !is_overdue() {
             return;
         }
         let common = replica.note_upgraded();
-        self.upgrade_due = (common < FOURTH_ENGINE).then_some(now + ASKED);
-        if common == FOURTH_ENGINE || !replica.leads() {
+        self.upgrade_due = (common < ENGINE_VERSION).then_some(now + ASKED);
+        if common == ENGINE_VERSION || !replica.leads() {
             return;
         }
-        let all_have_it = match replica.shard == ShardId::FIRST || replica.is_alone() {
-            // A member that was never heard of is waited for: it may be of an older build.
-            true => replica.others_know(ENGINE_4, || false),
-            // The group's own members prove nothing: any node of the cluster may join it.
-            false => replica.is_cluster_upgraded(),
-        };
-        let (command, encode): (_, fn(&mut Vec<u8>)) = if all_have_it {
+        let all_have =
+            |version, feature| match replica.shard == ShardId::FIRST || replica.is_alone() {
+                // A member that was never heard of is waited for: it may be of an older build.
+                true => replica.others_know(feature, || false),
+                // The group's own members prove nothing: any node of the cluster may join it.
+                false => replica.cluster_version() >= version,
+            };
+        let (command, encode): (_, fn(&mut Vec<u8>)) = if all_have(FIFTH_ENGINE, ENGINE_5) {
+            (CommandId::InternalUpgrade5, encode_upgrade_5)
+        } else if common < FOURTH_ENGINE && all_have(FOURTH_ENGINE, ENGINE_4) {
             (CommandId::InternalUpgrade, encode_upgrade)
         } else if common >= 2 && !replica.engine.read().store().fills_limit() {
             (CommandId::InternalFillLimit, encode_fill_limit)
@@ -118,7 +126,7 @@ impl Replica {
     /// The same for a leader that nobody writes to. What the members have said is forgotten at the next start, and
     /// one of them may be down then. A lone node has nobody to hear, and waits for its first write.
     pub(crate) fn upgrade_unasked(self: &Arc<Self>) {
-        if self.engine_version() >= FOURTH_ENGINE || !self.leads() {
+        if self.engine_version() >= ENGINE_VERSION || !self.leads() {
             return;
         }
         let Some(mut driver) = self.driver.try_lock() else { return };

@@ -7,7 +7,7 @@ use cairn_protocol::slot::SLOTS;
 use cairn_store::{Db, Facts};
 
 use super::{Bench, DB, DatabaseChange, Draws, bench, made, refuses, say, send, tick};
-use crate::{ENGINE_VERSION, encode_upgrade};
+use crate::{FOURTH_ENGINE, encode_upgrade};
 
 /// Families that share their slot with [`DB`].
 fn neighbour(number: u64) -> Db {
@@ -77,7 +77,7 @@ fn a_family_that_has_used_up_its_numbers_is_refused_and_its_neighbours_are_not()
 #[test]
 fn entries_before_the_switch_give_numbers_again_and_later_ones_remember_them() {
     let mut bench = Bench::before_the_switch();
-    bench.engine.begin_entry(ENGINE_VERSION - 1);
+    bench.engine.begin_entry(FOURTH_ENGINE - 1);
     bench.db = DB;
     let branch = made(&mut bench, "CAIRN.DB BRANCH");
     bench.check(&[("CAIRN.DB FORGET", "+OK")]);
