@@ -36,10 +36,12 @@ pub enum Cause {
     NoReceipt,
     /// The key holds another type.
     WrongType,
+    /// The shard has applied a step of a later cluster operation.
+    Superseded,
 }
 
 /// The code of each, and the end of its text where others share the code. The first row that fits counts.
-const WORDS: [(Cause, &str, &str); 13] = [
+const WORDS: [(Cause, &str, &str); 14] = [
     (Cause::NameTaken, "ERR", " already exists"),
     (Cause::KeysLeft, "ERR", ": send the same command again until it answers OK"),
     (Cause::ArtifactLost, "TRYAGAIN", ": seal it again"),
@@ -53,6 +55,7 @@ const WORDS: [(Cause, &str, &str); 13] = [
     (Cause::TryAgain, "TRYAGAIN", ""),
     (Cause::NoReceipt, "NOONCE", ""),
     (Cause::WrongType, "WRONGTYPE", ""),
+    (Cause::Superseded, "SUPERSEDED", ""),
 ];
 
 impl Cause {

@@ -13,6 +13,7 @@ pub mod command;
 pub mod database;
 pub mod database_name;
 pub mod error;
+pub mod fence;
 pub mod fuel;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -21,6 +22,7 @@ pub mod ids;
 pub mod number;
 pub mod once;
 pub mod op;
+pub mod operation;
 pub mod resp;
 pub mod slot;
 pub mod slot_map;

@@ -22,12 +22,13 @@
 //!  4            2      command: a CommandId
 //!  6            1      db: 0 to 15, or 16 for the hidden one; 0 with flag 1
 //!  7            1      flags: bit 0, some argument is staged; bit 1, the database is another;
-//!                      bit 2, it is executed once (engine version 4)
+//!                      bit 2, it is executed once (engine version 4); bit 3, it is fenced (5)
 //!  8            4      argc
 //! 12            8      with flag 1 only: the database
 //! ..            4*argc end of each argument within the bytes that follow; bit 31: the argument is
 //!                      the 8-byte id of one staged before
 //! ..            ..     bytes of the arguments, the command's name first
+//! ..            8      with flag 3 only: its fencing token (`crate::fence`)
 //! ..            19     with flag 2 only: its name (`crate::once`)
 //! ```
 
@@ -35,6 +36,7 @@ use std::fmt;
 
 use crate::command::CommandId;
 use crate::database;
+use crate::fence::Fence;
 use crate::once::{ONCE_BYTES, Once};
 use crate::resp::Argv;
 
@@ -51,6 +53,9 @@ const FLAG_EVICTS_BEHIND: u8 = 1;
 const FLAG_STAGED: u8 = 1;
 const FLAG_DATABASE: u8 = 2;
 const FLAG_ONCE: u8 = 4;
+const FLAG_FENCED: u8 = 8;
+/// The engine version that knows [`FLAG_FENCED`].
+const FENCES_VERSION: u16 = 5;
 /// The byte that stands for the hidden database.
 const STAGE_BYTE: u8 = 16;
 const STAGED_BIT: u32 = crate::resp::STAGED_BIT;
@@ -143,6 +148,15 @@ pub fn set_once(out: &mut Vec<u8>, start: usize, once: Option<Once>) {
         out[start + 7] |= FLAG_ONCE;
         out.extend_from_slice(&once.encode());
     }
+    let len = out.len() - start;
+    set_len(&mut out[start..], len);
+}
+
+/// Gives a fencing token to the last operation in `out`, which begins at `start` and has no name yet.
+pub fn set_fence(out: &mut Vec<u8>, start: usize, fence: Fence) {
+    debug_assert_eq!(out[start + 7] & (FLAG_FENCED | FLAG_ONCE), 0);
+    out[start + 7] |= FLAG_FENCED;
+    out.extend_from_slice(&fence.to_bytes());
     let len = out.len() - start;
     set_len(&mut out[start..], len);
 }
@@ -385,13 +399,14 @@ pub struct OpRef<'a> {
     flags: u8,
     argv: Argv<'a>,
     once: Option<&'a [u8; ONCE_BYTES]>,
+    fence: Option<Fence>,
 }
 
 impl<'a> OpRef<'a> {
     /// The operation that [`encode_op`] would make of these, without a copy of its arguments.
     #[must_use]
     pub fn new(command: CommandId, db: u64, argv: Argv<'a>) -> Self {
-        Self { command, db, flags: 0, argv, once: None }
+        Self { command, db, flags: 0, argv, once: None, fence: None }
     }
 
     /// Reads one operation that fills `bytes`.
@@ -411,7 +426,7 @@ impl<'a> OpRef<'a> {
         let (head, rest) = op.split_first_chunk::<OP_HEADER_BYTES>().ok_or(damaged(0))?;
         let number = u16::from_le_bytes([head[4], head[5]]);
         let flags = head[7];
-        if flags & !(FLAG_STAGED | FLAG_DATABASE | FLAG_ONCE) != 0 {
+        if flags & !(FLAG_STAGED | FLAG_DATABASE | FLAG_ONCE | FLAG_FENCED) != 0 {
             return Err(OpError::Reserved { offset: offset + 7 });
         }
         let command = CommandId::from_u16(number)
@@ -433,11 +448,18 @@ impl<'a> OpRef<'a> {
                 (rest, Some(once))
             }
         };
+        let (rest, fence) = match flags & FLAG_FENCED {
+            0 => (rest, None),
+            _ => {
+                let (rest, fence) = rest.split_last_chunk().ok_or(damaged(7))?;
+                (rest, Some(Fence::from_bytes(*fence).ok_or(damaged(7))?))
+            }
+        };
         let argc = u32_at(head, 8).unwrap_or_default() as usize;
         let table = argc.checked_mul(4).and_then(|n| rest.split_at_checked(n));
         let (ends, bytes) = table.ok_or(damaged(8))?;
         let ends = ends.as_chunks::<4>().0;
-        let op = Self { command, db, flags, argv: Argv::encoded(ends, bytes), once };
+        let op = Self { command, db, flags, argv: Argv::encoded(ends, bytes), once, fence };
         op.check_ends(ends, bytes.len()).map_err(|i| damaged(table_at + i * 4))?;
         Ok((op, len))
     }
@@ -476,10 +498,18 @@ impl<'a> OpRef<'a> {
         self.once.map(Once::decode)
     }
 
+    /// Its fencing token, if it is a step of a cluster operation.
+    #[must_use]
+    #[inline]
+    pub fn fence(&self) -> Option<Fence> {
+        self.fence
+    }
+
     /// The engine that it needs. What is staged is a value, and tells no form from another.
     #[must_use]
     pub fn engine_version(&self) -> u16 {
-        self.command.spec().engine_version_in(self.db, self.argv())
+        let needed = self.command.spec().engine_version_in(self.db, self.argv());
+        if self.fence.is_some() { needed.max(FENCES_VERSION) } else { needed }
     }
 
     /// Whether some argument is staged.

@@ -8,6 +8,7 @@ use std::fmt::{self, Write};
 
 use crate::database;
 use crate::ids::{NodeId, ShardId};
+use crate::operation::{Action, Committed, Operation};
 use crate::slot::{SLOTS, SlotId, slot_of};
 
 /// The databases 1 to 15, each a unit.
@@ -172,41 +173,12 @@ pub struct ShardMap {
     /// The shards that hold data. The first shard of the cluster holds what all nodes must know, and is not
     /// among them.
     pub shards: BTreeMap<ShardId, Placed>,
-    /// The snapshot that all shards are being taken back to.
-    pub rollback: Option<Rollback>,
+    /// The operation on all shards that is under way. Each coordinator resumes it.
+    pub operation: Option<Operation>,
+    /// The last one that was committed.
+    pub committed: Committed,
     /// Every unit once, in order.
     owned: Vec<Owned>,
-}
-
-/// A rollback of all shards that has begun: whoever steers goes on with it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rollback {
-    /// The snapshot's name.
-    pub name: Vec<u8>,
-    /// Later ones are given up.
-    pub drops_later: bool,
-}
-
-impl Rollback {
-    /// As text without blanks.
-    #[must_use]
-    pub fn encode(&self) -> String {
-        let kind = if self.drops_later { 'd' } else { 'k' };
-        self.name.iter().fold(String::from(kind), |text, byte| format!("{text}{byte:02x}"))
-    }
-
-    /// Reads that.
-    #[must_use]
-    pub fn decode(text: &str) -> Option<Rollback> {
-        let drops_later = match text.as_bytes().first()? {
-            b'd' => true,
-            b'k' => false,
-            _ => return None,
-        };
-        let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-        let name = text.as_bytes()[1..].chunks(2).map(byte).collect::<Option<Vec<u8>>>()?;
-        Some(Rollback { name, drops_later })
-    }
 }
 
 /// A map that cannot be read: the line.
@@ -349,8 +321,16 @@ impl ShardMap {
         for node in &self.draining {
             let _ = writeln!(text, "draining {node}");
         }
-        if let Some(rollback) = &self.rollback {
-            let _ = writeln!(text, "rollback {}", rollback.encode());
+        if let Some(Operation { id, action }) = &self.operation {
+            let action = action.as_ref().map_or("prepare".to_owned(), Action::encode);
+            let _ = match action.strip_prefix('r').filter(|_| *id == 0) {
+                // Coordinators of older builds resume this form.
+                Some(rollback) => writeln!(text, "rollback {rollback}"),
+                None => writeln!(text, "operation {id} {action}"),
+            };
+        }
+        if let Committed { revision: revision @ 1.., request } = self.committed {
+            let _ = writeln!(text, "committed {revision} {request}");
         }
         for (shard, placed) in &self.shards {
             let _ = write!(text, "shard {shard}");
@@ -404,7 +384,22 @@ impl ShardMap {
             "draining" => {
                 self.draining.insert(NodeId(words.next()?.parse().ok()?));
             }
-            "rollback" => self.rollback = Some(Rollback::decode(words.next()?)?),
+            "rollback" => {
+                let action = Some(Action::decode(&format!("r{}", words.next()?))?);
+                self.operation = Some(Operation { id: 0, action });
+            }
+            "operation" => {
+                let id = words.next()?.parse().ok()?;
+                let action = match words.next()? {
+                    "prepare" => None,
+                    action => Some(Action::decode(action)?),
+                };
+                self.operation = Some(Operation { id, action });
+            }
+            "committed" => {
+                let mut number = || words.next()?.parse().ok();
+                self.committed = Committed { revision: number()?, request: number()? };
+            }
             "shard" => {
                 let shard = ShardId(words.next()?.parse().ok()?);
                 let mut placed = Placed::default();
@@ -526,11 +521,16 @@ mod tests {
         let mut map = ShardMap::unspread(3);
         with_shards(&mut map, 1..=3);
         map.draining.insert(NodeId(9));
-        map.rollback = Some(Rollback { name: b"a b\n\xff".to_vec(), drops_later: true });
+        map.committed = Committed { revision: 5, request: u64::MAX };
         (map.revision, map.shards.get_mut(&ShardId(2)).unwrap().seed) = (7, None);
         map.divide();
+        let rollback = Some(Action::Rollback { name: b"a \n".to_vec(), drops_later: true });
+        for (id, action) in [(6, None), (7, rollback.clone()), (0, rollback)] {
+            map.operation = Some(Operation { id, action });
+            assert_eq!(ShardMap::decode(&map.encode()).as_ref(), Ok(&map));
+        }
         let text = map.encode();
-        assert_eq!(ShardMap::decode(&text), Ok(map));
+        assert!(text.contains("\nrollback d61200a\n"), "as released builds write it: {text}");
         assert!(ShardMap::decode(&format!("{text}later 5\n")).is_ok(), "a newer build says more");
         let cut = text.trim_end().rsplit_once('\n').unwrap().0;
         for bad in ["", "cairn-shards 2", cut, &text.replace("units 0 ", "units 1 ")] {

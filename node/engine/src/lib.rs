@@ -47,7 +47,7 @@ pub use commands::internal::{
     encode_stage, encode_upgrade, encode_upgrade_5,
 };
 pub use commands::keys::slots_in;
-pub use commands::snapshots::KEEPS_USERS;
+pub use commands::snapshots::{KEEPS_USERS, check_create, check_rollback};
 pub use entry::allowance::{Allowance, TimeLimits, TimeRules};
 pub use entry::applying::{Applying, Executes, Unapplied, apply_entry};
 pub use entry::engine::Engine;

@@ -445,6 +445,12 @@ impl Connection {
                     self.settle(scratch).await?;
                     return self.run_in_known_form(scratch, requests, at).await;
                 }
+                Next::RefreshMap => {
+                    self.settle(scratch).await?;
+                    // Without a leader of the first shard the map cannot change either, unless this node is cut off.
+                    Box::pin(self.thread.shared.keeper.refresh_map(&self.thread.stats)).await;
+                    self.session.has_current_map = true;
+                }
                 Next::Find(sought) => {
                     self.settle(scratch).await?;
                     let is_answered =

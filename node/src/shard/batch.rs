@@ -23,14 +23,15 @@ use std::task::{Poll, Waker};
 
 pub use cairn_engine::first_key;
 use cairn_engine::{
-    Effects, Engine, Estimate, REPLY_BYTES, Staged, Touch, Watch, encode_exec, forks, is_wide,
-    is_wide_with,
+    Effects, Engine, Estimate, FIFTH_ENGINE, REPLY_BYTES, Staged, Touch, Watch, encode_exec, forks,
+    is_wide, is_wide_with,
 };
 use cairn_protocol::Cause;
 use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec};
+use cairn_protocol::fence::Fence;
 use cairn_protocol::ids::{NodeId, Term};
-use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations};
+use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations, set_fence};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::slot::SlotId;
 use cairn_store::{Db, Key};
@@ -473,6 +474,15 @@ impl Batch {
         self.write_count += 1;
         self.push_step(Source::Write, false, self.writes.len() - start);
         self.commands.push(spec);
+    }
+
+    /// Gives the write that was added last a fencing token.
+    pub fn fence_last(&mut self, fence: Fence) {
+        let Some(step) = self.steps.last_mut() else { return };
+        let start = self.writes.len() - step.len as usize;
+        set_fence(&mut self.writes, start, fence);
+        step.len = (self.writes.len() - start) as u32;
+        self.engine_version = self.engine_version.max(FIFTH_ENGINE);
     }
 
     /// Adds a reply that is known already: `write` appends it to what it is given.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use cairn_engine::{UnitsChange, encode_shard_map, encode_units, read_shard_map};
 use cairn_protocol::command::CommandId;
+use cairn_protocol::fence::Fence;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::{Placed, Run};
@@ -110,6 +111,8 @@ impl Settling {
             *placed = Placed { nodes: vec![LONE_NODE], seed: None };
         }
         map.draining.clear();
+        // It began after the moment of the backup, or it took that moment.
+        map.operation = None;
         map.revision += 1;
         let spec = CommandId::InternalShardMap.spec();
         self.run(|batch| batch.push_encoded(spec, |out| encode_shard_map(out, &map)))
@@ -121,12 +124,16 @@ impl Settling {
             let spec = command.spec();
             let head = [&b"CAIRN.SNAPSHOT"[..], spec.short_name().as_bytes()];
             let argv = [&head[..], words].concat();
-            self.run(|batch| batch.push_write(spec, 0, Argv::from(&argv[..]), false))
+            self.run(|batch| {
+                batch.push_write(spec, 0, Argv::from(&argv[..]), false);
+                batch.fence_last(Fence::RESET);
+            })
         };
         change(CommandId::SnapshotRollback, &[name, b"DROPLATER"])?;
         let spec = CommandId::InternalUnits.spec();
         self.run(|batch| {
             batch.push_encoded(spec, |out| encode_units(out, UnitsChange::Release, Run::ALL, 0));
+            batch.fence_last(Fence::RESET);
         })?;
         change(CommandId::SnapshotDrop, &[name])
     }

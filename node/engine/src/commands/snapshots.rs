@@ -28,6 +28,41 @@ const LISTED_MAX: usize = 8;
 /// brings back those that there were: every replica must do the same, whenever it comes to the entry.
 pub const KEEPS_USERS: u16 = 3;
 
+/// Checks that a snapshot of this name can be taken beside those that exist.
+///
+/// # Errors
+/// The reply for the client.
+pub fn check_create(name: &[u8], names: &[Vec<u8>]) -> Result<(), WireError> {
+    check_name(name)?;
+    if names.iter().any(|other| other == name) {
+        return Err(exists(name));
+    }
+    if names.len() >= COUNT_MAX {
+        return Err(WireError::Custom(format!(
+            "SNAPSHOTLIMIT there are {COUNT_MAX} snapshots, as many as there may be: drop one first"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks that a snapshot exists, and that it is the newest unless later ones may be dropped. `names` has the newest
+/// first.
+///
+/// # Errors
+/// The reply for the client.
+pub fn check_rollback(name: &[u8], drops_later: bool, names: &[Vec<u8>]) -> Result<(), WireError> {
+    check_name(name)?;
+    match names.iter().position(|other| other == name) {
+        None => Err(no_such(name)),
+        Some(1..) if !drops_later => Err(later(name, names)),
+        Some(_) => Ok(()),
+    }
+}
+
+fn names_of(snapshots: Vec<Snapshot>) -> Vec<Vec<u8>> {
+    snapshots.into_iter().map(|snapshot| snapshot.name).collect()
+}
+
 /// CAIRN.SNAPSHOT CREATE name
 pub(super) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let name = name(argv)?;
@@ -36,17 +71,9 @@ pub(super) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         return Err(WireError::Elsewhere.into());
     }
     cx.may_fork()?;
-    let there = cx.store.snapshots()?;
-    if there.iter().any(|snapshot| snapshot.name == name) {
-        return Err(exists(name));
-    }
-    if there.len() >= COUNT_MAX {
-        return error(format!(
-            "SNAPSHOTLIMIT there are {COUNT_MAX} snapshots, as many as there may be: drop one first"
-        ));
-    }
+    check_create(name, &names_of(cx.store.snapshots()?))?;
     match cx.store.take_snapshot(name, cx.now_ms)? {
-        SnapshotOutcome::Exists => Err(exists(name)),
+        SnapshotOutcome::Exists => Err(exists(name).into()),
         _ => done(w),
     }
 }
@@ -56,7 +83,7 @@ pub(super) fn drop_one(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
     let name = name(argv)?;
     cx.may_fork()?;
     match cx.store.drop_snapshot(name)? {
-        SnapshotOutcome::NoSuch => Err(no_such(name)),
+        SnapshotOutcome::NoSuch => Err(no_such(name).into()),
         _ => done(w),
     }
 }
@@ -74,8 +101,10 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
         if cx.version >= KEEPS_USERS { changed_users(&cx.store, name)? } else { Users::new() };
     let tenants = tenants::rules_of_all(&cx.store.view())?;
     match cx.store.roll_back(name, drop_later)? {
-        SnapshotOutcome::NoSuch => return Err(no_such(name)),
-        SnapshotOutcome::Later(_) => return Err(later(name, &cx.store.snapshots()?)),
+        SnapshotOutcome::NoSuch => return Err(no_such(name).into()),
+        SnapshotOutcome::Later(_) => {
+            return Err(later(name, &names_of(cx.store.snapshots()?)).into());
+        }
         SnapshotOutcome::Done | SnapshotOutcome::Exists => {}
     }
     // Arguments that were on their way when it was taken: nobody will name them any more.
@@ -172,7 +201,7 @@ pub(super) fn info(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     let name = name(argv)?;
     match snapshots.iter().find(|snapshot| snapshot.name == name) {
         Some(snapshot) => describe(snapshot, w),
-        None => return Err(no_such(name)),
+        None => return Err(no_such(name).into()),
     }
     Ok(())
 }
@@ -199,50 +228,45 @@ fn done(w: &mut Writer<'_>) -> Outcome {
 
 fn name(argv: Argv<'_>) -> Outcome<&[u8]> {
     let name = argv.get(2).unwrap_or_default();
+    check_name(name)?;
+    Ok(name)
+}
+
+fn check_name(name: &[u8]) -> Result<(), WireError> {
     match name.len() {
-        0 => error("ERR a snapshot needs a name".to_owned()),
-        1..=NAME_MAX => Ok(name),
-        len => error(format!(
+        0 => Err(WireError::Static("ERR a snapshot needs a name")),
+        1..=NAME_MAX => Ok(()),
+        len => Err(WireError::Custom(format!(
             "ERR the name of a snapshot has at most {NAME_MAX} bytes, this one has {len}"
-        )),
+        ))),
     }
 }
 
-fn error<T>(text: String) -> Outcome<T> {
-    Err(WireError::Custom(text).into())
-}
-
-fn exists(name: &[u8]) -> crate::base::failure::Failure {
+fn exists(name: &[u8]) -> WireError {
     let name = name.escape_ascii();
     WireError::Custom(format!(
         "SNAPSHOTEXISTS there is a snapshot '{name}' already: drop it first, or take another name"
     ))
-    .into()
 }
 
-fn no_such(name: &[u8]) -> crate::base::failure::Failure {
+fn no_such(name: &[u8]) -> WireError {
     let name = name.escape_ascii();
     Cause::NoSnapshot
         .error(format!("there is no snapshot '{name}': CAIRN.SNAPSHOT LIST shows those there are"))
-        .into()
 }
 
 /// Names what was taken after `name`, the newest first.
-fn later(name: &[u8], snapshots: &[Snapshot]) -> crate::base::failure::Failure {
-    let later = snapshots.iter().take_while(|snapshot| snapshot.name != name);
-    let mut names: Vec<String> =
-        later.map(|snapshot| format!("'{}'", snapshot.name.escape_ascii())).collect();
+fn later(name: &[u8], names: &[Vec<u8>]) -> WireError {
+    let later = names.iter().take_while(|other| *other != name);
+    let mut names: Vec<String> = later.map(|name| format!("'{}'", name.escape_ascii())).collect();
     let more = names.len().saturating_sub(LISTED_MAX);
     names.truncate(LISTED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    Cause::LaterSnapshots
-        .error(format!(
-            "were taken after '{}': {}{more}; drop them first, or add DROPLATER to \
-         give them up",
-            name.escape_ascii(),
-            names.join(", "),
-        ))
-        .into()
+    Cause::LaterSnapshots.error(format!(
+        "were taken after '{}': {}{more}; drop them first, or add DROPLATER to give them up",
+        name.escape_ascii(),
+        names.join(", "),
+    ))
 }
 
 #[cfg(test)]

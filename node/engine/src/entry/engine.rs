@@ -253,7 +253,10 @@ impl Engine {
         w: &mut Writer<'_>,
         parts: Option<Parts<'_>>,
     ) -> Result<Effects, Fatal> {
-        self.as_agreed(op.command, |engine| engine.execute(op, key, at, w, parts))
+        self.as_agreed(op.command, |engine| match op.fence() {
+            None => engine.execute_command(op, key, at, w, parts),
+            Some(fence) => engine.execute_fenced(op, fence, at, w),
+        })
     }
 
     /// Gives an operation the room of one that is agreed on, and makes an error of its panic.
@@ -301,7 +304,7 @@ impl Engine {
         })
     }
 
-    fn execute(
+    pub(crate) fn execute_command(
         &mut self,
         op: &OpRef<'_>,
         key: Option<Key<'_>>,
@@ -329,7 +332,7 @@ impl Engine {
                     CommandId::InternalReceipts => self.change_receipts(argv, w),
                     _ => {
                         let before = (Arc::clone(&self.units), self.store.view().totals());
-                        let changed = self.change_units(argv, w);
+                        let changed = self.change_units(op, w);
                         if !Arc::ptr_eq(&before.0, &self.units)
                             || before.1 != self.store.view().totals()
                         {
@@ -357,7 +360,10 @@ impl Engine {
                 return Ok(Effects::default());
             }
         };
-        let is_elsewhere = self.lacks(spec, Db(op.db), argv);
+        // A fenced step is for whatever the shard has, and runs while clients are blocked.
+        let is_elsewhere = !self.units.has_all()
+            && op.fence().is_none()
+            && (self.lacks(spec, Db(op.db), argv) || self.lacks_fence(op));
         let fatal = |source| Fatal { command: spec.name, source };
         let (db, now_ms) = (Db(op.db), at.now_ms.max(self.store.clock_ms()));
         let may_have_block = self.store.view().may_have_block(db);

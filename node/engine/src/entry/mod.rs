@@ -5,6 +5,7 @@ pub(crate) mod allowance;
 pub(crate) mod applying;
 pub(crate) mod databases;
 pub(crate) mod engine;
+mod fence;
 pub(crate) mod long;
 pub(crate) mod observers;
 pub(crate) mod once;

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::keys::{keys_of, only_key};
-use cairn_protocol::command::spec::{Merge, Shards};
+use cairn_protocol::command::spec::{Merge, Shards, Space};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::{Run, ShardMap, Unit};
+use cairn_protocol::{Cause, WireError};
 use cairn_store::{Db, StoreError};
 
 use crate::base::effects::Effects;
@@ -140,7 +140,13 @@ impl Engine {
     fn lacks_part(&self, part: &OpRef<'_>) -> bool {
         let (spec, db) = (part.command.spec(), Db(part.db));
         let defines = spec.shards.spans_indexes() && self.store.has_fourth_engine();
-        self.lacks(spec, db, part.argv()) || defines && db != Db(0) && !self.has(db, b"")
+        // Only a node that takes the data for unsharded sends these in a transaction.
+        let spans_shards = matches!(spec.shards, Shards::All(_))
+            && (db == Db(0) || spec.space == Space::All)
+            && self.store.has_fifth_engine();
+        spans_shards
+            || self.lacks(spec, db, part.argv())
+            || defines && db != Db(0) && !self.has(db, b"")
     }
 
     /// Whether this shard has the keys that belong with `key`.
@@ -187,17 +193,18 @@ impl Engine {
     /// _UNITS deadlines change run
     pub(crate) fn change_units(
         &mut self,
-        argv: Argv<'_>,
+        op: &OpRef<'_>,
         w: &mut Writer<'_>,
     ) -> Result<Effects, StoreError> {
-        let Some((change, run)) = UnitsChange::read(argv) else {
+        let Some((change, run)) = UnitsChange::read(op.argv()) else {
             w.error(&WireError::Syntax);
             return Ok(Effects::default());
         };
         if matches!(change, UnitsChange::Hold | UnitsChange::Release) {
-            let was_held = self.units.stand_still();
-            self.keep_units(self.units.held(change == UnitsChange::Hold))?;
-            w.int((change == UnitsChange::Hold || was_held).into());
+            match self.hold(change == UnitsChange::Hold, op.fence().is_some())? {
+                Ok(has_changed) => w.int(has_changed.into()),
+                Err(refusal) => w.error(&refusal),
+            }
             return Ok(Effects::default());
         }
         let all = |holding| run.units().all(|unit| self.units.of(unit) == holding);
@@ -208,6 +215,10 @@ impl Engine {
             }
             UnitsChange::Await(_) | UnitsChange::Take(_) if all(Holding::Own) => {
                 w.int(1);
+                return Ok(Effects::default());
+            }
+            UnitsChange::Await(_) if self.is_in_operation() => {
+                w.error(&Cause::TryAgain.error("an operation on all shards is under way"));
                 return Ok(Effects::default());
             }
             UnitsChange::Await(_) if !self.store.snapshots()?.is_empty() => {
@@ -246,6 +257,33 @@ impl Engine {
         }
         w.int(reply);
         Ok(Effects::default())
+    }
+
+    /// Blocks or releases clients; false if there were none to release.
+    ///
+    /// A fenced hold also stops migration, whose copies would outlive a flush. It waits until the keys that were given
+    /// away have arrived, and aborts the attempts that fill this shard.
+    fn hold(
+        &mut self,
+        is_held: bool,
+        is_fenced: bool,
+    ) -> Result<Result<bool, WireError>, StoreError> {
+        if !is_fenced && self.store.has_fifth_engine() {
+            return Ok(Err(WireError::Elsewhere));
+        }
+        let before = Arc::clone(&self.units);
+        let mut units = before.held(is_held);
+        if is_held && is_fenced {
+            if before.runs().any(|(_, holding)| matches!(holding, Holding::Given(_))) {
+                return Ok(Err(Cause::TryAgain.error("keys are migrating to another shard")));
+            }
+            for (run, _) in before.runs().filter(|(_, it)| matches!(it, Holding::Awaited(_))) {
+                self.drop_units(run)?;
+                units = units.with(run, Holding::Nothing);
+            }
+        }
+        self.keep_units(units)?;
+        Ok(Ok(is_held || before.stand_still()))
     }
 
     fn keep_units(&mut self, units: Units) -> Result<(), StoreError> {
@@ -316,6 +354,13 @@ mod tests {
     use crate::keyspace::units::{encode_put, encode_units};
 
     const ELSEWHERE: &str = "-ELSEWHERE another shard has this key";
+
+    /// Later engines want a fencing token for what concerns all shards.
+    fn fourth_engine() -> Bench {
+        let mut bench = Bench::beside_older_builds();
+        bench.engine.store_mut().begin_fourth_engine();
+        bench
+    }
 
     fn run_of(key: &str) -> Run {
         let unit = Unit::of(0, key.as_bytes());
@@ -388,7 +433,7 @@ mod tests {
 
     #[test]
     fn what_is_held_waits_and_a_snapshot_brings_that_back() {
-        let mut bench = Bench::new();
+        let mut bench = fourth_engine();
         bench.check(&[("MSET a 1 b 2", "+OK")]);
         assert_eq!(change(&mut bench, UnitsChange::Hold, Run::ALL), ":1");
         for command in ["GET a", "SET a 2", "DBSIZE", "KEYS *", "SCAN 0", "FLUSHALL"] {
@@ -443,7 +488,7 @@ mod tests {
 
     #[test]
     fn what_concerns_all_keys_minds_those_that_go() {
-        let mut bench = Bench::new();
+        let mut bench = fourth_engine();
         bench.check(&[("MSET a 1 other 2", "+OK")]);
         let watch = Arc::default();
         bench.engine.watch(&watch, Db(0), b"a", 0).unwrap();

@@ -10,10 +10,9 @@
 //! | the numbers that snapshots and branches have had | `member_numbers` | as they were before it | each its own | no |
 //! | the names of databases | `names` | as they were before it | each its own | some minutes after their databases |
 //! | receipts | `receipts` | as they were before it | each its own | after two minutes |
-//! | the map of the shards | `shard_map` | there is none | the first | no |
-//! | which keys the shard has | `units` | there is none | each its own | no |
-//!
-//! Snapshots and several shards do not go together, so the last two never meet a rollback.
+//! | the map of the shards | `shard_map` | the first shard has no snapshots once there is a map | the first | no |
+//! | which keys the shard has | `units` | those of the snapshot: no keys move while there is one | each its own | no |
+//! | the highest fencing token | `entry::fence` | that of the rollback | each its own | no |
 
 use std::sync::Arc;
 
@@ -35,6 +34,8 @@ pub(crate) const HAS_TENANTS: &[u8] = b"{names}tenants";
 pub const SHARD_MAP: &[u8] = b"{cluster}shards";
 /// Under which name lies which keys the shard has.
 pub(crate) const UNITS: &[u8] = b"{units}";
+/// The name of the record with the highest fencing token.
+pub(crate) const FENCE: &[u8] = b"{fence}";
 /// Under which name a value grows that becomes a key's.
 pub(crate) const GROWING: &[u8] = b"result of BITOP";
 
@@ -69,7 +70,7 @@ impl SystemRecord {
             _ if SenderKind::ALL.iter().any(|it| name.starts_with(it.tag())) => {
                 SystemRecord::Receipt
             }
-            SHARD_MAP | UNITS | GROWING => SystemRecord::Other,
+            SHARD_MAP | UNITS | FENCE | GROWING => SystemRecord::Other,
             _ => match name.try_into() {
                 Ok(number) => SystemRecord::Staged(u64::from_le_bytes(number)),
                 Err(_) => SystemRecord::Other,

@@ -124,6 +124,7 @@ impl Estimate {
     pub fn add(&mut self, engine: &Engine, op: &OpRef<'_>) {
         // The operations of a request share a receipt.
         self.keys += u64::from(op.once().is_some_and(|once| once.step == 0 && once.part <= 1));
+        self.keys += u64::from(op.fence().is_some());
         if op.command != CommandId::InternalExec {
             return foresee(op, || self.add_command(engine, op));
         }
@@ -426,6 +427,8 @@ pub fn spare_behind(command: CommandId) -> Spare {
     let spec = command.spec();
     match spec.space {
         All | Database | Units | Snapshot | Root => Spare::None,
+        // It frees all that was written since, and other shards may have rolled back already.
+        _ if command == CommandId::SnapshotRollback => Spare::None,
         Deleted | DeletedIf | Evicted | Index => Spare::Snapshots,
         Stage => Spare::Deletes,
         _ if spec.answered_by == AnsweredBy::Read => Spare::None,

@@ -1,7 +1,7 @@
 //! A backup of data that are spread over several shards: the pool of each, one after the other, all of one
 //! moment.
 //!
-//! The moment is a snapshot of all shards, which whoever steers takes as it takes those of users ([`super::moment`]).
+//! The moment is a snapshot of all shards, which whoever steers takes as it takes those of users ([`super::operation`]).
 //! As soon as each shard has a node that holds a commit with it for the taker, the snapshot is dropped: from then on
 //! the backup keeps room on those nodes alone, and gives way to writers there. If this node dies before that, the
 //! shards drop it by themselves ([`crate::background::abandoned_moments`]).
@@ -14,11 +14,12 @@ use cairn_protocol::cluster::forward::{Ask, BACKUP, BackupStep};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_protocol::operation::Action;
 use cairn_store::layout::backup::{header, moment};
 use cairn_store::{BackupAbout, BackupError, FrameWriter};
 use futures_util::future::join_all;
 
-use super::{Keeper, Order, SnapshotOrder};
+use super::Keeper;
 use crate::ops::{clock, entropy};
 use crate::shard::backup::{Backup, Holds, MOMENT_WITHIN, WRITTEN_BY};
 use crate::shard::replica::Replica;
@@ -86,13 +87,13 @@ impl Keeper {
         let first = self.shards.first().replica();
         first.check_no_backup()?;
         let begun_ms = first.wall_ms();
-        let (id, taken) = take_moment(|order| self.order(Order::Snapshot(order))).await;
+        let (id, taken) = take_moment(|action| self.operate(action)).await;
         let begun = match taken {
             Ok(()) => self.begin_parts(id).await,
             Err(why) => Err(why),
         };
         // Should this fail, the shards drop it by themselves.
-        let dropped = self.order(Order::Snapshot(SnapshotOrder::Drop(moment(&id)))).await;
+        let dropped = self.operate(Action::Drop(moment(&id))).await;
         if let (Ok(_), Err(why)) = (&begun, dropped) {
             tracing::warn!("the moment of a backup holds room for a while: {why}");
         }
@@ -177,14 +178,14 @@ impl Keeper {
 ///
 /// Each attempt has an id of its own. A failed one may have left its snapshot in some shards, or in their last
 /// commit, and a backup finds its moment by the name alone.
-async fn take_moment<Done>(order: impl Fn(SnapshotOrder) -> Done) -> ([u8; 16], Result<(), String>)
+async fn take_moment<Done>(order: impl Fn(Action) -> Done) -> ([u8; 16], Result<(), String>)
 where
-    Done: Future<Output = Result<String, String>>,
+    Done: Future<Output = Result<(), String>>,
 {
     let start = clock::now();
     loop {
         let id = entropy::random_16();
-        let Err(why) = order(SnapshotOrder::Create(moment(&id))).await else { return (id, Ok(())) };
+        let Err(why) = order(Action::Create(moment(&id))).await else { return (id, Ok(())) };
         let (Some(Cause::TryAgain), Some((_, later))) = (Cause::of(&why), why.split_once(' '))
         else {
             return (id, Err(why));
@@ -330,12 +331,12 @@ mod tests {
             orders.borrow_mut().push(order);
             std::future::ready(match orders.borrow().len() {
                 1 => Err("TRYAGAIN the shards had no common moment".to_owned()),
-                _ => Ok("OK".to_owned()),
+                _ => Ok(()),
             })
         })
         .await;
         let orders = orders.into_inner();
-        assert_eq!((taken, &orders[1]), (Ok(()), &SnapshotOrder::Create(moment(&id))));
+        assert_eq!((taken, &orders[1]), (Ok(()), &Action::Create(moment(&id))));
         assert_ne!(orders[0], orders[1]);
     }
 }

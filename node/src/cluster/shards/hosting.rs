@@ -105,15 +105,18 @@ impl Keeper {
         is_news
     }
 
-    /// Whether this node's map is as new as the leader's. `stats` are the calling thread's.
-    pub async fn has_leaders_map(&self, stats: &Stats) -> bool {
+    /// Has this node go by the leader's map; false if no leader answers. `stats` are the calling thread's.
+    pub async fn refresh_map(&self, stats: &Stats) -> bool {
         let mut submission = Submission::new();
         let mut way = ShardClient::new(self.shards.first(), 0, stats, &mut submission);
         let Some(told) = way.read_hidden(CommandId::Get, &[&[SHARD_MAP]]).await else {
             return false;
         };
         let map = told[0].as_bytes().and_then(decode_shard_map);
-        map.is_none_or(|map| map.revision <= self.shards.table().map.revision)
+        if let Some(map) = map.filter(|map| map.revision > self.shards.table().map.revision) {
+            self.shards.follow(map);
+        }
+        true
     }
 
     /// Begins replicas of the shards whose pools lie here, before anybody is let in.

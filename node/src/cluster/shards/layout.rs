@@ -60,6 +60,7 @@ impl Keeper {
             "revision": map.revision,
             "replicas": map.replicas,
             "is_moving": map.is_moving(),
+            "operation": map.operation.as_ref().map(|it| it.action.as_ref().map_or("preparing", |it| it.command_name())),
             "nodes": members.iter().map(|member| self.node_layout(&map, member)).collect::<Vec<_>>(),
             "shards": shards
                 .map(|(shard, placed)| self.shard_layout(*shard, placed, units.get(shard)))

@@ -5,7 +5,7 @@
 //! each node says of itself ([`standing`]). Everybody else does what the map says: nodes begin and end replicas
 //! ([`hosting`]), who leads a shard takes in its members ([`tending`]), shares out the memory ([`memory`]), and
 //! moves keys away that another is to have ([`crate::background::moving`]). So a step that was interrupted is
-//! taken again by whoever comes next.
+//! taken again by whoever comes next. Snapshots and flushes of all shards are recorded there too ([`operation`]).
 
 mod backup;
 mod hosting;
@@ -13,7 +13,7 @@ mod layout;
 mod memory;
 #[cfg(test)]
 mod model;
-mod moment;
+mod operation;
 mod plan;
 mod reach;
 pub mod standing;
@@ -46,7 +46,6 @@ use crate::transport::SharedTransport;
 pub use backup::SpreadBackup;
 pub use hosting::ReplicaHost;
 pub use layout::Troubles;
-pub use moment::SnapshotOrder;
 use standing::{Standing, Standings};
 pub use steering::{ORDER_WITHIN, Order};
 
@@ -101,6 +100,8 @@ pub struct Keeper {
     tasks: Mutex<BTreeMap<ShardId, JoinSet<()>>>,
     /// Held by whoever changes the map.
     steering: tokio::sync::Mutex<()>,
+    /// Held while an operation on all shards runs, and taken before `steering`.
+    operating: tokio::sync::Mutex<()>,
     /// The nodes that are to get something, and since when.
     due: Mutex<BTreeMap<Option<NodeId>, Instant>>,
     stats: Arc<Stats>,
@@ -124,7 +125,7 @@ impl Keeper {
         (adopt, attend, lose): (Adopt, Attend, Lose),
         stats: Arc<Stats>,
     ) -> Arc<Keeper> {
-        let (standings, looked_upto, tasks, steering, due, stop) = Default::default();
+        let (standings, looked_upto, tasks, steering, operating, due, stop) = Default::default();
         Arc::new(Keeper {
             host,
             shards,
@@ -138,6 +139,7 @@ impl Keeper {
             looked_upto,
             tasks,
             steering,
+            operating,
             due,
             stats,
             stop,
@@ -220,7 +222,8 @@ impl Keeper {
     /// Does the node's part, and never returns.
     pub async fn keep(&self) {
         let groups = join(self.tend(), self.share_memory());
-        join(join(self.host_all(), self.hear()), join(groups, self.steer())).await;
+        let coordinating = join(self.steer(), self.resume_operations());
+        join(join(self.host_all(), self.hear()), join(groups, coordinating)).await;
     }
 }
 

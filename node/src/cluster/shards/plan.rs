@@ -96,7 +96,8 @@ pub(super) fn take_note(map: &mut ShardMap, seen: &Seen) {
     let empty = empty_shards(map);
     let works =
         |shard: &ShardId| map.shards[shard].seed.is_none() && seen.working(*shard).is_some();
-    if !empty.is_empty() && empty.iter().all(works) && !map.is_moving() {
+    // An operation keeps its shards to the end.
+    if !empty.is_empty() && empty.iter().all(works) && !map.is_moving() && map.operation.is_none() {
         map.divide();
     }
 }

@@ -206,7 +206,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> Led {
         leaving: map.map_or(0, leaving),
         revision: map.map_or(0, |map| map.revision),
         snapshots: store.snapshots().map_or(0, |snapshots| snapshots.len() as u64),
-        is_held: units.stand_still(),
+        is_held: engine.is_held(),
     }
 }
 

@@ -14,14 +14,14 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::{SHARDS_MAX, ShardMap};
 
 use super::Keeper;
-use super::moment::SnapshotOrder;
+use super::operation::{Failure, OperationRequest};
 use super::plan::{self, Seen};
 use super::standing::Standing;
 use crate::cluster::placement::{Action, Node, NodeState, place, step};
 use crate::routing::client::ShardClient;
 use crate::shard::batch::Submission;
 use crate::shard::replica::{GroupMember, Role};
-use crate::transport::{Call, Class};
+use crate::transport::{Call, CallError, Class};
 
 /// Between two looks at what has come to its end, and what is to be done next.
 const LOOK: Duration = Duration::from_millis(100);
@@ -49,8 +49,6 @@ pub enum Order {
     Drain(NodeId, bool),
     /// Have a replica of a shard on another node.
     Move(ShardId, NodeId, NodeId),
-    /// Have all shards do something with a snapshot.
-    Snapshot(SnapshotOrder),
     /// Have another node lead the first shard.
     HandOver,
 }
@@ -64,7 +62,6 @@ impl Order {
             Order::Drain(node, true) => format!("drain {node}"),
             Order::Drain(node, false) => format!("undrain {node}"),
             Order::Move(shard, from, to) => format!("move {shard} {from} {to}"),
-            Order::Snapshot(order) => format!("snapshot {}", order.encode()),
             Order::HandOver => "hand-over".to_owned(),
         }
     }
@@ -80,7 +77,6 @@ impl Order {
             ["move", shard, from, to] => {
                 Order::Move(ShardId(shard.parse().ok()?), node(from)?, node(to)?)
             }
-            ["snapshot", order] => Order::Snapshot(SnapshotOrder::decode(order)?),
             ["hand-over"] => Order::HandOver,
             _ => return None,
         })
@@ -104,14 +100,6 @@ impl Keeper {
             }
             let _alone = self.steering.lock().await;
             let Some(known) = self.kept_map() else { continue };
-            if known.rollback.is_none() {
-                self.release_held(&known).await;
-            } else if let Err(why) = self.finish_rollback(&known).await {
-                // The node that steered before has not come to its end. Replicas are repaired meanwhile.
-                tracing::warn!("the data are not rolled back yet: {why}");
-            } else {
-                continue;
-            }
             let mut map = known.clone();
             let lines = self.go_on(&mut map);
             if map == known {
@@ -163,6 +151,9 @@ impl Keeper {
                 Ok(())
             }
             b":0\r\n" => Err("another node steers by now: try again".to_owned()),
+            b"" => {
+                Err("the first shard has not answered: the change may have been made".to_owned())
+            }
             other => {
                 Err(String::from_utf8_lossy(other).trim_start_matches('-').trim_end().to_owned())
             }
@@ -271,20 +262,9 @@ impl Keeper {
                 Role::Leader => None,
                 Role::Follower(leader) => leader,
             };
-            if let Some((to, (transport, _))) = leader.zip(self.peers.as_ref()) {
-                let request = Request::Forward(Ask::Order(order.encode().into()).into());
-                let (class, shard, deadline) = (Class::Replication, ShardId::FIRST, ORDER_WITHIN);
-                match transport.call(Call { to, class, shard, request, deadline }).await {
-                    Ok(Reply::Forward(Forwarded::Done { count, flags, payload }))
-                        if flags & ORDER != 0 =>
-                    {
-                        let text = String::from_utf8_lossy(&payload).into_owned();
-                        return if count == 0 { Ok(text) } else { Err(text) };
-                    }
-                    Ok(Reply::Forward(Forwarded::Done { .. })) => {
-                        return Err(format!("node {to} has yet to be upgraded"));
-                    }
-                    // Done twice it could undo what clients have written in between.
+            if let Some(to) = leader {
+                match self.send_order(to, order.encode(), ORDER_WITHIN).await {
+                    Ok(Some(answer)) => return answer,
                     Err(error) if error.may_be_executed() => {
                         return Err(format!(
                             "{error}: it may have been done all the same, so look before you try again"
@@ -298,23 +278,55 @@ impl Keeper {
         Err("nobody leads the cluster: a majority of its nodes cannot be reached".to_owned())
     }
 
+    /// Sends an order to the coordinator, and returns its answer if it gives one.
+    pub(super) async fn send_order(
+        &self,
+        to: NodeId,
+        text: String,
+        deadline: Duration,
+    ) -> Result<Option<Result<String, String>>, CallError> {
+        let Some((transport, _)) = &self.peers else { return Ok(None) };
+        let request = Request::Forward(Ask::Order(text.into()).into());
+        let (class, shard) = (Class::Replication, ShardId::FIRST);
+        Ok(match transport.call(Call { to, class, shard, request, deadline }).await? {
+            Reply::Forward(Forwarded::Done { count, flags, payload }) if flags & ORDER != 0 => {
+                let text = String::from_utf8_lossy(&payload).into_owned();
+                Some(if count == 0 { Ok(text) } else { Err(text) })
+            }
+            Reply::Forward(Forwarded::Done { .. }) => {
+                Some(Err(format!("node {to} has yet to be upgraded")))
+            }
+            _ => None,
+        })
+    }
+
     /// Answers another node that asks for that; None when this one does not steer.
     pub async fn obey_text(&self, text: &[u8]) -> Option<Reply> {
         if !self.steers() {
             return None;
         }
-        let order = std::str::from_utf8(text).ok().and_then(Order::decode);
-        let (count, text) = match order {
-            Some(order) => match self.obey(order).await {
-                Ok(text) => (0, text),
-                Err(text) => (1, text),
-            },
-            None => (1, "the node that steers is of a build that does not know this".to_owned()),
+        let text = std::str::from_utf8(text).unwrap_or_default();
+        let done = if let Some(order) = Order::decode(text) {
+            self.obey(order).await
+        } else if let Some(request) = OperationRequest::decode(text) {
+            match self.coordinate(&request).await {
+                Ok(()) => Ok("OK".to_owned()),
+                Err(Failure::Deposed) if request.can_be_retried() => return None,
+                Err(failure) => Err(failure.into_text()),
+            }
+        } else {
+            Err("the node that steers is of a build that does not know this".to_owned())
         };
+        let (count, text) = done.map_or_else(|text| (1, text), |text| (0, text));
         Some(Reply::Forward(Forwarded::Done { count, flags: ORDER, payload: text.into() }))
     }
 
     async fn obey(&self, order: Order) -> Result<String, String> {
+        // No shards are added while a snapshot is taken.
+        let _idle = match order {
+            Order::Shards(_) => Some(self.lock_operations().await.map_err(Failure::into_text)?),
+            _ => None,
+        };
         let _alone = self.steering.lock().await;
         self.ask_all().await;
         if matches!(order, Order::Shards(_)) {
@@ -323,7 +335,6 @@ impl Keeper {
         let known = self.kept_map();
         let mut map = known.unwrap_or_else(|| ShardMap::unspread(self.settings.replicas));
         let done = match order {
-            Order::Snapshot(order) => return self.change_snapshots(&map, order).await,
             Order::HandOver => return self.hand_over().await,
             Order::Shards(count) => self.spread(&mut map, count),
             _ if map.shards.is_empty() => {
@@ -447,7 +458,6 @@ mod tests {
             Order::Drain(NodeId(u64::MAX), true),
             Order::Drain(NodeId(5), false),
             Order::Move(ShardId(3), NodeId(1), NodeId(2)),
-            Order::Snapshot(SnapshotOrder::Create(b"a".to_vec())),
         ] {
             assert_eq!(Order::decode(&order.encode()), Some(order));
         }

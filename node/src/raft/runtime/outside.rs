@@ -17,9 +17,11 @@ use crate::raft::runtime::{Clock, Executor, Task};
 /// The wall clock of a simulated machine when its other clock stands at zero.
 const SIMULATED_START_MS: u64 = 1_700_000_000_000;
 
-/// Where a machine may stand still while it answers reads.
+/// Where it matters if a machine stands still.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PausePoint {
+    /// It coordinates an operation on all shards, and is about to record it or to send a step.
+    BeforeStep,
     /// It may read, by all it knows, and is about to.
     BeforeRead,
     /// It has read, and answers if it still leads.

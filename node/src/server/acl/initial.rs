@@ -62,7 +62,7 @@ pub async fn learn(shared: &Shared, stats: &Stats) {
                 Ok(Told::NothingNew) => true,
                 Ok(Told::Nothing) | Err(_) => false,
             }
-            && timeout(PATIENCE, shared.keeper.has_leaders_map(stats)).await == Ok(true);
+            && timeout(PATIENCE, shared.keeper.refresh_map(stats)).await == Ok(true);
         follow(shared);
         let before = shared.acl.knows();
         let knows = match is_in_touch || is_told {

@@ -12,6 +12,7 @@ pub mod log;
 pub mod records;
 pub mod selector;
 pub mod tenant;
+pub mod tenant_store;
 #[cfg(test)]
 mod tests;
 pub mod user;

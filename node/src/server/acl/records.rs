@@ -15,8 +15,10 @@ use crate::shard::batch::Batch;
 
 pub(super) const USER: &[u8] = b"{acl}user:";
 pub(super) const CHANGES: &[u8] = b"{acl}changes";
+/// The tenants whose deletion has begun: a line for each, with its family's number and its name.
+pub(super) const DELETIONS: &[u8] = b"{acl}deletions";
 
-const _: () = assert!(begins(USER) && begins(CHANGES));
+const _: () = assert!(begins(USER) && begins(CHANGES) && begins(DELETIONS));
 
 /// Whether a name begins as those do that a rollback leaves as they are.
 const fn begins(name: &[u8]) -> bool {
@@ -128,6 +130,12 @@ pub fn push_if(batch: &mut Batch, user: &User, before: Option<&[u8]>) {
     write(batch, CommandId::Incr, &[CHANGES]);
 }
 
+/// Adds the operations that remove a user if it still has these rules. The first reply is 0 if it has not.
+pub(super) fn push_remove_if(batch: &mut Batch, name: &[u8], rules: &[u8]) {
+    write(batch, CommandId::DelEx, &[&key(name), b"IFEQ", rules]);
+    write(batch, CommandId::Incr, &[CHANGES]);
+}
+
 /// Adds the operations that put all of `users` there again, after older ones came back with a snapshot.
 pub fn push_again(batch: &mut Batch, (rules, changes): (&Rules, u64), there: &Rules) {
     let gone = there.keys().filter(|name| !rules.contains_key(*name)).cloned();
@@ -138,20 +146,19 @@ pub fn push_again(batch: &mut Batch, (rules, changes): (&Rules, u64), there: &Ru
 
 /// Adds a read of a user's rules.
 pub fn push_read(batch: &mut Batch, name: &[u8]) {
-    batch.push_read(
-        CommandId::Get.spec(),
-        Db::STAGE.0,
-        Argv::from(&[&b"get"[..], &key(name)]),
-        false,
-    );
+    read_record(batch, &key(name));
 }
 
 /// Adds a read of how often the users were changed.
 pub fn push_read_changes(batch: &mut Batch) {
-    batch.push_read(CommandId::Get.spec(), Db::STAGE.0, Argv::from(&[b"get", CHANGES]), false);
+    read_record(batch, CHANGES);
 }
 
-fn write(batch: &mut Batch, command: CommandId, args: &[&[u8]]) {
+pub(super) fn read_record(batch: &mut Batch, name: &[u8]) {
+    batch.push_read(CommandId::Get.spec(), Db::STAGE.0, Argv::from(&[b"get", name]), false);
+}
+
+pub(super) fn write(batch: &mut Batch, command: CommandId, args: &[&[u8]]) {
     let spec = command.spec();
     let words: Vec<&[u8]> =
         std::iter::once(spec.name.as_bytes()).chain(args.iter().copied()).collect();

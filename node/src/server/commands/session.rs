@@ -83,6 +83,8 @@ pub struct Session {
     pub has_entered_once: bool,
     /// The databases that the command at hand names have been looked up.
     pub has_replaced_names: bool,
+    /// The shard map was refreshed for the command at hand.
+    pub has_current_map: bool,
     /// Its user's rules name databases that have not been looked up.
     pub lacks_numbers: bool,
     /// May it run commands?
@@ -136,6 +138,7 @@ impl Session {
             once: None,
             has_entered_once: false,
             has_replaced_names: false,
+            has_current_map: false,
             lacks_numbers: lacks_numbers(&user),
             authenticated: user.is_open(),
             is_restricted: !user.is_all_powerful(),
@@ -251,7 +254,7 @@ impl Session {
     /// To be called after each command: moves a skip on to the command it is meant for.
     pub fn end_command(&mut self) {
         (self.once, self.has_entered_once) = (None, false);
-        self.has_replaced_names = false;
+        (self.has_replaced_names, self.has_current_map) = (false, false);
         if let Some(db) = self.selected.take() {
             self.db = db;
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cairn_protocol::WireError;
+use cairn_protocol::command::spec::{Merge, Shards};
 use cairn_protocol::command::{
     AnsweredBy, CommandId, Flags, Spec, databases, is_http, lookup_full, resolve,
 };
@@ -52,6 +53,8 @@ pub(super) enum Next {
     LogUses,
     /// RESTORE with a value of a newer server: it is to be had in an older form first.
     Newer,
+    /// The request at hand is for all shards, and this node may not know all of them; then go on.
+    RefreshMap,
     /// The request at hand needs numbers that have to be asked for.
     Find(Sought),
     /// The request at hand has a name that no operation can carry: the log is to note that it was begun.
@@ -161,6 +164,9 @@ impl Connection {
         if self.session.queue.is_some() && spec.timing.is_queued() {
             return Err(Detour::Queue(spec));
         }
+        if needs_all_shards(spec) && self.may_have_old_map(spec) {
+            return Err(Next::RefreshMap.into());
+        }
         if self.table.is_none() {
             return Ok((spec, None));
         }
@@ -175,6 +181,20 @@ impl Connection {
             }
             Err(refusal) => Err(self.misplaced(spec, refusal)),
         }
+    }
+
+    /// Whether shards may have been added while this node was paused or cut off, and the request would miss them.
+    #[cold]
+    fn may_have_old_map(&self, spec: &Spec) -> bool {
+        let is_read = spec.answered_by == AnsweredBy::Read;
+        // Over shards, a census of the slots shows what is missing. Any other database is whole on one shard.
+        let is_checked = is_read
+            && (self.table.is_some() && spec.shards != Shards::All(Merge::Any)
+                || self.session.db != 0
+                || self.session.takes_stale());
+        !is_checked
+            && !self.session.has_current_map
+            && !self.thread.shared.first_replica().is_alone()
     }
 
     /// Refuses a request for where its keys lie. An EXEC ends its transaction all the same.
@@ -300,6 +320,18 @@ impl Connection {
             "closing client {}: it sends HTTP, perhaps for a web page that wants commands executed",
             self.client.address
         );
+    }
+}
+
+/// Whether a shard would answer a command for its own part, without noticing that other shards were left out.
+#[inline]
+fn needs_all_shards(spec: &Spec) -> bool {
+    match (spec.shards, spec.answered_by) {
+        (Shards::All(merge), AnsweredBy::Read | AnsweredBy::Write) => {
+            matches!(merge, Merge::Sum | Merge::Concat | Merge::Any | Merge::Ok)
+        }
+        (_, AnsweredBy::Script) => spec.keys.is_empty() && spec.flags.contains(Flags::WRITE),
+        _ => false,
     }
 }
 

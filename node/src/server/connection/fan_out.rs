@@ -25,7 +25,9 @@ impl Connection {
         self.last_command = spec.id;
         let start = clock::now();
         let ordered = match target {
-            Target::Together => self.order_snapshot(spec, argv).await,
+            Target::Together | Target::All(Merge::Ok) | Target::Database(Merge::Ok) => {
+                self.run_operation(spec, argv).await
+            }
             Target::Database(Merge::Documents) => Some(self.search(spec, argv).await?),
             _ if self.makes_approximate(spec) => {
                 let words = cairn_engine::with_approximation(argv);

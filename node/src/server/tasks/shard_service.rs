@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cairn_engine::TimeRules;
 use cairn_protocol::cluster::pubsub::Channel;
 use cairn_protocol::database;
+use cairn_protocol::ids::ShardId;
 use tokio::task::JoinSet;
 
 use crate::background::homes::{Homes, UserRecords};
@@ -69,6 +70,9 @@ pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
 /// Begins what is done in the background for a replica, whichever shard it is of. What happens to its keys is told by
 /// the thread for messages ([`notifications::tell_all`]).
 pub fn attend(shared: &Arc<Shared>, router: Arc<Router>, tasks: &mut JoinSet<()>) {
+    if router.replica().shard() == ShardId::FIRST {
+        tasks.spawn(acl::tenant_store::resume_deletions(Arc::clone(shared)));
+    }
     tasks.spawn(recency::keep(Arc::clone(&router)));
     let metrics = Arc::clone(&shared.metrics);
     let mover = Mover::new(Arc::clone(&router), shared.shards.clone(), metrics);

@@ -7,11 +7,13 @@ use cairn_store::{Db, Facts};
 
 use super::rules;
 use crate::base::failure::Outcome;
+use crate::base::version::FIFTH_ENGINE;
 use crate::keyspace::WriteContext;
 use crate::keyspace::names::Directory;
 use crate::keyspace::tenants::held_bytes;
 
-/// _TENANT PUT @name [rule ...] | _TENANT DELETE @name. The reply is the family's number, or 0 if there was none.
+/// _TENANT PUT @name [rule ...] | _TENANT DELETE @name [number]. The reply is the family's number, or 0 if there was
+/// none.
 pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     if !cx.has_unit {
         return Err(WireError::Elsewhere.into());
@@ -21,7 +23,7 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let is_name = database_name::is_of_database(name) && database_name::tenant_in(name).is_some();
     let db = match &argv[1] {
         b"put" if is_name => put(cx, name, args)?,
-        b"delete" if is_name => delete(cx, name)?,
+        b"delete" if is_name => delete(cx, name, args)?,
         _ => return Err(WireError::Syntax.into()),
     };
     cx.room.tenants.get_mut().note_resized(db);
@@ -49,9 +51,13 @@ fn put(cx: &mut WriteContext<'_>, name: &[u8], args: Args<'_>) -> Outcome<Db> {
     Ok(db)
 }
 
-fn delete(cx: &mut WriteContext<'_>, name: &[u8]) -> Outcome<Db> {
+fn delete(cx: &mut WriteContext<'_>, name: &[u8], mut args: Args<'_>) -> Outcome<Db> {
     let directory = Directory::of(&cx.store.view(), database::slot(cx.db.0))?;
     let Some(db) = directory.named(name).map(|entry| entry.db) else { return Ok(Db(0)) };
+    // No number is given twice, so a late step cannot delete a new tenant of the same name.
+    if cx.version >= FIFTH_ENGINE && args.uint().is_ok_and(|number| number != db.0) {
+        return Ok(Db(0));
+    }
     let shorter = directory.without(db);
     cx.forget(db)?;
     cx.put_directory(&shorter)?;

@@ -5,8 +5,8 @@ mod artifacts;
 mod backup;
 mod map;
 mod migrate;
+mod operations;
 mod populate;
-mod snapshots;
 mod tenants;
 mod waiting;
 mod whole;
@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use cairn_engine::encode_limits;
 use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::Writer;
 use cairn_store::StoreError;
 
@@ -25,7 +26,6 @@ use super::tally::{note_call, note_failure};
 use super::{Connection, Gone, Requests};
 use crate::background::eviction;
 use crate::ops::clock;
-use crate::routing::Table;
 use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
 use crate::server::acl;
@@ -228,7 +228,11 @@ impl Connection {
             way.batch().push_encoded(spec, |out| encode_limits(out, &changes.limits));
             way.run().await;
             replace_by_error(&way, &mut scratch.out, from);
-            for other in self.table().into_iter().flat_map(Table::ways) {
+            // This node may have missed that shards were added.
+            self.thread.shared.keeper.refresh_map(&self.thread.stats).await;
+            for other in
+                self.thread.shared.shards.table().ways().filter(|it| it.shard() != ShardId::FIRST)
+            {
                 // They are the same in all shards.
                 let fill = |batch: &mut Batch| {
                     batch.push_encoded(spec, |out| encode_limits(out, &changes.limits));
@@ -263,7 +267,7 @@ impl Connection {
         }
         acl::catch_up(&self.thread.shared, before + 1).await;
         if change.put.iter().any(|user| user.tenant().is_some()) {
-            self.announce_users(self.thread.shared.acl.changes()).await;
+            self.tenants().announce_users(self.thread.shared.acl.changes()).await;
         }
     }
 }

@@ -1,27 +1,19 @@
-//! CAIRN.TENANT. A tenant is a user in the first shard, and a family in the shard of its name.
-//!
-//! The family comes first and goes first, and its user is suspended before it goes. So a command that was cut short
-//! leaves no data without a user, and can be sent again.
+//! CAIRN.TENANT: its arguments and replies. [`TenantStore`] makes the changes.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use cairn_protocol::command::{Args, CommandId, Spec};
 use cairn_protocol::database::{self, CLASSIC};
 use cairn_protocol::number::parse_u64;
-use cairn_protocol::resp::{Argv, Limits, Proto, Value, ValueDecoder, Writer};
-use cairn_protocol::slot_map::Unit;
+use cairn_protocol::resp::{Argv, Value, Writer};
 use cairn_protocol::{WireError, database_name};
 
-use crate::cluster::users;
-use crate::ops::clock;
 use crate::ops::config::Notify;
-use crate::routing::Way;
-use crate::routing::several::{Asker, PATIENCE, PAUSE};
 use crate::server::acl;
-use crate::server::acl::records::{self, Rules, UserChange};
+use crate::server::acl::records::{self, Rules};
 use crate::server::acl::tenant::{Tenant, is_tenant};
+use crate::server::acl::tenant_store::{IN_DOUBT, NO_SUCH, TenantStore, count_in};
 use crate::server::acl::user::{DEFAULT, User};
 use crate::server::clients::account::Count;
 use crate::server::commands::random_password;
@@ -38,9 +30,6 @@ const CHANGE_COST: Duration = Duration::from_millis(50);
 /// For so long a login that would fail waits for the leader.
 const LEARN_WITHIN: Duration = Duration::from_millis(500);
 
-const IN_DOUBT: WireError =
-    WireError::Static("TRYAGAIN no shard has answered for this tenant: send the command again");
-const NO_SUCH: WireError = WireError::Static("NOSUCHTENANT there is no tenant of that name");
 const EXISTS: WireError = WireError::Static(
     "TENANTEXISTS a tenant or a user has that name: choose another, or see CAIRN.TENANT RENEW",
 );
@@ -60,7 +49,9 @@ impl Connection {
             CommandId::TenantSuspend => self.change_tenant(name, |user| user.set_on(false)).await,
             CommandId::TenantResume => self.change_tenant(name, |user| user.set_on(true)).await,
             CommandId::TenantRenew => self.renew_token(name, args).await,
-            CommandId::TenantDelete => self.delete_tenant(name).await,
+            CommandId::TenantDelete => {
+                self.tenants().delete(name).await.map(|was_there| Value::Int(was_there.into()))
+            }
             _ => self.configure_tenant(argv).await,
         };
         let mut w = Writer::new(out, self.session.proto);
@@ -85,13 +76,13 @@ impl Connection {
         let defaults: Vec<&[u8]> = Tenant::DEFAULTS.split(' ').map(str::as_bytes).collect();
         let mut tenant = Tenant::new(0);
         let rules = [tenant.apply(Args::new(Argv::from(&defaults[..]), 0))?, tenant.apply(args)?];
-        if name == DEFAULT || self.read_rules(name).await?.is_some() {
+        if name == DEFAULT || self.tenants().read_rules(name).await?.is_some() {
             return Err(EXISTS);
         }
-        tenant.db = self.change_family(b"put", name, &rules.concat()).await?;
+        tenant.db = self.tenants().put_family(name, &rules.concat()).await?;
         let (mut user, token) = (User::of_tenant(name, tenant), random_password(TOKEN_DIGITS)?);
         user.renew_password(&token, 0);
-        match self.write_users(|batch| records::push_if(batch, &user, None)).await? {
+        match self.tenants().write_users(|batch| records::push_if(batch, &user, None)).await? {
             true => Ok(self.credentials(name, &token)),
             false => Err(EXISTS),
         }
@@ -109,8 +100,8 @@ impl Connection {
 
     async fn set_limits(&self, name: &[u8], argv: Argv<'_>) -> Reply {
         let rules = Tenant::new(0).apply(Args::new(argv, 3))?;
-        self.read_tenant(name).await?;
-        let db = self.change_family(b"put", name, &rules).await?;
+        self.tenants().read_tenant(name).await?;
+        let db = self.tenants().put_family(name, &rules).await?;
         self.change_tenant(name, |user| {
             if let Some(mut tenant) = user.tenant().copied()
                 && tenant.apply(Args::new(argv, 3)).is_ok()
@@ -126,18 +117,6 @@ impl Connection {
         args.expect_end()?;
         self.change_tenant(name, |user| user.renew_password(&token, kept)).await?;
         Ok(self.credentials(name, &token))
-    }
-
-    async fn delete_tenant(&self, name: &[u8]) -> Reply {
-        match self.change_tenant(name, |user| user.set_on(false)).await {
-            Err(refusal) if refusal == NO_SUCH => return Ok(Value::Int(0)),
-            suspended => suspended?,
-        };
-        let db = self.change_family(b"delete", name, &[]).await?;
-        let change = UserChange { put: Vec::new(), remove: vec![name.to_vec()] };
-        self.write_users(|batch| records::push(batch, &change)).await?;
-        self.thread.shared.forget_tenant(db);
-        Ok(Value::Int(1))
     }
 
     /// CONFIG SET
@@ -177,7 +156,7 @@ impl Connection {
         if self.session.seat.is_some() && name != self.session.user.name() {
             return Err(NO_SUCH);
         }
-        let (user, _) = self.read_tenant(name).await?;
+        let (user, _) = self.tenants().read_tenant(name).await?;
         let tenant = user.tenant().ok_or(NO_SUCH)?;
         let (family, keys) = self.read_family(tenant.db).await?;
         let account = self.thread.shared.accounts.get_or_empty(tenant);
@@ -237,59 +216,27 @@ impl Connection {
                 false,
             );
         };
-        let mut replies = self.ask_shard_of(Some(db), fill).await?;
+        let mut replies = self.tenants().ask_shard_of(Some(db), fill).await?;
         Ok((replies.pop().ok_or(IN_DOUBT)?, replies.iter().map(count_in).collect()))
     }
 
-    /// Executes `_tenant`; returns the family's number.
-    async fn change_family(
-        &self,
-        change: &[u8],
-        name: &[u8],
-        rules: &[&[u8]],
-    ) -> Result<u64, WireError> {
-        let name = database_name::of_tenant(name);
-        let (db, words) =
-            (database_name::placeholder(&name), [&[b"_tenant", change, &name], rules].concat());
-        let fill = |batch: &mut Batch| {
-            batch.push_write(CommandId::InternalTenant.spec(), db, Argv::from(&words[..]), false);
-        };
-        self.ask_shard_of(Some(db), fill).await?.first().map(count_in).ok_or(IN_DOUBT)
-    }
-
-    /// Changes a tenant's user. Of two changes at once neither is lost: a tenant's own must not undo its suspension.
     async fn change_tenant(&self, name: &[u8], change: impl Fn(&mut User)) -> Reply {
-        loop {
-            let (mut user, before) = self.read_tenant(name).await?;
-            change(&mut user);
-            if user.describe() == before
-                || self.write_users(|batch| records::push_if(batch, &user, Some(&before))).await?
-            {
-                return Ok(Value::Simple("OK".to_owned()));
-            }
-        }
+        self.tenants().change(name, change).await?;
+        Ok(Value::Simple("OK".to_owned()))
     }
 
-    /// A tenant's user and its rules, as the leader has them.
-    async fn read_tenant(&self, name: &[u8]) -> Result<(User, Vec<u8>), WireError> {
-        let rules = self.read_rules(name).await?.filter(|rules| is_tenant(rules)).ok_or(NO_SUCH)?;
-        Ok((User::read(name, &rules).map_err(|_| NO_SUCH)?, rules))
-    }
-
-    async fn read_rules(&self, name: &[u8]) -> Result<Option<Vec<u8>>, WireError> {
-        let fill = |batch: &mut Batch| records::push_read(batch, name);
-        Ok(self
-            .ask_shard_of(None, fill)
-            .await?
-            .first()
-            .and_then(Value::as_bytes)
-            .map(<[u8]>::to_vec))
+    /// Reads and changes tenants for this client.
+    pub(super) fn tenants(&self) -> TenantStore<'_> {
+        TenantStore::new(&self.thread.shared, self.asker())
     }
 
     /// Has this node know of a user that another node has made a moment ago, before a login with its name fails.
     pub(super) async fn learn_of_users(&self) {
-        let asked =
-            tokio::time::timeout(LEARN_WITHIN, self.ask_shard_of(None, records::push_read_changes));
+        let tenants = self.tenants();
+        let asked = tokio::time::timeout(
+            LEARN_WITHIN,
+            tenants.ask_shard_of(None, records::push_read_changes),
+        );
         let changes =
             asked.await.ok().and_then(|replies| parse_u64(replies.ok()?.first()?.as_bytes()?));
         if let Some(changes) = changes.filter(|changes| *changes > self.thread.shared.acl.changes())
@@ -297,65 +244,11 @@ impl Connection {
             acl::catch_up(&self.thread.shared, changes).await;
         }
     }
-
-    /// Changes users, and waits until all nodes know of it. False if a condition did not hold.
-    async fn write_users(&self, fill: impl Fn(&mut Batch)) -> Result<bool, WireError> {
-        let replies = self.ask_shard_of(None, fill).await?;
-        self.announce_users(replies.last().map_or(0, count_in)).await;
-        Ok(!replies.contains(&Value::Null))
-    }
-
-    /// Waits until all nodes that answer go by so many changes of the users.
-    pub(super) async fn announce_users(&self, changes: u64) {
-        let shared = &self.thread.shared;
-        acl::catch_up(shared, changes).await;
-        if let Some(peers) = &shared.peers {
-            users::announce(peers, shared.first_replica(), changes).await;
-        }
-    }
-
-    /// The replies of the shard that has a family, or else of the first shard.
-    async fn ask_shard_of(
-        &self,
-        family: Option<u64>,
-        fill: impl Fn(&mut Batch),
-    ) -> Result<Vec<Value>, WireError> {
-        let asker = Asker { proto: Proto::Resp3, takes_stale: false, once: None, ..self.asker() };
-        let (start, first) = (clock::now(), Way::Here(Arc::clone(asker.shards.first())));
-        while start.elapsed() < PATIENCE {
-            let (table, unit) = (asker.shards.table(), family.map(Unit::of_family));
-            let way = unit.and_then(|unit| table.way(table.holder(unit))).unwrap_or(&first);
-            let answer = asker.ask(way, &fill).await.map_err(|_| IN_DOUBT)?;
-            let Some(unit) = unit.filter(|_| answer.is_elsewhere) else {
-                return values_in(&answer.reply);
-            };
-            table.note_elsewhere(unit, way.shard());
-            tokio::time::sleep(PAUSE).await;
-        }
-        Err(IN_DOUBT)
-    }
-}
-
-/// All replies, or the first error among them.
-fn values_in(mut replies: &[u8]) -> Result<Vec<Value>, WireError> {
-    let mut values = Vec::new();
-    while let Ok((len, Some(value))) = ValueDecoder::new(Limits::AUTHENTICATED).decode(replies) {
-        if let Value::Error(text) = value {
-            return Err(WireError::Custom(text));
-        }
-        values.push(value);
-        replies = &replies[len..];
-    }
-    Ok(values)
 }
 
 fn field(map: &Value, name: &str) -> Value {
     let Value::Map(pairs) = map else { return Value::Null };
     pairs.iter().find(|(key, _)| *key == text(name)).map_or(Value::Null, |(_, value)| value.clone())
-}
-
-fn count_in(value: &Value) -> u64 {
-    if let Value::Int(count) = value { count.cast_unsigned() } else { 0 }
 }
 
 fn text(bytes: impl AsRef<[u8]>) -> Value {

@@ -1,0 +1,224 @@
+//! Applies each step of a cluster operation at most once, and never after a step of a later operation.
+
+use cairn_protocol::Cause;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::fence::Fence;
+use cairn_protocol::op::OpRef;
+use cairn_protocol::resp::{Proto, Writer};
+use cairn_store::Db;
+
+use crate::base::effects::Effects;
+use crate::base::failure::Fatal;
+use crate::base::seed::At;
+use crate::entry::engine::Engine;
+use crate::keyspace::RECORD;
+use crate::keyspace::system::{self, FENCE};
+
+impl Engine {
+    /// The token of the last step that this shard has completed.
+    fn fence(&self) -> Option<Fence> {
+        let bytes = system::read(self.store.view(), Db::STAGE, FENCE)?;
+        Fence::from_bytes(*bytes.first_chunk()?)
+    }
+
+    /// Whether a fenced operation has begun here and has not released the shard.
+    pub(crate) fn is_in_operation(&self) -> bool {
+        self.fence().is_some_and(|fence| !fence.is_release())
+    }
+
+    /// Whether the shard waits for a coordinator to release it.
+    pub fn is_held(&self) -> bool {
+        self.units.stand_still() || self.is_in_operation()
+    }
+
+    /// Whether a command without a token is one that only a coordinator may send to this shard. Its sender has an old
+    /// shard map, or has coordinated before the switch to engine version 5.
+    pub(crate) fn lacks_fence(&self, op: &OpRef<'_>) -> bool {
+        let is_step = match op.command {
+            CommandId::FlushDb => op.db == 0,
+            CommandId::FlushAll | CommandId::SnapshotCreate | CommandId::SnapshotRollback => true,
+            _ => false,
+        };
+        is_step && self.store.has_fifth_engine() && self.puts.is_none()
+    }
+
+    /// Executes a step, unless the shard is past it. A step that fails can be sent again.
+    #[cold]
+    pub(crate) fn execute_fenced(
+        &mut self,
+        op: &OpRef<'_>,
+        fence: Fence,
+        at: &At,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, Fatal> {
+        if let Some(stored) = self.fence().filter(|stored| *stored >= fence) {
+            self.is_next_denied();
+            match stored.id() == fence.id() {
+                true => w.ok(),
+                false => w.error(&Cause::Superseded.error("a later cluster operation has begun")),
+            }
+            return Ok(Effects::default());
+        }
+        // Followers suppress replies, and must come to the same token.
+        let mut reply = Vec::new();
+        let mut own = Writer::new(&mut reply, Proto::Resp2);
+        let effects = self.execute_command(op, None, at, &mut own, None)?;
+        // A drop must also bar the late creation of a snapshot that this shard has not got.
+        let is_dropped = op.command == CommandId::SnapshotDrop
+            && Cause::of_reply(&reply) == Some(Cause::NoSnapshot);
+        if reply.starts_with(b"-") && !is_dropped {
+            w.raw(&reply);
+            return Ok(effects);
+        }
+        let key = self.store.key(FENCE);
+        let stored = match fence {
+            Fence::RESET => self.door().remove_record(&key),
+            _ => self.door().put_record(&key, RECORD, &fence.to_bytes()),
+        };
+        stored.map_err(|source| Fatal { command: op.command.spec().name, source })?;
+        self.room.forget();
+        w.ok();
+        Ok(effects)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::command::resolve;
+    use cairn_protocol::fence::Step::{self, Execute, Hold, Release};
+    use cairn_protocol::ids::ShardId;
+    use cairn_protocol::op::{encode_op, set_fence};
+    use cairn_protocol::resp::Argv;
+    use cairn_protocol::slot_map::{Run, Unit};
+
+    use super::*;
+    use crate::commands::test::Bench;
+    use crate::{UnitsChange, encode_exec, encode_units};
+
+    const ELSEWHERE: &str = "-ELSEWHERE another shard has this key";
+
+    fn code(reply: Vec<u8>) -> String {
+        String::from_utf8(reply).unwrap().split_whitespace().next().unwrap().to_owned()
+    }
+
+    fn encode(out: &mut Vec<u8>, line: &str) {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        match line {
+            "hold" => encode_units(out, UnitsChange::Hold, Run::ALL, 0),
+            "release" => encode_units(out, UnitsChange::Release, Run::ALL, 0),
+            _ => {
+                let argv = Argv::from(&words[..]);
+                encode_op(out, resolve(argv).unwrap().id, 0, argv);
+            }
+        }
+    }
+
+    fn fenced(bench: &mut Bench, fence: Fence, line: &str) -> String {
+        code(bench.internal(|out| {
+            encode(out, line);
+            set_fence(out, 0, fence);
+        }))
+    }
+
+    fn step(bench: &mut Bench, id: u64, step: Step, line: &str) -> String {
+        fenced(bench, Fence::new(id, step), line)
+    }
+
+    /// All three steps of an operation; the reply to the middle one.
+    fn operate(bench: &mut Bench, id: u64, line: &str) -> String {
+        step(bench, id, Hold, "hold");
+        let reply = step(bench, id, Execute, line);
+        step(bench, id, Release, "release");
+        reply
+    }
+
+    fn change(bench: &mut Bench, change: UnitsChange) -> String {
+        let unit = Unit::of(0, b"elsewhere");
+        code(bench.internal(|out| encode_units(out, change, Run { first: unit, last: unit }, 0)))
+    }
+
+    /// A shard that lacks one slot.
+    fn shard() -> Bench {
+        let mut bench = Bench::new();
+        change(&mut bench, UnitsChange::Give(ShardId(2)));
+        change(&mut bench, UnitsChange::Clear);
+        bench
+    }
+
+    #[test]
+    fn a_repeated_operation_does_not_undo_later_writes() {
+        for line in ["CAIRN.SNAPSHOT ROLLBACK a", "FLUSHALL", "FLUSHDB"] {
+            let mut bench = shard();
+            assert_eq!(operate(&mut bench, 3, "CAIRN.SNAPSHOT CREATE a"), "+OK");
+            bench.check(&[("SET k before", "+OK")]);
+            assert_eq!(operate(&mut bench, 5, line), "+OK");
+            bench.check(&[("GET k", "$-1"), ("SET k after", "+OK")]);
+            assert_eq!(step(&mut bench, 5, Hold, "hold"), "+OK");
+            assert_eq!(step(&mut bench, 5, Execute, line), "+OK");
+            assert!(!bench.engine.is_held());
+            bench.check(&[("GET k", "$5|after")]);
+        }
+    }
+
+    #[test]
+    fn steps_of_older_operations_are_rejected() {
+        let mut bench = shard();
+        assert_eq!(step(&mut bench, 7, Hold, "hold"), "+OK");
+        assert_eq!(step(&mut bench, 6, Release, "release"), "-SUPERSEDED");
+        bench.check(&[("GET k", ELSEWHERE)]);
+        assert_eq!(step(&mut bench, 8, Execute, "CAIRN.SNAPSHOT DROP a"), "+OK");
+        assert_eq!(step(&mut bench, 7, Execute, "CAIRN.SNAPSHOT CREATE a"), "-SUPERSEDED");
+        assert_eq!(step(&mut bench, 8, Release, "release"), "+OK");
+        assert_eq!(step(&mut bench, 7, Hold, "hold"), "-SUPERSEDED");
+        bench.check(&[("GET k", "$-1"), ("CAIRN.SNAPSHOT LIST", "*0")]);
+    }
+
+    #[test]
+    fn a_step_that_fails_does_not_count_as_done() {
+        let mut bench = shard();
+        for _ in 0..2 {
+            assert_eq!(step(&mut bench, 4, Execute, "CAIRN.SNAPSHOT ROLLBACK a"), "-NOSNAPSHOT");
+        }
+    }
+
+    #[test]
+    fn a_shard_takes_no_step_without_a_token() {
+        let mut bench = shard();
+        operate(&mut bench, 3, "CAIRN.SNAPSHOT CREATE a");
+        bench.check(&[("SET k v", "+OK")]);
+        for line in ["hold", "release", "FLUSHALL", "FLUSHDB", "CAIRN.SNAPSHOT ROLLBACK a"] {
+            assert_eq!(code(bench.internal(|out| encode(out, line))), "-ELSEWHERE", "{line}");
+        }
+        for line in ["FLUSHALL", "FLUSHDB", "DBSIZE", "KEYS *"] {
+            let mut body = Vec::new();
+            encode(&mut body, line);
+            assert_eq!(code(bench.internal(|out| encode_exec(out, &body))), "-ELSEWHERE", "{line}");
+        }
+        bench.check(&[("GET k", "$1|v")]);
+    }
+
+    #[test]
+    fn no_keys_arrive_or_leave_during_an_operation() {
+        let mut source = Bench::new();
+        change(&mut source, UnitsChange::Give(ShardId(2)));
+        assert_eq!(step(&mut source, 4, Hold, "hold"), "-TRYAGAIN");
+
+        let mut target = Bench::new();
+        target.engine.begin_with_nothing();
+        assert_eq!(change(&mut target, UnitsChange::Await(1)), ":0");
+        assert_eq!(step(&mut target, 4, Hold, "hold"), "+OK");
+        assert!(target.engine.is_held(), "although it has no keys");
+        assert_eq!(change(&mut target, UnitsChange::Take(1)), "-ERR");
+        assert_eq!(change(&mut target, UnitsChange::Await(2)), "-TRYAGAIN");
+        step(&mut target, 4, Release, "release");
+        assert_eq!(change(&mut target, UnitsChange::Await(2)), ":0");
+    }
+
+    #[test]
+    fn a_restored_shard_forgets_its_token() {
+        let mut bench = shard();
+        step(&mut bench, 90, Hold, "hold");
+        assert_eq!(fenced(&mut bench, Fence::RESET, "release"), "+OK");
+        assert_eq!(operate(&mut bench, 2, "FLUSHALL"), "+OK");
+    }
+}

@@ -1,0 +1,398 @@
+//! Operations that all shards take part in atomically: snapshots, rollbacks and flushes.
+//!
+//! The coordinator, which is the leader of the first shard, runs a two-phase commit and keeps its state in the shard
+//! map:
+//!
+//! 1. It records that an operation is being prepared. That keeps other operations and new migrations out.
+//! 2. It checks that every shard answers and can do its part, and has all of them block their clients.
+//! 3. It records the action. From here on the operation is completed, whoever coordinates.
+//! 4. Each shard executes its part and lets its clients go on.
+//! 5. It clears the record.
+//!
+//! A successor aborts what is not yet committed and repeats the rest. Each step carries a
+//! [fencing token](cairn_protocol::fence), so a shard applies it once and ignores a former coordinator. A snapshot is
+//! committed last, by step 5, since taking it can fail: a successor drops its parts.
+//!
+//! Before the switch to engine version 5 there are no tokens, and only a rollback is recorded.
+//!
+//! [`request`] brings a client's command to the coordinator, and [`steps`] the steps to the shards.
+
+mod request;
+mod steps;
+
+use std::time::Duration;
+
+use cairn_engine::{check_create, check_rollback};
+use cairn_protocol::Cause;
+use cairn_protocol::fence::{Fence, Step};
+use cairn_protocol::ids::ShardId;
+use cairn_protocol::operation::{Action, Committed, Operation};
+use cairn_protocol::slot_map::ShardMap;
+use futures_util::future::join_all;
+use tokio::sync::MutexGuard;
+
+pub(super) use self::request::OperationRequest;
+use super::Keeper;
+use super::plan::empty_shards;
+use crate::raft::runtime::PausePoint;
+
+/// Between two looks for an operation that was interrupted.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a request waits for the operations ahead of it.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Why an operation has not come to its end here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// Another node coordinates by now, and knows the outcome.
+    Deposed,
+    /// The error for the client, with its code.
+    Error(String),
+}
+
+impl Failure {
+    pub(super) fn into_text(self) -> String {
+        match self {
+            Failure::Error(text) => text,
+            Failure::Deposed => {
+                "ERR the cluster's coordinator has changed meanwhile, and may complete the \
+                                 command: look before you send it again"
+                    .to_owned()
+            }
+        }
+    }
+}
+
+impl From<String> for Failure {
+    fn from(text: String) -> Failure {
+        match Cause::of(&text) {
+            Some(Cause::Superseded) => Failure::Deposed,
+            _ => Failure::Error(text),
+        }
+    }
+}
+
+impl Keeper {
+    /// Whether the steps of operations carry fencing tokens: all nodes have engine version 5.
+    pub fn has_fences(&self) -> bool {
+        let first = self.shards.first().replica();
+        first.is_alone() || first.read_data().store().has_fifth_engine()
+    }
+
+    /// Completes or aborts what a former coordinator has left, whenever this node coordinates. It is a task of its own,
+    /// so that no repair of replicas waits behind a shard that does not answer.
+    pub(super) async fn resume_operations(&self) {
+        let mut last_error = String::new();
+        loop {
+            self.shards.are_spread().await;
+            self.rest(POLL_INTERVAL).await;
+            if !self.steers() {
+                continue;
+            }
+            let _running = self.operating.lock().await;
+            let Some(mut run) = Coordination::new(self) else { continue };
+            if run.map.operation.is_none() {
+                run.release_held().await;
+            } else if let Err(Failure::Error(why)) = run.resume().await
+                && why != last_error
+            {
+                tracing::warn!("{why}");
+                last_error = why;
+            }
+        }
+    }
+
+    /// Waits for the operations that run here.
+    pub(super) async fn lock_operations(&self) -> Result<MutexGuard<'_, ()>, Failure> {
+        tokio::select! {
+            biased;
+            guard = self.operating.lock() => Ok(guard),
+            () = self.rest(QUEUE_TIMEOUT) => Err(Failure::Error(
+                "TRYAGAIN other operations on all shards are still under way; nothing was changed".to_owned(),
+            )),
+        }
+    }
+
+    /// Runs a request as the coordinator.
+    pub(super) async fn coordinate(&self, request: &OperationRequest) -> Result<(), Failure> {
+        let _running = self.lock_operations().await?;
+        let mut run = Coordination::new(self).ok_or(Failure::Deposed)?;
+        let is_committed = request.is_committed(run.map.committed)?;
+        if is_committed {
+            let is_pending =
+                run.map.operation.as_ref().is_some_and(|it| it.id == run.map.committed.revision);
+            return if is_pending { run.resume().await } else { Ok(()) };
+        }
+        match run.resume().await {
+            Ok(()) => run.run(request).await,
+            Err(Failure::Error(why)) => {
+                let why = without_code(&why);
+                Err(format!("CLUSTERDOWN nothing was changed, since an earlier {why}").into())
+            }
+            deposed => deposed,
+        }
+    }
+}
+
+/// What the map says of operations.
+enum State {
+    Idle,
+    Preparing,
+    Running(Action),
+}
+
+/// The coordinator's view of one operation.
+struct Coordination<'k> {
+    keeper: &'k Keeper,
+    /// The map as it was last read or written. A write fails if another operation was recorded since.
+    map: ShardMap,
+    has_fences: bool,
+}
+
+impl<'k> Coordination<'k> {
+    /// None unless this node coordinates.
+    fn new(keeper: &'k Keeper) -> Option<Coordination<'k>> {
+        let map = keeper.kept_map().filter(|_| keeper.steers())?;
+        Some(Coordination { keeper, map, has_fences: keeper.has_fences() })
+    }
+
+    /// The shards that have keys or are to get some, in rising order. Shards without any must not hold anything up.
+    fn shards(&self) -> Vec<ShardId> {
+        let mut shards: Vec<ShardId> =
+            self.map.owned().iter().flat_map(|owned| [owned.shard, owned.before]).collect();
+        shards.sort_unstable();
+        shards.dedup();
+        shards
+    }
+
+    /// The token of a step. Between two operations the map's revision serves as the id: it lies between theirs.
+    fn fence(&self, step: Step) -> Option<Fence> {
+        let id = self.map.operation.as_ref().map_or(self.map.revision, |operation| operation.id);
+        self.has_fences.then(|| Fence::new(id, step))
+    }
+
+    async fn run(&mut self, request: &OperationRequest) -> Result<(), Failure> {
+        let action = &request.action;
+        self.check_migration(action)?;
+        self.record(State::Preparing, None).await?;
+        if let Err(failure) = self.prepare(action).await {
+            self.end().await?;
+            return Err(failure);
+        }
+        if let Action::Create(name) = action {
+            return self.create(name, request.id).await;
+        }
+        self.record(State::Running(action.clone()), Some(request.id)).await?;
+        self.complete(action).await
+    }
+
+    /// A snapshot would keep keys where they are, and new shards are about to get some.
+    fn check_migration(&self, action: &Action) -> Result<(), Failure> {
+        let is_moving = self.map.is_moving() || !empty_shards(&self.map).is_empty();
+        match action {
+            Action::Create(_) | Action::Rollback { .. } if is_moving => {
+                Err("TRYAGAIN keys are on their way from one shard to another".to_owned().into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes sure that no shard will refuse its part, and blocks the clients.
+    async fn prepare(&self, action: &Action) -> Result<(), Failure> {
+        self.check_migration(action)?;
+        let shards = self.shards();
+        let lists = join_all(shards.iter().map(|shard| self.keeper.snapshots_of(*shard))).await;
+        let checks = lists.into_iter().map(|names| check(action, &names?));
+        let checks: Vec<Result<(), String>> = checks.collect();
+        match action {
+            // Shards that are down drop their parts when they are back. Older builds left some in a few shards only.
+            Action::Drop(_) if checks.iter().any(Result::is_ok) => return Ok(()),
+            _ => checks.into_iter().collect::<Result<(), String>>()?,
+        }
+        match action {
+            Action::Create(_) => Ok(()),
+            _ => self.hold().await,
+        }
+    }
+
+    /// Blocks the clients of all shards. Keys only migrate to shards with higher numbers, so those that give keys away
+    /// go first, in order: each waits until its last ones have arrived, which they could not in a blocked shard.
+    async fn hold(&self) -> Result<(), Failure> {
+        let gives = |shard: &ShardId| {
+            self.map.owned().iter().any(|owned| owned.before == *shard && owned.shard != *shard)
+        };
+        let (sources, others): (Vec<_>, Vec<_>) = self.shards().into_iter().partition(gives);
+        for shard in sources {
+            self.keeper.hold(shard, self.fence(Step::Hold)).await?;
+        }
+        let fence = self.fence(Step::Hold);
+        all(others.into_iter().map(|shard| self.keeper.hold(shard, fence))).await
+    }
+
+    async fn create(&mut self, name: &[u8], request: u64) -> Result<(), Failure> {
+        let action = Action::Create(name.to_vec());
+        self.record(State::Running(action.clone()), None).await?;
+        let (keeper, shards) = (self.keeper, self.shards());
+        let (execute, release) = (self.fence(Step::Execute), self.fence(Step::Release));
+        let created = async {
+            self.hold().await?;
+            all(shards.iter().map(|shard| keeper.execute(*shard, &action, execute))).await
+        };
+        let created = created.await;
+        let released = join_all(shards.iter().map(|shard| keeper.release(*shard, release))).await;
+        // Without tokens, a successor may have let clients go on before all shards had their parts.
+        let is_atomic = self.has_fences || released.iter().all(|was_held| *was_held == Ok(true));
+        let failure = match created {
+            Ok(()) if is_atomic => return self.record(State::Idle, Some(request)).await,
+            Ok(()) => "TRYAGAIN the shards had no common moment".to_owned().into(),
+            Err(failure) => failure,
+        };
+        // What this does not reach is dropped in the background.
+        match self.abort_create(name).await {
+            Err(Failure::Deposed) => Err(Failure::Deposed),
+            _ => Err(failure),
+        }
+    }
+
+    async fn abort_create(&mut self, name: &[u8]) -> Result<(), Failure> {
+        let action = Action::Drop(name.to_vec());
+        self.record(State::Running(action.clone()), None).await?;
+        self.complete(&action).await
+    }
+
+    /// Brings the recorded operation to its end.
+    async fn resume(&mut self) -> Result<(), Failure> {
+        let Some(Operation { id, action }) = self.map.operation.clone() else { return Ok(()) };
+        let action = match action {
+            None => return self.end().await,
+            Some(Action::Create(name)) => return self.abort_create(&name).await,
+            Some(action) => action,
+        };
+        if id == 0 {
+            if !self.is_possible(&action).await.map_err(|why| pending(&action, why.into()))? {
+                return self.end().await;
+            }
+            self.record(State::Running(action.clone()), None).await?;
+            self.hold().await.map_err(|failure| pending(&action, failure))?;
+        }
+        self.complete(&action).await
+    }
+
+    /// Older builds record a rollback unchecked, and let the first of the shards refuse it for later snapshots.
+    async fn is_possible(&self, action: &Action) -> Result<bool, String> {
+        let Action::Rollback { name, drops_later } = action else { return Ok(true) };
+        for (shard, place) in self.shards().into_iter().zip(0..) {
+            let names = self.keeper.snapshots_of(shard).await?;
+            if check_rollback(name, *drops_later || place > 0, &names).is_err() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Has each shard do its part of a committed action. One that is down stays blocked, and holds up no other.
+    async fn complete(&mut self, action: &Action) -> Result<(), Failure> {
+        let (keeper, release) = (self.keeper, self.fence(Step::Release));
+        let execute = self.fence(Step::Execute);
+        let parts = self.shards().into_iter().map(|shard| async move {
+            keeper.execute(shard, action, execute).await?;
+            // Without tokens a successor would repeat the action, so clients wait until the record is cleared.
+            if release.is_some() {
+                keeper.release(shard, release).await?;
+            }
+            Ok(())
+        });
+        all(parts).await.map_err(|failure| pending(action, failure))?;
+        match self.has_fences {
+            true => self.record(State::Idle, None).await,
+            false => self.end().await,
+        }
+    }
+
+    /// Clears the record, and then lets clients go on. [`Self::release_held`] sees to the shards that this misses.
+    async fn end(&mut self) -> Result<(), Failure> {
+        self.record(State::Idle, None).await?;
+        self.release(self.shards()).await;
+        Ok(())
+    }
+
+    /// Releases the shards that an aborted operation has left blocked.
+    async fn release_held(&self) {
+        let is_held = |shard: &ShardId| {
+            self.keeper.standings.led(*shard).is_some_and(|(_, led)| led.is_held && !led.is_missed)
+        };
+        self.release(self.shards().into_iter().filter(is_held).collect()).await;
+    }
+
+    async fn release(&self, shards: Vec<ShardId>) {
+        let fence = self.fence(Step::Release);
+        join_all(shards.into_iter().map(|shard| self.keeper.release(shard, fence))).await;
+    }
+
+    /// Commits the next state to the map. With a `request`, that request's outcome is decided.
+    async fn record(&mut self, state: State, request: Option<u64>) -> Result<(), Failure> {
+        let keeper = self.keeper;
+        keeper.shards.first().replica().executor().may_pause(PausePoint::BeforeStep).await;
+        let _steering = keeper.steering.lock().await;
+        // The order matters: a node that has applied its successor's map knows that it does not lead.
+        let mut map = keeper.kept_map().filter(|_| keeper.steers()).ok_or(Failure::Deposed)?;
+        if (&map.operation, map.committed) != (&self.map.operation, self.map.committed) {
+            return Err(Failure::Deposed);
+        }
+        let revision = map.revision + 1;
+        map.operation = match state {
+            State::Preparing if self.has_fences => Some(Operation { id: revision, action: None }),
+            State::Running(action) if self.has_fences => {
+                Some(Operation { id: revision, action: Some(action) })
+            }
+            State::Running(action @ Action::Rollback { .. }) => {
+                Some(Operation { id: 0, action: Some(action) })
+            }
+            _ => None,
+        };
+        if let Some(request) = request.filter(|_| self.has_fences) {
+            map.committed = Committed { revision, request };
+        }
+        if map.operation != self.map.operation {
+            keeper.agree(map.clone()).await.map_err(|why| match Cause::of(&why) {
+                Some(cause) if cause.lacks_room() => Failure::Error(why),
+                _ => Failure::Deposed,
+            })?;
+            map.revision = revision;
+        }
+        self.map = map;
+        Ok(())
+    }
+}
+
+/// Whether a shard with these snapshots can do its part.
+fn check(action: &Action, names: &[Vec<u8>]) -> Result<(), String> {
+    let checked = match action {
+        Action::Create(name) => check_create(name, names),
+        Action::Drop(name) => check_rollback(name, true, names),
+        Action::Rollback { name, drops_later } => check_rollback(name, *drops_later, names),
+        Action::FlushDb | Action::FlushAll => Ok(()),
+    };
+    checked.map_err(|error| error.text().into_owned())
+}
+
+/// The failure of a committed action. Its code is none that makes a client send the command again.
+fn pending(action: &Action, failure: Failure) -> Failure {
+    let Failure::Error(why) = failure else { return failure };
+    let (command, why) = (action.command_name(), without_code(&why));
+    Failure::Error(format!(
+        "ERR {command} is committed, and waits for a shard to complete it: {why}"
+    ))
+}
+
+fn without_code(error: &str) -> &str {
+    error.split_once(' ').map_or(error, |(_, text)| text)
+}
+
+/// Runs all steps at once. Being deposed counts before any other failure.
+async fn all(
+    steps: impl Iterator<Item = impl Future<Output = Result<(), String>>>,
+) -> Result<(), Failure> {
+    let failures = join_all(steps).await.into_iter().filter_map(Result::err).map(Failure::from);
+    failures.min_by_key(|failure| *failure != Failure::Deposed).map_or(Ok(()), Err)
+}

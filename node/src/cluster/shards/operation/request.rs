@@ -1,0 +1,161 @@
+//! Brings a client's operation to the coordinator, and to its successor if it fails.
+
+use std::time::Duration;
+
+use cairn_protocol::ids::NodeId;
+use cairn_protocol::operation::{Action, Committed};
+
+use super::super::{Keeper, ORDER_WITHIN};
+use super::{Failure, POLL_INTERVAL};
+use crate::shard::replica::Role;
+use crate::transport::CallError;
+
+/// Longer than a coordinator can take to commit: it may wait for its queue, an earlier operation, and two rounds.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
+/// The id of a request in the form of released builds, which is never retried.
+const UNFENCED: u64 = 0;
+
+/// An operation that a node asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in super::super) struct OperationRequest {
+    pub(super) action: Action,
+    /// Random, and the same in each attempt.
+    pub(super) id: u64,
+    /// In a retry: the revision of the map that the node knew before its first attempt.
+    retried_since: Option<u64>,
+}
+
+impl OperationRequest {
+    fn encode(&self) -> String {
+        let (action, id) = (self.action.encode(), self.id);
+        match (id, self.retried_since) {
+            (UNFENCED, _) => format!("snapshot {action}"),
+            (_, None) => format!("operation {action} {id}"),
+            (_, Some(revision)) => format!("operation {action} {id} {revision}"),
+        }
+    }
+
+    pub(in super::super) fn decode(text: &str) -> Option<OperationRequest> {
+        let (action, id, retried_since) = match text.split(' ').collect::<Vec<_>>()[..] {
+            ["snapshot", action] => (action, UNFENCED, None),
+            ["operation", action, id] => (action, id.parse().ok()?, None),
+            ["operation", action, id, since] => {
+                (action, id.parse().ok()?, Some(since.parse().ok()?))
+            }
+            _ => return None,
+        };
+        Some(OperationRequest { action: Action::decode(action)?, id, retried_since })
+    }
+
+    /// Whether a coordinator would recognise a second attempt.
+    pub(in super::super) fn can_be_retried(&self) -> bool {
+        self.id != UNFENCED
+    }
+
+    /// Whether another attempt at this request was committed.
+    ///
+    /// # Errors
+    /// The map cannot tell any more, since it keeps only the last operation.
+    pub(super) fn is_committed(&self, last: Committed) -> Result<bool, Failure> {
+        if self.can_be_retried() && last.request == self.id {
+            return Ok(true);
+        }
+        match self.retried_since.is_some_and(|since| last.revision > since) {
+            true => Err(Failure::Error(Failure::Deposed.into_text())),
+            false => Ok(false),
+        }
+    }
+}
+
+impl Keeper {
+    /// Has all shards do something atomically, at most once.
+    ///
+    /// # Errors
+    /// The error for the client, with its code.
+    pub async fn operate(&self, action: Action) -> Result<(), String> {
+        let first = self.shards.first().replica();
+        let id =
+            if self.has_fences() { first.executor().seeds().next_seed().max(1) } else { UNFENCED };
+        let mut request = OperationRequest { action, id, retried_since: None };
+        let since = self.kept_map().map_or(0, |map| map.revision);
+        let mut start = self.now();
+        while self.now() - start < ORDER_WITHIN {
+            let tried = match first.role() {
+                Role::Leader if first.is_in_term() => Some(self.coordinate(&request).await),
+                Role::Follower(Some(leader)) => self.ask_coordinator(leader, &request).await,
+                _ => None,
+            };
+            match tried {
+                Some(Err(Failure::Deposed)) if request.can_be_retried() => {
+                    if request.retried_since.replace(since).is_none() {
+                        start = self.now();
+                    }
+                }
+                Some(done) => return done.map_err(Failure::into_text),
+                None => {}
+            }
+            self.rest(POLL_INTERVAL).await;
+        }
+        Err(match request.retried_since {
+            Some(_) => Failure::Deposed.into_text(),
+            None => "CLUSTERDOWN the cluster has no coordinator: a majority of its nodes cannot be reached"
+                .to_owned(),
+        })
+    }
+
+    /// None if the request has certainly not been begun.
+    async fn ask_coordinator(
+        &self,
+        leader: NodeId,
+        request: &OperationRequest,
+    ) -> Option<Result<(), Failure>> {
+        let first = self.shards.first().replica();
+        let is_replaced = async {
+            while first.role() == Role::Follower(Some(leader)) {
+                self.rest(POLL_INTERVAL).await;
+            }
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = self.send_order(leader, request.encode(), ANSWER_TIMEOUT) => answer,
+            () = is_replaced, if request.can_be_retried() => return Some(Err(Failure::Deposed)),
+        };
+        match answer {
+            Ok(answer) => Some(answer?.map(drop).map_err(Failure::Error)),
+            // A coordinator that is deposed halfway refuses, as one does that has not begun.
+            Err(CallError::Refused { .. }) if request.can_be_retried() => {
+                Some(Err(Failure::Deposed))
+            }
+            Err(error) => error.may_be_executed().then_some(Err(Failure::Deposed)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(id: u64, retried_since: Option<u64>) -> OperationRequest {
+        OperationRequest { action: Action::Drop(b"a".to_vec()), id, retried_since }
+    }
+
+    #[test]
+    fn requests_travel_as_text() {
+        for request in [request(UNFENCED, None), request(u64::MAX, None), request(7, Some(3))] {
+            assert_eq!(OperationRequest::decode(&request.encode()), Some(request));
+        }
+        assert_eq!(request(UNFENCED, None).encode(), "snapshot dk61", "as released builds send it");
+        assert_eq!(OperationRequest::decode("operation dk61 x"), None);
+    }
+
+    #[test]
+    fn a_retry_runs_only_if_no_attempt_can_have_been_committed() {
+        let last = |revision, request| Committed { revision, request };
+        assert_eq!(request(7, Some(10)).is_committed(last(12, 7)), Ok(true));
+        assert_eq!(request(7, None).is_committed(last(12, 7)), Ok(true), "a late first attempt");
+        assert_eq!(request(7, Some(10)).is_committed(last(10, 8)), Ok(false));
+        assert!(request(7, Some(10)).is_committed(last(14, 8)).is_err());
+        assert_eq!(request(7, None).is_committed(last(14, 8)), Ok(false));
+        assert_eq!(request(UNFENCED, None).is_committed(last(14, UNFENCED)), Ok(false));
+    }
+}

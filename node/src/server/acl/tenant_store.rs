@@ -1,0 +1,272 @@
+//! Reads and changes tenants. A tenant is a user in the first shard, and a family in the shard of its name.
+//!
+//! The family is created first and deleted first, so no data are ever left without a user. A deletion is recorded
+//! before its first step, and the first shard's leader completes it if its node fails. Each step names the family's
+//! number, which is never given twice, so a late one cannot harm a new tenant of the same name.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_engine::Touch;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::resp::{Argv, Limits, Proto, Value, ValueDecoder};
+use cairn_protocol::slot_map::Unit;
+use cairn_protocol::{WireError, database_name};
+use cairn_store::Db;
+use futures_util::future::join_all;
+
+use super::records::{self, DELETIONS};
+use super::tenant::is_tenant;
+use super::user::User;
+use crate::cluster::users;
+use crate::ops::clock;
+use crate::routing::Way;
+use crate::routing::several::{Asker, PATIENCE, PAUSE};
+use crate::server::Shared;
+use crate::shard::batch::Batch;
+
+/// Between two looks for deletions that were interrupted.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The reply when a shard has not answered.
+pub const IN_DOUBT: WireError =
+    WireError::Static("TRYAGAIN no shard has answered for this tenant: send the command again");
+/// The reply for a name without a tenant.
+pub const NO_SUCH: WireError = WireError::Static("NOSUCHTENANT there is no tenant of that name");
+
+/// A deletion that has begun.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Deletion {
+    db: u64,
+    name: Vec<u8>,
+}
+
+impl Deletion {
+    /// Its line in the record. A tenant's name has neither blanks nor line breaks.
+    fn line(&self) -> Vec<u8> {
+        [self.db.to_string().as_bytes(), b" ", &self.name, b"\n"].concat()
+    }
+
+    fn all_in(record: &[u8]) -> Vec<Deletion> {
+        let read = |line: &str| {
+            let (db, name) = line.split_once(' ')?;
+            Some(Deletion { db: db.parse().ok()?, name: name.into() })
+        };
+        String::from_utf8_lossy(record).lines().filter_map(read).collect()
+    }
+}
+
+/// The tenants, as their shards' leaders have them. All errors are replies for the client.
+pub struct TenantStore<'a> {
+    shared: &'a Shared,
+    asker: Asker<'a>,
+}
+
+impl<'a> TenantStore<'a> {
+    /// On behalf of `asker`.
+    pub fn new(shared: &'a Shared, asker: Asker<'a>) -> TenantStore<'a> {
+        let asker = Asker { proto: Proto::Resp3, takes_stale: false, once: None, ..asker };
+        TenantStore { shared, asker }
+    }
+
+    /// Creates a tenant's family or changes its rules; returns its number.
+    pub async fn put_family(&self, name: &[u8], rules: &[&[u8]]) -> Result<u64, WireError> {
+        self.change_family(b"put", name, rules).await
+    }
+
+    /// Executes `_tenant`; returns the family's number.
+    async fn change_family(
+        &self,
+        change: &[u8],
+        name: &[u8],
+        rules: &[&[u8]],
+    ) -> Result<u64, WireError> {
+        let name = database_name::of_tenant(name);
+        let (db, words) =
+            (database_name::placeholder(&name), [&[b"_tenant", change, &name], rules].concat());
+        let fill = |batch: &mut Batch| {
+            batch.push_write(CommandId::InternalTenant.spec(), db, Argv::from(&words[..]), false);
+        };
+        self.ask_shard_of(Some(db), fill).await?.first().map(count_in).ok_or(IN_DOUBT)
+    }
+
+    /// Changes a tenant's user. Of two changes at once neither is lost: a tenant's own must not undo its suspension.
+    pub async fn change(&self, name: &[u8], change: impl Fn(&mut User)) -> Result<(), WireError> {
+        loop {
+            let (mut user, before) = self.read_tenant(name).await?;
+            change(&mut user);
+            if user.describe() == before
+                || self.write_users(|batch| records::push_if(batch, &user, Some(&before))).await?
+            {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Deletes a tenant with all its data; false if there is none.
+    pub async fn delete(&self, name: &[u8]) -> Result<bool, WireError> {
+        let Some((user, _)) = self.read_user(name).await? else { return Ok(false) };
+        let deletion = Deletion { db: user.tenant().ok_or(NO_SUCH)?.db, name: name.to_vec() };
+        let line = deletion.line();
+        let record =
+            |batch: &mut Batch| records::write(batch, CommandId::Append, &[DELETIONS, &line]);
+        match self.ask_shard_of(None, record).await {
+            // Deleting is the way out of a full pool, so it goes ahead without the record.
+            Err(refusal) if refusal.code() == "OOM" => {}
+            recorded => drop(recorded?),
+        }
+        self.complete(&deletion).await.map(|()| true)
+    }
+
+    /// Takes the steps of a deletion. Any number of nodes may do so at once.
+    async fn complete(&self, deletion: &Deletion) -> Result<(), WireError> {
+        let Deletion { db, name } = deletion;
+        let is_meant = |(user, _): &(User, Vec<u8>)| user.tenant().is_some_and(|it| it.db == *db);
+        while let Some((mut user, rules)) = self.read_user(name).await?.filter(is_meant) {
+            if user.is_on() {
+                user.set_on(false);
+                self.write_users(|batch| records::push_if(batch, &user, Some(&rules))).await?;
+                continue;
+            }
+            self.change_family(b"delete", name, &[db.to_string().as_bytes()]).await?;
+            self.write_users(|batch| records::push_remove_if(batch, name, &rules)).await?;
+        }
+        self.shared.forget_tenant(*db);
+        self.forget(deletion).await
+    }
+
+    /// Takes a completed deletion out of the record.
+    async fn forget(&self, deletion: &Deletion) -> Result<(), WireError> {
+        loop {
+            let before = self.read_deletions().await?;
+            let all = Deletion::all_in(&before);
+            if !all.contains(deletion) {
+                return Ok(());
+            }
+            let others = all.iter().filter(|other| *other != deletion);
+            let left: Vec<u8> = others.flat_map(Deletion::line).collect();
+            let replace = |batch: &mut Batch| match left.is_empty() {
+                true => records::write(batch, CommandId::DelEx, &[DELETIONS, b"IFEQ", &before]),
+                false => {
+                    records::write(batch, CommandId::Set, &[DELETIONS, &left, b"IFEQ", &before])
+                }
+            };
+            self.ask_shard_of(None, replace).await?;
+        }
+    }
+
+    async fn read_deletions(&self) -> Result<Vec<u8>, WireError> {
+        let replies =
+            self.ask_shard_of(None, |batch| records::read_record(batch, DELETIONS)).await?;
+        Ok(replies.first().and_then(Value::as_bytes).unwrap_or_default().to_vec())
+    }
+
+    /// A tenant's user and its rules. One whose deletion has begun counts as gone.
+    pub async fn read_tenant(&self, name: &[u8]) -> Result<(User, Vec<u8>), WireError> {
+        let (user, rules) = self.read_user(name).await?.ok_or(NO_SUCH)?;
+        let deletions = Deletion::all_in(&self.read_deletions().await?);
+        match deletions.iter().any(|it| Some(it.db) == user.tenant().map(|tenant| tenant.db)) {
+            true => Err(NO_SUCH),
+            false => Ok((user, rules)),
+        }
+    }
+
+    async fn read_user(&self, name: &[u8]) -> Result<Option<(User, Vec<u8>)>, WireError> {
+        let rules = self.read_rules(name).await?.filter(|rules| is_tenant(rules));
+        Ok(rules.and_then(|rules| Some((User::read(name, &rules).ok()?, rules))))
+    }
+
+    /// The rules of any user.
+    pub async fn read_rules(&self, name: &[u8]) -> Result<Option<Vec<u8>>, WireError> {
+        let replies = self.ask_shard_of(None, |batch| records::push_read(batch, name)).await?;
+        Ok(replies.first().and_then(Value::as_bytes).map(<[u8]>::to_vec))
+    }
+
+    /// Changes users, and waits until all nodes know of it. False if a condition did not hold.
+    pub async fn write_users(&self, fill: impl Fn(&mut Batch)) -> Result<bool, WireError> {
+        let replies = self.ask_shard_of(None, fill).await?;
+        self.announce_users(replies.last().map_or(0, count_in)).await;
+        Ok(!replies.contains(&Value::Null))
+    }
+
+    /// Waits until all nodes that answer go by so many changes of the users.
+    pub async fn announce_users(&self, changes: u64) {
+        let shared = self.shared;
+        super::catch_up(shared, changes).await;
+        if let Some(peers) = &shared.peers {
+            users::announce(peers, shared.first_replica(), changes).await;
+        }
+    }
+
+    /// The replies of the shard that has a family, or else of the first shard.
+    pub async fn ask_shard_of(
+        &self,
+        family: Option<u64>,
+        fill: impl Fn(&mut Batch),
+    ) -> Result<Vec<Value>, WireError> {
+        let asker = &self.asker;
+        let (start, first) = (clock::now(), Way::Here(Arc::clone(asker.shards.first())));
+        while start.elapsed() < PATIENCE {
+            let (table, unit) = (asker.shards.table(), family.map(Unit::of_family));
+            let way = unit.and_then(|unit| table.way(table.holder(unit))).unwrap_or(&first);
+            let answer = asker.ask(way, &fill).await.map_err(|_| IN_DOUBT)?;
+            let Some(unit) = unit.filter(|_| answer.is_elsewhere) else {
+                return values_in(&answer.reply);
+            };
+            table.note_elsewhere(unit, way.shard());
+            tokio::time::sleep(PAUSE).await;
+        }
+        Err(IN_DOUBT)
+    }
+}
+
+/// Completes the deletions that other nodes have begun, whenever this node leads the first shard.
+pub async fn resume_deletions(shared: Arc<Shared>) {
+    let (stats, first) = (shared.metrics.shard(), shared.first_replica());
+    let asker = Asker {
+        shards: &shared.shards,
+        stats: &stats,
+        session: 0,
+        db: 0,
+        proto: Proto::Resp3,
+        touch: Touch::Peek,
+        takes_stale: false,
+        means_led_here: false,
+        once: None,
+    };
+    let (store, mut earlier) = (TenantStore::new(&shared, asker), Vec::new());
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if !first.leads() || first.is_engine_taken() {
+            continue;
+        }
+        let recorded = {
+            let engine = first.read_data();
+            let view = engine.store().view();
+            let record = view.get(Db::STAGE, &view.key(DELETIONS)).ok().flatten();
+            Deletion::all_in(&record.and_then(|it| it.value().to_vec().ok()).unwrap_or_default())
+        };
+        // Its own node normally completes a deletion within milliseconds. What fails is tried again.
+        let overdue = recorded.iter().filter(|deletion| earlier.contains(*deletion));
+        join_all(overdue.map(|deletion| store.complete(deletion))).await;
+        earlier = recorded;
+    }
+}
+
+/// All replies, or the first error among them.
+fn values_in(mut replies: &[u8]) -> Result<Vec<Value>, WireError> {
+    let mut values = Vec::new();
+    while let Ok((len, Some(value))) = ValueDecoder::new(Limits::AUTHENTICATED).decode(replies) {
+        if let Value::Error(text) = value {
+            return Err(WireError::Custom(text));
+        }
+        values.push(value);
+        replies = &replies[len..];
+    }
+    Ok(values)
+}
+
+/// The number in a reply, or 0.
+pub fn count_in(value: &Value) -> u64 {
+    if let Value::Int(count) = value { count.cast_unsigned() } else { 0 }
+}

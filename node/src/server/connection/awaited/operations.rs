@@ -1,0 +1,74 @@
+//! Commands that all shards execute atomically, under the cluster's coordinator: snapshots and flushes.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::operation::Action;
+use cairn_protocol::resp::Argv;
+use cairn_store::layout::backup::MOMENTS;
+
+use crate::routing::several::Outcome;
+use crate::server::connection::Connection;
+
+impl Connection {
+    /// Has the coordinator run a command. None if it is no operation on all shards.
+    pub(in crate::server::connection) async fn run_operation(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+    ) -> Option<Outcome> {
+        let keeper = &self.thread.shared.keeper;
+        let action = match spec.id {
+            // Beside an older build each shard is flushed by itself.
+            CommandId::FlushAll | CommandId::FlushDb if keeper.has_fences() => flush(spec, argv),
+            CommandId::SnapshotCreate => name(argv).map(Action::Create),
+            CommandId::SnapshotDrop => name(argv).map(Action::Drop),
+            CommandId::SnapshotRollback => rollback(argv),
+            _ => return None,
+        };
+        let done = match action {
+            Ok(action) => keeper.operate(action).await.map_err(|why| WireError::Custom(coded(why))),
+            Err(refusal) => Err(refusal),
+        };
+        Some(done.map_or_else(Outcome::Refused, |()| Outcome::Done))
+    }
+}
+
+fn flush(spec: &Spec, argv: Argv<'_>) -> Result<Action, WireError> {
+    let is_mode =
+        |word: &[u8]| word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync");
+    match spec.id {
+        _ if argv.len() > 2 || !argv.get(1).is_none_or(is_mode) => Err(WireError::Syntax),
+        CommandId::FlushAll => Ok(Action::FlushAll),
+        _ => Ok(Action::FlushDb),
+    }
+}
+
+fn rollback(argv: Argv<'_>) -> Result<Action, WireError> {
+    let drops_later = match argv.get(3) {
+        None => false,
+        Some(word) if argv.len() == 4 && word.eq_ignore_ascii_case(b"droplater") => true,
+        _ => return Err(WireError::Syntax),
+    };
+    Ok(Action::Rollback { name: name(argv)?, drops_later })
+}
+
+fn name(argv: Argv<'_>) -> Result<Vec<u8>, WireError> {
+    let name = argv.get(2).unwrap_or_default();
+    if name.starts_with(MOMENTS) {
+        return Err(WireError::Static(
+            "ERR names that begin like this one are those of backups: choose another",
+        ));
+    }
+    // A shard without snapshots objects to nothing but the name.
+    cairn_engine::check_create(name, &[])?;
+    Ok(name.to_vec())
+}
+
+/// Puts a code in front of an error that has none, as those of older coordinators do.
+fn coded(why: String) -> String {
+    let code = why.split(' ').next().unwrap_or_default();
+    match !code.is_empty() && code.bytes().all(|byte| byte.is_ascii_uppercase()) {
+        true => why,
+        false => format!("ERR {why}"),
+    }
+}

@@ -1,0 +1,122 @@
+//! Operations on all shards, as the [shard map](crate::slot_map::ShardMap) records them while they are under way.
+
+use std::fmt::Write;
+
+/// What all shards are to do atomically.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Take the snapshot of this name.
+    Create(Vec<u8>),
+    /// Drop it.
+    Drop(Vec<u8>),
+    /// Go back to a snapshot.
+    Rollback {
+        /// Its name.
+        name: Vec<u8>,
+        /// Later snapshots may be dropped for that.
+        drops_later: bool,
+    },
+    /// Empty database 0.
+    FlushDb,
+    /// Empty all databases.
+    FlushAll,
+}
+
+impl Action {
+    /// One word of letters and digits. Released builds know those of snapshots.
+    #[must_use]
+    pub fn encode(&self) -> String {
+        let (kind, name): (_, &[u8]) = match self {
+            Action::Create(name) => ("ck", name),
+            Action::Drop(name) => ("dk", name),
+            Action::Rollback { name, drops_later: false } => ("rk", name),
+            Action::Rollback { name, drops_later: true } => ("rd", name),
+            Action::FlushDb => ("fd", &[]),
+            Action::FlushAll => ("fa", &[]),
+        };
+        name.iter().fold(kind.to_owned(), |mut text, byte| {
+            // Writing to a string does not fail.
+            let _ = write!(text, "{byte:02x}");
+            text
+        })
+    }
+
+    /// Reads that word.
+    #[must_use]
+    pub fn decode(text: &str) -> Option<Action> {
+        let (kind, name) = text.split_at_checked(2)?;
+        let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
+        let name = name.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?;
+        Some(match kind {
+            "ck" => Action::Create(name),
+            "dk" => Action::Drop(name),
+            "rk" | "rd" => Action::Rollback { name, drops_later: kind == "rd" },
+            "fd" => Action::FlushDb,
+            "fa" => Action::FlushAll,
+            _ => return None,
+        })
+    }
+
+    /// The command that asks for it.
+    #[must_use]
+    pub fn command_name(&self) -> &'static str {
+        match self {
+            Action::Create(_) => "CAIRN.SNAPSHOT CREATE",
+            Action::Drop(_) => "CAIRN.SNAPSHOT DROP",
+            Action::Rollback { .. } => "CAIRN.SNAPSHOT ROLLBACK",
+            Action::FlushDb => "FLUSHDB",
+            Action::FlushAll => "FLUSHALL",
+        }
+    }
+}
+
+/// The operation that is under way.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Operation {
+    /// The revision of the map that recorded it, and so the id in its [tokens](crate::fence). 0 for a rollback that
+    /// began before engine version 5.
+    pub id: u64,
+    /// None while it is being prepared: shards may block their clients, and nothing else has changed.
+    pub action: Option<Action>,
+}
+
+/// The last operation whose outcome is decided, by which a retry of its request is recognised.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Committed {
+    /// The revision of the map that decided it.
+    pub revision: u64,
+    /// The random id of its request.
+    pub request: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_action_is_one_word_whatever_the_name() {
+        let name = b"a b\r\n\xff".to_vec();
+        for action in [
+            Action::Create(name.clone()),
+            Action::Drop(Vec::new()),
+            Action::Rollback { name: name.clone(), drops_later: true },
+            Action::Rollback { name, drops_later: false },
+            Action::FlushDb,
+            Action::FlushAll,
+        ] {
+            let text = action.encode();
+            assert!(text.bytes().all(|byte| byte.is_ascii_alphanumeric()));
+            assert_eq!(Action::decode(&text), Some(action));
+        }
+        for wrong in ["", "c", "xk61", "ckzz"] {
+            assert_eq!(Action::decode(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn released_builds_use_the_same_words() {
+        assert_eq!(Action::Create(b"a".to_vec()).encode(), "ck61");
+        assert_eq!(Action::Drop(b"a".to_vec()).encode(), "dk61");
+        assert_eq!(Action::Rollback { name: b"a".to_vec(), drops_later: true }.encode(), "rd61");
+    }
+}
