@@ -8,7 +8,9 @@ use cairn_node::shard::replica::Replica;
 use cairn_protocol::cluster::forward::Commands;
 use cairn_protocol::cluster::message::{Forwarded, LogId};
 use cairn_protocol::cluster::read_index::{ReadIndex, decode_answers, encode_answers};
-use cairn_protocol::op::set_once;
+use cairn_protocol::fence::Fence;
+use cairn_protocol::once::ONCE_BYTES;
+use cairn_protocol::op::{OpRef, set_once};
 use cairn_store::layout::log::{kind, record};
 use cairn_store::layout::pool::{SUPERBLOCK, SUPERBLOCK_AT};
 use cairn_store::log::medium::{LogFile, LogMedium};
@@ -39,11 +41,13 @@ pub enum Bug {
     FollowerBehind,
     /// A follower reads an entry that its leader has yet to apply.
     FollowerAhead,
+    /// A shard applies the steps that another node sends, whatever their fencing tokens.
+    FenceIgnored,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 10] = [
+    pub const ALL: [Bug; 11] = [
         Bug::SyncIgnored,
         Bug::VoteNotSynced,
         Bug::LeaseLookedAtBefore,
@@ -54,6 +58,7 @@ impl Bug {
         Bug::RepetitionUnseen,
         Bug::FollowerBehind,
         Bug::FollowerAhead,
+        Bug::FenceIgnored,
     ];
 }
 
@@ -71,11 +76,25 @@ pub fn forget_epochs(pool: &mut [u8]) {
 
 /// Takes the names off the operations of a forwarded batch.
 pub fn without_names(commands: Commands) -> Commands {
+    change_each(commands, |op| set_once(op, 0, None))
+}
+
+/// Gives the fenced operations of a forwarded batch the token that every shard accepts.
+pub fn without_fences(commands: Commands) -> Commands {
+    change_each(commands, |op| {
+        if let Some(read) = OpRef::decode(op).ok().filter(|read| read.fence().is_some()) {
+            let end = op.len() - read.once().map_or(0, |_| ONCE_BYTES);
+            op[end - 8..end].copy_from_slice(&Fence::RESET.to_bytes());
+        }
+    })
+}
+
+fn change_each(commands: Commands, change: impl Fn(&mut Vec<u8>)) -> Commands {
     let (mut steps, mut rest) = (Vec::new(), &commands.steps[..]);
     while let Some((&[source, len @ ..], tail)) = rest.split_first_chunk::<5>() {
         let mut op = tail[..u32::from_le_bytes(len) as usize].to_vec();
         rest = &tail[op.len()..];
-        set_once(&mut op, 0, None);
+        change(&mut op);
         steps.extend([&[source][..], &(op.len() as u32).to_le_bytes(), &op].concat());
     }
     Commands { steps: steps.into(), ..commands }

@@ -235,6 +235,10 @@ impl runtime::Machine for Surroundings {
     /// may come to lead meanwhile.
     fn pause(&self, at: PausePoint) -> Duration {
         match at {
+            PausePoint::BeforeStep => {
+                let pause = self.world.step_trap.pass(self.machine.id);
+                return pause.map_or(Duration::ZERO, |pause| self.stand_still(pause));
+            }
             PausePoint::BeforeRead => {}
             PausePoint::AfterRead { by_lease } => self.note_reading(by_lease),
             PausePoint::AfterFollowerRead => self.note_follower_reading(),
@@ -309,7 +313,7 @@ impl Surroundings {
                 self.looked_at.lock().insert(operation, now);
                 false
             }
-            PausePoint::AfterFollowerRead => false,
+            PausePoint::BeforeStep | PausePoint::AfterFollowerRead => false,
             PausePoint::AfterRead { by_lease } => {
                 let then = self.looked_at.lock().remove(&operation).filter(|_| by_lease);
                 let show = |[then, counted]: &[u64; 2]| {

@@ -6,7 +6,7 @@
 //! wrong by chance, [`scenes`] on purpose, [`clients`] write and read meanwhile, [`invariants`] judge
 //! at every step. All that happens follows from the seed, so a run that fails can be repeated
 //! ([`plan`], [`trace`]). [`bugs`] are put in to see that they are caught. In some runs an operator
-//! adds [`shards`], so that keys and replicas move during the faults.
+//! adds [`shards`], so that keys and replicas move during the faults. Others interrupt [`operations`] on all shards.
 //!
 //! The other tests and benches that link the server lie in this crate too. So an edit in the server
 //! compiles nothing of `cairn-tests` again.
@@ -21,6 +21,7 @@ pub mod machine;
 pub mod member;
 pub mod nemesis;
 pub mod network;
+pub mod operations;
 pub mod plan;
 pub mod scenes;
 pub mod shards;
@@ -129,7 +130,10 @@ fn live(world: &Arc<World>, history: &History) {
     for machine in world.machines() {
         world.start_node(&machine);
     }
-    let until = plan.chaos.as_nanos() as u64;
+    if let Some(interruption) = plan.interruption {
+        operations::run(world, history, interruption);
+    }
+    let until = world.now() + plan.chaos.as_nanos() as u64;
     for client in 0..plan.clients {
         world.spawn(clients::run(Arc::clone(world), history.clone(), client, until));
     }

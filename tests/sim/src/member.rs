@@ -21,7 +21,7 @@ use cairn_protocol::cluster::{Reply, Request, several};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 use futures_util::future::join_all;
 
-use super::bugs::{Bug, misled, without_names};
+use super::bugs::{Bug, misled, without_fences, without_names};
 use super::host::{HASH_KEY, Host};
 use super::machine::{CAPACITY_BYTES, Machine};
 use super::shards::REPLICAS;
@@ -199,6 +199,9 @@ impl Handler for Answers {
                             (Ask::Commands(commands), Some(Bug::RepetitionUnseen)) => {
                                 Ask::Commands(without_names(commands))
                             }
+                            (Ask::Commands(commands), Some(Bug::FenceIgnored)) => {
+                                Ask::Commands(without_fences(commands))
+                            }
                             (ask, _) => ask,
                         };
                         let served = Arc::clone(&router).serve(from, ask, Arc::clone(stats));
@@ -206,6 +209,15 @@ impl Handler for Answers {
                     };
                     match Ask::from(forward) {
                         Ask::Standing => Ok(member.keeper.tell_standing()),
+                        Ask::Order(text) => {
+                            let obeyed = member.keeper.obey_text(&text);
+                            let longest = Duration::from_secs(3600);
+                            match mortal(&world, &member, longest, obeyed).await {
+                                Some(reply) => reply.ok_or_else(refused),
+                                // A node that has failed answers nothing.
+                                None => std::future::pending().await,
+                            }
+                        }
                         Ask::ReadIndex(shards) => {
                             let told = member.shards.tell_read_indexes(from, &shards).await;
                             Ok(Reply::Forward(match world.plan().bug.zip(world.member(from)) {

@@ -7,6 +7,7 @@ use cairn_store::log::LogKind;
 use cairn_tests::rng::Rng;
 
 use super::bugs::Bug;
+use super::operations::{Fault, Kind};
 use super::scenes::Scene;
 use super::workloads::Workload;
 use super::world::World;
@@ -48,6 +49,8 @@ pub struct Plan {
     pub troubles: Troubles,
     /// What is staged besides.
     pub scene: Option<Scene>,
+    /// The operation on all shards that is interrupted before all else, and how.
+    pub interruption: Option<(Kind, Fault)>,
     /// What was put in to be caught.
     pub bug: Option<Bug>,
     /// Whether somebody wants to read what happened.
@@ -131,6 +134,7 @@ impl Plan {
                 members: !rng.once_in(3),
             },
             scene: if rng.once_in(3) { Some(*rng.pick(&Scene::ALL)) } else { None },
+            interruption: None,
             bug: None,
             keeps_events: false,
         }
@@ -173,6 +177,21 @@ impl Plan {
         let chaos = Duration::from_secs(2);
         let (troubles, pause_once_in) = (Troubles::NONE, 1 << 40);
         Plan { troubles, chaos, pause_once_in, scene: None, ..Plan::draw(seed) }
+    }
+
+    /// The run of a seed in which nothing happens but that operations on all shards are interrupted.
+    pub fn interrupted(seed: u64, kind: Kind, fault: Fault) -> Plan {
+        let calm = Plan::calm(seed);
+        Plan {
+            members: 3,
+            shards: 2,
+            chaos: Duration::ZERO,
+            reads: Reads::Lease,
+            clients: 0,
+            disk: Disk { slow_once_in: 1 << 40, commit_us: 1_000_000, ..calm.disk },
+            interruption: Some((kind, fault)),
+            ..calm
+        }
     }
 
     /// The run of a seed in which nothing happens but a scene, again and again, under circumstances

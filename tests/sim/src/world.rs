@@ -21,6 +21,7 @@ use super::invariants::{Invariants, Violation, leases};
 use super::machine::Machine;
 use super::member::Member;
 use super::network::Links;
+use super::operations::StepTrap;
 use super::plan::Plan;
 use super::trace::{Event, Trace};
 
@@ -43,6 +44,8 @@ pub struct World {
     asking: AtomicU64,
     /// Machines that are to stand still when they are next about to read, and for how long.
     traps: Mutex<BTreeMap<NodeId, Trap>>,
+    /// Stops a coordinator before one of its steps.
+    pub step_trap: StepTrap,
     /// Nobody writes.
     quiet: AtomicBool,
     /// The members are being changed.
@@ -80,6 +83,7 @@ impl World {
             counts: Mutex::default(),
             asking: AtomicU64::new(0),
             traps: Mutex::default(),
+            step_trap: StepTrap::default(),
             quiet: AtomicBool::new(false),
             changing: AtomicBool::new(false),
             over: AtomicBool::new(false),

@@ -9,6 +9,7 @@ use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 use cairn_sim::bugs::Bug;
+use cairn_sim::operations::{Fault, Kind};
 use cairn_sim::plan::Plan;
 use cairn_sim::scenes::Scene;
 use cairn_sim::workloads::Workload;
@@ -129,6 +130,36 @@ fn nothing_is_lost_where_one_promise_counts() {
         println!("{scene:?}");
         run_all(seeds, 3, |seed| Plan::staged(seed, scene));
     }
+}
+
+/// Interrupts an operation before each of its steps. The usual run has one of the faults, by its seed.
+fn interrupt(kind: Kind) {
+    let plan = |seed: u64| {
+        Plan::interrupted(seed, kind, Fault::ALL[(seed.wrapping_add(kind as u64) % 3) as usize])
+    };
+    let counts = run_all(seeds, 1, plan);
+    let least = if kind == Kind::FlushDuringMigration { 0 } else { 8 };
+    assert!(counts.get("operations interrupted").copied().unwrap_or(0) >= least, "{counts:?}");
+}
+
+// Promise: shards.md#operations-on-all-shards
+#[test]
+fn an_interrupted_rollback_is_executed_once_or_not_at_all() {
+    interrupt(Kind::Rollback);
+}
+
+// Promise: shards.md#operations-on-all-shards
+#[test]
+fn an_interrupted_flush_is_executed_once_or_not_at_all() {
+    interrupt(Kind::Flush);
+    interrupt(Kind::FlushDuringMigration);
+}
+
+// Promise: shards.md#operations-on-all-shards
+#[test]
+fn an_interrupted_snapshot_is_in_all_shards_or_in_none() {
+    interrupt(Kind::Create);
+    interrupt(Kind::Drop);
 }
 
 // Promise: search.md#the-index-is-part-of-the-data
@@ -257,6 +288,8 @@ fn scene(bug: Bug) -> Option<Scene> {
     match bug {
         // Whatever goes wrong shows it.
         Bug::SyncIgnored | Bug::RepetitionUnseen | Bug::FollowerBehind | Bug::FollowerAhead => None,
+        // It has a plan of its own.
+        Bug::FenceIgnored => None,
         Bug::VoteNotSynced => Some(Scene::DoubleVote),
         Bug::LeaseLookedAtBefore => Some(Scene::LateRead),
         Bug::LeaseForgotten => Some(Scene::ForgottenLease),
@@ -271,6 +304,7 @@ fn plan(bug: Bug, seed: u64) -> Plan {
     let any = match bug {
         Bug::RepetitionUnseen => counting,
         Bug::FollowerBehind | Bug::FollowerAhead => crowded,
+        Bug::FenceIgnored => |seed| Plan::interrupted(seed, Kind::Rollback, Fault::Pause),
         _ => Plan::draw,
     };
     scene(bug).map_or_else(|| any(seed), |scene| Plan::staged(seed, scene))
@@ -294,6 +328,11 @@ fn a_follower_that_reads_behind_its_leader_is_caught() {
 #[test]
 fn a_follower_that_reads_ahead_of_its_leader_is_caught() {
     is_caught(Bug::FollowerAhead, 30, "ahead of the leader");
+}
+
+#[test]
+fn a_fencing_token_that_is_ignored_is_caught() {
+    is_caught(Bug::FenceIgnored, 3, "an operation is executed once");
 }
 
 #[test]

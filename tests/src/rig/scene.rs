@@ -161,11 +161,27 @@ impl Scene {
         let cluster = std::mem::replace(&mut scene.cluster, Cluster::of(Vec::new()));
         scene.cluster = cluster.started();
         scene.steady();
-        let addresses: Vec<_> = (0..setup.nodes).map(|at| scene.address(at)).collect();
-        scene.queues = Some(Queues::start(addresses.clone(), 1, setup.seed));
-        scene.clients = Some(Clients::start(addresses, CLIENTS.max(setup.nodes), setup.seed));
-        scene.pause_for(300..301);
+        scene.start_load(setup.seed);
         Ok(scene)
+    }
+
+    fn start_load(&mut self, seed: u64) {
+        let addresses: Vec<_> = (0..self.cluster.nodes.len()).map(|at| self.address(at)).collect();
+        let count = CLIENTS.max(addresses.len());
+        self.queues = Some(Queues::start(addresses.clone(), 1, seed));
+        self.clients = Some(Clients::start(addresses, count, seed));
+        self.pause_for(300..301);
+    }
+
+    /// Stops the clients, whose keys a rollback or a flush would change. The judge starts new ones on empty data.
+    ///
+    /// # Panics
+    /// What they have seen so far is wrong.
+    pub fn stop_load(&mut self) {
+        let Some((clients, queues)) = self.clients.take().zip(self.queues.take()) else { return };
+        queues.finish().expect("each element went to one client");
+        let history = clients.finish().expect("the clients were answered").history();
+        linearize::check(&history).unwrap_or_else(|violation| panic!("{violation}"));
     }
 
     fn dir(&self, at: usize) -> PathBuf {
@@ -407,6 +423,11 @@ impl Scene {
     pub fn judge(mut self) -> Result<Report, String> {
         self.switch.heal();
         self.steady();
+        if self.clients.is_none() {
+            insist(self.address(self.leader()), &["FLUSHALL"]);
+            let seed = self.rng.bits();
+            self.start_load(seed);
+        }
         self.pause_for(300..301);
         let waited = self.queues.take().expect("they are at work").finish()?;
         if waited.gone > 0 {

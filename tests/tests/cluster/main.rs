@@ -13,6 +13,7 @@ mod follower_reads;
 mod healing;
 mod identity;
 mod logs;
+mod operations;
 mod replica_crashes;
 mod roads;
 mod tenants;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_protocol::cluster::envelope::FEATURES;
-use cairn_tests::cluster::{Cluster, await_spread, insist, open};
+use cairn_tests::cluster::{Cluster, await_spread, insist, layout, open};
 use cairn_tests::node::binary;
 use cairn_tests::process::eventually;
 use cairn_tests::queues::Queues;
@@ -589,6 +589,100 @@ fn merges_wait_until_the_released_build_is_gone() {
     insist(cluster.node(1).address(), &["CAIRN.IN", &new, "SET", "k", "v"]);
     assert_eq!(say(&cluster, &format!("MERGE {new}")).items()[1].int(), Some(1));
     cluster.assert_equal();
+}
+
+fn sharded_of_released(scratch: &Scratch) -> Cluster {
+    let cluster = of_released(scratch);
+    insist(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "4"]);
+    await_spread(cluster.node(0).address(), 4, PATIENCE);
+    cluster
+}
+
+fn upgrade(cluster: &mut Cluster, at: usize) {
+    cluster.stop(at);
+    cluster.program_for(at, binary());
+    cluster.up(at);
+    assert!(catches_up(cluster, at), "{}", cluster.node(at).log());
+}
+
+// Promise: failures.md#builds-of-different-versions
+#[test]
+#[ignore = "tests/rigs/versions/run runs it"]
+fn snapshots_work_whichever_build_coordinates() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = sharded_of_released(&scratch);
+    let mut coordinators = std::collections::BTreeSet::new();
+    for upgraded in 0..3 {
+        upgrade(&mut cluster, upgraded);
+        for through in (0..3).chain(0..3) {
+            let address = cluster.node(through).address();
+            coordinators.insert((upgraded, cluster.leader() <= upgraded));
+            insist(address, &["MSET", "a", "1", "b", "1", "c", "1", "d", "1"]);
+            insist(address, &["CAIRN.SNAPSHOT", "CREATE", "s"]);
+            insist(address, &["FLUSHALL"]);
+            assert_eq!(insist(address, &["DBSIZE"]).int(), Some(0));
+            insist(address, &["CAIRN.SNAPSHOT", "ROLLBACK", "s"]);
+            assert_eq!(insist(address, &["EXISTS", "a", "b", "c", "d"]).int(), Some(4));
+            insist(address, &["CAIRN.SNAPSHOT", "DROP", "s"]);
+            insist(cluster.node(cluster.leader()).address(), &["FAILOVER"]);
+        }
+    }
+    println!("upgraded nodes less one, and whether this build coordinated: {coordinators:?}");
+    assert!(coordinators.iter().any(|(upgraded, is_ours)| *upgraded < 2 && *is_ours));
+    assert!(coordinators.iter().any(|(_, is_ours)| !is_ours));
+}
+
+/// The released build leaves a snapshot in some shards when one is down during its drop. A rollback past that snapshot
+/// then blocks all clients for good.
+#[test]
+#[ignore = "tests/rigs/versions/run runs it"]
+fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = sharded_of_released(&scratch);
+    let address = cluster.node(0).address();
+    insist(address, &["CAIRN.CLUSTER", "REPLICAS", "1"]);
+    let voters = || {
+        layout(address)["shards"]
+            .as_array()
+            .map(|all| all[1..].iter().map(|it| it["voters"].clone()).collect::<Vec<_>>())
+    };
+    let is_apart =
+        || voters().is_some_and(|all| all.iter().all(|it| it[0].is_string() && it[1].is_null()));
+    assert!(eventually(Duration::from_secs(120), is_apart), "{:?}", voters());
+    let voters = voters().expect("they were told");
+    let id_of = |at: usize| {
+        insist(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"])
+            .field("node")
+            .map(|it| it.text())
+    };
+    let has_later_shard = |at: &usize| {
+        let own: Vec<bool> =
+            voters.iter().map(|it| it[0].as_str() == id_of(*at).as_deref()).collect();
+        !own[0] && own.contains(&true)
+    };
+    let down = (0..3).find(has_later_shard).expect("the shards lie on several nodes");
+    let address = cluster.node((down + 1) % 3).address();
+    insist(address, &["MSET", "a", "1", "b", "1", "c", "1", "d", "1"]);
+    insist(address, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
+    insist(address, &["DEL", "a", "b", "c", "d"]);
+    insist(address, &["CAIRN.SNAPSHOT", "CREATE", "b"]);
+    cluster.stop(down);
+    let ask = |words: &[&str]| {
+        open(address, Duration::from_secs(60))
+            .and_then(|mut conn| conn.call(words))
+            .expect("answered")
+    };
+    assert!(ask(&["CAIRN.SNAPSHOT", "DROP", "b"]).is_error());
+    // It tries the shard for some seconds more.
+    std::thread::sleep(Duration::from_secs(12));
+    cluster.up(down);
+    insist(address, &["DBSIZE"]);
+    assert!(ask(&["CAIRN.SNAPSHOT", "ROLLBACK", "a"]).text().starts_with("LATERSNAPSHOTS"));
+    assert!(ask(&["GET", "a"]).is_error(), "the released build is stuck");
+    (0..3).for_each(|at| cluster.kill9(at));
+    (0..3).for_each(|at| cluster.program_for(at, binary()));
+    cluster.up_all(0..3);
+    assert_eq!(insist(address, &["EXISTS", "a", "b", "c", "d"]).int(), Some(4));
 }
 
 /// It would stop at the first entry that it is sent.

@@ -5,6 +5,7 @@ mod disks;
 mod kills;
 mod members;
 mod network;
+pub mod operations;
 mod partitions;
 mod pauses;
 mod shards;
@@ -69,6 +70,7 @@ pub fn all() -> impl Iterator<Item = &'static Fault> {
         snapshots::FAULTS,
         disks::FAULTS,
         shards::FAULTS,
+        operations::FAULTS,
     ];
     families.into_iter().flatten()
 }

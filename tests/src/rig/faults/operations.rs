@@ -1,0 +1,235 @@
+//! Operations on all shards whose coordinator is paused, cut off or killed halfway.
+//!
+//! Slow links stretch an operation, and the rounds strike later and later, so that each step is met. The simulation
+//! stops at each step exactly.
+
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use super::{Fault, USUAL, partitions};
+use crate::cluster::{await_spread, insist, open};
+use crate::process::eventually;
+use crate::resp::Reply;
+use crate::rig::scene::Scene;
+use crate::rig::switch::Link;
+
+pub(super) static FAULTS: &[Fault] = &[
+    Fault { name: "coordinator paused", round: |s, n| sweep(s, Hit::Pause, n), ..OPERATIONS },
+    Fault { name: "coordinator cut off", round: |s, n| sweep(s, Hit::Cut, n), ..OPERATIONS },
+    Fault { name: "coordinator killed", round: |s, n| sweep(s, Hit::Kill, n), ..OPERATIONS },
+    Fault {
+        name: "link cut, then killed",
+        round: |s, n| sweep(s, Hit::CutAndKill, n),
+        ..OPERATIONS
+    },
+];
+
+const OPERATIONS: Fault =
+    Fault { family: "operations", rounds: Operation::ALL.len() as u64 * PHASES, ..USUAL };
+
+/// The delay of each link during an operation. A commit takes twice as long.
+const DELAY_MS: u64 = 15;
+/// No operation takes longer than so many commits.
+pub const PHASES: u64 = 12;
+const SHARDS: usize = 4;
+const KEYS: usize = 24;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// What is interrupted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// A rollback to the snapshot `a`.
+    Rollback,
+    /// FLUSHALL
+    Flush,
+    /// Taking the snapshot `b` after `a`.
+    Create,
+    /// Dropping it.
+    Drop,
+    /// The deletion of a tenant.
+    DeleteTenant,
+}
+
+impl Operation {
+    const ALL: [Operation; 5] = [
+        Operation::Rollback,
+        Operation::Flush,
+        Operation::Create,
+        Operation::Drop,
+        Operation::DeleteTenant,
+    ];
+
+    fn words(self) -> &'static [&'static str] {
+        match self {
+            Operation::Rollback => &["CAIRN.SNAPSHOT", "ROLLBACK", "a"],
+            Operation::Flush => &["FLUSHALL"],
+            Operation::Create => &["CAIRN.SNAPSHOT", "CREATE", "b"],
+            Operation::Drop => &["CAIRN.SNAPSHOT", "DROP", "b"],
+            Operation::DeleteTenant => &["CAIRN.TENANT", "DELETE", "ada"],
+        }
+    }
+}
+
+/// What happens to its coordinator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hit {
+    /// Its process is stopped.
+    Pause,
+    /// It reaches no other node.
+    Cut,
+    /// It is killed.
+    Kill,
+    /// It loses its link to one node, so that its steps reach only some shards, and is killed a moment later.
+    CutAndKill,
+}
+
+fn sweep(scene: &mut Scene, hit: Hit, round: u64) {
+    let count = Operation::ALL.len() as u64;
+    interrupt(scene, Operation::ALL[(round % count) as usize], hit, round / count % PHASES);
+}
+
+/// Strikes the coordinator about `phase` commits into an operation.
+///
+/// # Panics
+/// The operation is half done or done twice, a key is not served, or a reply is untrue.
+pub fn interrupt(scene: &mut Scene, operation: Operation, hit: Hit, phase: u64) {
+    let what = format!("{operation:?}, {hit:?} in phase {phase}");
+    set_up(scene, operation);
+    let coordinator = scene.leader();
+    let other = scene.follower();
+    let delay = Duration::from_millis(DELAY_MS);
+    scene.switch.set_all(Link { delay, ..Link::default() });
+    let request = send(scene, coordinator, operation);
+    scene.pause_for(phase * 2 * DELAY_MS..(phase + 1) * 2 * DELAY_MS);
+    match hit {
+        Hit::Pause => scene.freeze(coordinator),
+        Hit::Cut => scene.switch.isolate(coordinator),
+        Hit::Kill => scene.cluster.kill9(coordinator),
+        Hit::CutAndKill => {
+            scene.switch.set(coordinator, other, partitions::CUT);
+            scene.pause_for(10 * DELAY_MS..11 * DELAY_MS);
+            scene.cluster.kill9(coordinator);
+        }
+    }
+    let has_successor = || {
+        let mut others = scene.up().into_iter().filter(|at| *at != coordinator);
+        others.any(|at| scene.status(at).is_some_and(|status| status.leads))
+    };
+    assert!(eventually(PATIENCE, has_successor), "{what}: nobody takes over");
+    // The successor needs a moment to find what was begun.
+    scene.pause_for(1500..1501);
+    let is_idle = || scene.layout(other).is_some_and(|layout| layout["operation"].is_null());
+    assert!(eventually(PATIENCE, is_idle), "{what}: it stays unfinished");
+    let was_done = is_done(scene, other, operation, "before", &what);
+    write_all(scene, other, "after");
+    if operation == Operation::DeleteTenant && was_done {
+        create_tenant(scene, other);
+    }
+    scene.switch.heal();
+    match hit {
+        Hit::Pause => scene.signal(coordinator, "CONT"),
+        Hit::Cut => {}
+        Hit::Kill | Hit::CutAndKill => scene.cluster.up(coordinator),
+    }
+    let reply = request.join().expect("the client does not panic");
+    scene.steady();
+    scene.pause_for(500..501);
+    // A request that was aborted, or not yet begun, is run when its node is back.
+    let is_done_now = is_done(scene, other, operation, "after", &what);
+    let can_repeat = !matches!(operation, Operation::Create | Operation::Drop);
+    assert!(!(can_repeat && was_done && is_done_now), "{what}: it has undone later writes");
+    let is_acknowledged = reply.as_ref().is_some_and(|reply| !reply.is_error());
+    assert!(!is_acknowledged || was_done || is_done_now, "{what}: {reply:?}, and it is not done");
+    // Nothing may be left that keeps the next operation from working.
+    if has_later_snapshot(scene, other) {
+        insist(scene.address(other), &["CAIRN.SNAPSHOT", "DROP", "b"]);
+    }
+    insist(scene.address(other), &["CAIRN.SNAPSHOT", "ROLLBACK", "a"]);
+    assert_eq!(read_all(scene, other), vec![None; KEYS], "{what}");
+    insist(scene.address(other), &["CAIRN.SNAPSHOT", "DROP", "a"]);
+}
+
+/// Leaves an empty snapshot `a`, all keys with the value `before`, and what the operation removes.
+fn set_up(scene: &mut Scene, operation: Operation) {
+    scene.stop_load();
+    let at = scene.leader();
+    if scene.layout(at).is_some_and(|layout| layout["revision"] == 0) {
+        scene.order(&["SHARDS", &SHARDS.to_string()]);
+        await_spread(scene.address(at), SHARDS, PATIENCE);
+    }
+    scene.steady();
+    insist(scene.address(at), &["FLUSHALL"]);
+    insist(scene.address(at), &["CAIRN.SNAPSHOT", "CREATE", "a"]);
+    write_all(scene, at, "before");
+    match operation {
+        Operation::Drop => drop(insist(scene.address(at), &["CAIRN.SNAPSHOT", "CREATE", "b"])),
+        Operation::DeleteTenant => {
+            insist(scene.address(at), &["CAIRN.TENANT", "DELETE", "ada"]);
+            create_tenant(scene, at);
+        }
+        _ => {}
+    }
+}
+
+fn create_tenant(scene: &Scene, at: usize) {
+    insist(scene.address(at), &["CAIRN.TENANT", "CREATE", "ada"]);
+    insist(scene.address(at), &["CAIRN.IN", "@ada", "SET", "own", "data"]);
+}
+
+/// Sends the operation; its reply, if one comes.
+fn send(scene: &Scene, at: usize, operation: Operation) -> JoinHandle<Option<Reply>> {
+    let mut conn = open(scene.address(at), PATIENCE).expect("the node listens");
+    conn.queue(operation.words());
+    conn.flush().expect("the request is sent");
+    std::thread::spawn(move || conn.receive().ok())
+}
+
+/// Whether the operation has taken effect since all keys were given `value`. It must have in all shards or in none.
+fn is_done(scene: &Scene, at: usize, operation: Operation, value: &str, what: &str) -> bool {
+    let values = read_all(scene, at);
+    let is_kept = values.iter().all(|it| it.as_deref() == Some(value));
+    let is_gone = values.iter().all(Option::is_none);
+    let changes_keys = matches!(operation, Operation::Rollback | Operation::Flush);
+    assert!(
+        is_kept || is_gone && changes_keys,
+        "{what}: all keys had {value}, and have {values:?}"
+    );
+    match operation {
+        Operation::Rollback | Operation::Flush => is_gone,
+        Operation::Create => has_later_snapshot(scene, at),
+        Operation::Drop => !has_later_snapshot(scene, at),
+        Operation::DeleteTenant => is_tenant_gone(scene, at, what),
+    }
+}
+
+fn has_later_snapshot(scene: &Scene, at: usize) -> bool {
+    insist(scene.address(at), &["CAIRN.SNAPSHOT", "LIST"]).items().len() == 2
+}
+
+/// Waits until the tenant is whole, or gone with its user.
+fn is_tenant_gone(scene: &Scene, at: usize, what: &str) -> bool {
+    let (mut is_gone, mut told) = (false, None);
+    let is_decided = || {
+        let info = told.insert(scene.call(at, &["CAIRN.TENANT", "INFO", "ada"]).expect("answered"));
+        let field = |name| info.field(name).map(Reply::text);
+        is_gone = insist(scene.address(at), &["ACL", "GETUSER", "ada"]).is_null();
+        is_gone
+            || field("state").as_deref() == Some("active") && field("keys").as_deref() == Some("1")
+    };
+    let is_decided = eventually(Duration::from_secs(20), is_decided);
+    assert!(is_decided, "{what}: the tenant is half deleted: {told:?}");
+    is_gone
+}
+
+fn write_all(scene: &Scene, at: usize, value: &str) {
+    let keys: Vec<String> = (0..KEYS).map(|n| format!("key:{n}")).collect();
+    let pairs = keys.iter().flat_map(|key| [key.as_str(), value]);
+    insist(scene.address(at), &["MSET"].into_iter().chain(pairs).collect::<Vec<_>>());
+}
+
+fn read_all(scene: &Scene, at: usize) -> Vec<Option<String>> {
+    let keys: Vec<String> = (0..KEYS).map(|n| format!("key:{n}")).collect();
+    let words: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    let values = insist(scene.address(at), &words);
+    values.items().iter().map(|value| (!value.is_null()).then(|| value.text())).collect()
+}

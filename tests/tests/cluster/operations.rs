@@ -1,0 +1,208 @@
+//! Operations on all shards, with a coordinator that fails, a node whose map is old, or a shard that is down.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use cairn_needs::needs;
+use cairn_tests::cluster::{Cluster, await_spread, insist, layout, open};
+use cairn_tests::process::{self, eventually};
+use cairn_tests::resp::{Conn, Reply};
+use cairn_tests::rig::faults::operations::{Hit, Operation, interrupt};
+use cairn_tests::rig::scene::{Scene, Setup};
+use cairn_tests::rig::spread::key_of_each;
+use cairn_tests::rng::seeds;
+use cairn_tests::scratch::{Medium, Scratch};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const KEYS: usize = 400;
+
+/// A slice of the fault bench's `operations`.
+fn interrupt_all(rounds: &[(Operation, Hit, u64)]) {
+    let seed = seeds(1)[0];
+    println!("CAIRN_SEED={seed}");
+    let setup = Setup { seed, nodes: 3, spare: 0, medium: Medium::Memory, disk_mib: None };
+    let mut scene = Scene::start(&setup, |_, options| options).expect("a cluster");
+    for (operation, hit, phase) in rounds {
+        interrupt(&mut scene, *operation, *hit, *phase);
+    }
+    scene.judge().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+}
+
+// Promise: shards.md#operations-on-all-shards
+#[needs(namespaces)]
+#[test]
+fn a_former_coordinator_does_not_roll_back_or_flush_again() {
+    use Operation::{Flush, Rollback};
+    interrupt_all(&[
+        (Rollback, Hit::Pause, 3),
+        (Rollback, Hit::Cut, 5),
+        (Flush, Hit::Pause, 0),
+        (Flush, Hit::Pause, 6),
+    ]);
+}
+
+// Promise: shards.md#operations-on-all-shards
+#[needs(namespaces)]
+#[test]
+fn a_snapshot_whose_coordinator_dies_leaves_no_parts() {
+    interrupt_all(&[
+        (Operation::Drop, Hit::CutAndKill, 0),
+        (Operation::Drop, Hit::CutAndKill, 3),
+        (Operation::Create, Hit::Kill, 5),
+    ]);
+}
+
+// Promise: tenants.md#deleting-a-tenant
+#[needs(namespaces)]
+#[test]
+fn the_deletion_of_a_tenant_is_completed_and_spares_its_successor() {
+    use Operation::DeleteTenant;
+    interrupt_all(&[
+        (DeleteTenant, Hit::Kill, 1),
+        (DeleteTenant, Hit::Pause, 2),
+        (DeleteTenant, Hit::Pause, 3),
+    ]);
+}
+
+fn fill(conn: &mut Conn) {
+    let sets: Vec<_> =
+        (0..KEYS).map(|n| vec!["SET".to_owned(), format!("key:{n}"), "v".to_owned()]).collect();
+    assert!(conn.call_all(&sets).expect("answered").iter().all(|reply| reply.text() == "OK"));
+}
+
+/// Has a follower sleep while the cluster grows to `shards`. It finds these requests waiting, each on a connection of
+/// its own; returns their replies.
+fn ask_after_a_pause(cluster: &Cluster, shards: usize, requests: &[&[&str]]) -> Vec<String> {
+    let leader = cluster.node(cluster.leader()).address();
+    let sleeper = cluster.node((cluster.leader() + 1) % 3);
+    let mut conns: Vec<Conn> =
+        requests.iter().map(|_| open(sleeper.address(), PATIENCE).expect("it listens")).collect();
+    conns
+        .iter_mut()
+        .for_each(|conn| assert_eq!(conn.call(&["PING"]).expect("answered").text(), "PONG"));
+    process::pause(sleeper.pid());
+    insist(leader, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
+    await_spread(leader, shards, PATIENCE);
+    for (conn, request) in conns.iter_mut().zip(requests) {
+        conn.queue(request);
+        conn.flush().expect("sent");
+    }
+    process::signal(sleeper.pid(), "CONT");
+    conns.iter_mut().map(|conn| conn.receive().expect("answered").text()).collect()
+}
+
+// Promise: shards.md#operations-on-all-shards
+#[test]
+fn a_node_that_missed_new_shards_flushes_all_of_them() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start(scratch.path());
+    for (shards, command) in [(2, "FLUSHDB"), (4, "FLUSHDB"), (6, "FLUSHALL")] {
+        let leader = cluster.node(cluster.leader()).address();
+        insist(leader, &["SET", "key:0", "v"]);
+        fill(&mut open(leader, PATIENCE).expect("it listens"));
+        assert_eq!(ask_after_a_pause(&cluster, shards, &[&[command]]), ["OK"], "{shards} shards");
+        assert_eq!(insist(leader, &["DBSIZE"]).int(), Some(0), "{shards} shards");
+    }
+}
+
+#[test]
+fn a_node_that_missed_new_shards_counts_all_keys_and_loads_functions_everywhere() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start(scratch.path());
+    let address = cluster.node(cluster.leader()).address();
+    insist(address, &["SET", "key:0", "v"]);
+    fill(&mut open(address, PATIENCE).expect("it listens"));
+    for shards in [2, 4] {
+        let library =
+            format!("#!lua name=lib\nredis.register_function('f', function() return {shards} end)");
+        let requests = [&["DBSIZE"][..], &["FUNCTION", "LOAD", "REPLACE", &library]];
+        assert_eq!(
+            ask_after_a_pause(&cluster, shards, &requests),
+            [KEYS.to_string(), "lib".to_owned()]
+        );
+        for key in key_of_each(&layout(address)) {
+            assert_eq!(insist(address, &["FCALL", "f", "1", &key]).int(), Some(shards as i64));
+        }
+    }
+}
+
+// Promise: shards.md#operations-on-all-shards
+#[test]
+fn a_shard_that_is_down_makes_a_flush_fail_whole_and_a_drop_wait() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::spread(scratch.path(), 3, 3, "1");
+    let (up, down) = (cluster.leader(), (cluster.leader() + 1) % 3);
+    let address = cluster.node(up).address();
+    let is_everywhere = || {
+        layout(address)["nodes"]
+            .as_array()
+            .is_some_and(|all| all.iter().all(|it| it["replicas"] == 2))
+    };
+    assert!(eventually(PATIENCE, is_everywhere), "{:#}", layout(address));
+    let mut conn = open(address, PATIENCE).expect("it listens");
+    fill(&mut conn);
+    insist(address, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
+    cluster.kill9(down);
+    let refusal = conn.call(&["FLUSHALL"]).expect("answered").text();
+    assert!(refusal.starts_with("CLUSTERDOWN"), "{refusal}");
+    let pending = conn.call(&["CAIRN.SNAPSHOT", "DROP", "a"]).expect("answered").text();
+    assert!(pending.starts_with("ERR CAIRN.SNAPSHOT DROP is committed"), "{pending}");
+    assert_eq!(layout(address)["operation"], "CAIRN.SNAPSHOT DROP");
+    cluster.up(down);
+    assert!(eventually(PATIENCE, || layout(address)["operation"].is_null()));
+    assert_eq!(insist(address, &["DBSIZE"]).int(), Some(KEYS as i64));
+    // Any shard that still had the snapshot would refuse the name.
+    insist(address, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
+}
+
+/// Each key is written after the one before it, so the keys that outlive a flush must be the last ones.
+// Promise: shards.md#operations-on-all-shards
+#[test]
+fn a_flush_is_atomic_over_shards_also_while_keys_migrate() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start(scratch.path());
+    let (writes_at, address) = (cluster.node(0).address(), cluster.node(1).address());
+    insist(address, &["SET", "ready", "1"]);
+    let mut while_moving = 0;
+    for shards in [2, 3, 5, 8] {
+        insist(address, &["FLUSHALL"]);
+        fill(&mut open(address, PATIENCE).expect("it listens"));
+        let is_over = AtomicBool::new(false);
+        let written = std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                let (mut conn, mut count) = (open(writes_at, PATIENCE).expect("it listens"), 0);
+                while !is_over.load(Ordering::Relaxed) {
+                    let reply = conn.call(&["SET", &count.to_string(), "v"]).expect("answered");
+                    count += u64::from(!reply.is_error());
+                }
+                count
+            });
+            let stop = StopOnDrop(&is_over);
+            insist(address, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
+            let is_moving = || layout(address)["is_moving"] == true;
+            while_moving += u32::from(eventually(Duration::from_secs(10), is_moving));
+            insist(address, &["FLUSHDB"]);
+            await_spread(address, shards, PATIENCE);
+            drop(stop);
+            writer.join().expect("the writer does not panic")
+        });
+        let keys = insist(address, &["KEYS", "*"]);
+        let number = |key: &Reply| key.text().parse().unwrap_or_else(|_| panic!("{key:?} is back"));
+        let mut left: Vec<u64> = keys.items().iter().map(number).collect();
+        left.sort_unstable();
+        assert!(
+            left.iter().copied().eq(written - left.len() as u64..written),
+            "of {written}: {left:?}"
+        );
+    }
+    assert!(while_moving > 0, "late: no flush met a migration");
+}
+
+/// Ends the writer even if the test fails.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
