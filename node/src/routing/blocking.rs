@@ -18,7 +18,7 @@ use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Proto;
 
-use super::line::{Again, why_failed};
+use super::line::{Again, LEADER_BUSY, why_failed};
 use super::remote::RemoteShard;
 use super::remote_waits::{Begun, Heard};
 use super::router::{Lost, Router, TAKEN_OUT};
@@ -73,6 +73,8 @@ enum Tried {
     Dismissed,
     /// It could not be asked, or would not have it.
     NotTaken,
+    /// The leader had no room for the request.
+    Busy,
 }
 
 impl RemoteShard {
@@ -130,7 +132,10 @@ impl RemoteShard {
                                 nodes cannot be reached";
                     return Ok(Waited::Refused(text.to_owned()));
                 }
-                Tried::NotTaken => {
+                Tried::Busy if patience.is_over(line.now()) => {
+                    return Ok(Waited::Refused(LEADER_BUSY.to_owned()));
+                }
+                Tried::NotTaken | Tried::Busy => {
                     line.rest(pause).await;
                     pause = PAUSE_MAX.min(pause * 2);
                 }
@@ -214,7 +219,7 @@ impl RemoteShard {
             }
             Err(error) => match why_failed(&error, false) {
                 Again::Never(why) => return Ok(Tried::Over(Waited::Refused(why))),
-                Again::Full => return Ok(Tried::NotTaken),
+                Again::Full => return Ok(Tried::Busy),
                 Again::Soon => {
                     self.pass_over(leader, None);
                     return Ok(Tried::NotTaken);

@@ -31,6 +31,10 @@ const KEEP_ON: Duration = Duration::from_secs(8);
 /// Of a long answer so much is fetched before any of it is sent to the client.
 const WHOLE_BYTES: usize = 64 << 20;
 
+/// The refusal for a batch that its leader had no room for in time.
+pub(super) const LEADER_BUSY: &str =
+    "TRYAGAIN the node that leads this shard has too much to do: send the command again";
+
 /// Why an attempt ended without replies.
 pub(super) enum Again {
     /// It was not executed, and another try would end like this one.

@@ -15,7 +15,7 @@ use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
 use parking_lot::RwLock;
 
-use super::line::{Again, Line, why_failed};
+use super::line::{Again, LEADER_BUSY, Line, why_failed};
 use super::remote_waits::RemoteWaits;
 use super::repeat::To;
 use super::router::{ForwardLimit, Lost, Router};
@@ -161,7 +161,11 @@ impl RemoteShard {
                     submission.batch().fail(&why);
                     return Ok(());
                 }
-                Again::Soon | Again::Full if patience.is_over(line.now()) => {
+                Again::Full if patience.is_over(line.now()) => {
+                    submission.batch().fail(LEADER_BUSY);
+                    return Ok(());
+                }
+                Again::Soon if patience.is_over(line.now()) => {
                     submission.batch().fail(&format!(
                         "CLUSTERDOWN nobody leads shard {}: a majority of its nodes cannot be reached",
                         self.shard
@@ -250,7 +254,8 @@ impl RemoteShard {
                 Err(error) => match why_failed(&error, false) {
                     // One that is late would begin the watch anew, behind a change.
                     Again::Never(_) | Again::Unknown => return false,
-                    Again::Soon | Again::Full => self.pass_over(leader, None),
+                    Again::Soon => self.pass_over(leader, None),
+                    Again::Full => {}
                 },
             }
             line.rest(PAUSE).await;

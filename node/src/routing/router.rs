@@ -17,7 +17,7 @@ use cairn_protocol::resp::Argv;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::line::{Again, Line, why_failed};
+use super::line::{Again, LEADER_BUSY, Line, why_failed};
 use super::remote::RemoteShard;
 use super::remote_watch::RemoteWatches;
 use super::repeat::To;
@@ -194,10 +194,7 @@ impl Router {
                 }
                 Err(again) if patience.is_over(self.now()) || self.is_long_unled() => {
                     submission.batch().fail(match again {
-                        Again::Full => {
-                            "TRYAGAIN the node that leads this shard has too much to do: send the \
-                             command again"
-                        }
+                        Again::Full => LEADER_BUSY,
                         _ => {
                             "CLUSTERDOWN no leader is known for this shard: a majority of its nodes \
                              cannot be reached"

@@ -30,6 +30,7 @@ use cairn_store::{Db, log};
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
+use super::remote::RemoteShard;
 use super::router::Router;
 use crate::ops::config::{Durability, Reads};
 use crate::ops::metrics::Metrics as Counts;
@@ -65,6 +66,8 @@ struct Manners {
     gone: BTreeSet<NodeId>,
     /// They have no room for entries, nor for a pool.
     full: BTreeSet<NodeId>,
+    /// They have too many requests to take a forwarded one.
+    busy: BTreeSet<NodeId>,
     /// Who was told to lead.
     told_to_lead: Vec<NodeId>,
     /// What each of them has said that it knows.
@@ -89,6 +92,9 @@ impl Manners {
             }
             Request::Append(append) if append.entries.is_empty() || !self.full.contains(&to) => {
                 Ok(Reply::Append(AppendReply::Success))
+            }
+            Request::Forward(_) if self.busy.contains(&to) => {
+                Err(CallError::Refused { to, refused: refused(RefusedCode::Busy, "too many") })
             }
             Request::TransferLeader(asked) => {
                 self.told_to_lead.push(asked.to);
@@ -813,6 +819,28 @@ fn reads_of_a_leader_that_cannot_agree_end() {
     assert!(took < Duration::from_secs(12), "{took:?}");
     scene.manners().full.clear();
     assert_eq!(scene.value("k"), b"$-1\r\n");
+}
+
+#[test]
+fn a_node_without_a_replica_tells_a_busy_leader_from_none() {
+    let scene = Scene::new();
+    let remote = RemoteShard::new(ShardId(3), Arc::clone(&scene.replica));
+    remote.place(&OTHERS, None);
+    let write = || {
+        let (mut submission, argv) = (Submission::new(), [&b"SET"[..], b"k", b"v"]);
+        submission.batch().push_write(CommandId::Set.spec(), 0, Argv::from(&argv), false);
+        let run = remote.run(&mut submission, 1, &scene.stats);
+        scene.wait(LATER, run).expect("it ends").expect("it is not lost");
+        let mut reply = Vec::new();
+        submission.batch().take_replies(&mut reply);
+        String::from_utf8(reply).expect("text")
+    };
+    scene.manners().busy.extend(OTHERS);
+    let reply = write();
+    assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
+    scene.manners().gone.extend(OTHERS);
+    let reply = write();
+    assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
 }
 
 /// What it could not agree on would leave its client in the dark. Who comes when there has been no

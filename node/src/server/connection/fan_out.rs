@@ -4,6 +4,7 @@ use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::{Argv, Writer};
 
+use super::spread::for_client;
 use super::tally::{note_call, note_failure};
 use super::{Connection, Gone};
 use crate::ops::clock;
@@ -45,7 +46,7 @@ impl Connection {
             Some(outcome) => outcome,
             None => self.asker().execute(spec, argv, target).await.map_err(|_| Gone)?,
         };
-        let reply = self.written(|w| outcome.write(w));
+        let reply = for_client(self.written(|w| outcome.write(w)));
         note_failure(&self.thread, spec, &reply);
         if !self.session.is_silent() {
             scratch.out.extend_from_slice(&reply);

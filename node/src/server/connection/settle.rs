@@ -10,6 +10,7 @@ use cairn_protocol::command::{AnsweredBy, Spec};
 use tokio::time::timeout_at;
 
 use super::long::Deferred;
+use super::spread::on_the_move;
 use super::tally::{note_call, take_replies};
 use super::{Connection, Gone, Requests};
 use crate::ops::clock;
@@ -120,11 +121,13 @@ impl Connection {
             if way.is_lost() {
                 return Err(Gone);
             }
-            let is_elsewhere = way.batch().is_elsewhere();
-            if !is_elsewhere || !self.goes_elsewhere(spec, argv, start).await {
+            if !way.batch().is_elsewhere() {
                 break proposed;
             }
             scratch.submission.batch().take_replies(&mut Vec::new());
+            if !self.goes_elsewhere(spec, argv, start).await {
+                break Err(on_the_move());
+            }
         };
         match proposed {
             Ok(()) => {
@@ -160,9 +163,11 @@ impl Connection {
             if way.is_lost() {
                 return Err(Gone);
             }
-            let is_elsewhere = deleted.as_ref().is_err_and(WireError::is_elsewhere);
-            if !is_elsewhere || !self.goes_elsewhere(spec, argv, start).await {
+            if !deleted.as_ref().is_err_and(WireError::is_elsewhere) {
                 break deleted;
+            }
+            if !self.goes_elsewhere(spec, argv, start).await {
+                break Err(on_the_move());
             }
         };
         match deleted {

@@ -5,11 +5,11 @@
 //! When the next request is another's, the batch is put aside into a *lane*; once the replies are wanted the
 //! lanes of all shards are executed together.
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::ids::ShardId;
-use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::slot_map::Unit;
+use cairn_protocol::{Cause, WireError};
 use futures_util::future::join_all;
 
 use super::tally::take_replies;
@@ -27,6 +27,15 @@ pub(super) fn on_the_move() -> WireError {
     WireError::Static(
         "TRYAGAIN these keys are on their way from one shard to another: send the command again",
     )
+}
+
+/// Puts that in the place of a shard's refusal for keys that it lacks, whose code is only for other nodes.
+pub(super) fn for_client(mut reply: Vec<u8>) -> Vec<u8> {
+    if Cause::of_reply(&reply) == Some(Cause::Elsewhere) {
+        reply.clear();
+        Writer::new(&mut reply, Proto::Resp2).error(&on_the_move());
+    }
+    reply
 }
 
 /// Where a request is to be executed, seen from the connection's current shard.

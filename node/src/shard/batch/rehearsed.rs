@@ -499,7 +499,11 @@ impl Batch {
         reply: &mut Vec<u8>,
     ) -> Result<(), Fatal> {
         let (spec, db, argv, proto) = (op.command.spec(), Db(op.db), op.argv(), self.proto);
-        if with.stage.lacks((spec, db, argv)) {
+        // Outside database 0 a script need not declare its keys: they all lie with its database.
+        let words = [&b"get"[..], b""];
+        let any_key = (CommandId::Get.spec(), db, Argv::from(&words));
+        let runs_in_family = db != Db(0) && !spec.keys.is_empty();
+        if with.stage.lacks((spec, db, argv)) || runs_in_family && with.stage.lacks(any_key) {
             Writer::new(reply, proto).error(&WireError::Elsewhere);
             rehearsal.note_elsewhere();
             return Ok(());
