@@ -306,7 +306,7 @@ pub(super) fn maint_notifications(
 ) -> Result<(), WireError> {
     let is_on = on_off(&argv[2])?;
     let wanted = match argv.len() {
-        3 => EndpointType::None,
+        3 => EndpointType::Internal,
         5 if argv[3].eq_ignore_ascii_case(b"moving-endpoint-type") => endpoint_type(&argv[4])?,
         _ => return Err(WireError::Syntax),
     };

@@ -1,5 +1,5 @@
 //! `MOVING number seconds endpoint`: a node that stops sends clients to another one, if they have asked for that with
-//! CLIENT MAINT_NOTIFICATIONS.
+//! CLIENT MAINT_NOTIFICATIONS and their library is known to follow it safely.
 //!
 //! A client uses the endpoint for so many seconds, and its own address after that. Without an endpoint it connects to
 //! its own address again when half of the time is over. Source: redis-py's `maint_notifications.py`.
@@ -26,6 +26,10 @@ const IDLE_MS: u64 = 1500;
 /// Between two looks at who is left.
 const LOOK: Duration = Duration::from_millis(10);
 
+/// The libraries that `tests/rigs/sentinel` takes through planned stops. Others ask for notices by default too, and
+/// come to harm: node-redis 6 reconnects without its database and its subscriptions.
+const TESTED_LIBRARIES: [&str; 1] = ["redis-py"];
+
 /// A host and a port for clients.
 type Endpoint = (String, u16);
 
@@ -36,6 +40,8 @@ pub struct Departure {
     number: u64,
     own: Endpoint,
     leader: Endpoint,
+    /// Hosts whose clients get no notice.
+    spared: BTreeSet<IpAddr>,
     told: Mutex<BTreeSet<u64>>,
 }
 
@@ -43,29 +49,59 @@ impl Departure {
     /// Sends the notice to a client that has asked for it, once. The client must be about to read: redis-py 8.1 takes
     /// a closed connection with unread bytes for an open one, and fails its next command.
     pub fn tell(&self, shared: &Shared, client: &Client) {
-        let Some(wanted) = client.moving_endpoint() else { return };
+        let Some(notice) = self.notice(shared, client) else { return };
         if !self.told.lock().insert(client.id) {
             return;
         }
-        let settings = shared.config.get();
-        let is_named = client.local.port() == shared.identity.port
-            && can_follow(client, wanted, &settings, (&self.own, &self.leader));
-        let encode = |w: &mut Writer<'_>| moving(self.number, is_named.then_some(&self.leader), w);
-        client.tell(&mut Message::new(&encode), &settings.output_limits);
+        let endpoint = (notice == Notice::ToLeader).then_some(&self.leader);
+        let encode = |w: &mut Writer<'_>| moving(self.number, endpoint, w);
+        client.tell(&mut Message::new(&encode), &shared.config.get().output_limits);
     }
+
+    /// The notice for a client. One that wants an address and could not use the leader's gets none: it may not expect
+    /// a null.
+    fn notice(&self, shared: &Shared, client: &Client) -> Option<Notice> {
+        let wanted = wanted_endpoint(client)?;
+        if self.spared.contains(&client.address.ip()) {
+            return None;
+        }
+        if wanted == EndpointType::None {
+            return Some(Notice::Reconnect);
+        }
+        let is_reachable = client.local.port() == shared.identity.port
+            && can_follow(client, wanted, &shared.config.get(), (&self.own, &self.leader));
+        is_reachable.then_some(Notice::ToLeader)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Notice {
+    /// With the leader's address.
+    ToLeader,
+    /// Without an address.
+    Reconnect,
+}
+
+/// The kind of address that a client of a tested library has asked for.
+fn wanted_endpoint(client: &Client) -> Option<EndpointType> {
+    // A framework adds its own name in parentheses.
+    let is_tested = |name: &str| TESTED_LIBRARIES.contains(&name.split('(').next().unwrap_or(name));
+    client.moving_endpoint().filter(|_| is_tested(&client.names().lib_name))
 }
 
 /// Has clients told before their next reply, and waits until the busy ones have gone; false if there were none.
 pub async fn send_clients_away(shared: &Shared) -> bool {
     let Some((own, leader)) = own_and_leader(shared) else { return false };
-    spare_subscribers_of_redis_py(shared);
-    let departure = Departure { number: clock::wall_ms(), own, leader, told: Mutex::default() };
+    let (number, spared) = (clock::wall_ms(), hosts_of_subscribers(shared));
+    let departure = Departure { number, own, leader, spared, told: Mutex::default() };
     let (start, departure) = (clock::now(), shared.departure.get_or_init(|| departure));
     let mut has_waited = false;
     while start.elapsed() < GRACE {
         let mut is_awaited = false;
-        for client in shared.clients.all().iter().filter(|it| it.moving_endpoint().is_some()) {
-            let is_reading = client.is_blocked() || client.class() == Class::PubSub;
+        for client in
+            shared.clients.all().iter().filter(|it| departure.notice(shared, it).is_some())
+        {
+            let is_reading = client.is_blocked();
             if is_reading {
                 departure.tell(shared, client);
             }
@@ -82,15 +118,10 @@ pub async fn send_clients_away(shared: &Shared) -> bool {
 
 /// A notice on any connection makes redis-py connect its whole pool anew, and a worker of Celery then waits for ever on
 /// the connection that had subscribed. The node cannot tell pools apart, so it goes by the client's host.
-fn spare_subscribers_of_redis_py(shared: &Shared) {
+fn hosts_of_subscribers(shared: &Shared) -> BTreeSet<IpAddr> {
     let mut clients = shared.clients.all();
-    clients
-        .retain(|it| it.moving_endpoint().is_some() && it.names().lib_name.starts_with("redis-py"));
-    let subscribers = clients.iter().filter(|client| client.class() == Class::PubSub);
-    let hosts: BTreeSet<IpAddr> = subscribers.map(|client| client.address.ip()).collect();
-    for client in clients.iter().filter(|client| hosts.contains(&client.address.ip())) {
-        client.set_moving_endpoint(None);
-    }
+    clients.retain(|client| client.class() == Class::PubSub && wanted_endpoint(client).is_some());
+    clients.iter().map(|client| client.address.ip()).collect()
 }
 
 /// This node's endpoint and the leader's; None where no other node leads.

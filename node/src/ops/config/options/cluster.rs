@@ -182,8 +182,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "auto|none",
         default: "auto",
         help: "Where a node that stops sends clients that asked for CLIENT MAINT_NOTIFICATIONS. auto: to the \
-               leader. none: to the address that they were given, for clients that reach the nodes only \
-               through a load balancer",
+               leader. none: to no other node, for clients that reach the nodes only through a load \
+               balancer",
         change: Change::Live,
         several: false,
         set: |s, text| {
