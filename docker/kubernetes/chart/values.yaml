@@ -87,6 +87,9 @@ spread:
   machines: preferred
 # Evictions take one node at a time. A release of one node has no budget.
 disruptionBudget: true
+rollout:
+  # An upgrade waits while a pod is down or a replica is being rebuilt. true restarts pods regardless.
+  force: false
 
 # Requests and limits for memory follow from `memory`, unless they are given here.
 resources:

@@ -1,6 +1,7 @@
 # shellcheck shell=sh
 # The chart's hook. It does what no restart does, since the cluster keeps these facts itself.
-#   pre    takes the nodes out whose pods are about to go: else they would count in the majority for good
+#   pre    takes the nodes out whose pods are about to go: else they would count in the majority for good.
+#          Then it waits for nodes that are down, unless FORCE is true: the StatefulSet would not
 #   post   sets the shards, their replicas and the memory limit
 # Each round looks at the cluster anew, so a hook that was interrupted may run again.
 # Further arguments are redis-cli's.
@@ -34,7 +35,7 @@ leaving() {
     done
 }
 
-# The steps return 0 when they are done, 1 after an error, and 2 while data move.
+# The steps return 0 when they are done, 1 after an error, and 2 while they wait.
 take_out() {
     nodes=$(leaving)
     if [ -n "$nodes" ] && [ "$shards" -gt 0 ]; then
@@ -47,6 +48,24 @@ take_out() {
         [ "$left" = 0 ] || { echo "$left shards have no leader, or a replica on a node that leaves"; return 2; }
     fi
     for node in $nodes; do order cairn.raft remove "$node" || return 1; done
+}
+
+# The StatefulSet replaces its last pod first, and waits for each new one. So only that pod may be down now, and the
+# upgrade may be its remedy.
+await_nodes() {
+    [ "${FORCE:-}" != true ] || return 0
+    nodes=$(echo "$status" | grep '"address"')
+    last=$(echo "$nodes" | sed -n "s/.*\"address\":\"$NAME-\([0-9]*\)\.$NAME-peers.*/\1/p" | sort -n | tail -n 1)
+    down=$(echo "$nodes" | grep -v "\"address\":\"$NAME-$last\." | grep -E '"(answers|is_healthy)":false' |
+        sed 's/.*"address":"\([^.:"]*\).*/\1/' | xargs)
+    if [ -n "$down" ]; then
+        echo "Waiting for $down: down, or not up to date. To go on regardless, upgrade with rollout.force=true."
+    elif echo "$status" | grep -q '"is_rebuilding":true'; then
+        echo "Waiting for replicas that are being rebuilt. To go on regardless, upgrade with rollout.force=true."
+    else
+        return 0
+    fi
+    return 2
 }
 
 configure() {
@@ -65,7 +84,7 @@ configure() {
 errors=0
 while [ $errors -lt 60 ]; do
     if look; then
-        take_out && { [ "$phase" = pre ] || configure; }
+        take_out && if [ "$phase" = pre ]; then await_nodes; else configure; fi
     elif [ "$phase" = pre ] && ! getent hosts "$NAME-$NODES.$NAME-peers" >/dev/null; then
         echo "The cluster does not answer, and no pod is to go. The upgrade goes on: it may be the remedy."
     else

@@ -33,6 +33,7 @@ spec:
             - { name: SHARDS, value: {{ quote .Values.shards }} }
             - { name: REPLICAS_PER_SHARD, value: {{ min .Values.replicas .Values.replicasPerShard | quote }} }
             - { name: MEMORY, value: {{ .Values.memory }} }
+            - { name: FORCE, value: {{ (.Values.rollout).force | default false | quote }} }
             {{- with include "cairn.clientEnv" . }}
             - {{ . }}
             {{- end }}
