@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tokio::net::UnixListener;
 use tokio::task::spawn_local;
 
@@ -28,6 +28,7 @@ use crate::ops::output::Output;
 use crate::ops::signals::{self, Signals};
 use crate::ops::{clock, telemetry};
 use crate::routing::Shards;
+use crate::server::clients::switchover;
 use crate::server::messages::departure::send_clients_away;
 use crate::server::messages::messenger::Messenger;
 use crate::server::net::port_thread::{PortThread, register};
@@ -209,6 +210,7 @@ impl Node {
             () = self.learn_users() => Why::Command,
             () = crate::server::tasks::held_names::keep(&self.shared, &self.stats) => Why::Command,
         };
+        self.shared.keeper.note_stopping();
         self.hand_over().await;
         attending.shutdown().await;
         why
@@ -221,9 +223,10 @@ impl Node {
             router.replica().end_script();
         }
         let here = self.shared.shards.here();
-        let handed = join_all(here.iter().map(|router| router.replica().hand_over(None))).await;
+        let others = join_all(here.iter().skip(1).map(|router| router.replica().hand_over(None)));
+        let (first, others) = join(switchover::hand_over(&self.shared, None, None), others).await;
         let (start, keeper) = (clock::now(), &self.shared.keeper);
-        while handed.contains(&true)
+        while (first || others.contains(&true))
             && keeper.first_leader().is_none()
             && start.elapsed() < SUCCESSOR
         {

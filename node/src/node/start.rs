@@ -112,6 +112,7 @@ impl Node {
         let _ = late.set(Arc::downgrade(&shared));
         shard_service::adopt(&shared, shared.first_replica());
         know_users(&shared, users_of_file)?;
+        keeper.watch_artifacts(&shared.artifacts);
         keeper.begin_known()?;
         notifications::listen(&shared);
         let (messenger, taker) = Messenger::start(Arc::clone(&shared))

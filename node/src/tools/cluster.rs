@@ -82,22 +82,32 @@ fn status(node: &mut Peer) -> Result<Value, String> {
 /// Shows how far it is until all is where it is to be.
 fn await_spread(node: &mut Peer, count: &str) -> Result<(), String> {
     let (bar, mut progress) = progress("slots");
+    let mut done = 0;
     loop {
         let status = status(node)?;
         let shards = status["shards"].as_array().map_or(&[][..], Vec::as_slice);
-        let number =
-            |name: &str| shards.iter().filter_map(|shard| shard[name].as_u64()).sum::<u64>();
         let with_slots = shards.iter().filter(|shard| shard["slots"][0].is_array()).count();
         if status["is_moving"] == false && with_slots.to_string() == count {
             break;
         }
-        let all = u64::from(Unit::COUNT);
-        progress(all.saturating_sub(number("leaving")), all);
+        done = done.max(units_in_place(shards));
+        progress(done, u64::from(Unit::COUNT));
         std::thread::sleep(LOOK);
     }
     bar.finish_and_clear();
     say("the data are spread");
     Ok(())
+}
+
+/// The slots and databases that are in the shard that is to have them. None count before the new shards have been
+/// assigned theirs.
+fn units_in_place(shards: &[Value]) -> u64 {
+    let is_assigned = |shard: &Value| shard["slots"][0].is_array();
+    if shards.len() < 2 || !shards[1..].iter().all(is_assigned) {
+        return 0;
+    }
+    let leaving = shards.iter().filter_map(|shard| shard["leaving"].as_u64()).sum();
+    u64::from(Unit::COUNT).saturating_sub(leaving)
 }
 
 /// Shows how far it is until a node has no replicas but that of the first shard, which all nodes have.
@@ -208,15 +218,21 @@ fn text(status: &Value) -> String {
     for shard in list("shards") {
         let slots = shard["slots"].as_array().into_iter().flatten();
         let count = slots.map(|run| run[1].as_u64().zip(run[0].as_u64()));
-        let count: u64 = count.flatten().map(|(last, first)| last + 1 - first).sum();
+        let assigned: u64 = count.flatten().map(|(last, first)| last + 1 - first).sum();
+        // An older build says only which slots are assigned.
+        let (count, to_come) = match shard["slots_held"].as_u64() {
+            Some(held) => (held, assigned.saturating_sub(held)),
+            None => (assigned, number(shard, "coming")),
+        };
+        let unknown = || "?".to_owned();
         let on: Vec<String> = shard["nodes"].as_array().into_iter().flatten().map(name).collect();
         let _ = writeln!(
             out,
             "{:>5} {:>10} {:>10} {count:>6} {:>7}  {}, {}",
             number(shard, "shard"),
-            number(shard, "keys"),
-            human_bytes(number(shard, "bytes")),
-            number(shard, "coming"),
+            shard["keys"].as_u64().map_or_else(unknown, |keys| keys.to_string()),
+            shard["bytes"].as_u64().map_or_else(unknown, human_bytes),
+            to_come,
             name(&shard["leader"]),
             on.join(" "),
         );
@@ -232,6 +248,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn no_slot_is_in_place_before_the_new_shards_have_been_assigned_theirs() {
+        let shard = |slots: Value, leaving: u64| json!({"slots": slots, "leaving": leaving});
+        assert_eq!(units_in_place(&[shard(json!([[0, 16383]]), 0)]), 0);
+        assert_eq!(units_in_place(&[shard(json!([[0, 16383]]), 0), shard(json!([]), 0)]), 0);
+        assert_eq!(units_in_place(&[shard(json!([]), 16390), shard(json!([[0, 16383]]), 0)]), 9);
+    }
 
     #[test]
     fn a_status_is_told_in_two_tables() {

@@ -1,13 +1,15 @@
-//! `cairn health`: does a running node answer, and is it ready to serve?
+//! `cairn health`: does a running node answer, is it ready for traffic, may it be stopped?
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use cairn_protocol::resp::encode::push_request;
+use serde_json::Value;
 
 use super::dial::Wire;
 use super::peer::{auth, password};
 use crate::ops::config::{HealthArgs, TlsArgs};
+use crate::routing::router::TAKEN_OUT;
 
 /// How long `health` waits for each step.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,49 +21,130 @@ pub(super) const NEEDS_LEADER: &[u8] = b"DBSIZE";
 /// another dies, or is restarted.
 const STANDING: &[&[u8]] = &[b"INFO", b"replication"];
 
-/// Asks a node whether it answers PING, which it does to anybody; with `ready`, whether it answers what needs
-/// a leader, takes writes and votes.
+/// The status of the largest cluster is shorter.
+const REPLY_BYTES_MAX: u64 = 8 << 20;
+
+/// A node's answer to a question that needs a login.
+enum Verdict {
+    Yes,
+    No(String),
+    /// The user may not ask, or could not log in.
+    Refused,
+}
+
+/// A node that is being asked.
+struct Probe<'a> {
+    args: &'a HealthArgs,
+    host: &'a str,
+    place: String,
+    login: Vec<&'a [u8]>,
+}
+
+/// Asks a node whether it answers PING, which it does to anybody; or whether it is ready for traffic, or safe to stop.
 ///
 /// # Errors
-/// When it does not.
+/// When it does not, or is not.
 pub fn health(args: &HealthArgs) -> Result<(), String> {
     let host = args.host.trim_start_matches('[').trim_end_matches(']');
-    let (at, place) = ((host, args.port), format!("{}:{}", args.host, args.port));
-    let asked = |login: &[&[u8]], question: &[&[u8]]| {
-        let reply = ask(at, args.tls.as_ref(), login, question);
-        reply.map_err(|error| format!("{place}: {}", why(&error)))
-    };
-    if !args.ready {
+    let place = format!("{}:{}", args.host, args.port);
+    let probe = Probe { args, host, place, login: Vec::new() };
+    if !args.ready && !args.safe_to_stop {
         // No password is sent: whoever has changed it since is not to have the node killed for that.
-        let reply = asked(&[], &[b"PING"])?;
+        let reply = probe.ask(&[b"PING"])?;
         let is_there = ["+PONG", "-NOAUTH", "-NOPERM"].iter().any(|word| reply.starts_with(word));
-        let reply = reply.trim_end().trim_start_matches('-');
-        return if is_there { Ok(()) } else { Err(format!("{place} answers {reply}")) };
+        return if is_there { Ok(()) } else { Err(probe.unexpected(&reply)) };
     }
     let password = password(args)?;
-    let login = auth(&args.user, &password);
-    let reply = asked(&login, &[NEEDS_LEADER])?;
-    let last = reply.trim_end().rsplit("\r\n").next().unwrap_or_default();
-    if last.starts_with(':') {
-        let standing = asked(&login, STANDING)?;
-        if !is_refused(&standing) {
-            return unready(&standing)
-                .map_or(Ok(()), |why| Err(format!("{place} is not ready: {why}")));
+    let probe = Probe { login: auth(&args.user, &password), ..probe };
+    if args.ready {
+        probe.conclude(probe.is_ready()?, "ready", "/ready")?;
+    }
+    if args.safe_to_stop {
+        probe.conclude(probe.is_safe_to_stop()?, "safe to stop", "/safe-to-stop")?;
+    }
+    Ok(())
+}
+
+impl Probe<'_> {
+    fn ask(&self, command: &[&[u8]]) -> Result<String, String> {
+        let reply = ask((self.host, self.args.port), self.args.tls.as_ref(), &self.login, command);
+        reply.map_err(|error| format!("{}: {}", self.place, why(&error)))
+    }
+
+    fn unexpected(&self, replies: &str) -> String {
+        format!("{} answers {}", self.place, last_line(replies).trim_start_matches('-'))
+    }
+
+    fn is_ready(&self) -> Result<Verdict, String> {
+        let mut standing = self.ask(STANDING)?;
+        if standing.lines().any(|line| line == "sharded:1") {
+            // The read below needs every shard, so it must not decide. But only the refusal of a command tells a node
+            // that it was removed while it was down.
+            if unready(&standing).is_some()
+                && let Ok(reply) = self.ask(&[NEEDS_LEADER])
+                && reply.contains(TAKEN_OUT)
+            {
+                return Err(self.unexpected(&reply));
+            }
+        } else if !is_refused(&standing) {
+            let reply = self.ask(&[NEEDS_LEADER])?;
+            if is_refused(&reply) {
+                return Ok(Verdict::Refused);
+            }
+            if !last_line(&reply).starts_with(':') {
+                return Err(self.unexpected(&reply));
+            }
+            // The read may have waited for an election.
+            standing = self.ask(STANDING)?;
+        }
+        Ok(match unready(&standing) {
+            _ if is_refused(&standing) => Verdict::Refused,
+            None if last_line(&standing).starts_with('-') => return Err(self.unexpected(&standing)),
+            None => Verdict::Yes,
+            Some(why) => Verdict::No(why.to_owned()),
+        })
+    }
+
+    fn is_safe_to_stop(&self) -> Result<Verdict, String> {
+        let reply = self.ask(&[b"CAIRN.CLUSTER", b"STATUS"])?;
+        if is_refused(&reply) {
+            return Ok(Verdict::Refused);
+        }
+        let status: Value =
+            serde_json::from_str(last_line(&reply)).map_err(|_| self.unexpected(&reply))?;
+        match status["why_unsafe_to_stop"].as_str() {
+            Some(why) => Ok(Verdict::No(why.to_owned())),
+            None if status["safe_to_stop"] == true => Ok(Verdict::Yes),
+            None => Err(format!(
+                "{} runs an older build, which cannot tell whether it is safe to stop: wait for --ready on all nodes",
+                self.place
+            )),
         }
     }
-    if !is_refused(&reply) {
-        return Err(format!("{place} answers {}", last.trim_start_matches('-')));
+
+    /// `what` names the state that was asked about, and `path` its route.
+    fn conclude(&self, verdict: Verdict, what: &str, path: &str) -> Result<(), String> {
+        let place = &self.place;
+        match verdict {
+            Verdict::Yes => return Ok(()),
+            Verdict::No(why) => return Err(format!("{place} is not {what}: {why}")),
+            Verdict::Refused => {}
+        }
+        // The same node says it over HTTP to anybody, and does not say why.
+        let who = match self.login.is_empty() {
+            true => "a password: give it with --requirepass or CAIRN_REQUIREPASS",
+            false => "another password, or another user with --user or CAIRN_USER",
+        };
+        match self.args.http_port.and_then(|port| passes_by_http(self.host, port, path).ok()) {
+            Some(true) => Ok(()),
+            Some(false) => Err(format!("{place} is not {what}, and to say why it wants {who}")),
+            None => Err(format!("{place} wants {who}")),
+        }
     }
-    // The same node says it over HTTP to anybody, and does not say why.
-    let who = match login.is_empty() {
-        true => "a password: give it with --requirepass or CAIRN_REQUIREPASS",
-        false => "another password, or another user with --user or CAIRN_USER",
-    };
-    match args.http_port.and_then(|port| is_ready_by_http(host, port).ok()) {
-        Some(true) => Ok(()),
-        Some(false) => Err(format!("{place} is not ready, and to say why it wants {who}")),
-        None => Err(format!("{place} wants {who}")),
-    }
+}
+
+fn last_line(replies: &str) -> &str {
+    replies.trim_end().rsplit("\r\n").next().unwrap_or_default()
 }
 
 /// Whether a node has refused to say something to whoever asked.
@@ -71,9 +154,9 @@ fn is_refused(replies: &str) -> bool {
 }
 
 /// What a node's port for HTTP answers to probes.
-fn is_ready_by_http(host: &str, port: u16) -> io::Result<bool> {
+fn passes_by_http(host: &str, port: u16, path: &str) -> io::Result<bool> {
     let mut wire = Wire::dial(host, port, None, HEALTH_TIMEOUT)?;
-    let head = format!("GET /ready HTTP/1.1\r\nHost: {host}:{port}\r\nConnection: close\r\n\r\n");
+    let head = format!("GET {path} HTTP/1.1\r\nHost: {host}:{port}\r\nConnection: close\r\n\r\n");
     wire.write_all(head.as_bytes())?;
     let mut reply = String::new();
     wire.take(64 << 10).read_to_string(&mut reply)?;
@@ -120,7 +203,7 @@ pub(super) fn ask(
     wire.write_all(&request)?;
     wire.finish_writing()?;
     let mut reply = String::new();
-    wire.take(64 << 10).read_to_string(&mut reply)?;
+    wire.take(REPLY_BYTES_MAX).read_to_string(&mut reply)?;
     Ok(reply)
 }
 

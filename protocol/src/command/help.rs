@@ -343,10 +343,10 @@ channel(s)",
 ];
 
 pub(super) const RAFT: &[&str] = &[
-    "REMOVE <node>",
+    "REMOVE <node> [FORCE]",
     "    Take a member out of the group for good: it counts in no majority \
 any more.",
-    "    To be asked of the leader.",
+    "    FORCE removes one that is down although a shard needs its replica.",
     "STATUS",
     "    Return how this node stands in its shard's group: who leads, what \
 is agreed.",

@@ -1,6 +1,8 @@
 //! The Sentinel port, notices of a stop, and zones. `tests/rigs/sentinel` has real libraries, and Redis's replies.
 
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, await_spread, insist};
@@ -53,8 +55,8 @@ fn agreed_master(cluster: &Cluster) -> usize {
     let mut leader = 0;
     assert!(eventually(PATIENCE, || {
         leader = cluster.leader();
-        let mut named = cluster.nodes.iter().flatten().map(|it| ask(&mut sentinel(it), &ADDRESS));
-        named.all(|named| words(&named) == host_and_port(cluster.node(leader)))
+        let mut named = cluster.nodes.iter().flatten().map(|it| sentinel(it).call(&ADDRESS));
+        named.all(|named| named.is_ok_and(|it| words(&it) == host_and_port(cluster.node(leader))))
     }));
     leader
 }
@@ -138,22 +140,44 @@ fn a_node_that_is_cut_off_names_no_master_and_closes_its_clients() {
     ask(&mut data, &["SET", "key", "value"]);
     let other =
         (0..3).find(|at| *at != leader && cluster.nodes[*at].is_some()).expect("two are up");
-    let mut waiting = cluster.node(leader).connect();
+    let (mut waiting, mut events) =
+        (cluster.node(leader).connect(), sentinel(cluster.node(leader)));
+    say(&mut events, "PSUBSCRIBE *");
     process::pause(cluster.node(other).pid());
     assert!(eventually(PATIENCE, || say(&mut conn, "INFO").text().contains("status=sdown")));
     waiting.send_raw(b"GET key\r\n").expect("sent");
+    let replies = conn.call_all(&[
+        ADDRESS.to_vec(),
+        vec!["SENTINEL", "MASTERS"],
+        vec!["SENTINEL", "CKQUORUM", "mymaster"],
+    ]);
+    let replies = replies.expect("late: the node answers for a second before it closes");
+    assert!(replies[0].is_null());
+    assert_eq!(column(&replies[1], "flags"), ["s_down,master,disconnected"]);
+    assert!(replies[2].text().starts_with("NOQUORUM"));
     assert!(eventually(PATIENCE, || data.is_closed()));
     assert_eq!(say(&mut cluster.node(leader).connect(), "ROLE").items()[0].text(), "slave");
-    assert!(ask(&mut conn, &ADDRESS).is_null());
-    assert_eq!(
-        column(&say(&mut conn, "SENTINEL MASTERS"), "flags"),
-        ["s_down,master,disconnected"]
-    );
-    assert!(say(&mut conn, "SENTINEL CKQUORUM mymaster").text().starts_with("NOQUORUM"));
+    // A library that keeps to the first Sentinel that answers has to go on to the next.
+    assert!(eventually(PATIENCE, || conn.is_closed()));
+    assert!(events.drain().is_ok());
+    assert!(sentinel(cluster.node(leader)).call(&["PING"]).is_err());
     process::signal(cluster.node(other).pid(), "CONT");
     assert_eq!(waiting.drain().expect("closed"), b"");
     agreed_master(&cluster);
 }
+
+/// A client that has asked for notices, as the library `name`.
+fn wanting_notices(node: &Node, name: &str, wish: &str) -> Conn {
+    let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
+    assert_eq!(say(&mut conn, &format!("CLIENT MAINT_NOTIFICATIONS {wish}")).text(), "OK");
+    if !name.is_empty() {
+        assert_eq!(say(&mut conn, &format!("CLIENT SETINFO LIB-NAME {name}")).text(), "OK");
+    }
+    conn
+}
+
+const INTERNAL: &str = "ON moving-endpoint-type internal-ip";
+const NO_ENDPOINT: &str = "ON moving-endpoint-type none";
 
 // Promise: sentinel.md#planned-stops
 #[test]
@@ -164,39 +188,139 @@ fn a_node_that_stops_names_the_leader_and_serves_until_its_clients_have_moved() 
     let node = cluster.nodes[leader].take().expect("it is up");
     insist(node.address(), &["SET", "key", "value"]);
     assert!(say(&mut node.connect(), "CLIENT MAINT_NOTIFICATIONS ON").text().contains("RESP3"));
-    let wishes = [
-        ("ON", "internal"),
-        ("ON", "external"),
-        ("OFF", "internal"),
-        ("ON", "internal"),
-        ("ON", "internal"),
-    ];
-    let [mut inside, mut outside, mut untold, mut idle, mut subscriber] =
-        wishes.map(|(on, kind)| {
-            let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
-            let request = format!("CLIENT MAINT_NOTIFICATIONS {on} moving-endpoint-type {kind}-ip");
-            assert_eq!(say(&mut conn, &request).text(), "OK");
-            conn
-        });
-    say(&mut subscriber, "SUBSCRIBE news");
-    let mut celery = Conn::open_with(node.address(), 3).expect("it listens");
-    for request in
-        ["CLIENT SETINFO LIB-NAME redis-py", "CLIENT MAINT_NOTIFICATIONS ON", "SUBSCRIBE a"]
-    {
-        assert!(!say(&mut celery, request).is_error());
-    }
+    let [mut inside, mut idle, mut blocked] =
+        [(); 3].map(|()| wanting_notices(&node, "redis-py(kombu_v5)", INTERNAL));
+    let mut addressless = wanting_notices(&node, "redis-py", NO_ENDPOINT);
+    let mut untold = [
+        ("redis-py", "OFF"),
+        // The node knows no external address, and a null was not asked for.
+        ("redis-py", "ON moving-endpoint-type external-ip"),
+        ("node-redis", INTERNAL),
+        ("node-redis", NO_ENDPOINT),
+        ("go-redis(,go1.25)", INTERNAL),
+        ("redis-py-lookalike", INTERNAL),
+        ("", INTERNAL),
+    ]
+    .map(|(name, wish)| wanting_notices(&node, name, wish));
+    blocked.send_raw(b"BLPOP nothing 0\r\n").expect("sent");
+    assert!(eventually(PATIENCE, || node.number("blocked_clients") == 1));
     process::terminate(node.pid());
-    let notice = subscriber.receive().expect("a notice");
+    let notice = blocked.receive().expect("a notice");
     assert!(matches!(notice, Reply::List(b'>', _)) && words(&notice).starts_with("MOVING "));
-    assert!(say(&mut outside, "PING").items()[3].is_null());
-    assert_eq!(say(&mut untold, "PING").text(), "PONG");
+    assert!(say(&mut addressless, "PING").items()[3].is_null());
+    for (at, conn) in untold.iter_mut().enumerate() {
+        assert_eq!(say(conn, "PING").text(), "PONG", "client {at}");
+    }
     assert_eq!(say(&mut inside, "INCR moved"), notice);
     assert_eq!(inside.receive().expect("the reply").int(), Some(1));
     assert!(Conn::open(node.address()).is_err(), "no client comes back here");
     assert_eq!(notice.items()[3].text(), cluster.node(cluster.leader()).address().to_string());
     assert_eq!(idle.drain().expect("closed"), b"", "an unread notice would hide the end");
-    assert_eq!(celery.drain().expect("closed"), b"");
     assert!(node.wait().1.success());
+}
+
+// Promise: sentinel.md#planned-stops
+#[test]
+fn a_host_with_a_subscriber_of_redis_py_gets_no_notice() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = three(&scratch, 1);
+    let leader = agreed_master(&cluster);
+    let node = cluster.nodes[leader].take().expect("it is up");
+    let [mut subscriber, mut worker] =
+        [(); 2].map(|()| wanting_notices(&node, "redis-py", INTERNAL));
+    say(&mut subscriber, "SUBSCRIBE news");
+    worker.send_raw(b"BLPOP nothing 0\r\n").expect("sent");
+    assert!(eventually(PATIENCE, || node.number("blocked_clients") == 1));
+    assert!(node.stop().1.success());
+    for mut conn in [subscriber, worker] {
+        assert_eq!(conn.drain().expect("closed"), b"");
+    }
+}
+
+/// A pool that does what go-redis does: at `+switch-master` it closes all connections, busy or not, and a command whose
+/// connection has broken is sent again.
+struct Pool {
+    /// The master, and the connections to it.
+    state: Mutex<(SocketAddr, Vec<TcpStream>)>,
+    acknowledged: AtomicI64,
+    is_done: AtomicBool,
+}
+
+impl Pool {
+    fn count_up(&self) {
+        let mut conn: Option<Conn> = None;
+        // The last INCR is retried until it has a reply, too.
+        while conn.is_none() || !self.is_done.load(Ordering::Relaxed) {
+            conn = conn.or_else(|| self.dial());
+            match conn.as_mut().map(|conn| conn.call(&["INCR", "counter"])) {
+                Some(Ok(reply)) => {
+                    assert!(reply.int().is_some(), "{reply:?}");
+                    self.acknowledged.fetch_add(1, Ordering::Relaxed);
+                }
+                _ => conn = None,
+            }
+        }
+    }
+
+    fn dial(&self) -> Option<Conn> {
+        let mut state = self.state.lock().expect("no panic");
+        let conn = Conn::open(state.0).ok()?;
+        state.1.push(conn.stream().try_clone().ok()?);
+        Some(conn)
+    }
+
+    fn switch(&self, events: &mut Conn) {
+        let event = words(&events.receive().expect("an event"));
+        let port = event.rsplit(' ').next().and_then(|port| port.parse().ok()).expect("a port");
+        let mut state = self.state.lock().expect("no panic");
+        state.0.set_port(port);
+        // The server may have closed it first.
+        state.1.drain(..).for_each(|stream| drop(stream.shutdown(Shutdown::Both)));
+    }
+}
+
+// Promise: sentinel.md#planned-failovers
+#[test]
+fn a_pool_that_closes_busy_connections_at_a_planned_switch_writes_nothing_twice() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = three(&scratch, 1);
+    let master = cluster.node(agreed_master(&cluster)).address();
+    let (acknowledged, is_done) = Default::default();
+    let pool = Pool { state: Mutex::new((master, Vec::new())), acknowledged, is_done };
+    let await_writes = || {
+        let before = pool.acknowledged.load(Ordering::Relaxed);
+        assert!(eventually(PATIENCE, || pool.acknowledged.load(Ordering::Relaxed) > before + 50));
+    };
+    let switch_all = || {
+        for way in
+            ["SENTINEL FAILOVER mymaster", "FAILOVER", "SENTINEL FAILOVER mymaster", "SHUTDOWN"]
+        {
+            let old = agreed_master(&cluster);
+            let mut events = sentinel(cluster.node((old + 1) % 3));
+            say(&mut events, "SUBSCRIBE +switch-master");
+            await_writes();
+            let mut operator = match way.starts_with("SENTINEL") {
+                true => sentinel(cluster.node((old + 2) % 3)),
+                false => cluster.node(old).connect(),
+            };
+            operator.send_raw(format!("{way}\r\n").as_bytes()).expect("sent");
+            pool.switch(&mut events);
+        }
+        await_writes();
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| pool.count_up());
+        }
+        let switched = scope.spawn(switch_all).join();
+        pool.is_done.store(true, Ordering::Relaxed);
+        assert!(switched.is_ok());
+    });
+    let (master, _) = pool.state.into_inner().expect("no panic");
+    assert_eq!(
+        insist(master, &["GET", "counter"]).text(),
+        pool.acknowledged.into_inner().to_string()
+    );
 }
 
 // Promise: sentinel.md#zones

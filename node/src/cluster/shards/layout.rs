@@ -7,7 +7,9 @@ use cairn_protocol::slot_map::{Placed, ShardMap};
 use serde_json::{Value, json};
 
 use super::Keeper;
+use super::plan::empty_shards;
 use super::reach::ANSWERS;
+use super::standing::slots_in;
 use crate::shard::replica::GroupMember;
 
 /// The shards that are not well, wherever they lie.
@@ -42,13 +44,23 @@ impl Keeper {
         troubles
     }
 
-    /// How they lie at this moment.
+    /// How they lie at this moment, and whether they could do without this node.
     pub async fn layout(&self) -> Value {
-        self.ask_all().await;
-        self.known_layout()
+        let since = self.survey().await;
+        let (mut layout, groups) = (self.known_layout(), self.groups(since));
+        let why_unsafe = self.judge_stop(&groups);
+        layout["safe_to_stop"] = why_unsafe.is_none().into();
+        layout["why_unsafe_to_stop"] = why_unsafe.into();
+        layout["is_rebuilding"] = groups.iter().any(|group| group.is_rebuilding).into();
+        for node in layout["nodes"].as_array_mut().into_iter().flatten() {
+            let id = NodeId(node["node"].as_str().and_then(|id| id.parse().ok()).unwrap_or(0));
+            let mut own = groups.iter().filter(|group| group.voters.contains(&id));
+            node["is_healthy"] = own.all(|group| group.healthy.contains(&id)).into();
+        }
+        layout
     }
 
-    /// The same, as this node has heard it last.
+    /// How they lie, as this node has heard it last.
     pub fn known_layout(&self) -> Value {
         let map = self.map().unwrap_or_else(|| ShardMap::unspread(self.settings.replicas));
         let members = self.shards.first().replica().members();
@@ -59,11 +71,12 @@ impl Keeper {
         json!({
             "revision": map.revision,
             "replicas": map.replicas,
-            "is_moving": map.is_moving(),
             "operation": map.operation.as_ref().map(|it| it.action.as_ref().map_or("preparing", |it| it.command_name())),
+            // New shards get their slots only once all of them have a leader.
+            "is_moving": map.is_moving() || !empty_shards(&map).is_empty(),
             "nodes": members.iter().map(|member| self.node_layout(&map, member)).collect::<Vec<_>>(),
             "shards": shards
-                .map(|(shard, placed)| self.shard_layout(*shard, placed, units.get(shard)))
+                .map(|(shard, placed)| self.shard_layout(map.revision, *shard, placed, units.get(shard)))
                 .collect::<Vec<_>>(),
         })
     }
@@ -91,26 +104,35 @@ impl Keeper {
         })
     }
 
-    fn shard_layout(&self, shard: ShardId, placed: &Placed, units: Option<&Units>) -> Value {
+    fn shard_layout(
+        &self,
+        revision: u64,
+        shard: ShardId,
+        placed: &Placed,
+        units: Option<&Units>,
+    ) -> Value {
         let text = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
-        let led = self.standings.led(shard);
         // One that has died led it when it was heard last.
-        let leader = led.as_ref().filter(|(leader, _)| self.answers(*leader));
-        let leader = leader.map(|(leader, _)| leader.to_string());
-        let led = led.map(|(_, led)| led).unwrap_or_default();
-        let Units { slots, databases, coming } = units.cloned().unwrap_or_default();
+        let led = self.standings.led(shard);
+        let (leader, led) = led.filter(|(by, led)| self.answers(*by) && !led.is_missed).unzip();
+        let last = self.standings.last_led(shard).map(|(_, last)| last);
+        let units = units.cloned().unwrap_or_default();
+        // A leader that has yet to see this map knows of nothing that is to leave.
+        let leaving = last.as_ref().filter(|last| last.revision >= revision || last.leaving > 0);
         json!({
             "shard": shard.0,
-            "leader": leader,
+            "leader": leader.map(|leader| leader.to_string()),
             "nodes": text(&placed.nodes),
-            "voters": text(&led.voters),
-            "keys": led.keys.iter().map(|(keys, _)| keys).sum::<u64>(),
-            "bytes": led.bytes,
-            "limit_bytes": led.limit_bytes,
-            "slots": slots,
-            "databases": databases,
-            "coming": coming,
-            "leaving": led.leaving,
+            "voters": last.as_ref().map(|last| text(&last.voters)).unwrap_or_default(),
+            // Null without a leader: nobody can say.
+            "keys": led.as_ref().map(|led| led.keys.iter().map(|(keys, _)| keys).sum::<u64>()),
+            "bytes": led.as_ref().map(|led| led.bytes),
+            "limit_bytes": led.as_ref().map(|led| led.limit_bytes),
+            "slots": units.slots,
+            "slots_held": last.as_ref().and_then(|last| last.slots).unwrap_or(units.slots_before),
+            "databases": units.databases,
+            "coming": units.coming,
+            "leaving": leaving.map_or(units.leaving, |last| last.leaving),
         })
     }
 }
@@ -124,11 +146,20 @@ struct Units {
     databases: Vec<u64>,
     /// How many of both have yet to come.
     coming: u64,
+    /// How many it had that are to go elsewhere.
+    leaving: u64,
+    /// The slots that it had before the migration that is under way.
+    slots_before: u64,
 }
 
 fn units_of(map: &ShardMap) -> BTreeMap<ShardId, Units> {
     let mut shards: BTreeMap<ShardId, Units> = BTreeMap::new();
     for owned in map.owned() {
+        let source = shards.entry(owned.before).or_default();
+        source.slots_before += slots_in(owned.run);
+        if owned.shard != owned.before {
+            source.leaving += u64::from(owned.run.count());
+        }
         let units = shards.entry(owned.shard).or_default();
         if owned.shard != owned.before {
             units.coming += u64::from(owned.run.count());
@@ -163,6 +194,10 @@ mod tests {
         let all = units_of(&map);
         assert_eq!(all[&ShardId(2)].slots, [[4096, 8191]]);
         assert_eq!(all.values().map(|units| units.databases.len()).sum::<usize>(), 15);
-        assert!(all.values().all(|units| units.coming >= 4096));
+        assert!(all.values().skip(1).all(|units| units.coming >= 4096 && units.slots_before == 0));
+        assert_eq!(
+            (all[&ShardId::FIRST].slots_before, all[&ShardId::FIRST].leaving),
+            (16384, 16399)
+        );
     }
 }

@@ -8,6 +8,7 @@
 //! taken again by whoever comes next. Snapshots and flushes of all shards are recorded there too ([`operation`]).
 
 mod backup;
+mod health;
 mod hosting;
 mod layout;
 mod memory;
@@ -16,6 +17,8 @@ mod model;
 mod operation;
 mod plan;
 mod reach;
+mod removal;
+mod safety;
 pub mod standing;
 mod steering;
 mod tending;
@@ -23,15 +26,15 @@ mod tending;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use cairn_protocol::cluster::Reply;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::ShardMap;
-use futures_util::future::{join, select};
+use futures_util::future::{BoxFuture, join, select};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -60,6 +63,9 @@ pub type Attend = Box<dyn Fn(Arc<Router>, &mut JoinSet<()>) + Send + Sync>;
 
 /// Told when this node has no replica of some shard any more, and so does not hear what changes there.
 pub type Lose = Box<dyn Fn() + Send + Sync>;
+
+/// Has another node lead the first shard; false if none took over.
+pub type Switchover = Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
 
 /// What a node is to its shards.
 #[derive(Default)]
@@ -94,6 +100,9 @@ pub struct Keeper {
     attend: Attend,
     lose: Lose,
     standings: Standings,
+    health: health::Health,
+    /// Hands over the leadership of the first shard with regard for this node's clients.
+    switchover: OnceLock<Switchover>,
     /// The entry of the first shard's log up to which its map was looked at.
     looked_upto: AtomicU64,
     /// What is done for each replica.
@@ -136,6 +145,8 @@ impl Keeper {
             attend,
             lose,
             standings,
+            health: health::Health::default(),
+            switchover: OnceLock::new(),
             looked_upto,
             tasks,
             steering,
@@ -155,9 +166,21 @@ impl Keeper {
         self.shards.first().replica().executor().rest(duration).await;
     }
 
+    /// Has [`Order::HandOver`] carried out by `switchover` from now on.
+    pub fn hand_over_by(&self, switchover: Switchover) {
+        self.switchover.get_or_init(|| switchover);
+    }
+
+    async fn switch_over(&self) -> bool {
+        match self.switchover.get() {
+            Some(switchover) => switchover().await,
+            None => self.shards.first().replica().hand_over(None).await,
+        }
+    }
+
     /// How this node stands.
     pub fn standing(&self) -> Standing {
-        Standing::of(&self.shards, &self.settings)
+        Standing::of(&self.shards, &self.settings, self.healthy_shards())
     }
 
     /// The same for a node that asks.
@@ -165,12 +188,12 @@ impl Keeper {
         standing::answer(&self.standing())
     }
 
-    /// Keys of each database in all shards, and those of them with a deadline, as they were a moment ago.
+    /// Keys of each database in all shards, and those of them with a deadline, as their leaders last reported them.
     pub fn keys(&self) -> Vec<(u64, u64)> {
         let mut all = vec![(0, 0); cairn_store::Db::CLASSIC as usize];
         let shards = self.shards.table();
         for shard in shards.ways().map(crate::routing::Way::shard) {
-            let Some((_, led)) = self.standings.led(shard) else { continue };
+            let Some((_, led)) = self.standings.last_led(shard) else { continue };
             for (sum, (keys, expires)) in all.iter_mut().zip(led.keys) {
                 *sum = (sum.0 + keys, sum.1 + expires);
             }
@@ -201,6 +224,7 @@ impl Keeper {
         }
         loop {
             self.ask_all().await;
+            self.note_survey();
             tokio::select! {
                 biased;
                 () = self.shards.are_spread() => self.rest(HEAR).await,

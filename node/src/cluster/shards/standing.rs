@@ -11,7 +11,8 @@ use cairn_protocol::cluster::forward::{Ask, STANDING};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
-use cairn_protocol::slot_map::ShardMap;
+use cairn_protocol::slot::SLOTS;
+use cairn_protocol::slot_map::{Run, ShardMap};
 use cairn_store::Db;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -45,6 +46,8 @@ pub struct Led {
     pub keys: Vec<(u64, u64)>,
     /// Units that it has, and by the map of that revision another is to have.
     pub leaving: u64,
+    /// The hash slots that it serves now; None from an older build.
+    pub slots: Option<u64>,
     /// The revision of the map.
     pub revision: u64,
     /// Its snapshots.
@@ -71,11 +74,13 @@ pub struct Standing {
     pub sentinel: String,
     /// The shards that it leads.
     pub leads: BTreeMap<ShardId, Led>,
+    /// The shards in which its replica votes, is current and takes writes; None from an older build.
+    pub healthy: Option<Vec<ShardId>>,
 }
 
 impl Standing {
     /// This node's.
-    pub fn of(shards: &Shards, settings: &Settings) -> Standing {
+    pub fn of(shards: &Shards, settings: &Settings, healthy: Vec<ShardId>) -> Standing {
         let (here, map) = (shards.here(), shards.is_spread().then(|| shards.table()));
         let map = map.as_ref().map(|table| &table.map);
         let bytes = |replica: &Arc<Replica>| replica.read().store().content_bytes();
@@ -88,6 +93,7 @@ impl Standing {
             direct: settings.direct.clone(),
             sentinel: settings.sentinel.clone(),
             leads: leads.map(|replica| (replica.shard(), led(replica, map))).collect(),
+            healthy: Some(healthy),
         }
     }
 
@@ -104,11 +110,13 @@ impl Standing {
                 "limit_bytes": led.limit_bytes,
                 "keys": led.keys,
                 "leaving": led.leaving,
+                "slots": led.slots,
                 "revision": led.revision,
                 "snapshots": led.snapshots,
                 "is_held": led.is_held,
             })
         });
+        let numbers = |shards: &Vec<ShardId>| shards.iter().map(|it| it.0).collect::<Vec<_>>();
         let told = json!({
             "capacity_bytes": self.capacity_bytes,
             "used_bytes": self.used_bytes,
@@ -117,6 +125,7 @@ impl Standing {
             "direct": self.direct,
             "sentinel": self.sentinel,
             "leads": leads.collect::<Vec<_>>(),
+            "healthy": self.healthy.as_ref().map(numbers),
         });
         told.to_string().into()
     }
@@ -130,6 +139,7 @@ impl Standing {
             let ids = of.as_array().into_iter().flatten();
             ids.filter_map(Value::as_u64).map(NodeId).collect()
         };
+        let shard = |of: &Value| u32::try_from(of.as_u64()?).ok().map(ShardId);
         let led = |of: &Value| {
             let keys = of["keys"].as_array().into_iter().flatten();
             let pair = |pair: &Value| Some((pair[0].as_u64()?, pair[1].as_u64()?));
@@ -142,11 +152,12 @@ impl Standing {
                 limit_bytes: number(of, "limit_bytes"),
                 keys: keys.filter_map(pair).collect(),
                 leaving: number(of, "leaving"),
+                slots: of["slots"].as_u64(),
                 revision: number(of, "revision"),
                 snapshots: number(of, "snapshots"),
                 is_held: of["is_held"] == true,
             };
-            Some((ShardId(u32::try_from(of["shard"].as_u64()?).ok()?), led))
+            Some((shard(&of["shard"])?, led))
         };
         Some(Standing {
             capacity_bytes: number(&told, "capacity_bytes"),
@@ -156,6 +167,7 @@ impl Standing {
             direct: text("direct"),
             sentinel: text("sentinel"),
             leads: told["leads"].as_array().into_iter().flatten().filter_map(led).collect(),
+            healthy: told["healthy"].as_array().map(|all| all.iter().filter_map(shard).collect()),
         })
     }
 }
@@ -194,6 +206,9 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> Led {
         });
         here.sum::<u64>()
     };
+    let served =
+        units.runs().filter(|(_, holding)| matches!(holding, Holding::Own | Holding::Still));
+    let slots = served.map(|(run, _)| slots_in(run)).sum();
     let others = view.totals();
     Led {
         voters: voters.collect(),
@@ -204,30 +219,40 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> Led {
         limit_bytes: store.limit_bytes(),
         keys: (0..Db::CLASSIC).map(census).chain([(others.keys, others.expires)]).collect(),
         leaving: map.map_or(0, leaving),
+        slots: Some(slots),
         revision: map.map_or(0, |map| map.revision),
         snapshots: store.snapshots().map_or(0, |snapshots| snapshots.len() as u64),
         is_held: engine.is_held(),
     }
 }
 
+/// The hash slots among the units of a run. They come before the databases.
+pub(super) fn slots_in(run: Run) -> u64 {
+    u64::from(SLOTS.saturating_sub(run.first.get())).min(run.count().into())
+}
+
 /// What was heard of all nodes, this one among them, and when they were asked for it.
 #[derive(Debug, Default)]
-pub struct Standings(Mutex<BTreeMap<NodeId, (Instant, Standing)>>);
+pub struct Standings {
+    nodes: Mutex<BTreeMap<NodeId, (Instant, Standing)>>,
+    /// The last report on each shard by a leader that had a majority. It outlasts that leader.
+    last_led: Mutex<BTreeMap<ShardId, (Instant, Led)>>,
+}
 
 impl Standings {
     /// All that was heard of, and when.
     pub fn all(&self) -> BTreeMap<NodeId, (Instant, Standing)> {
-        self.0.lock().clone()
+        self.nodes.lock().clone()
     }
 
     /// A part of what a node has said, or of the moment at which it was asked.
     pub fn heard<T>(&self, node: NodeId, part: impl FnOnce(Instant, &Standing) -> T) -> Option<T> {
-        self.0.lock().get(&node).map(|(asked, standing)| part(*asked, standing))
+        self.nodes.lock().get(&node).map(|(asked, standing)| part(*asked, standing))
     }
 
     /// How the leader of a shard knows it, and who that is.
     pub fn led(&self, shard: ShardId) -> Option<(NodeId, Led)> {
-        let known = self.0.lock();
+        let known = self.nodes.lock();
         let newest = known.iter().filter(|(_, (_, standing))| standing.leads.contains_key(&shard));
         let (node, (_, standing)) = newest.max_by_key(|(_, (heard, _))| *heard)?;
         Some((*node, standing.leads[&shard].clone()))
@@ -236,7 +261,7 @@ impl Standings {
     /// The best word on each shard: of a leader that a majority answers, if there is one, and else the newest. A
     /// leader that has said nothing for `old` counts as missed.
     pub fn all_led(&self, now: Instant, old: Duration) -> BTreeMap<ShardId, Led> {
-        let known = self.0.lock();
+        let known = self.nodes.lock();
         let mut words = Vec::new();
         for (heard, standing) in known.values() {
             let is_old = now - *heard >= old;
@@ -254,7 +279,7 @@ impl Standings {
     /// Whether all that led a shard when they were asked, at `since` or later, have let go of `node`: by the map
     /// of `revision` it is to have no part in the group.
     pub fn have_let_go(&self, node: NodeId, shard: ShardId, revision: u64, since: Instant) -> bool {
-        let known = self.0.lock();
+        let known = self.nodes.lock();
         let newer = known.iter().filter(|(_, (asked, _))| *asked >= since);
         let mut leaders = newer.filter_map(|(by, (_, said))| Some((*by, said.leads.get(&shard)?)));
         let lets_go = |(by, led): (NodeId, &Led)| by != node && led.has_let_go(node, revision);
@@ -263,12 +288,28 @@ impl Standings {
 
     /// Takes note of how a node stands that was asked at `asked`.
     pub fn note(&self, node: NodeId, standing: Standing, asked: Instant) {
-        self.0.lock().insert(node, (asked, standing));
+        let mut nodes = self.nodes.lock();
+        // Rounds of questions overlap.
+        if nodes.get(&node).is_some_and(|(newest, _)| *newest > asked) {
+            return;
+        }
+        let mut last_led = self.last_led.lock();
+        for (shard, led) in standing.leads.iter().filter(|(_, led)| !led.is_missed) {
+            if last_led.get(shard).is_none_or(|(newest, _)| *newest <= asked) {
+                last_led.insert(*shard, (asked, led.clone()));
+            }
+        }
+        nodes.insert(node, (asked, standing));
+    }
+
+    /// When a shard last had a leader with a majority, and that leader's report.
+    pub fn last_led(&self, shard: ShardId) -> Option<(Instant, Led)> {
+        self.last_led.lock().get(&shard).cloned()
     }
 
     /// Asks all these nodes; forgets those that are none of the cluster's any more.
     pub async fn ask(&self, transport: &SharedTransport, nodes: &[NodeId], now: Instant) {
-        self.0.lock().retain(|node, _| nodes.contains(node) || *node == transport.node());
+        self.nodes.lock().retain(|node, _| nodes.contains(node) || *node == transport.node());
         let others = nodes.iter().filter(|node| **node != transport.node());
         let told = others.map(|node| async move { (*node, ask(transport, *node).await) });
         for (node, standing) in join_all(told).await {
@@ -345,6 +386,7 @@ mod tests {
             limit_bytes: 10,
             keys: vec![(3, 1), (0, 0)],
             leaving: 7,
+            slots: Some(9),
             revision: 4,
             snapshots: 2,
             is_held: true,
@@ -357,6 +399,7 @@ mod tests {
             direct: "db.example:7379".to_owned(),
             sentinel: ":26379".to_owned(),
             leads: [(ShardId(2), led)].into(),
+            healthy: Some(vec![ShardId(0), ShardId(2)]),
         };
         assert_eq!(Standing::decode(&standing.encode()), Some(standing));
         assert_eq!(Standing::decode(b"{}"), Some(Standing::default()));

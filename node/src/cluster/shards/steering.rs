@@ -34,7 +34,7 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(5);
 /// For so long a node must seem to lack something before it gets it.
 const STEADY: Duration = Duration::from_secs(1);
 /// Into so many grains the smallest node's memory is divided when shards are weighed against each other.
-const GRAINS: u64 = 64;
+pub(super) const GRAINS: u64 = 64;
 /// How long an order may take: it waits for nothing but an agreement.
 pub const ORDER_WITHIN: Duration = Duration::from_secs(10);
 
@@ -51,6 +51,8 @@ pub enum Order {
     Move(ShardId, NodeId, NodeId),
     /// Have another node lead the first shard.
     HandOver,
+    /// Remove a member that no shard needs.
+    Remove(NodeId),
 }
 
 impl Order {
@@ -63,6 +65,7 @@ impl Order {
             Order::Drain(node, false) => format!("undrain {node}"),
             Order::Move(shard, from, to) => format!("move {shard} {from} {to}"),
             Order::HandOver => "hand-over".to_owned(),
+            Order::Remove(node) => format!("remove {node}"),
         }
     }
 
@@ -78,6 +81,7 @@ impl Order {
                 Order::Move(ShardId(shard.parse().ok()?), node(from)?, node(to)?)
             }
             ["hand-over"] => Order::HandOver,
+            ["remove", id] => Order::Remove(node(id)?),
             _ => return None,
         })
     }
@@ -336,6 +340,7 @@ impl Keeper {
         let mut map = known.unwrap_or_else(|| ShardMap::unspread(self.settings.replicas));
         let done = match order {
             Order::HandOver => return self.hand_over().await,
+            Order::Remove(node) => return self.remove_checked(node).await,
             Order::Shards(count) => self.spread(&mut map, count),
             _ if map.shards.is_empty() => {
                 Err("the data are in one shard, of which each node has a replica: spread them first, with \
@@ -354,7 +359,7 @@ impl Keeper {
     }
 
     async fn hand_over(&self) -> Result<String, String> {
-        match self.shards.first().replica().hand_over(None).await {
+        match self.switch_over().await {
             true => Ok("another node leads".to_owned()),
             false => Err("no other node took over: see CAIRN.RAFT STATUS".to_owned()),
         }

@@ -39,6 +39,8 @@ pub struct HealthArgs {
     pub http_port: Option<u16>,
     /// Ask for more than that it runs: that it reads what was agreed.
     pub ready: bool,
+    /// Ask whether the cluster can do without the node for a while.
+    pub safe_to_stop: bool,
 }
 
 /// What a tool needs to speak TLS with a node.
@@ -106,8 +108,12 @@ pub(super) fn health_command() -> Command {
         .args(connection_args())
         .arg(config_arg().help("The node's file of options: says what is not given here"))
         .arg(Arg::new("ready").long("ready").action(ArgAction::SetTrue).help(
-            "Ask whether it can read what its cluster has agreed on: not without a majority, nor \
-             when it was taken out. PING alone it answers then too",
+            "Ask whether it is ready for traffic: it reaches a majority of its cluster, and has a current \
+             replica of each of its shards that has a leader",
+        ))
+        .arg(Arg::new("safe-to-stop").long("safe-to-stop").action(ArgAction::SetTrue).help(
+            "Ask whether it may be stopped now: every shard keeps a majority without it, and no replica \
+             is being rebuilt",
         ))
 }
 
@@ -137,7 +143,8 @@ pub(super) fn connection_args() -> [Arg; 6] {
 /// Which node is asked, as `health` takes it.
 pub(super) fn node_args() -> Vec<Arg> {
     let args = health_command();
-    args.get_arguments().filter(|arg| arg.get_id() != "ready").cloned().collect()
+    let is_question = |arg: &Arg| arg.get_id() == "ready" || arg.get_id() == "safe-to-stop";
+    args.get_arguments().filter(|arg| !is_question(arg)).cloned().collect()
 }
 
 /// The port that a probe asks at.
@@ -207,6 +214,8 @@ pub(super) fn args_without_url(
         DerivedPort::Off => None,
     };
     let tls = tls_args(matches, own.tls);
+    // Only the probe has these flags.
+    let asks = |name| matches.try_get_one::<bool>(name).ok().flatten() == Some(&true);
     let args = HealthArgs {
         host: text("host").unwrap_or_default(),
         port,
@@ -215,8 +224,8 @@ pub(super) fn args_without_url(
         password,
         password_file,
         http_port,
-        // Only the probe has it.
-        ready: matches.try_get_one::<bool>("ready").ok().flatten() == Some(&true),
+        ready: asks("ready"),
+        safe_to_stop: asks("safe-to-stop"),
     };
     Ok((args, tls))
 }

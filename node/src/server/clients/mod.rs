@@ -11,4 +11,5 @@ pub mod pause;
 pub mod queue;
 pub mod registry;
 pub(crate) mod role;
+pub mod switchover;
 pub mod wake_list;

@@ -90,7 +90,12 @@ pub(super) enum After {
     /// Answers WAIT or WAITAOF.
     Wait(Waiting),
     /// Takes a member out of the group, and answers how that went.
-    Remove(NodeId),
+    Remove {
+        /// The member.
+        node: NodeId,
+        /// If it is down, it goes although a shard needs its replica.
+        is_forced: bool,
+    },
     /// Changes how the data lie over shards and nodes, and answers what comes of it.
     Order(Order),
     /// Answers how they lie.

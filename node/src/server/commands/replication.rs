@@ -73,10 +73,15 @@ pub(super) fn no_cluster() -> WireError {
     WireError::Static("ERR This instance has cluster support disabled")
 }
 
-/// CAIRN.RAFT REMOVE node|address
+/// CAIRN.RAFT REMOVE node|address [FORCE]
 pub(super) fn remove(cx: &mut Context<'_>, argv: Argv<'_>) -> Result<After, WireError> {
+    let is_forced = match argv.len() {
+        3 => false,
+        4 if argv[3].eq_ignore_ascii_case(b"force") => true,
+        _ => return Err(WireError::Syntax),
+    };
     let found = named(&super::lossy(&argv[2]), &cx.shared.first_replica().members());
-    found.map(After::Remove).map_err(WireError::Custom)
+    found.map(|node| After::Remove { node, is_forced }).map_err(WireError::Custom)
 }
 
 /// The member that an operator means by `text`: its number, or the address of its peer port or that for

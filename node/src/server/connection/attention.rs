@@ -130,6 +130,7 @@ impl Connection {
         self.client.set_paused(true);
         let waited = self.socket.attend(self.thread.shared.pause.wait(writes)).await;
         self.client.set_paused(false);
-        waited
+        // A client that has hung up meanwhile may have sent the same write to another node.
+        if writes && self.socket.has_gone() { Err(Gone) } else { waited }
     }
 }

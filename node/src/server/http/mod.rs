@@ -6,6 +6,7 @@
 //! | `/metrics` | what Prometheus collects |
 //! | `/health` | 200 while the node runs |
 //! | `/ready` | 200 while it should be sent clients, else 503: the judgement of [`readiness`] |
+//! | `/safe-to-stop` | 200 while every shard keeps a majority without this node, else 503 |
 //! | `/console/*`, `/login`, `/api/*` | the console's own: they change with the page |
 //!
 //! [`derived_port`] says where it listens, [`serve`] bounds what a caller may take up, [`guard`] who gets in;
@@ -99,7 +100,7 @@ impl Site {
         let (head, mut body) = request.into_parts();
         let path = head.uri.path();
         let asked = match path {
-            "/health" | "/ready" => Asked::Probe,
+            "/health" | "/ready" | "/safe-to-stop" => Asked::Probe,
             "/login" => Asked::Login,
             "/api/commands" if head.method == Method::POST => Asked::Commands,
             _ if path == "/api/session" || page::file(path).is_some() => Asked::Page,
@@ -174,8 +175,12 @@ impl Site {
                 None => answer(StatusCode::OK, TEXT, "ready\n"),
                 Some(_) => answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, "not ready\n"),
             },
+            "/safe-to-stop" => match self.shared.keeper.why_unsafe_to_stop().await {
+                None => answer(StatusCode::OK, TEXT, "safe to stop\n"),
+                Some(_) => answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, "not safe to stop\n"),
+            },
             _ => {
-                let text = "There are /, /metrics, /health and /ready.\n";
+                let text = "There are /, /metrics, /health, /ready and /safe-to-stop.\n";
                 answer(StatusCode::NOT_FOUND, TEXT, text)
             }
         }

@@ -1,4 +1,4 @@
-//! Follows who leads: it publishes the changes, and sends the clients of a node that is cut off back to the Sentinels.
+//! Follows who leads: it publishes the changes, and sends the clients of a node that is cut off to the other Sentinels.
 
 use std::cell::Cell;
 use std::net::{IpAddr, Ipv4Addr};
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_protocol::ids::NodeId;
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 use tokio::time::sleep;
 
 use super::deployment::{Deployment, Event};
@@ -34,6 +34,7 @@ pub(super) struct Monitor {
     pub switched: Cell<Instant>,
     /// The first look that found no leader any more.
     lost: Cell<Option<Instant>>,
+    is_cut_off: watch::Sender<bool>,
 }
 
 impl Monitor {
@@ -45,6 +46,7 @@ impl Monitor {
             master: Cell::new(None),
             switched: Cell::new(clock::now()),
             lost: Cell::new(None),
+            is_cut_off: watch::Sender::new(false),
         }
     }
 
@@ -75,19 +77,30 @@ impl Monitor {
         self.lost.get().is_some_and(|lost| lost.elapsed() >= longest)
     }
 
+    /// Returns once this node is cut off, and at once while it is.
+    pub async fn until_cut_off(&self) {
+        // The sender lives as long as this does.
+        let _ = self.is_cut_off.subscribe().wait_for(|is_cut_off| *is_cut_off).await;
+    }
+
     /// Publishes changes for as long as the node runs.
     pub async fn watch(&self) {
         let (mut before, mut was_led) = (None, false);
         while self.shared.peers.is_some() {
             sleep(LOOK).await;
             // Only a lone node goes by the address that its client has reached.
-            let Some(seen) = self.look(Ipv4Addr::UNSPECIFIED.into()) else { continue };
+            let seen = self.look(Ipv4Addr::UNSPECIFIED.into());
+            // A node that is joining knows no member yet.
+            let is_cut_off = seen.as_ref().is_none_or(|seen| self.is_lost_for(seen, CUT_OFF_AFTER));
+            self.is_cut_off
+                .send_if_modified(|was| std::mem::replace(was, is_cut_off) != is_cut_off);
+            let Some(seen) = seen else { continue };
             for event in before.iter().flat_map(|before| seen.events_since(before, &self.name)) {
                 // There may be no subscriber.
                 let _ = self.events.send(event);
             }
             was_led |= seen.master.is_up;
-            if self.is_lost_for(&seen, CUT_OFF_AFTER) && std::mem::take(&mut was_led) {
+            if is_cut_off && std::mem::take(&mut was_led) {
                 self.close_data_clients();
             }
             before = Some(seen);

@@ -17,6 +17,7 @@ use tokio_rustls::TlsAcceptor;
 use super::monitor::Monitor;
 use super::session::Session;
 use crate::server::Shared;
+use crate::server::clients::switchover;
 use crate::server::net::port_thread::{PortThread, register};
 use crate::server::tasks::listener::{TOO_MANY, accepted, tune};
 
@@ -41,6 +42,14 @@ pub fn start(
     if listeners.is_empty() {
         return Ok(None);
     }
+    let weak = Arc::downgrade(shared);
+    shared.keeper.hand_over_by(Box::new(move || {
+        let shared = weak.upgrade();
+        Box::pin(async move {
+            let Some(shared) = shared else { return false };
+            switchover::hand_over(&shared, None, None).await
+        })
+    }));
     let shared = Arc::clone(shared);
     let spawn = move |listeners| {
         let places = Arc::new(Semaphore::new(shared.config.get().maxclients as usize));
@@ -63,8 +72,15 @@ async fn accept_all(listener: TcpListener, monitor: Rc<Monitor>, places: Arc<Sem
         };
         let monitor = Rc::clone(&monitor);
         spawn_local(async move {
-            if let Err(error) = meet(socket, monitor).await {
-                tracing::debug!("a connection to the Sentinel port has ended: {error}");
+            // Several libraries keep to the first Sentinel that takes their connection, whatever it answers.
+            tokio::select! {
+                biased;
+                () = monitor.until_cut_off() => {}
+                ended = meet(socket, Rc::clone(&monitor)) => {
+                    if let Err(error) = ended {
+                        tracing::debug!("a connection to the Sentinel port has ended: {error}");
+                    }
+                }
             }
             drop(place);
         });

@@ -186,6 +186,8 @@ pub struct Snapshot {
     pub long_work: Vec<crate::shard::replica::LongWork>,
     /// Why nobody should count on this node; None when it is ready.
     pub unready: Option<Unready>,
+    /// The data lie in several shards.
+    pub is_sharded: bool,
     /// The longest wait of a write that is not over.
     pub write_wait_ms: u64,
     pub role: Role,
@@ -279,6 +281,7 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
             .unwrap_or_default(),
         long_work: shared.shards.here().iter().filter_map(|at| at.replica().long_work()).collect(),
         unready: readiness::unready(shared),
+        is_sharded: shared.shards.is_spread(),
         write_wait_ms: clock::millis(shared.waits.longest(clock::now())),
         troubles: shared.keeper.troubles(),
         role: shared.first_replica().role(),
@@ -734,6 +737,7 @@ fn replication(s: &Snapshot, lines: &mut Lines) {
     // One that was taken out hears of nothing any more.
     lines.field("raft_member", u8::from(s.is_member));
     lines.field("raft_voter", u8::from(s.is_voter));
+    lines.field("sharded", u8::from(s.is_sharded));
     lines.field("unready", plain(s.unready.as_ref().map_or("", Unready::text)));
     lines.field("stale_ms", s.raft.stale_ms.map_or(-1, number));
 }

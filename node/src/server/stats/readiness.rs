@@ -1,4 +1,4 @@
-//! Whether a node should be sent clients: what `cairn health --ready` asks of it, asked within.
+//! Whether a node is ready for traffic: the answer of `/ready`, and of `cairn health --ready`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use crate::shard::replica::Unready;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// A node whose writes have waited for so long is not ready. It is a little more than clients wait for a leader
-/// before they are refused: one shard without a leader must not take all nodes away from the others' clients.
+/// before they are refused.
 pub const STALLED: Duration = Duration::from_secs(12);
 /// Between two looks at what waits.
 const LOOK: Duration = Duration::from_secs(1);
@@ -43,6 +43,13 @@ impl Waits {
         let waiting = self.0.lock();
         let of_replicas = waiting.standing.values().map(|(_, since)| now.duration_since(*since));
         of_replicas.fold(waiting.of_clients, Duration::max)
+    }
+
+    /// The longest wait at one of the replicas whose shards `counts`.
+    fn longest_at(&self, now: Instant, counts: impl Fn(ShardId) -> bool) -> Duration {
+        let standing = self.0.lock().standing.clone();
+        let counted = standing.into_iter().filter(|(shard, _)| counts(*shard));
+        counted.map(|(_, (_, since))| now.duration_since(since)).max().unwrap_or_default()
     }
 
     /// Takes note of the replicas that have something to apply, each with its last entry.
@@ -73,20 +80,19 @@ pub async fn watch_waits(shared: &Shared) {
     }
 }
 
-/// Why nobody should count on this node, as far as it knows by itself: for the first shard, for another that it
-/// votes on or that has stopped here, or because writes wait. A shard that it is only being filled with has enough
-/// members without it.
+/// Why this node is not ready, as far as it knows by itself: because of a replica, or because writes wait.
 pub fn unready(shared: &Shared) -> Option<Unready> {
-    let here = shared.shards.here();
-    let others = here.iter().skip(1).map(|shard| shard.replica());
-    let others = others.filter(|replica| replica.is_voter() || replica.stop_reason().is_some());
-    let reasons = [shared.first_replica()].into_iter().chain(others).filter_map(|replica| {
-        replica.unready().or_else(|| shared.artifacts.is_behind(replica).then_some(Unready::Behind))
-    });
-    let waited = shared.waits.longest(clock::now());
+    let waited = match shared.peers.is_some() && shared.shards.is_spread() {
+        // Clients of all nodes wait for a shard that is unavailable or stalled.
+        true => shared.waits.longest_at(clock::now(), |shard| {
+            shared.shards.by_id(shard).is_some_and(|it| shared.keeper.is_at_fault(it.replica()))
+        }),
+        false => shared.waits.longest(clock::now()),
+    };
     let stalled =
         (waited >= STALLED).then(|| format!("writes have waited for {} s", waited.as_secs()));
     // A reason that passes by itself must not hide one that does not.
+    let reasons = shared.keeper.unready().into_iter();
     reasons.chain(stalled.map(Unready::Other)).min_by_key(|why| *why == Unready::Behind)
 }
 
@@ -97,6 +103,10 @@ pub async fn why_not_ready(shared: &Shared, stats: &Stats) -> Option<String> {
     }
     if let Some(why) = unready(shared) {
         return Some(why.text().to_owned());
+    }
+    if shared.shards.is_spread() {
+        // The first shard has no keys to read, and its replica has just proved to be in step with a leader.
+        return None;
     }
     // A cheap read, which is only answered by who leads or reaches who does.
     let spec = CommandId::DbSize.spec();

@@ -100,14 +100,14 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Cairn, SINCE)
         .summary("Says how this node stands in its shard's group.")
         .complexity("O(N) where N is the number of members"),
-    Spec::server(Id::RaftRemove, "cairn.raft|remove", 3, Timing::InTurn, Shards::All(Merge::Ok))
+    Spec::server(Id::RaftRemove, "cairn.raft|remove", -3, Timing::InTurn, Shards::All(Merge::Ok))
         .within(Id::Raft)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
         .about(Group::Cairn, SINCE)
         .summary("Takes a member, named by its number or address, out of the group for good.")
         .complexity("O(1)")
-        .args(&[Arg::value("node", ArgType::String)]),
+        .args(&[Arg::value("node", ArgType::String), Arg::flag("force", "FORCE").optional()]),
     Spec::server(Id::RaftHelp, "cairn.raft|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Raft)
         .flags(Flags::LOADING.or(Flags::STALE))

@@ -94,7 +94,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Network,
         value_name: "PORT",
         default: "auto",
-        help: "TCP port of the console (/), the metrics (/metrics) and the probes (/health, /ready). \
+        help: "TCP port of the console (/), the metrics (/metrics) and the probes (/health, /ready, /safe-to-stop). \
                `auto` is --port + 2000 (--tls-port + 2000 where that is alone), and none while another \
                server has that; `no` is none; 0 lets the system choose one, which the ready line tells",
         change: Change::AtStart,

@@ -334,6 +334,11 @@ impl Client {
         self.is_answered.store(is_answered, Ordering::Relaxed);
     }
 
+    /// Whether what it sent is being answered.
+    pub fn is_being_answered(&self) -> bool {
+        self.is_answered.load(Ordering::Relaxed)
+    }
+
     /// Begins its idle time anew if it is being answered at `now`: it waits for the node, not the node
     /// for it. To be called every now and then.
     pub fn look(&self, now: Instant) {

@@ -22,6 +22,7 @@ use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::Writer;
 use cairn_store::StoreError;
 
+use super::spread::for_client;
 use super::tally::{note_call, note_failure};
 use super::{Connection, Gone, Requests};
 use crate::background::eviction;
@@ -30,6 +31,7 @@ use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
 use crate::server::acl;
 use crate::server::acl::records::{self, UserChange};
+use crate::server::clients::switchover;
 use crate::server::commands::{self, After, SharedSettings};
 use crate::server::connection::thread::Scratch;
 use crate::server::messages::{feeds, notifications};
@@ -100,9 +102,9 @@ impl Connection {
                 let answered = self.wait_for_replicas(waiting, &mut scratch.out);
                 self.socket.attend(answered).await?
             }
-            After::Remove(node) => {
+            After::Remove { node, is_forced } => {
                 let removed = match thread.shared.artifacts.check_may_leave(node).await {
-                    Ok(()) => thread.shared.shards.first().remove(node).await,
+                    Ok(()) => thread.shared.keeper.remove(node, is_forced).await,
                     stays => stays,
                 };
                 self.answer_status(scratch, removed.map(|()| "OK"))
@@ -116,14 +118,14 @@ impl Connection {
                 Ok(())
             }
             After::HandOver(to) => {
-                let handed = self.thread.shared.first_replica().hand_over(to).await;
+                let handed = switchover::hand_over(&thread.shared, to, Some(self.client.id)).await;
                 self.answer_status(scratch, handed.then_some("OK").ok_or(NOBODY_TOOK_OVER))
             }
             After::Populate(population) => {
                 // It may take for ever, and ends when its client is killed.
                 let populated = self.populate(&mut scratch.submission, &population);
                 let said = self.socket.attend(populated).await??;
-                scratch.out.extend_from_slice(&said);
+                scratch.out.extend_from_slice(&for_client(said));
                 Ok(())
             }
             After::Digest => self.answer_status(scratch, self.digest().await),

@@ -100,11 +100,11 @@ function shardTable({ layout, nodes }) {
   const leader = (shard) => (2 * list(shard.nodes).filter(isSilent).length < list(shard.nodes).length ? shard.leader : null);
   // The first one holds what all nodes must know, and no keys once these are spread.
   const shards = list(layout.shards).filter((shard) => shard.shard !== 0 || shard.keys > 0);
-  const slots = (shard) => list(shard.slots).reduce((sum, run) => sum + run[1] - run[0] + 1, 0);
+  const slots = (shard) => number(shard.slots_held) ?? list(shard.slots).reduce((sum, run) => sum + run[1] - run[0] + 1, 0);
   const coming = shards.reduce((sum, shard) => sum + (number(shard.coming) || 0), 0);
   const columns = [['Shard'], ['Keys', 'number'], ['Memory', 'number'], ['Slots', 'number'], ['Led by'], ['Also on', 'quiet']];
   return el('div', { class: 'card' },
-    layout.is_moving ? el('p', {}, `Keys are on their way: of ${plural(coming, 'slot or database', 'slots and databases')} not all have arrived.`) : null,
+    layout.is_moving && coming ? el('p', {}, `Keys are on their way: of ${plural(coming, 'slot or database', 'slots and databases')} not all have arrived.`) : null,
     table(columns, shards.map((shard) => [
       text(shard.shard),
       count(shard.keys),

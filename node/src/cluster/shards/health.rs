@@ -1,0 +1,257 @@
+//! The shards' part in two questions. *Ready for traffic* is about this node's replicas: a shard without a leader
+//! counts against no node, or it would empty a load balancer. *Safe to stop* is about all shards, and
+//! [`safety`] answers it from a survey of the nodes.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_protocol::slot_map::ShardMap;
+
+use super::Keeper;
+use super::plan::{Seen, empty_shards};
+use super::reach::ANSWERS;
+use super::safety::{self, Group};
+use super::standing::Led;
+use super::steering::GRAINS;
+use crate::artifacts::Artifacts;
+use crate::cluster::placement::{Node, NodeState, next_place};
+use crate::raft::runtime::Instant;
+use crate::shard::replica::{Replica, Unready};
+
+/// A leader's report of this age proves that it outlived the last contact of a follower that is out of step.
+const RECENT: Duration = Duration::from_millis(700);
+/// A shard without a leader for so long is unavailable. An election is over by then, also after a restart.
+const UNAVAILABLE_AFTER: Duration = Duration::from_secs(4);
+
+/// What a node remembers for these questions.
+#[derive(Default)]
+pub(super) struct Health {
+    artifacts: OnceLock<Arc<Artifacts>>,
+    /// When this node first asked the others.
+    first_survey: OnceLock<Instant>,
+    /// The table of shards is known to be as new as the first shard's replica was when that became ready.
+    knows_map: AtomicBool,
+    /// This node has had all its replicas since it started. Those that it is given later do not make it unready: a
+    /// repair or a drain gives some to every node at once.
+    was_complete: AtomicBool,
+    is_stopping: AtomicBool,
+}
+
+impl Keeper {
+    /// Has replicas count as unready while files of their artifacts are missing.
+    pub fn watch_artifacts(&self, artifacts: &Arc<Artifacts>) {
+        self.health.artifacts.get_or_init(|| Arc::clone(artifacts));
+    }
+
+    /// Tells the other nodes not to count on this one any more.
+    pub fn note_stopping(&self) {
+        self.health.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Why this node is not ready for traffic, as far as its replicas go.
+    pub fn unready(&self) -> Option<Unready> {
+        let here = self.shards.here();
+        let counted = here.iter().map(|router| router.replica()).filter_map(|replica| {
+            self.unready_replica(replica).filter(|why| self.counts_against_node(replica, why))
+        });
+        // A reason that passes by itself must not hide one that does not.
+        counted.min_by_key(|why| *why == Unready::Behind).or_else(|| self.missing_replica())
+    }
+
+    /// Whether a replica's trouble is this node's own. It is not if the shard has no leader, or one that is in trouble
+    /// too: then it would take all the shard's nodes out of service.
+    pub fn is_at_fault(&self, replica: &Replica) -> bool {
+        let shard = replica.shard();
+        let is_leader_unhealthy = || {
+            let (leader, _) = self.standings.led(shard)?;
+            self.standings
+                .heard(leader, |_, said| Some(!said.healthy.as_ref()?.contains(&shard)))?
+        };
+        self.has_leader(replica) && (replica.leads() || is_leader_unhealthy() != Some(true))
+    }
+
+    /// Whether the shard of a replica has a leader, or had one a moment ago.
+    fn has_leader(&self, replica: &Replica) -> bool {
+        match replica.leads() {
+            true => !replica.is_missed(),
+            false => replica.status().hears_leader() || !self.is_unavailable(replica.shard()),
+        }
+    }
+
+    /// Why this node should keep running for now; None if the cluster can do without it. Asks all nodes.
+    pub async fn why_unsafe_to_stop(&self) -> Option<String> {
+        let since = self.survey().await;
+        self.judge_stop(&self.groups(since))
+    }
+
+    pub(super) fn judge_stop(&self, groups: &[Group]) -> Option<String> {
+        // It hears nothing of the cluster any more.
+        let has_left =
+            self.shards.first().replica().is_taken_out() && self.shards.here().len() == 1;
+        if has_left { None } else { safety::why_unsafe_to_stop(groups, self.shards.node()) }
+    }
+
+    /// Asks all nodes. Returns when that began: older reports are of nodes that have not answered.
+    pub(super) async fn survey(&self) -> Instant {
+        let start = self.now();
+        self.ask_all().await;
+        start
+    }
+
+    /// Takes note of a round of questions to all nodes.
+    pub(super) fn note_survey(&self) {
+        self.health.first_survey.get_or_init(|| self.now());
+        // Nobody may probe this node before it is given further replicas.
+        if self.shards.is_spread() && !self.health.was_complete.load(Ordering::Relaxed) {
+            self.unready();
+        }
+    }
+
+    /// The shards in which the others can count on this node's replica.
+    pub(super) fn healthy_shards(&self) -> Vec<ShardId> {
+        if self.health.is_stopping.load(Ordering::Relaxed) {
+            return Vec::new();
+        }
+        let here = self.shards.here();
+        let replicas = here.iter().map(|router| router.replica());
+        replicas.filter(|it| self.unready_replica(it).is_none()).map(|it| it.shard()).collect()
+    }
+
+    fn unready_replica(&self, replica: &Replica) -> Option<Unready> {
+        let lacks_files = || self.health.artifacts.get().is_some_and(|it| it.is_behind(replica));
+        replica.unready().or_else(|| lacks_files().then_some(Unready::Behind))
+    }
+
+    fn counts_against_node(&self, replica: &Replica, why: &Unready) -> bool {
+        let shard = replica.shard();
+        if shard == ShardId::FIRST || self.peers.is_none() {
+            return true;
+        }
+        if replica.stop_reason().is_some() {
+            return replica.members().len() == 1 || !self.is_unavailable(shard);
+        }
+        // It is on its way here, which `missing_replica` judges, or away.
+        if !replica.is_voter() || replica.is_taken_out() {
+            return false;
+        }
+        let is_recent = |(at, _)| self.now() - at < RECENT;
+        match why {
+            Unready::Other(_) => self.is_at_fault(replica),
+            Unready::Behind if !replica.has_caught_up() => self.has_leader(replica),
+            // It was current, so it need not wait to see whether another leader is elected.
+            Unready::Behind => {
+                replica.status().hears_leader()
+                    || self.standings.last_led(shard).is_some_and(is_recent)
+            }
+        }
+    }
+
+    fn is_unavailable(&self, shard: ShardId) -> bool {
+        let led = self.standings.last_led(shard).map(|(at, _)| at);
+        let since = led.or_else(|| self.health.first_survey.get().copied());
+        let timeout = self.shards.first().replica().timeouts().allow(UNAVAILABLE_AFTER, 12);
+        since.is_some_and(|since| self.now() - since >= timeout)
+    }
+
+    /// A replica that this node has lacked since it started. After a disk was replaced the map still names the old
+    /// member for a while, so any shard that is about to get a replica back counts, whichever node gets it.
+    fn missing_replica(&self) -> Option<Unready> {
+        if self.peers.is_none() || self.health.was_complete.load(Ordering::Relaxed) {
+            return None;
+        }
+        if !self.shards.is_spread() {
+            let is_late =
+                !self.health.knows_map.load(Ordering::Relaxed) && self.kept_map().is_some();
+            self.health.knows_map.store(!is_late, Ordering::Relaxed);
+            return is_late.then_some(Unready::Behind);
+        }
+        let (table, own, seen) = (self.shards.table(), self.shards.node(), self.seen_here());
+        let (map, empty, mut votes) = (&table.map, empty_shards(&table.map), false);
+        for (shard, placed) in map.shards.iter().filter(|(shard, _)| !empty.contains(shard)) {
+            if self.shards.by_id(*shard).is_some_and(|router| router.replica().is_voter()) {
+                votes = true;
+                continue;
+            }
+            let is_due = |(_, led)| is_being_repaired(map, &seen, *shard, &led);
+            let is_missing =
+                placed.nodes.contains(&own) || self.standings.last_led(*shard).is_none_or(is_due);
+            if is_missing && !self.is_unavailable(*shard) {
+                return Some(Unready::Behind);
+            }
+        }
+        self.health.was_complete.fetch_or(votes, Ordering::Relaxed);
+        None
+    }
+
+    /// The cluster for questions about placement. Unlike the coordinator's view, it needs no leadership.
+    fn seen_here(&self) -> Seen {
+        let table = self.shards.table();
+        let node = |node: NodeId| {
+            let state = match self.answers(node) {
+                _ if table.map.draining.contains(&node) => NodeState::Draining,
+                true => NodeState::There,
+                false => NodeState::Away,
+            };
+            let capacity = self.standings.heard(node, |_, said| said.capacity_bytes);
+            (node, Node { capacity_bytes: capacity.unwrap_or(0), zone: self.zone(node), state })
+        };
+        let members = self.shards.first().replica().members();
+        let nodes = members.iter().map(|member| node(member.node)).collect();
+        let capacities = self.standings.all().into_values().map(|(_, said)| said.capacity_bytes);
+        let grain_bytes = capacities.min().unwrap_or_default() / GRAINS;
+        let led = self.standings.all_led(self.now(), ANSWERS);
+        Seen { nodes, led, grain_bytes, ..Seen::default() }
+    }
+
+    /// The groups of all shards, the first one first, by the reports that were asked for at `since` or later.
+    pub(super) fn groups(&self, since: Instant) -> Vec<Group> {
+        let (table, seen, mut reports) =
+            (self.shards.table(), self.seen_here(), self.standings.all());
+        reports.retain(|node, (at, _)| *at >= since && seen.nodes.contains_key(node));
+        let group = |shard: ShardId, placed: BTreeSet<NodeId>| {
+            // An older build does not say which of its replicas are healthy.
+            let healthy = reports.iter().filter(|(_, (_, said))| {
+                said.healthy.as_ref().is_none_or(|healthy| healthy.contains(&shard))
+            });
+            let healthy = healthy.map(|(node, _)| *node).collect();
+            let mut claims = reports.values().filter_map(|(_, said)| said.leads.get(&shard));
+            let Some(led) = claims.find(|led| !led.is_missed) else {
+                let last =
+                    self.standings.last_led(shard).into_iter().flat_map(|(_, led)| led.voters);
+                return Group {
+                    shard,
+                    voters: last.chain(placed).collect(),
+                    healthy,
+                    ..Group::default()
+                };
+            };
+            let voters: BTreeSet<NodeId> = led.voters.iter().copied().collect();
+            let is_rebuilding = led.is_changing
+                || led.members.len() != voters.len()
+                || voters != placed
+                || is_being_repaired(&table.map, &seen, shard, led);
+            Group { shard, voters, healthy, is_led: true, is_rebuilding }
+        };
+        let first = group(ShardId::FIRST, seen.nodes.keys().copied().collect());
+        let others = table.map.shards.iter();
+        let others =
+            others.map(|(shard, placed)| group(*shard, placed.nodes.iter().copied().collect()));
+        [first].into_iter().chain(others).collect()
+    }
+}
+
+/// Whether a shard has fewer voters in the cluster than it should, and is getting another or has a node for one.
+fn is_being_repaired(map: &ShardMap, seen: &Seen, shard: ShardId, led: &Led) -> bool {
+    let Some(placed) = map.shards.get(&shard) else { return false };
+    let is_member = |node: &&NodeId| seen.nodes.contains_key(node);
+    let voters = led.voters.iter().filter(is_member).count();
+    if voters == led.voters.len() && voters >= seen.nodes.len().min(map.replicas.into()) {
+        return false;
+    }
+    led.is_changing
+        || placed.nodes.iter().filter(is_member).any(|node| !led.voters.contains(node))
+        || next_place(&seen.situation(map), shard).is_some()
+}

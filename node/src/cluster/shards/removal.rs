@@ -1,0 +1,64 @@
+//! Removes a member from the cluster, unless a shard would lose its data or its majority with it.
+
+use std::time::Duration;
+
+use cairn_protocol::ids::{NodeId, ShardId};
+
+use super::plan::empty_shards;
+use super::{Keeper, Order, safety};
+
+/// For so long a refusal is reconsidered: the shards that a dead member led may be electing.
+const ELECTED_WITHIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Released coordinators answer an order that they lack with these words.
+const UNKNOWN_ORDER: &str = "is of a build that does not know this";
+
+impl Keeper {
+    /// Removes a member. `is_forced` gives up the replicas of one that does not answer.
+    ///
+    /// # Errors
+    /// Why it stays a member, or that the outcome is unknown.
+    pub async fn remove(&self, node: NodeId, is_forced: bool) -> Result<(), String> {
+        let first = self.shards.first();
+        if self.peers.is_none() || !self.shards.is_spread() || first.replica().is_taken_out() {
+            return first.remove(node).await;
+        }
+        if is_forced {
+            let since = self.survey().await;
+            if self.standings.heard(node, |at, _| at >= since) != Some(true) {
+                return first.remove(node).await;
+            }
+        }
+        // The coordinator checks one removal at a time: two that are each safe may not be safe together.
+        match self.order(Order::Remove(node)).await {
+            Err(why) if why.contains(UNKNOWN_ORDER) => self.remove_checked(node).await,
+            removed => removed,
+        }
+        .map(drop)
+    }
+
+    pub(super) async fn remove_checked(&self, node: NodeId) -> Result<String, String> {
+        let start = self.now();
+        loop {
+            let since = self.survey().await;
+            // The first shard checks its own majority, and one without keys is simply replaced.
+            let (mut groups, empty) = (self.groups(since), empty_shards(&self.shards.table().map));
+            groups.retain(|group| group.shard != ShardId::FIRST && !empty.contains(&group.shard));
+            let Some(why) = safety::why_not_removable(&groups, node) else { break };
+            if self.now() - start >= ELECTED_WITHIN {
+                let remedy = match self.standings.heard(node, |at, _| at >= since) {
+                    Some(true) => format!(
+                        "start the nodes that are down, or move its replicas first with CAIRN.CLUSTER DRAIN {node}"
+                    ),
+                    _ => format!(
+                        "start the nodes that are down. If this one is gone for good, CAIRN.RAFT REMOVE {node} FORCE \
+                         removes it, and the shard may never be served again"
+                    ),
+                };
+                return Err(format!("{why}: {remedy}"));
+            }
+            self.rest(POLL_INTERVAL).await;
+        }
+        self.shards.first().remove(node).await.map(|()| format!("node {node} was removed"))
+    }
+}

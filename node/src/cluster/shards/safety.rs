@@ -1,0 +1,88 @@
+//! Whether the shards can do without a node, for a while or for good. Pure functions of a survey of their groups.
+
+use std::collections::BTreeSet;
+
+use cairn_protocol::ids::{NodeId, ShardId};
+
+/// A shard's Raft group, as a survey of all nodes found it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Group {
+    pub shard: ShardId,
+    /// Its voters. Without a leader: every node that may be one.
+    pub voters: BTreeSet<NodeId>,
+    /// The members of the cluster that answered, and have a current replica that takes writes.
+    pub healthy: BTreeSet<NodeId>,
+    /// It has a leader that a majority answers.
+    pub is_led: bool,
+    /// A replica is being copied, or is about to be.
+    pub is_rebuilding: bool,
+}
+
+impl Group {
+    /// Why the group has no majority without `node`, if it has none.
+    fn why_needed(&self, node: NodeId) -> Option<String> {
+        let Group { shard, voters, .. } = self;
+        let left = voters.intersection(&self.healthy).filter(|voter| **voter != node).count();
+        if voters.len() == 1 && voters.contains(&node) {
+            Some(format!("node {node} has the only replica of shard {shard}"))
+        } else if !self.is_led {
+            Some(format!("shard {shard} has no leader"))
+        } else if left <= voters.len() / 2 {
+            Some(format!(
+                "without node {node}, shard {shard} has {left} of {} replicas up and current, which is no majority",
+                voters.len()
+            ))
+        } else {
+            None
+        }
+    }
+}
+
+/// Why `node` should keep running for now: every shard must keep a majority, and no replica may be in the making.
+pub(super) fn why_unsafe_to_stop(groups: &[Group], node: NodeId) -> Option<String> {
+    groups.iter().find_map(|group| group.why_needed(node)).or_else(|| {
+        let group = groups.iter().find(|group| group.is_rebuilding)?;
+        Some(format!("a replica of shard {} is being rebuilt or moved", group.shard))
+    })
+}
+
+/// Why `node` must stay a member: a shard that it votes in could not replace it.
+pub(super) fn why_not_removable(groups: &[Group], node: NodeId) -> Option<String> {
+    let own = groups.iter().filter(|group| group.voters.contains(&node));
+    own.filter_map(|group| group.why_needed(node)).next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn group(voters: &[u64], healthy: &[u64]) -> Group {
+        let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
+        Group { voters: nodes(voters), healthy: nodes(healthy), is_led: true, ..Group::default() }
+    }
+
+    #[test]
+    fn a_node_may_go_only_if_its_shards_keep_a_majority() {
+        let all = [1, 2, 3, 4, 5];
+        let unled = |voters| Group { is_led: false, ..group(voters, &all) };
+        let rebuilding = Group { is_rebuilding: true, ..group(&[1, 2, 3], &all) };
+        // The group, whether node 1 may stop, whether it may be removed.
+        for (group, may_stop, may_leave) in [
+            (group(&[1, 2, 3], &all), true, true),
+            (group(&[1, 2, 3], &[2, 3]), true, true),
+            (group(&[1, 2, 3], &[1, 2, 4, 5]), false, false),
+            (group(&[1, 2, 3, 4], &[1, 2, 3]), false, false),
+            (group(&all, &[1, 2, 3, 4]), true, true),
+            (group(&[1, 2], &all), false, false),
+            (group(&[1], &all), false, false),
+            (group(&[2], &all), true, true),
+            (unled(&[1, 2, 3]), false, false),
+            (unled(&[2, 3, 4]), false, true),
+            (rebuilding, false, true),
+        ] {
+            let groups = [group];
+            assert_eq!(why_unsafe_to_stop(&groups, NodeId(1)).is_none(), may_stop, "{groups:?}");
+            assert_eq!(why_not_removable(&groups, NodeId(1)).is_none(), may_leave, "{groups:?}");
+        }
+    }
+}

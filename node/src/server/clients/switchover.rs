@@ -1,0 +1,65 @@
+//! A planned change of the node that Sentinel calls the master.
+//!
+//! A library that learns of a new master closes its connections to the old one, busy or not, and sends the unanswered
+//! commands again (go-redis's `sentinel.go`). So no write may be under way here when the news gets out. Writes are
+//! paused before leadership moves, and until clients have had time to leave. The paused write of a client that has
+//! left is never executed.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use cairn_protocol::ids::NodeId;
+use tokio::time::sleep;
+
+use crate::ops::clock;
+use crate::server::Shared;
+
+/// The longest wait for commands that began before the pause.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// Clients have so long to read their last replies.
+const READ_TIME: Duration = Duration::from_millis(50);
+/// Clients have so long to hear of the new master, and to close their connections.
+const LEAVE_TIME: Duration = Duration::from_millis(300);
+/// The pause is extended by this much at a time. Ending it would end an operator's CLIENT PAUSE too.
+const PAUSE_STEP: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Hands the leadership of the first shard to `to`, or to the best follower; false if this node still leads, or did
+/// not. `caller` is the id of the client that waits for this.
+pub async fn hand_over(shared: &Shared, to: Option<NodeId>, caller: Option<u64>) -> bool {
+    let first = shared.first_replica();
+    if shared.identity.sentinel_port == 0 || !first.leads() || first.members().len() < 2 {
+        return first.hand_over(to).await;
+    }
+    let switch = async {
+        drain(shared, caller).await;
+        let has_moved = first.hand_over(to).await;
+        if has_moved {
+            sleep(first.timeouts().allow(LEAVE_TIME, 2)).await;
+        }
+        has_moved
+    };
+    tokio::select! {
+        biased;
+        never = pause_writes(shared) => match never {},
+        has_moved = switch => has_moved,
+    }
+}
+
+async fn pause_writes(shared: &Shared) -> Infallible {
+    loop {
+        shared.pause.begin(clock::now(), PAUSE_STEP, false);
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until each client that was being answered has been idle, paused or blocked once.
+async fn drain(shared: &Shared, caller: Option<u64>) {
+    let (start, mut busy) = (clock::now(), shared.clients.all());
+    busy.retain(|client| Some(client.id) != caller);
+    while !busy.is_empty() && start.elapsed() < DRAIN_TIMEOUT {
+        sleep(POLL_INTERVAL).await;
+        busy.retain(|client| client.is_being_answered() && !client.is_held_up());
+    }
+    sleep(READ_TIME).await;
+}
