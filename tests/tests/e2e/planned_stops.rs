@@ -162,6 +162,21 @@ fn an_unavailable_shard_leaves_the_nodes_ready_and_has_no_figures_in_the_status(
     );
 }
 
+// Promise: runbook.md#ready-and-safe-to-stop
+#[test]
+fn nodes_stay_ready_while_all_of_them_are_given_replicas() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = sharded(&scratch, 3, 3, "1");
+    let first = cluster.node(0).address();
+    insist(first, &["CAIRN.CLUSTER", "REPLICAS", "3"]);
+    assert!(eventually(PATIENCE, || {
+        assert!((0..3).any(|at| probe(&cluster, at, "/ready") == 200));
+        probe(&cluster, 0, "/safe-to-stop") == 200
+    }));
+    let status = layout(first);
+    assert!(data_shards(&status).iter().all(|shard| shard["voters"][2].is_string()), "{status:#}");
+}
+
 // Promise: runbook.md#add-a-member-take-one-out
 #[test]
 fn a_node_with_the_only_replica_of_a_shard_is_removed_only_when_drained_or_given_up() {

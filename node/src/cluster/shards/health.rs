@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::ShardMap;
+use parking_lot::Mutex;
 
 use super::Keeper;
 use super::plan::{Seen, empty_shards};
@@ -37,6 +38,10 @@ pub(super) struct Health {
     /// This node has had all its replicas since it started. Those that it is given later do not make it unready: a
     /// repair or a drain gives some to every node at once.
     was_complete: AtomicBool,
+    /// This node has been ready since it started.
+    was_ready: AtomicBool,
+    /// The shards whose replica here has been healthy. A new one trails for a moment after it got its vote.
+    were_healthy: Mutex<BTreeSet<ShardId>>,
     is_stopping: AtomicBool,
 }
 
@@ -58,7 +63,10 @@ impl Keeper {
             self.unready_replica(replica).filter(|why| self.counts_against_node(replica, why))
         });
         // A reason that passes by itself must not hide one that does not.
-        counted.min_by_key(|why| *why == Unready::Behind).or_else(|| self.missing_replica())
+        let why =
+            counted.min_by_key(|why| *why == Unready::Behind).or_else(|| self.missing_replica());
+        self.health.was_ready.fetch_or(why.is_none(), Ordering::Relaxed);
+        why
     }
 
     /// Whether a replica's trouble is this node's own. It is not if the shard has no leader, or one that is in trouble
@@ -117,7 +125,12 @@ impl Keeper {
         }
         let here = self.shards.here();
         let replicas = here.iter().map(|router| router.replica());
-        replicas.filter(|it| self.unready_replica(it).is_none()).map(|it| it.shard()).collect()
+        let healthy = replicas.filter(|it| self.unready_replica(it).is_none());
+        let healthy: Vec<ShardId> = healthy.map(|it| it.shard()).collect();
+        let mut were_healthy = self.health.were_healthy.lock();
+        were_healthy.retain(|shard| here.iter().any(|router| router.replica().shard() == *shard));
+        were_healthy.extend(&healthy);
+        healthy
     }
 
     fn unready_replica(&self, replica: &Replica) -> Option<Unready> {
@@ -138,8 +151,11 @@ impl Keeper {
             return false;
         }
         let is_recent = |(at, _)| self.now() - at < RECENT;
+        let is_newcomer = self.health.was_ready.load(Ordering::Relaxed)
+            && !self.health.were_healthy.lock().contains(&shard);
         match why {
             Unready::Other(_) => self.is_at_fault(replica),
+            Unready::Behind if is_newcomer && replica.has_caught_up() => false,
             Unready::Behind if !replica.has_caught_up() => self.has_leader(replica),
             // It was current, so it need not wait to see whether another leader is elected.
             Unready::Behind => {
