@@ -1,6 +1,7 @@
 # Three nodes, one cluster: start it by `docker/cluster up`. Containers in the network `cairn` reach all by that name.
 x-node: &node
   image: ${CAIRN_IMAGE:-cairn}
+  user: "10001:10001"
   restart: unless-stopped
   stop_grace_period: 30s
   read_only: true
@@ -13,6 +14,7 @@ x-environment: &environment
   CAIRN_CLUSTER_SECRET_FILE: /secret/cluster # made by the first node that starts, and kept
   CAIRN_MEMORY: ${CAIRN_MEMORY:-1gb}
   CAIRN_REQUIREPASS: ${CAIRN_REQUIREPASS:-} # without one, all in the network may connect
+  CAIRN_ALLOW_UNAUTHENTICATED: ${CAIRN_ALLOW_UNAUTHENTICATED:-}
   CAIRN_SENTINEL_PORT: 26379
   CAIRN_SENTINEL_MASTER_NAME: ${CAIRN_SENTINEL_MASTER_NAME:-mymaster}
   CAIRN_SENTINEL_PASSWORD: ${CAIRN_SENTINEL_PASSWORD:-}
