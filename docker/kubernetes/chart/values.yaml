@@ -13,7 +13,7 @@ fullnameOverride: ""
 
 # Nodes: 1, or 3 and more. Three go on without one, five without two.
 replicas: 3
-# The limit for the data of each node, in mb or gb.
+# The limit for the data of each node, such as 512mb, 4gb or 1.5Gi.
 memory: 1gb
 # With one shard every node holds all data. More shards spread them for good, and limit commands with several keys.
 shards: 1

@@ -57,8 +57,16 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{ with .Values.tls.existingSecret }}{ name: tls, secret: { secretName: {{ . }}, optional: true } }{{ end }}
 {{- end }}
 
+{{/* Units are those of Redis and Kubernetes: gb and Gi are powers of 1024, and G is one of 1000. */}}
 {{- define "cairn.memoryMi" -}}
-{{ mul (regexFind "[0-9]+" .Values.memory) (hasSuffix "gb" .Values.memory | ternary 1024 1) }}
+{{- $unit := regexFind "[a-z]+" (lower .Values.memory) }}
+{{- $sizes := eq (len $unit) 2 | ternary (dict "m" 1048576 "g" 1073741824 "t" 1099511627776) (dict "m" 1000000 "g" 1000000000 "t" 1000000000000) -}}
+{{ divf (mulf (regexFind "[0-9.]+" .Values.memory) (get $sizes (trunc 1 $unit))) 1048576 | floor | int64 }}
+{{- end }}
+
+{{/* `memory` as the node takes it, which knows no fractions. */}}
+{{- define "cairn.memory" -}}
+{{ regexMatch "^[0-9]+[mg]b$" .Values.memory | ternary .Values.memory (print (include "cairn.memoryMi" .) "mb") }}
 {{- end }}
 
 {{/* Room for the pool and the log: node/docs/sizing.md. */}}

@@ -32,8 +32,8 @@ spec:
             - { name: NODES, value: {{ quote .Values.replicas }} }
             - { name: SHARDS, value: {{ quote .Values.shards }} }
             - { name: REPLICAS_PER_SHARD, value: {{ min .Values.replicas .Values.replicasPerShard | quote }} }
-            - { name: MEMORY, value: {{ .Values.memory }} }
             - { name: FORCE, value: {{ (.Values.rollout).force | default false | quote }} }
+            - { name: MEMORY, value: {{ include "cairn.memory" . }} }
             {{- with include "cairn.clientEnv" . }}
             - {{ . }}
             {{- end }}

@@ -66,7 +66,7 @@ spec:
       initContainers:
         - name: restore
           {{- include "cairn.image" $ | nindent 10 }}
-          args: [restore, --once, --new-cluster, --memory, {{ $.Values.memory }}, --from, {{ print "/backups/" . | quote }}]
+          args: [restore, --once, --new-cluster, --memory, {{ include "cairn.memory" $ }}, --from, {{ print "/backups/" . | quote }}]
           resources: {{- include "cairn.resources" $ | nindent 12 }}
           securityContext: {{ toJson $.Values.securityContext }}
           terminationMessagePolicy: FallbackToLogsOnError
@@ -99,7 +99,7 @@ spec:
             - { name: CAIRN_CLIENT_ADVERTISE, value: $(POD_NAME).{{ $name }}-peers.$(POD_NAMESPACE).svc }
             - name: CAIRN_ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
-            - { name: CAIRN_MEMORY, value: {{ .Values.memory }} }
+            - { name: CAIRN_MEMORY, value: {{ include "cairn.memory" . }} }
             - name: CAIRN_CLUSTER_SECRET
               valueFrom: { secretKeyRef: { name: {{ $secret }}, key: cluster-secret } }
             {{- if .Values.auth.enabled }}
