@@ -26,7 +26,7 @@ end() {
     docker rm --force "$CAIRN_PROJECT-client" "$CAIRN_PROJECT-other" >/dev/null 2>&1 || true
     cluster down --volumes >/dev/null 2>&1 || true
     docker volume rm "$CAIRN_PROJECT-restored" >/dev/null 2>&1 || true
-    rm -rf "${backups:-}"
+    rm -rf "${backups:-}" "$repo/docker/.settings-$CAIRN_PROJECT"
     docker image rm --force cairn-smoke cairn-smoke-next cairn-smoke-client >/dev/null 2>&1 || true
     exit $status
 }
@@ -80,6 +80,7 @@ printf 'FROM scratch\nADD rootfs.tar /\n' >"$context/Dockerfile"
 docker build --quiet --tag cairn-smoke-client "$context" >/dev/null 2>&1
 rm -r "$context"
 
+"$repo/docker/image-test.sh" cairn-smoke
 docker run --detach --name "$CAIRN_PROJECT-other" --network none cairn-smoke \
     redis-server --maxmemory 64mb --save 60 1 --dir ./ --port 7000 --requirepass secret >/dev/null
 timeout 30 sh -c "until docker exec $CAIRN_PROJECT-other /cairn health --ready 2>/dev/null; do sleep 0.2; done"
@@ -87,7 +88,19 @@ docker exec "$CAIRN_PROJECT-other" sh -c 'redis-cli -p 7000 -a secret ping | gre
 docker rm --force --volumes "$CAIRN_PROJECT-other" >/dev/null
 say "the image takes the command and the health check of Redis's"
 
-cluster up
+# A plain `up` keeps what an earlier one was given, also when the containers are gone.
+plain() { env -u CAIRN_HOST -u CAIRN_MEMORY -u CAIRN_IMAGE "$repo/docker/cluster" "$@"; }
+password='a $b "c'
+CAIRN_REQUIREPASS=$password cluster up
+plain down
+CAIRN_REQUIREPASS='' plain up
+rm "$repo/docker/.settings-$CAIRN_PROJECT"
+plain up
+[[ $(ask 6379 ping) == NOAUTH* ]]
+[ "$(REDISCLI_AUTH=$password ask 6380 config get maxmemory | tail -n 1)" = $((64 << 20)) ]
+say "the cluster keeps its password, address, memory and image"
+
+CAIRN_REQUIREPASS='' CAIRN_ALLOW_UNAUTHENTICATED=yes cluster up
 docker run --detach --name "$CAIRN_PROJECT-client" --network "$network" cairn-smoke-client /sleep 900 >/dev/null
 write ask 6379
 write ask_inside
