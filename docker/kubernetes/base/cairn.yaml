@@ -127,6 +127,8 @@ spec:
               valueFrom: { secretKeyRef: { name: cairn, key: cluster-secret } }
             - name: CAIRN_REQUIREPASS
               valueFrom: { secretKeyRef: { name: cairn, key: password } }
+            # An empty password in the Secret must not open the node.
+            - { name: CAIRN_PROTECTED_MODE, value: "yes" }
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: direct, containerPort: 7379 }

@@ -105,6 +105,8 @@ spec:
             {{- if .Values.auth.enabled }}
             - name: CAIRN_REQUIREPASS
               valueFrom: { secretKeyRef: { name: {{ $secret }}, key: password } }
+            # An empty password in the Secret must not open the node.
+            - { name: CAIRN_PROTECTED_MODE, value: "yes" }
             {{- end }}
             {{- if .Values.tls.existingSecret }}
             - { name: CAIRN_PORT, value: "0" }
