@@ -244,6 +244,38 @@ fn a_node_keeps_what_it_promises_on_a_small_medium_and_starts_again_on_it() {
     }
 }
 
+/// NFS answers so, and some file systems in user space.
+#[needs(strace)]
+#[test]
+fn a_file_system_without_fallocate_serves_and_keeps_its_data() {
+    let strace = tools::program("strace").display().to_string();
+    let inject = "inject=fallocate:error=EOPNOTSUPP";
+    let within = [
+        &strace,
+        "-D",
+        "-f",
+        "--seccomp-bpf",
+        "-qq",
+        "-o",
+        "/dev/null",
+        "-e",
+        "trace=fallocate",
+        "-e",
+        inject,
+    ];
+    for medium in Medium::ALL {
+        let scratch = Scratch::new(medium);
+        let node = NodeOptions::new(scratch.path()).within(&within).start();
+        load(&node);
+        let digest =
+            |node: &Node| node.connect().call(&["DEBUG", "DIGEST"]).expect("a reply").text();
+        let before = digest(&node);
+        let node = node.stop().0.start();
+        assert_eq!(digest(&node), before, "{medium:?}");
+        assert_eq!(digest(&node.kill9().start()), before, "{medium:?}");
+    }
+}
+
 /// What a debugger, a profiler or SIGSTOP do to system calls.
 // Promise: failures.md#slow-disks-commands-and-networks
 #[needs(strace)]

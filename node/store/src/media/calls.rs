@@ -6,7 +6,9 @@
 use crate::layout::pool::PAGE;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
+use std::mem::MaybeUninit;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// How often one page is asked for in vain, before whoever holds a lock meanwhile lets others go on.
@@ -46,12 +48,12 @@ pub(crate) fn exists(path: &Path) -> io::Result<bool> {
 }
 
 /// Gives a range of a mapped file its space, whose length stays: a store into a hole that finds none would end
-/// the process.
+/// the process. A file system that cannot reserve space, such as NFS, is only asked whether it has enough.
 ///
 /// # Errors
 /// The system's. [`ErrorKind::Interrupted`] only where signals never let it do anything.
 pub fn allocate(file: &File, offset: u64, len: u64) -> io::Result<()> {
-    in_pieces(offset, len, |offset, len| {
+    let reserved = in_pieces(offset, len, |offset, len| {
         // SAFETY: a plain system call on an owned descriptor.
         let refused = unsafe {
             libc::fallocate(
@@ -62,7 +64,31 @@ pub fn allocate(file: &File, offset: u64, len: u64) -> io::Result<()> {
             )
         };
         if refused == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-    })
+    });
+    match reserved {
+        Err(e) if e.kind() == ErrorKind::Unsupported => check_free_space(file, offset, len),
+        reserved => reserved,
+    }
+}
+
+/// Fails if the file system has no space for the part of a range that the file may lack. Writing zeros would reserve
+/// nothing on NFS, and would race with stores through a mapping.
+fn check_free_space(file: &File, offset: u64, len: u64) -> io::Result<()> {
+    let allocated_bytes = uninterrupted(|| file.metadata())?.blocks() * 512;
+    let lacking_bytes = (offset + len).saturating_sub(allocated_bytes).min(len);
+    let mut found = MaybeUninit::<libc::statvfs>::uninit();
+    // SAFETY: a plain system call on an owned descriptor, with memory for its result.
+    uninterrupted(|| match unsafe { libc::fstatvfs(file.as_raw_fd(), found.as_mut_ptr()) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    })?;
+    // SAFETY: the call has succeeded, and so filled it.
+    let found = unsafe { found.assume_init() };
+    // Some file systems report no size at all.
+    match found.f_blocks > 0 && found.f_bavail.saturating_mul(found.f_frsize) < lacking_bytes {
+        true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
+        false => Ok(()),
+    }
 }
 
 /// Does `part` for a range, all at once if it can be. On tmpfs a signal has older kernels undo what they have done of
