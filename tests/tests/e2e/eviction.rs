@@ -720,3 +720,32 @@ fn many_keys_at_once_ask_for_no_more_room_than_they_take() {
     let left = int(&mut conn, &["DBSIZE"]);
     assert!(left > after - 100_000, "{after} keys, and {left} after 3 MB more");
 }
+
+#[test]
+fn lrm_keeps_the_keys_that_are_written_and_not_those_that_are_read() {
+    for (policy, ttl) in [("allkeys-lrm", &[][..]), ("volatile-lrm", &["EX", "10000"][..])] {
+        let (_scratch, node) = node(Medium::Memory, policy);
+        let mut conn = node.connect();
+        count_refused(&mut conn, &sets(0..100, "lasting", &[]));
+        count_refused(
+            &mut conn,
+            &[sets(0..100, "read", ttl), sets(0..100, "written", ttl)].concat(),
+        );
+        let each = |words: &[&str]| -> Vec<Vec<String>> {
+            (0..100)
+                .map(|n| words.iter().map(|word| word.replace('#', &n.to_string())).collect())
+                .collect()
+        };
+        let uses = [each(&["GET", "read:#"]), each(&["SETRANGE", "written:#", "0", "y"])].concat();
+        for from in (0..3 * FULL).step_by(1000) {
+            assert_eq!(count_refused(&mut conn, &sets(from..from + 1000, "other", ttl)), 0);
+            count_refused(&mut conn, &uses);
+        }
+        let mut left = |name| {
+            (0..100).filter(|n| int(&mut conn, &["STRLEN", &format!("{name}:{n}")]) == 1000).count()
+        };
+        let [read, written, lasting] = ["read", "written", "lasting"].map(&mut left);
+        assert!(read < 20 && written > 90, "{policy}: {read} read, {written} written");
+        assert_eq!(lasting == 100, policy == "volatile-lrm", "{policy}: {lasting} without a TTL");
+    }
+}

@@ -228,7 +228,7 @@ impl<'a> ReadContext<'a> {
                 self.effects.hits += 1;
                 if touch == Touch::Use && self.touch != Touch::Peek {
                     let hash = in_db(self.db, key.hash);
-                    self.recency.touch(hash, self.now_ms);
+                    self.recency.touch_by_read(hash, self.now_ms);
                     if self.touch == Touch::Report {
                         self.recency.keep_for_leader(hash, self.now_ms);
                     }

@@ -26,11 +26,15 @@ pub enum EvictionPolicy {
     AllKeysLrfu = 8,
     /// The same of those with a deadline.
     VolatileLrfu = 9,
+    /// Those unchanged for longest. No pool stores it.
+    AllKeysLrm = 10,
+    /// The same of those with a TTL.
+    VolatileLrm = 11,
 }
 
 impl EvictionPolicy {
-    /// Redis's names, in its order, and ours.
-    pub const NAMES: [(&str, EvictionPolicy); 10] = [
+    /// Redis 7's names, in its order, and the later ones.
+    pub const NAMES: [(&str, EvictionPolicy); 12] = [
         ("volatile-lru", EvictionPolicy::VolatileLru),
         ("volatile-lfu", EvictionPolicy::VolatileLfu),
         ("volatile-random", EvictionPolicy::VolatileRandom),
@@ -41,6 +45,8 @@ impl EvictionPolicy {
         ("noeviction", EvictionPolicy::NoEviction),
         ("volatile-lrfu", EvictionPolicy::VolatileLrfu),
         ("allkeys-lrfu", EvictionPolicy::AllKeysLrfu),
+        ("volatile-lrm", EvictionPolicy::VolatileLrm),
+        ("allkeys-lrm", EvictionPolicy::AllKeysLrm),
     ];
 
     /// The one that a pool stores as this number.
@@ -60,12 +66,21 @@ impl EvictionPolicy {
         match self {
             EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu => RecencyPolicy::Frequency,
             EvictionPolicy::AllKeysLrfu | EvictionPolicy::VolatileLrfu => RecencyPolicy::Blend,
+            EvictionPolicy::AllKeysLrm | EvictionPolicy::VolatileLrm => RecencyPolicy::LastWrite,
             _ => RecencyPolicy::LastUse,
         }
     }
 
     pub(crate) fn only_expiring(self) -> bool {
-        use EvictionPolicy::{VolatileLfu, VolatileLrfu, VolatileLru, VolatileRandom, VolatileTtl};
-        matches!(self, VolatileLru | VolatileLfu | VolatileLrfu | VolatileRandom | VolatileTtl)
+        use EvictionPolicy as P;
+        matches!(
+            self,
+            P::VolatileLru
+                | P::VolatileLfu
+                | P::VolatileLrfu
+                | P::VolatileLrm
+                | P::VolatileRandom
+                | P::VolatileTtl
+        )
     }
 }

@@ -168,7 +168,7 @@ mod tests {
                 "lru",
                 "argument(s) must be one of the following: volatile-lru, volatile-lfu, \
                  volatile-random, volatile-ttl, allkeys-lru, allkeys-lfu, allkeys-random, \
-                 noeviction, volatile-lrfu, allkeys-lrfu",
+                 noeviction, volatile-lrfu, allkeys-lrfu, volatile-lrm, allkeys-lrm",
             ),
             ("bind", "", "argument must name at least one address"),
             ("http-port", "yes", "argument couldn't be parsed into an integer"),

@@ -35,6 +35,8 @@ pub enum RecencyPolicy {
     Frequency = 1,
     /// LRFU: the time of the last use, weighed by the number of uses.
     Blend = 2,
+    /// LRM: the time of the last write. Reads do not count.
+    LastWrite = 3,
 }
 
 /// The time of a key's last use, above a counter of its uses that is never 0.
@@ -57,7 +59,7 @@ impl Mark {
     #[inline]
     pub(super) fn used(self, policy: RecencyPolicy, hash: u64, now_ms: u64) -> Mark {
         let uses = match policy {
-            RecencyPolicy::LastUse => self.frequency(now_ms),
+            RecencyPolicy::LastUse | RecencyPolicy::LastWrite => self.frequency(now_ms),
             RecencyPolicy::Frequency => raised(self.frequency(now_ms), hash ^ now_ms ^ self.0),
             // A command that reads its key and writes it has used it once.
             RecencyPolicy::Blend if self.idle_ms(now_ms) == 0 => self.uses(),
@@ -94,7 +96,7 @@ impl Mark {
     pub(super) fn coldness(self, policy: RecencyPolicy, now_ms: u64) -> u64 {
         let idle_ms = self.idle_ms(now_ms);
         match policy {
-            RecencyPolicy::LastUse => idle_ms,
+            RecencyPolicy::LastUse | RecencyPolicy::LastWrite => idle_ms,
             RecencyPolicy::Frequency => u64::from(!self.frequency(now_ms)) << TIME_BITS | idle_ms,
             RecencyPolicy::Blend => {
                 (idle_ms + 1) * AGEING[self.uses().min(BLENDED_USES_MAX) as usize]

@@ -137,7 +137,8 @@ impl Recency {
         match self.lasting.policy.load(Relaxed) {
             0 => RecencyPolicy::LastUse,
             1 => RecencyPolicy::Frequency,
-            _ => RecencyPolicy::Blend,
+            2 => RecencyPolicy::Blend,
+            _ => RecencyPolicy::LastWrite,
         }
     }
 
@@ -157,6 +158,14 @@ impl Recency {
         });
     }
 
+    /// Notes a read of that key, if reads count.
+    #[inline]
+    pub(crate) fn touch_by_read(&self, hash: u64, now_ms: u64) {
+        if self.policy() != RecencyPolicy::LastWrite {
+            self.touch(hash, now_ms);
+        }
+    }
+
     /// Keeps a use for the next report to the leader.
     pub(crate) fn keep_for_leader(&self, hash: u64, now_ms: u64) {
         let (mut unreported, used) = (self.lasting.unreported.lock(), encode_use(hash, now_ms));
@@ -172,7 +181,9 @@ impl Recency {
 
     /// Counts the uses that a follower has [reported](Self::take_unreported), by this node's policy.
     pub fn count_reported(&self, uses: &[u8], now_ms: u64) {
-        self.table.count_uses(uses.as_chunks().0, self.policy(), now_ms);
+        if self.policy() != RecencyPolicy::LastWrite {
+            self.table.count_uses(uses.as_chunks().0, self.policy(), now_ms);
+        }
     }
 
     /// The key's mark, or the warmest that it can have.
@@ -224,7 +235,7 @@ impl Recency {
         let (policy, made) = (self.policy(), self.mark(hash, now_ms));
         let mark = match (policy, idle_seconds, uses) {
             (RecencyPolicy::Frequency, _, Some(uses)) => Mark::new(now_ms, uses),
-            (RecencyPolicy::LastUse | RecencyPolicy::Blend, Some(seconds), _) => {
+            (_, Some(seconds), _) if policy != RecencyPolicy::Frequency => {
                 let idle_ms = seconds.saturating_mul(1000).min(IDLE_MS_MAX);
                 Mark::new(now_ms.wrapping_sub(idle_ms), made.uses())
             }

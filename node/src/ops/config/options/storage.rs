@@ -88,10 +88,10 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "POLICY",
         default: "noeviction",
         help: "What goes when the pool is full: nothing (noeviction: writes answer OOM, deletes \
-               work), or keys by last use, frequency, both or at random, of all (allkeys-lru, allkeys-lfu, \
-               allkeys-lrfu, allkeys-random) or of those with a deadline (volatile-lru, volatile-lfu, \
-               volatile-lrfu, volatile-random, volatile-ttl). In a cluster the leader's counts and CONFIG SET changes \
-               one node's: give all of them the same",
+               work), or keys by last use, frequency, both, last write or at random, of all (allkeys-lru, \
+               allkeys-lfu, allkeys-lrfu, allkeys-lrm, allkeys-random) or of those with a TTL (volatile-lru, \
+               volatile-lfu, volatile-lrfu, volatile-lrm, volatile-random, volatile-ttl). In a cluster the leader's \
+               counts and CONFIG SET changes one node's: give all of them the same",
         change: Change::Live,
         several: false,
         set: |s, text| {
