@@ -53,6 +53,36 @@ fn the_port_answers_this_machine_and_no_page_of_another_site() {
     assert!(node.stop().1.success());
 }
 
+// Promise: monitoring.md#access
+#[test]
+fn tenants_and_other_databases_are_not_shown_to_a_user_with_a_home() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).set("http-port", "0").start();
+    let (at, address) = (node.console(), node.address());
+    let token = insist(address, &["CAIRN.TENANT", "CREATE", "acme"]).items()[3].text();
+    let mut tenant = node.connect();
+    assert_eq!(tenant.call(&["AUTH", "acme", &token]).expect("an answer").text(), "OK");
+    assert_eq!(tenant.call(&["SET", "k", "v"]).expect("an answer").text(), "OK");
+    insist(address, &["CAIRN.IN", "7", "SET", "k", "v"]);
+    insist(
+        address,
+        &["ACL", "SETUSER", "some", "on", ">pw", "~*", "+@all", "-@admin", "home=4711"],
+    );
+    insist(address, &["ACL", "SETUSER", "viewer", "on", ">pw", "+info"]);
+    let [viewer, some] =
+        ["dmlld2VyOnB3", "c29tZTpwdw=="].map(|it| format!("Authorization: Basic {it}"));
+    for (path, database) in [("/metrics", "db=\"7\""), ("/api/status", "\"db\":7")] {
+        let sees = |who: &[&str]| {
+            let answer = get(at, path, who).expect("an answer");
+            assert_eq!(answer.status, 200);
+            ["acme", database].map(|text| answer.body.contains(text))
+        };
+        assert!(process::eventually(PATIENCE, || sees(&[]) == [true, true]), "{path}");
+        assert_eq!(sees(&[&viewer]), [false, true], "{path}");
+        assert_eq!(sees(&[&some]), [false, false], "{path}");
+    }
+}
+
 /// Each thing that is shown asks for the command that tells the same.
 // Promise: monitoring.md#access
 #[test]

@@ -32,8 +32,8 @@ impl Caller<'_> {
     /// What INFO tells.
     pub fn snapshot(&self) -> Snapshot {
         let mut snapshot = info::gather(self.shared, &self.names);
-        if let Some(home) = self.user.and_then(User::home) {
-            snapshot.keyspace = info::keyspace_at(self.shared, cairn_store::Db(home));
+        if let Some(user) = self.user {
+            snapshot.confine_to(self.shared, user);
         }
         Snapshot { is_direct: self.is_direct, ..snapshot }
     }

@@ -7,12 +7,14 @@ use cairn_protocol::ids::NodeId;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
+use super::guard;
 use super::problems::{self, Level, Problem, Seen};
 use super::report::{add_snapshots, report};
 use crate::cluster::report::{NoReport, ask};
 use crate::ops::clock;
 use crate::ops::config::HTTP_PORT_OFFSET;
 use crate::server::Shared;
+use crate::server::acl::user::User;
 use crate::shard::replica::{GroupMember, Role};
 
 /// How long the others have to tell how they are: the page shows who is silent, and must not wait for it.
@@ -79,20 +81,27 @@ pub async fn status(shared: &Shared) -> Value {
     status
 }
 
-/// Takes out what only other commands tell than INFO, as far as the caller may not execute them, and what tells of
-/// keys unless they `may_see_keys`.
-pub fn withhold(status: &mut Value, may: impl Fn(CommandId) -> bool, may_see_keys: bool) {
+/// Takes out what `user` could not learn by commands.
+pub fn withhold(status: &mut Value, user: Option<&User>) {
+    let may = |command| user.is_some_and(|user| guard::may(user, command));
+    let sees_other_homes = user.is_some_and(|user| user.home().is_none());
     let told = [
         ("slow", may(CommandId::SlowLogGet)),
         ("snapshots", may(CommandId::SnapshotList)),
         ("clients_by_name", may(CommandId::ClientList)),
-        ("holders", may_see_keys),
-        ("tenants", may(CommandId::TenantList)),
+        ("holders", user.is_some_and(guard::may_see_keys)),
+        ("tenants", user.is_some_and(guard::may_see_tenants)),
     ];
     let nodes = status["nodes"].as_array_mut().into_iter().flatten();
     for report in nodes.filter_map(|node| node["report"].as_object_mut()) {
         for (name, _) in told.iter().filter(|(_, is_told)| !is_told) {
             report.insert((*name).to_owned(), Value::Null);
+        }
+        if !sees_other_homes {
+            if let Some(problems) = report.get_mut("problems").and_then(Value::as_array_mut) {
+                problems.retain(|problem| problem["remedy"] != problems::END_LONG_COMMAND);
+            }
+            report.insert("databases".to_owned(), json!([]));
         }
     }
     let Some(status) = status.as_object_mut() else { return };

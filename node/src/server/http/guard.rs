@@ -177,6 +177,11 @@ pub fn may(user: &User, command: CommandId) -> bool {
         && user.check(spec, user.home().unwrap_or(0), Argv::from(&words[..])).is_ok()
 }
 
+/// Whether a user may see the names and accounts of tenants.
+pub fn may_see_tenants(user: &User) -> bool {
+    user.home().is_none() && may(user, CommandId::TenantList) && may(user, CommandId::TenantInfo)
+}
+
 /// Whether a user may see the name of any key, and what it takes.
 pub fn may_see_keys(user: &User) -> bool {
     // Only who may use all keys may use this one.

@@ -161,12 +161,17 @@ impl Site {
             "/metrics" => {
                 let mut seen = look(&self.shared);
                 seen.totals = self.shared.metrics.totals_since_start();
+                if !user.is_some_and(guard::may_see_tenants) {
+                    seen.tenants.clear();
+                }
+                if let Some(user) = user {
+                    seen.confine_to(&self.shared, user);
+                }
                 answer(StatusCode::OK, prometheus::CONTENT_TYPE, prometheus::render(seen))
             }
             "/api/status" => {
                 let mut status = self.status().await;
-                let may = |command| user.is_some_and(|user| guard::may(user, command));
-                cluster::withhold(&mut status, may, user.is_some_and(guard::may_see_keys));
+                cluster::withhold(&mut status, user);
                 answer(StatusCode::OK, JSON, status.to_string())
             }
             "/health" => answer(StatusCode::OK, TEXT, "ok\n"),

@@ -60,6 +60,10 @@ impl Problem {
     }
 }
 
+/// The remedy for a long command. It marks the problems that name a user, also in the reports of older builds.
+pub(super) const END_LONG_COMMAND: &str =
+    "SCRIPT KILL ends a script. For a tenant, lower TIMELIMIT (CAIRN.TENANT SET) or suspend it.";
+
 /// What a node knows to be wrong with itself.
 pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
     let mut found = Vec::new();
@@ -75,7 +79,7 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
         say(
             if work.millis() >= 1000 { Level::Bad } else { Level::Warning },
             format!("{work}."),
-            "SCRIPT KILL ends a script. For a tenant, lower TIMELIMIT (CAIRN.TENANT SET) or suspend it.",
+            END_LONG_COMMAND,
         );
     }
     if !s.stopped.is_empty() {

@@ -23,6 +23,7 @@ use crate::ops::units::human_bytes;
 use crate::ops::{clock, host};
 use crate::routing::router::Router;
 use crate::server::Shared;
+use crate::server::acl::user::User;
 use crate::server::clients::account::Account;
 use crate::server::clients::registry::Names;
 use crate::server::clients::role::is_master;
@@ -356,6 +357,15 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
 fn keys_of(view: &View<'_>, db: Db, now_ms: u64) -> Keys {
     let Census { keys, expires, .. } = Census::of(view, db, now_ms);
     Keys { keys, expires, mean_ttl_ms: Census::mean_ttl_ms(view, db, now_ms) }
+}
+
+impl Snapshot {
+    /// For a user with a home, takes out the databases and the commands of other users.
+    pub fn confine_to(&mut self, shared: &Shared, user: &User) {
+        let Some(home) = user.home() else { return };
+        self.keyspace = keyspace_at(shared, Db(home));
+        self.long_work.retain(|work| work.user.as_bytes() == user.name());
+    }
 }
 
 /// The databases that a user with that home sees. A node that has no replica of them knows of no keys.
