@@ -6,6 +6,7 @@
 mod doors;
 mod house;
 mod means;
+mod password_check;
 mod ready;
 mod start;
 

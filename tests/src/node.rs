@@ -184,7 +184,10 @@ impl NodeOptions {
         }
         // Options of whoever runs the tests are not for the nodes under test.
         for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("CAIRN_") {
+            if ["CAIRN_", "REDIS_", "VALKEY_"]
+                .iter()
+                .any(|it| name.to_string_lossy().starts_with(it))
+            {
                 command.env_remove(name);
             }
         }

@@ -99,7 +99,7 @@ impl Node {
         let is_first =
             settings.names_users() && shared.acl.changes() == 0 && way.replica().takes_version(2);
         if is_first && let Ok(users) = acl::file::configured(&settings) {
-            acl::records::push(&mut way.batch(), &shared.acl.in_their_place(users));
+            acl::records::push(&mut way.batch(), &acl::replace_users(shared, users));
         } else if !is_due {
             return;
         }

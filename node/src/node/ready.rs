@@ -23,7 +23,10 @@ pub(super) fn ready_line(
 ) -> String {
     let plain = addresses[0].iter().map(ToString::to_string);
     let tls = addresses[1].iter().map(|address| format!("{address} (TLS)"));
-    let addresses: Vec<String> = plain.chain(tls).collect();
+    let mut addresses: Vec<String> = plain.chain(tls).collect();
+    if addresses.is_empty() {
+        addresses.push("its Unix socket".to_owned());
+    }
     let what = match found.created {
         true => "a new pool".to_owned(),
         false => format!(

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::doors::{Doors, Listening};
 use super::means::{affordable_clients, artifacts_bounds, capacity_bytes, no_less_than_before};
 use super::ready::{console_text, durability_on, medium_text, ready_line};
-use super::{Node, NotStarted};
+use super::{Node, NotStarted, password_check};
 use crate::artifacts::Artifacts;
 use crate::artifacts::shelf::Shelf;
 use crate::cluster::shards::{self, Keeper, KeeperThread};
@@ -67,9 +67,13 @@ impl Node {
         log: LogControl,
     ) -> Result<Node, NotStarted> {
         read_secret_files(&mut settings)?;
+        let users_of_file = users_of_file(&settings)?;
+        password_check::before_first_start(
+            &settings,
+            users_of_file.as_deref().unwrap_or_default(),
+        )?;
         let ground = Ground::take(&mut settings)?;
         let metrics = Arc::new(Metrics::new(TABLE.len()));
-        let users_of_file = users_of_file(&settings)?;
         let doors = Doors::take(&mut settings)?;
         let (direct_port, sentinel_port) = (doors.direct_port(), doors.sentinel_port());
         let (peers, signals) = match Peers::meet(&settings, ground.capacity_bytes, metrics.shard())?
@@ -337,6 +341,7 @@ fn share(
     ends: Ends,
 ) -> Arc<Shared> {
     Arc::new(Shared {
+        acl: Acl::new(&settings),
         config: Config::new(settings),
         metrics: ends.metrics,
         history: Default::default(),
@@ -352,7 +357,6 @@ fn share(
         certificate: ends.certificate,
         io_threads: Default::default(),
         clients: Registry::new(entropy::random_u64() as u32),
-        acl: Acl::default(),
         name_cache: Default::default(),
         pubsub: Arc::default(),
         tracking: Arc::default(),
@@ -405,21 +409,24 @@ fn warn_of_dumps(dir: &std::path::Path) {
 /// Has the users be those that are stored, or on a lone node those of its file.
 fn know_users(shared: &Shared, of_file: Option<Vec<User>>) -> Result<(), String> {
     acl::follow(shared);
-    if !shared.first_replica().is_alone() {
-        return Ok(());
+    let (settings, is_alone) = (shared.config.get(), shared.first_replica().is_alone());
+    let configured = of_file.as_deref().unwrap_or_default();
+    shared.acl.set_configured(configured);
+    if is_alone && of_file.is_some() {
+        begin_with(shared, configured.to_vec())?;
     }
-    if let Some(users) = of_file {
-        begin_with(shared, users)?;
+    password_check::before_serving(&settings, configured, &shared.acl.default_user(&settings))?;
+    if is_alone {
+        // It has all that was agreed.
+        shared.acl.set_knows(Knows::Current);
+        acl::warn_if_open(shared);
     }
-    // It has all that was agreed.
-    shared.acl.set_knows(Knows::Current);
-    acl::warn_if_open(shared);
     Ok(())
 }
 
 /// Has a lone node's users be those of its file, before anybody is let in.
 fn begin_with(shared: &Shared, users: Vec<User>) -> Result<(), String> {
-    let change = shared.acl.in_their_place(users);
+    let change = acl::replace_users(shared, users);
     if change == UserChange::default() {
         return Ok(());
     }

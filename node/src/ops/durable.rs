@@ -2,7 +2,8 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
 
 /// Puts `text` in the place of what `path` holds. It is durable when this returns.
 ///
@@ -15,4 +16,51 @@ pub fn write(path: &Path, text: &str) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(&beside, path)?;
     File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
+}
+
+/// Replaces an operator's file, which may hold passwords. It keeps its owner, its mode, and the name that links have
+/// for it; only its owner can read a new one. Where no other file can take its place, as with a file that is mounted
+/// into a container, it is written over.
+///
+/// # Errors
+/// The system's.
+pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+    use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
+    let path = &behind_links(path);
+    let beside = path.with_added_extension(format!("{:016x}", super::entropy::random_u64()));
+    let swap = || {
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&beside)?;
+        if let Ok(old) = fs::metadata(path) {
+            let new = file.metadata()?;
+            if (old.uid(), old.gid()) != (new.uid(), new.gid()) {
+                fchown(&file, Some(old.uid()), Some(old.gid()))?;
+            }
+            file.set_permissions(old.permissions())?;
+        }
+        file.write_all(content)?;
+        file.sync_all()?;
+        fs::rename(&beside, path)
+    };
+    let Err(error) = swap() else {
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+        return File::open(dir.unwrap_or(Path::new(".")))?.sync_all();
+    };
+    let _ = fs::remove_file(&beside);
+    if ![PermissionDenied, ReadOnlyFilesystem, ResourceBusy].contains(&error.kind())
+        || !path.exists()
+    {
+        return Err(error);
+    }
+    let mut file = File::options().write(true).open(path)?;
+    file.write_all(content)?;
+    file.set_len(content.len() as u64)?;
+    file.sync_all()
+}
+
+/// The file that a path leads to, which need not be there.
+fn behind_links(path: &Path) -> PathBuf {
+    fs::canonicalize(path).unwrap_or_else(|_| match fs::read_link(path) {
+        Ok(to) => path.parent().unwrap_or(path).join(to),
+        Err(_) => path.to_owned(),
+    })
 }

@@ -11,9 +11,35 @@ const BYTES_MAX: u64 = 16 << 20;
 /// # Errors
 /// The file cannot be read, is too long, or holds something else than text; why, for people.
 pub fn read(path: &Path) -> Result<String, String> {
-    let bytes = read_bytes(path)?;
+    decode_lines(&read_bytes(path)?)
+}
+
+/// The same of a file in which lines that begin with `#` are comments. These may be in any 8-bit encoding.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_commented(path: &Path) -> Result<String, String> {
+    decode_commented(&read_bytes(path)?)
+}
+
+/// The text of such a file's bytes.
+///
+/// # Errors
+/// Something other than a comment is no text.
+pub fn decode_commented(bytes: &[u8]) -> Result<String, String> {
+    decode_lines(bytes).or_else(|_| {
+        let mut bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes).to_vec();
+        let lines = bytes.split_mut(|byte| b"\r\n".contains(byte));
+        for comment in lines.filter(|line| line.trim_ascii_start().starts_with(b"#")) {
+            comment.fill(b'#');
+        }
+        decode_lines(&bytes)
+    })
+}
+
+fn decode_lines(bytes: &[u8]) -> Result<String, String> {
     let why = |at| format!("byte {at} of it is no text in UTF-8 or UTF-16: save it in UTF-8");
-    let text = decode(&bytes).map_err(why)?;
+    let text = decode(bytes).map_err(why)?;
     // Lines may end with a carriage return alone.
     Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
 }
@@ -23,7 +49,14 @@ pub fn read(path: &Path) -> Result<String, String> {
 /// # Errors
 /// The file cannot be read or is too long; why, for people.
 pub fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
-    let file = std::fs::File::open(path).map_err(|error| error.to_string())?;
+    read_all(std::fs::File::open(path).map_err(|error| error.to_string())?)
+}
+
+/// The same of an open file.
+///
+/// # Errors
+/// As [`read_bytes`].
+pub fn read_all(file: impl Read) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     file.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     match bytes.len() as u64 > BYTES_MAX {

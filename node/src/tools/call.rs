@@ -1,9 +1,9 @@
-//! The program as `redis-cli`: one command, and its reply as `redis-cli --raw` prints it.
+//! The program as `redis-cli`: commands, and their replies as `redis-cli --raw` prints them.
 
-use std::io::{self, Write};
+use std::io::{self, BufRead, Read, Write};
 use std::time::Duration;
 
-use cairn_protocol::resp::Value;
+use cairn_protocol::resp::{Value, inline_split};
 
 use super::peer::Peer;
 use crate::ops::config::CallArgs;
@@ -19,14 +19,59 @@ pub fn call(args: &CallArgs) -> Result<(), String> {
     if let Some(db) = &args.db {
         peer.ask(&[b"SELECT", db.as_bytes()])?;
     }
-    peer.send(&args.words.iter().map(|word| word.as_encoded_bytes()).collect::<Vec<_>>())?;
+    if let Some(pattern) = &args.scan {
+        return scan(&mut peer, pattern);
+    }
+    let unreadable = |error: io::Error| format!("cannot read standard input: {error}");
+    let mut words: Vec<Vec<u8>> =
+        args.words.iter().map(|it| it.as_encoded_bytes().into()).collect();
+    if words.is_empty() {
+        return io::stdin().lock().split(b'\n').try_for_each(|line| {
+            let words = inline_split(&line.map_err(unreadable)?).ok_or("a quote is not closed")?;
+            if words.is_empty() { Ok(()) } else { execute(&mut peer, &words, args) }
+        });
+    }
+    if args.appends_input {
+        let mut input = Vec::new();
+        io::stdin().read_to_end(&mut input).map_err(unreadable)?;
+        words.push(input);
+    }
+    execute(&mut peer, &words, args)
+}
+
+fn execute(peer: &mut Peer, words: &[Vec<u8>], args: &CallArgs) -> Result<(), String> {
+    peer.send(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
     match peer.receive()? {
         Value::Error(text) if args.fails_on_error => Err(text),
-        reply => {
-            // A reader that went away, as `grep -q` does, has seen what it wanted.
-            let _ = io::stdout().write_all(&[raw(&reply), vec![b'\n']].concat());
-            Ok(())
+        reply => print(&reply),
+    }
+}
+
+/// Prints the keys that match, one a line.
+fn scan(peer: &mut Peer, pattern: &str) -> Result<(), String> {
+    let mut cursor = b"0".to_vec();
+    loop {
+        let page =
+            peer.ask(&[b"SCAN", &cursor, b"MATCH", pattern.as_bytes(), b"COUNT", b"1000"])?;
+        let page = if let Value::Array(page) = &page { &page[..] } else { &[] };
+        let [next, Value::Array(keys)] = page else {
+            return Err(peer.refused("SCAN has an unexpected reply"));
+        };
+        keys.iter().try_for_each(print)?;
+        cursor = raw(next);
+        if cursor == b"0" {
+            return Ok(());
         }
+    }
+}
+
+fn print(reply: &Value) -> Result<(), String> {
+    match io::stdout().write_all(&[raw(reply), vec![b'\n']].concat()) {
+        // A reader that went away, as `grep -q` does, has seen what it wanted.
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(format!("cannot write to standard output: {error}"))
+        }
+        _ => Ok(()),
     }
 }
 

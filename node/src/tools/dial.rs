@@ -2,6 +2,8 @@
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,6 +107,10 @@ impl Write for Wire {
 
 /// Tries all addresses of a name: `localhost` may be `::1` first, where nobody listens.
 fn connect(host: &str, port: u16, patience: Duration) -> io::Result<TcpStream> {
+    if host.starts_with('/') {
+        // Both kinds of socket take the same calls, except those for addresses.
+        return UnixStream::connect(host).map(|socket| OwnedFd::from(socket).into());
+    }
     let mut failure = io::Error::other("the name has no address");
     for address in (host, port).to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, patience) {

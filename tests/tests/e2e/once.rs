@@ -251,3 +251,33 @@ fn clients_of_nodes_that_survive_see_only_a_pause() {
         assert!(repeated(1) + repeated(2) > 0);
     }
 }
+
+/// The same user keeps its replies through a change of its password.
+#[test]
+fn a_new_user_gets_no_replies_of_a_deleted_one_with_its_name() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start(scratch.path());
+    let [first, second, _] = cluster.addresses()[..] else { panic!("three nodes") };
+    assert!(eventually(PATIENCE, || cluster.node(0).info("engine_switched") == "1"));
+    let name = ("id", now_us(first));
+    let ask = |at, user: &str, password: &str, command: &str| {
+        let mut conn = open(at, PATIENCE).unwrap();
+        assert!(eventually(PATIENCE, || !conn.call(&["AUTH", user, password]).unwrap().is_error()));
+        send(&mut conn, name, command)
+    };
+    let make = |password| insist(first, &["ACL", "SETUSER", "ada", "on", password, "~*", "+@all"]);
+    insist(first, &["SET", "k", "private"]);
+    make(">one");
+    assert_eq!(ask(first, "ada", "one", "! GETDEL k"), "private");
+    make(">two");
+    assert_eq!(ask(second, "ada", "two", "! GETDEL k"), "private");
+    insist(first, &["ACL", "DELUSER", "ada"]);
+    make(">three");
+    assert_eq!(ask(second, "ada", "three", "! GETDEL k"), "nil");
+    assert!(!shown(&insist(first, &["ACL", "LIST"])).contains("cairn-user"));
+
+    let create = || insist(first, &["CAIRN.TENANT", "CREATE", "acme"]).items()[3].text();
+    assert_eq!(ask(first, "acme", &create(), "SET k private; ! GETDEL k"), "OK private");
+    insist(first, &["CAIRN.TENANT", "DELETE", "acme"]);
+    assert_eq!(ask(second, "acme", &create(), "! GETDEL k"), "nil");
+}

@@ -78,8 +78,7 @@ fn every_parameter_of_redis_may_stand_in_the_file() {
     let all = all.expect("answered");
     let lines =
         all.items().chunks(2).map(|pair| format!("{} '{}'\n", pair[0].text(), pair[1].text()));
-    let text =
-        lines.collect::<String>() + "enable-debug-command yes\nbind 127.0.0.1\nrequirepass secret";
+    let text = lines.collect::<String>() + "bind 127.0.0.1\nrequirepass secret";
     assert_eq!(parameter(&with_conf(&scratch, &text).start(), "io-threads"), "1");
 }
 
@@ -99,7 +98,7 @@ fn a_refusal_names_the_line_and_no_password() {
         ("save 60 1 redis.conf", "stray words"),
         ("user 'default on >sesame'", "no blanks"),
         ("requirepass \"sesame", "quote"),
-        ("port 0", "always has a TCP port"),
+        ("port 0", "nothing is left to listen on"),
         ("user a on\naclfile users", "move the users"),
         (&format!("include {}/redis.conf", scratch.path().display()), "include each other"),
     ] {
@@ -129,7 +128,8 @@ fn the_program_answers_to_the_names_of_redis() {
         ("-h 127.0.0.1 -a secret -n 1 --raw incrby n -2", 0, "-2\n"),
         ("ping", 0, "NOAUTH Authentication required.\n"),
         ("-e ping", 1, ""),
-        ("--scan", 2, ""),
+        ("-a secret -n 1 --scan --pattern n*", 0, "n\n"),
+        ("--bigkeys", 2, ""),
     ] {
         let ran =
             Command::new(&cli).args(["-p", &port]).args(args.split(' ')).output().expect("it runs");

@@ -1,6 +1,7 @@
 //! The command line of the program when it is called as `redis-cli`, which health checks in compose files do.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, value_parser};
@@ -9,6 +10,7 @@ use super::cli::EnvIfSet;
 use super::reach::{HealthArgs, connection_args, tls_args};
 use super::settings::TlsSettings;
 use super::url::ServerUrl;
+use crate::ops::versions;
 
 /// One command for a node.
 #[derive(Debug)]
@@ -17,8 +19,12 @@ pub struct CallArgs {
     pub node: HealthArgs,
     /// The database, unless it is the first.
     pub db: Option<String>,
-    /// The command and its arguments.
+    /// The command and its arguments. Without any, each line of standard input is a command.
     pub words: Vec<OsString>,
+    /// Standard input is the last argument.
+    pub appends_input: bool,
+    /// List the keys that match this pattern.
+    pub scan: Option<String>,
     /// An error reply makes the exit code 1.
     pub fails_on_error: bool,
 }
@@ -26,12 +32,18 @@ pub struct CallArgs {
 pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<CallArgs, clap::Error> {
     let flag = |name| Arg::new(name).action(ArgAction::SetTrue);
     let mut command = Command::new("redis-cli")
-        .about("Cairn's stand-in for redis-cli: sends one command, and prints the reply")
+        .about("Cairn's stand-in for redis-cli: sends a command, or those of standard input, and prints the replies")
+        .version(versions::text())
         .disable_help_flag(true)
         .arg(Arg::new("help").long("help").action(ArgAction::Help))
         .arg(Arg::new("host").short('h').default_value("127.0.0.1"))
         .arg(Arg::new("port").short('p').default_value("6379").value_parser(value_parser!(u16)))
+        .arg(Arg::new("socket").short('s').value_parser(|path: &str| std::path::absolute(path)))
         .arg(Arg::new("url").short('u'))
+        .arg(flag("input").short('x').help("Read the last argument from standard input"))
+        .arg(flag("scan").long("scan").help("List the keys"))
+        .arg(Arg::new("pattern").long("pattern").default_value("*").help("Only these keys"))
+        .arg(flag("cluster").short('c').help("Not needed: every node answers for all keys"))
         .arg(Arg::new("db").short('n'))
         .arg(Arg::new("user").long("user"))
         .arg(
@@ -47,7 +59,6 @@ pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<Call
         .args(connection_args())
         .arg(
             Arg::new("command")
-                .required(true)
                 .num_args(1..)
                 .trailing_var_arg(true)
                 .value_parser(value_parser!(OsString)),
@@ -55,8 +66,9 @@ pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<Call
     let matches = command.try_get_matches_from_mut(args)?;
     let text = |name| matches.get_one::<String>(name).cloned();
     let tls = tls_args(&matches, TlsSettings::default());
+    let socket = matches.get_one::<PathBuf>("socket").map(|path| path.display().to_string());
     let mut node = HealthArgs {
-        host: text("host").unwrap_or_default(),
+        host: socket.or_else(|| text("host")).unwrap_or_default(),
         port: matches.get_one("port").copied().unwrap_or_default(),
         tls: matches.get_flag("tls").then(|| tls.clone()),
         user: text("user").unwrap_or_default(),
@@ -69,5 +81,12 @@ pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<Call
         node.take(url, tls);
     }
     let words = matches.get_many("command").into_iter().flatten().cloned().collect();
-    Ok(CallArgs { node, db: text("db"), words, fails_on_error: matches.get_flag("fail") })
+    Ok(CallArgs {
+        node,
+        db: text("db"),
+        words,
+        appends_input: matches.get_flag("input"),
+        scan: text("pattern").filter(|_| matches.get_flag("scan")),
+        fails_on_error: matches.get_flag("fail"),
+    })
 }

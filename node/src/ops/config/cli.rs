@@ -18,6 +18,7 @@ use super::import::{
 };
 use super::load::{ConfigError, FileValues, Given, settings_from};
 use super::options::{OPTIONS, OptionRow};
+use super::password_hint::PasswordHint;
 use super::reach::{HealthArgs, health_args, health_command, node_args, own_settings, tls_args};
 use super::redis;
 use super::redis::flags::{Line, is_called};
@@ -155,7 +156,7 @@ pub fn parse_command_line(
     if args.peek().is_some_and(|program| is_called(program, "cli")) {
         return call_args(args).map(Invocation::Call).map_err(CommandLineError::Usage);
     }
-    let line = Line::split(args).map_err(CommandLineError::Config)?;
+    let line = Line::split(args, std::io::stdin()).map_err(CommandLineError::Config)?;
     let matches = command().try_get_matches_from(&line.own).map_err(CommandLineError::Usage)?;
     let serve = |matches: &ArgMatches| {
         let settings = server_settings(matches, &line).map_err(CommandLineError::Config)?;
@@ -210,10 +211,21 @@ pub(super) fn server_settings(matches: &ArgMatches, line: &Line) -> Result<Setti
         OPTIONS.iter().any(|row| row.name == name)
             && matches.value_source(name) == Some(ValueSource::CommandLine)
     };
+    settings.password_hint = password_hint(matches, &file);
     redis::apply(&mut settings, &[&file.directives[..], &line.directives].concat(), is_flag)?;
     let path = line.file.as_ref().or(path);
     settings.config_file = path.map(|path| std::path::absolute(path).unwrap_or(path.clone()));
     Ok(settings)
+}
+
+/// An empty password among the flags or in the TOML file, or else a sign in the environment.
+fn password_hint(matches: &ArgMatches, file: &FileValues) -> Option<PasswordHint> {
+    let mut rows = OPTIONS.iter().filter(|row| row.name.starts_with("requirepass"));
+    let empty = rows.find_map(|row| {
+        let given = from_matches(matches, row).or_else(|| file.get(row))?;
+        given.value.is_empty().then(|| PasswordHint::empty(&given.source, "the value"))
+    });
+    empty.or_else(|| PasswordHint::of_environment(&std::env::vars_os().collect::<Vec<_>>()))
 }
 
 /// The file of options, and what it says; nothing where none is named.

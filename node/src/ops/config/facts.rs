@@ -95,7 +95,6 @@ pub(super) const FACTS: &[Fact] = &[
     fact("bind-source-addr", ""),
     fact("socket-mark-id", "0"),
     fact("enable-protected-configs", "no"),
-    instead("enable-debug-command", "yes", "ACL SETUSER NAME -debug forbids it"),
     fact("enable-module-command", "no"),
     // What was used last is kept with the data, so that all nodes evict alike.
     fact("lfu-log-factor", "10"),

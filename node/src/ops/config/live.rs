@@ -1,5 +1,6 @@
 //! The settings of the running node: read everywhere, changed by `CONFIG SET`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -48,8 +49,8 @@ impl SetError {
 pub struct Config {
     current: RwLock<Arc<Settings>>,
     /// Held by whoever changes them: others read meanwhile, for what is changed may have to be looked at
-    /// on a disk first.
-    changing: Mutex<()>,
+    /// on a disk first. It holds the names of the parameters that were set, for CONFIG REWRITE.
+    changing: Mutex<BTreeSet<String>>,
     version: AtomicU64,
 }
 
@@ -96,7 +97,7 @@ impl Config {
         pairs: &[(&[u8], &[u8])],
         accept: impl FnOnce(&Settings) -> Result<(), SetError>,
     ) -> Result<Arc<Settings>, SetError> {
-        let _changing = self.changing.lock();
+        let mut names = self.changing.lock();
         let mut changed = Settings::clone(&self.get());
         for (at, (name, value)) in pairs.iter().enumerate() {
             let name = String::from_utf8_lossy(name).to_ascii_lowercase();
@@ -106,10 +107,23 @@ impl Config {
             set_one(&mut changed, name, value)?;
         }
         accept(&changed)?;
+        names.extend(
+            pairs.iter().map(|(name, _)| String::from_utf8_lossy(name).to_ascii_lowercase()),
+        );
         let changed = Arc::new(changed);
         *self.current.write() = Arc::clone(&changed);
         self.version.fetch_add(1, Ordering::Release);
         Ok(changed)
+    }
+
+    /// Takes note that a parameter was set which is stored with the data.
+    pub fn note_set(&self, name: &str) {
+        self.changing.lock().insert(name.to_owned());
+    }
+
+    /// Calls `rewrite` with the names of all parameters that were set. No other call or change runs meanwhile.
+    pub fn with_set_names<T>(&self, rewrite: impl FnOnce(&BTreeSet<String>) -> T) -> T {
+        rewrite(&self.changing.lock())
     }
 }
 
@@ -118,6 +132,10 @@ fn set_one(settings: &mut Settings, name: String, value: &[u8]) -> Result<(), Se
     let outcome = if let Some(row) = row_of(&name) {
         match row.change {
             Change::Live => (row.set)(settings, &value),
+            // Test suites set it before they use DEBUG.
+            Change::AtStart if name == "enable-debug-command" && (row.get)(settings) == value => {
+                Ok(())
+            }
             Change::AtStart => Err("can't set immutable config".into()),
         }
     } else if let Some(fact) = FACTS.iter().find(|fact| fact.name == name) {

@@ -98,7 +98,7 @@ pub(super) struct FileValues {
 impl FileValues {
     pub(super) fn read(path: &Path) -> Result<FileValues, ConfigError> {
         let file_error = |reason| ConfigError::File { path: path.to_owned(), reason };
-        FileValues::parse(path, &text::read(path).map_err(file_error)?)
+        FileValues::parse(path, &text::read_commented(path).map_err(file_error)?)
     }
 
     pub(super) fn parse(path: &Path, text: &str) -> Result<FileValues, ConfigError> {

@@ -15,8 +15,10 @@ mod live;
 mod load;
 mod notify;
 mod options;
+mod password_hint;
 mod reach;
 mod redis;
+mod rewrite;
 mod secret_files;
 mod settings;
 mod slot_stats;
@@ -37,12 +39,14 @@ pub use live::{Config, SetError};
 pub use load::ConfigError;
 pub use notify::Notify;
 pub use options::{Change, Group, OPTIONS, OptionRow};
+pub use password_hint::PasswordHint;
 pub use reach::{HealthArgs, TlsArgs};
 pub use redis::{Directive, Needless};
+pub use rewrite::rewrite;
 pub use secret_files::{read_or_make_secret, read_secret, read_secret_files};
 pub use settings::{
-    AnnounceRole, AuthClients, ClientMemory, DIRECT_PORT_OFFSET, DerivedPort, Durability,
-    HTTP_PORT_OFFSET, MEMORY_MIN, OutputLimit, OutputLimits, PEER_PORT_OFFSET, Reads, Settings,
-    TlsSettings,
+    AnnounceRole, AuthClients, ClientMemory, DIRECT_PORT_OFFSET, DebugClients, DerivedPort,
+    Durability, HTTP_PORT_OFFSET, MEMORY_MIN, OutputLimit, OutputLimits, PEER_PORT_OFFSET, Reads,
+    Settings, TlsSettings,
 };
 pub use slot_stats::SlotMetrics;

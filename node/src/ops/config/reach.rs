@@ -2,6 +2,7 @@
 //! options; and where they run beside it, as a probe in its container does, by its own command line.
 
 use std::ffi::OsString;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
@@ -23,7 +24,7 @@ use crate::ops::lock_file;
 /// Which node a tool asks, and how it is reached: the arguments of `cairn health`.
 #[derive(Clone, Debug, Default)]
 pub struct HealthArgs {
-    /// Host name or address.
+    /// Host name or address, or the absolute path of a Unix socket.
     pub host: String,
     /// Port of the Redis protocol.
     pub port: u16,
@@ -201,6 +202,8 @@ pub(super) fn args_without_url(
         (port, _) => (port, matches.get_flag("tls")),
     };
     let text = |name| matches.get_one::<String>(name).cloned();
+    let host =
+        own_host(&own).filter(|_| !is_given("host") && !is_given("port")).or_else(|| text("host"));
     let password = text("requirepass").filter(|_| is_given("requirepass"));
     let file = matches.get_one::<PathBuf>("requirepass-file").cloned();
     let file = file.filter(|_| is_given("requirepass-file"));
@@ -217,7 +220,7 @@ pub(super) fn args_without_url(
     // Only the probe has these flags.
     let asks = |name| matches.try_get_one::<bool>(name).ok().flatten() == Some(&true);
     let args = HealthArgs {
-        host: text("host").unwrap_or_default(),
+        host: host.unwrap_or_default(),
         port,
         tls: is_tls.then(|| tls.clone()),
         user: text("user").unwrap_or_default(),
@@ -228,6 +231,17 @@ pub(super) fn args_without_url(
         safe_to_stop: asks("safe-to-stop"),
     };
     Ok((args, tls))
+}
+
+/// Where a node listens that 127.0.0.1 does not lead to: at another address, or only at its Unix socket.
+fn own_host(own: &Settings) -> Option<String> {
+    let usual = [Ipv4Addr::LOCALHOST, Ipv4Addr::UNSPECIFIED].map(IpAddr::from);
+    match own.bind.first() {
+        None => Some(std::path::absolute(own.unixsocket.as_ref()?).ok()?.display().to_string()),
+        Some(_) if own.bind.iter().any(|ip| usual.contains(ip)) => None,
+        Some(ip) if ip.is_unspecified() => Some("::1".to_owned()),
+        Some(ip) => Some(ip.to_string()),
+    }
 }
 
 impl HealthArgs {
@@ -266,7 +280,7 @@ fn settings_of(line: &[u8]) -> Option<Settings> {
     if Path::new(words.first()?).file_name()? != "cairn" && !is_called(&words[0], "server") {
         return None;
     }
-    let line = Line::split(words).ok()?;
+    let line = Line::split(words, std::io::empty()).ok()?;
     let matches = command().try_get_matches_from(&line.own).ok()?;
     match matches.subcommand() {
         None => server_settings(&matches, &line).ok(),
@@ -277,7 +291,8 @@ fn settings_of(line: &[u8]) -> Option<Settings> {
 
 /// What a node's file of options says of the way to it.
 pub(super) fn own_settings(matches: &ArgMatches) -> Result<Settings, ConfigError> {
-    const ROWS: [&str; 8] = [
+    const ROWS: [&str; 9] = [
+        "unixsocket",
         "port",
         "requirepass",
         "requirepass-file",

@@ -5,10 +5,12 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use cairn_engine::{Eviction, EvictionPolicy};
+use cairn_protocol::command::CommandId;
 
 use super::inert::KeptValues;
 use super::notify::Notify;
 use super::options::OPTIONS;
+use super::password_hint::PasswordHint;
 use super::redis::{Directive, Needless};
 use super::slot_stats::SlotMetrics;
 use super::values::{bind_text, integer, text_value};
@@ -156,6 +158,24 @@ impl AuthClients {
     }
 }
 
+/// The clients that may send DEBUG.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DebugClients {
+    /// All.
+    #[default]
+    All,
+    /// None.
+    Nobody,
+    /// Those on this machine.
+    Local,
+}
+
+impl DebugClients {
+    /// The names used by the option, in the order of the variants.
+    pub const NAMES: [(&'static str, DebugClients); 3] =
+        [("yes", DebugClients::All), ("no", DebugClients::Nobody), ("local", DebugClients::Local)];
+}
+
 /// TLS for clients: the options whose names begin with `tls-`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)] // As in [`Settings`].
@@ -236,6 +256,7 @@ pub struct Settings {
     pub scrub_mib: u64,
     pub databases: u64,
     pub approximate_vectors: bool,
+    /// Empty for a node that has only its Unix socket.
     pub bind: Vec<IpAddr>,
     /// Those of them that are left out where this machine does not have them.
     pub bind_if_there: Vec<IpAddr>,
@@ -278,6 +299,12 @@ pub struct Settings {
     pub log_keep_bytes: u64,
     pub requirepass: String,
     pub requirepass_file: Option<PathBuf>,
+    /// A sign that a password was meant to be set.
+    pub password_hint: Option<PasswordHint>,
+    pub allows_unauthenticated: bool,
+    pub debug_clients: DebugClients,
+    /// The commands that `rename-command NAME ""` forbids to all users.
+    pub disabled_commands: Vec<CommandId>,
     pub protected_mode: bool,
     pub aclfile: Option<PathBuf>,
     /// The `user` lines of a redis.conf.
@@ -404,6 +431,10 @@ impl Settings {
             log_keep_bytes: 0,
             requirepass: String::new(),
             requirepass_file: None,
+            password_hint: None,
+            allows_unauthenticated: false,
+            debug_clients: DebugClients::default(),
+            disabled_commands: Vec::new(),
             aclfile: None,
             users: Vec::new(),
             acllog_max_len: 0,

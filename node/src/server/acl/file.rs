@@ -1,13 +1,11 @@
 //! Users in a file, a line each: `user NAME rules...`, as Redis's `aclfile` has them.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 
 use super::user::{User, merge_selectors};
 use crate::ops::config::Settings;
-use crate::ops::text;
+use crate::ops::{durable, text};
 
 /// The users that the options name: those of the `aclfile`, or of the `user` lines of a redis.conf.
 ///
@@ -44,7 +42,7 @@ pub fn refuse_empty(settings: &Settings, users: &[User]) -> Result<(), String> {
 /// # Errors
 /// All lines that are wrong, for people.
 fn read(path: &Path, hear_all: bool) -> Result<Vec<User>, String> {
-    let content = text::read(path)
+    let content = text::read_commented(path)
         .map_err(|why| format!("cannot read the users in {}: {why}", path.display()))?;
     let lines = (1..).zip(content.lines().map(str::trim));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
@@ -97,56 +95,20 @@ fn user_with<'a>(
     Ok(user)
 }
 
-/// Writes users to a file, which is replaced at once or not at all. It keeps its owner, its mode, and the name
-/// that links have for it; a new one is its owner's alone, for what is in it can be tried out.
+/// Writes users to a file.
 ///
 /// # Errors
 /// What failed.
 pub fn write(path: &Path, users: &super::records::Rules) -> io::Result<()> {
     let lines =
         users.iter().map(|(name, rules)| [b"user ", &name[..], b" ", rules, b"\n"].concat());
-    let content = lines.collect::<Vec<_>>().concat();
-    let path = &behind_links(path);
-    let old = fs::metadata(path).ok();
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{}", std::process::id()));
-    let beside = Path::new(&name);
-    let write = || {
-        let options = || File::options().write(true).clone();
-        let mut file = options().create(true).truncate(true).mode(0o600).open(beside)?;
-        if let Some(old) = old {
-            let new = file.metadata()?;
-            let is_same = (old.uid(), old.gid()) == (new.uid(), new.gid());
-            if !is_same && fchown(&file, Some(old.uid()), Some(old.gid())).is_err() {
-                // Only root gives files away: then it is written over.
-                let mut file = options().open(path)?;
-                file.write_all(&content)?;
-                file.set_len(content.len() as u64)?;
-                file.sync_all()?;
-                return fs::remove_file(beside);
-            }
-            file.set_permissions(old.permissions())?;
-        }
-        file.write_all(&content)?;
-        file.sync_all()?;
-        fs::rename(beside, path)
-    };
-    write().inspect_err(|_| {
-        let _ = fs::remove_file(beside);
-    })
-}
-
-/// The file that a path leads to, which need not be there.
-fn behind_links(path: &Path) -> PathBuf {
-    fs::canonicalize(path).unwrap_or_else(|_| match fs::read_link(path) {
-        Ok(to) => path.parent().unwrap_or(path).join(to),
-        Err(_) => path.to_owned(),
-    })
+    durable::replace(path, &lines.collect::<Vec<_>>().concat())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{PermissionsExt, symlink};
+    use std::fs;
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
     use super::*;
 

@@ -6,9 +6,12 @@
 //! of them at its start: until it does, nobody is let in.
 
 pub mod databases;
+mod default_user;
 pub mod file;
+mod foreign;
 pub mod initial;
 pub mod log;
+pub mod metadata;
 pub mod records;
 pub mod selector;
 pub mod tenant;
@@ -32,14 +35,16 @@ use cairn_store::{Db, View};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+use self::default_user::DefaultUser;
 use self::initial::Knows;
 use self::log::Log;
+use self::metadata::{Metadata, PasswordSource};
 use self::selector::denied_text;
 use self::user::{DEFAULT, User};
 use super::Shared;
 use crate::cluster::users::UserFollower;
-use crate::ops::clock;
 use crate::ops::config::{AuthClients, Settings};
+use crate::ops::{clock, entropy};
 use crate::server::acl::records::{Rules, UserChange, Users};
 use crate::shard::batch::Batch;
 use crate::shard::replica::Replica;
@@ -77,11 +82,26 @@ pub struct Acl {
     version: AtomicU64,
     /// The default user where the cluster keeps none, and the password that it was made of.
     usual: Mutex<Option<(String, Arc<User>)>>,
+    default: DefaultUser,
+    /// The commands that no user of this node has.
+    disabled: Vec<CommandId>,
     /// What was denied.
     pub log: Log,
 }
 
 impl Acl {
+    /// Of a node that knows no stored users yet.
+    pub fn new(settings: &Settings) -> Acl {
+        Acl { disabled: settings.disabled_commands.clone(), ..Acl::default() }
+    }
+
+    /// Takes note of the users that this node's options name.
+    pub fn set_configured(&self, users: &[User]) {
+        let default = users.iter().find(|user| user.name() == DEFAULT).cloned();
+        self.default.set_configured(default.map(|user| user.without_commands(&self.disabled)));
+        self.version.fetch_add(1, Ordering::AcqRel);
+    }
+
     /// Rises with each change.
     #[inline]
     pub fn version(&self) -> u64 {
@@ -90,12 +110,22 @@ impl Acl {
 
     /// The user of that name. The caller must not hold the first shard's lock.
     pub fn user(&self, name: &[u8], settings: &Settings) -> Option<Arc<User>> {
-        self.kept_user(name, None).or_else(|| (name == DEFAULT).then(|| self.usual(settings)))
+        if name == DEFAULT { Some(self.default_user(settings)) } else { self.kept_user(name, None) }
     }
 
     /// The user of who has not logged in.
     pub fn default_user(&self, settings: &Settings) -> Arc<User> {
-        self.kept_user(DEFAULT, None).unwrap_or_else(|| self.usual(settings))
+        self.default_of(self.kept_user(DEFAULT, None), settings)
+    }
+
+    /// The default user that follows from the stored one and `requirepass`.
+    fn default_of(&self, stored: Option<Arc<User>>, settings: &Settings) -> Arc<User> {
+        self.default.choose(stored, self.usual(settings), &settings.requirepass)
+    }
+
+    /// The user of stored rules, on this node.
+    fn parse(&self, name: &[u8], rules: &[u8]) -> Arc<User> {
+        Arc::new(records::made(name, rules).without_commands(&self.disabled))
     }
 
     /// A user that the cluster keeps. A caller that holds the first shard's lock gives its `view`.
@@ -114,7 +144,7 @@ impl Acl {
         });
         let user = rules.map(|rules| {
             let same = known.filter(|(known, _)| *known == rules);
-            same.unwrap_or_else(|| (rules.clone(), Arc::new(records::made(name, &rules))))
+            same.unwrap_or_else(|| (rules.clone(), self.parse(name, &rules)))
         });
         let found = user.as_ref().map(|(_, user)| Arc::clone(user));
         let mut parsed = self.parsed.lock();
@@ -149,7 +179,8 @@ impl Acl {
         match &*usual {
             Some((password, user)) if *password == settings.requirepass => Arc::clone(user),
             _ => {
-                let user = Arc::new(User::usual(&settings.requirepass));
+                let user =
+                    Arc::new(User::usual(&settings.requirepass).without_commands(&self.disabled));
                 *usual = Some((settings.requirepass.clone(), Arc::clone(&user)));
                 user
             }
@@ -159,30 +190,23 @@ impl Acl {
     /// The rules of all users.
     pub fn users(&self, settings: &Settings) -> Rules {
         let mut rules = self.kept_rules();
-        rules.entry(DEFAULT.to_vec()).or_insert_with(|| self.usual(settings).describe());
+        rules.values_mut().for_each(|stored| *stored = Metadata::detach(stored).1);
+        rules.insert(DEFAULT.to_vec(), self.default_user(settings).describe());
         rules
     }
 
-    /// What gives the default user another password, or none, where the cluster keeps that user: otherwise
-    /// `requirepass` says it.
-    pub fn with_password(&self, password: &str) -> UserChange {
-        let put = self
-            .kept_user(DEFAULT, None)
-            .into_iter()
-            .map(|user| User::clone(&user).with_password(password));
-        UserChange { put: put.collect(), remove: Vec::new() }
+    /// Whether the cluster stores the default user.
+    pub fn has_stored_default(&self) -> bool {
+        self.kept_user(DEFAULT, None).is_some()
     }
 
-    /// What puts `users` in the place of all there are. Where the default user is not among them it is the usual
-    /// one. Tenants stay as they are.
-    pub fn in_their_place(&self, users: Vec<User>) -> UserChange {
-        let (mut kept, mut put) = (self.kept_rules(), users);
-        put.retain(|user| {
-            kept.remove(user.name())
-                .is_none_or(|rules| rules != user.describe() && !tenant::is_tenant(&rules))
-        });
-        kept.retain(|_, rules| !tenant::is_tenant(rules));
-        UserChange { put, remove: kept.into_keys().collect() }
+    /// What gives the default user another password, or none, where the cluster keeps that user: otherwise
+    /// `requirepass` says it. `before` are the settings with the former password.
+    pub fn with_password(&self, password: &str, before: &Settings) -> UserChange {
+        let mut user = User::clone(&self.default_user(before)).with_password(password);
+        user.set_password_source(PasswordSource::Command, self.changes() + 1);
+        let put = if self.has_stored_default() { vec![user] } else { Vec::new() };
+        UserChange { put, remove: Vec::new() }
     }
 
     /// What brings the users back that this node knows, if older ones came with a snapshot that the data
@@ -212,6 +236,9 @@ impl Acl {
 
     /// Takes note of that.
     pub fn set_knows(&self, knows: Knows) {
+        if knows == Knows::Current {
+            self.default.set_changes_at_start(self.changes());
+        }
         self.knows.send_if_modified(|known| std::mem::replace(known, knows) != knows);
     }
 
@@ -230,6 +257,37 @@ impl Acl {
         }
         self.version.fetch_add(1, Ordering::AcqRel);
     }
+}
+
+/// The id of a new user. It is 0 while some member ignores ids: a retry of `CAIRN.ONCE` at that node would be executed
+/// a second time.
+pub fn new_id(shared: &Shared) -> u64 {
+    let first = shared.first_replica();
+    let has_switched = || first.read_data().store().has_fifth_engine();
+    if first.is_alone() || has_switched() { entropy::random_u64() } else { 0 }
+}
+
+/// What puts the users of a file in the place of all there are. Where the default user is not among them it is the
+/// usual one. Tenants stay as they are.
+pub fn replace_users(shared: &Shared, users: Vec<User>) -> UserChange {
+    shared.acl.set_configured(&users);
+    let (mut stored, mut put) = (shared.acl.kept_rules(), Vec::new());
+    for mut user in users {
+        let known = stored.remove(user.name()).map(|stored| Metadata::detach(&stored));
+        if user.name() == DEFAULT {
+            user.set_password_source(PasswordSource::File, shared.acl.changes() + 1);
+        }
+        match known {
+            Some((_, rules)) if tenant::is_tenant(&rules) => {}
+            Some((old, rules))
+                if rules == user.describe() && old.source == user.metadata().source => {}
+            Some((old, _)) => put.push(user.with_id(old.id)),
+            None if user.name() == DEFAULT => put.push(user),
+            None => put.push(user.with_id(new_id(shared))),
+        }
+    }
+    stored.retain(|_, rules| !tenant::is_tenant(rules));
+    UserChange { put, remove: stored.into_keys().collect() }
 }
 
 /// Looks whether the cluster has changed its users, and closes the connections that are not allowed any more.
@@ -333,18 +391,25 @@ fn take_over(shared: &Shared, found: Users) {
 pub fn warn_if_open(shared: &Shared) {
     let settings = shared.config.get();
     if settings.names_users()
-        && settings.requirepass.is_empty()
-        && shared.acl.kept_user(DEFAULT, None).is_none()
+        && shared.acl.default_user(&settings).is_open()
+        && !shared.acl.has_stored_default()
     {
         tracing::warn!(
             "'default' is not among the users, so a client that does not log in may do everything: add \
              'user default off'"
         );
     }
+    let (default, requirepass) = (shared.acl.default_user(&settings), &settings.requirepass);
+    if !requirepass.is_empty() && !default.has_password(requirepass.as_bytes()) {
+        tracing::warn!(
+            "requirepass has no effect, since the user 'default' has another password from a command or a file of \
+             users: CONFIG SET requirepass changes that"
+        );
+    }
     let is_reached = settings.bind.iter().any(|ip| !ip.to_canonical().is_loopback());
     let asks_certificate =
         !settings.has_plain_port() && settings.tls.auth_clients == AuthClients::Yes;
-    if !is_reached || asks_certificate || !shared.acl.default_user(&settings).is_open() {
+    if !is_reached || asks_certificate || !default.is_open() {
         return;
     }
     match settings.protected_mode {
@@ -381,10 +446,10 @@ pub fn permit(
     // Who has just been made at another node may be here before the next look at the users.
     let changes = records::changes(view);
     let newer = (changes > shared.acl.changes()).then(|| records::rules(view, name)).flatten();
-    let newer = newer.map(|rules| Arc::new(records::made(name, &rules)));
+    let newer = newer.map(|rules| shared.acl.parse(name, &rules));
     // Only the first shard has users.
     let user = newer.or_else(|| shared.acl.kept_user(name, (changes > 0).then_some(view)));
-    let user = user.or_else(|| (name == DEFAULT).then(|| shared.acl.usual(&settings)));
+    let user = if name == DEFAULT { Some(shared.acl.default_of(user, &settings)) } else { user };
     let user = user.unwrap_or_else(|| Arc::new(User::new(name)));
     let user = user.with_numbers(|name| names::number_of(&view, name).map(|db| db.0));
     if user.tenant().is_some() {

@@ -106,7 +106,7 @@ pub fn homes(view: View<'_>, cursor: u64) -> (Vec<Vec<u8>>, u64) {
 /// Adds the operations that make a change, and count it.
 pub fn push(batch: &mut Batch, change: &UserChange) {
     for user in &change.put {
-        write(batch, CommandId::Set, &[&key(user.name()), &user.describe()]);
+        write(batch, CommandId::Set, &[&key(user.name()), &user.encode()]);
     }
     for name in &change.remove {
         write(batch, CommandId::Del, &[&key(name)]);
@@ -122,7 +122,7 @@ fn key(name: &[u8]) -> Vec<u8> {
 /// Adds the operations that put a user in the place of these rules, or of none. The first reply is nil if others are
 /// there by then; the second counts the changes.
 pub fn push_if(batch: &mut Batch, user: &User, before: Option<&[u8]>) {
-    let (key, rules) = (key(user.name()), user.describe());
+    let (key, rules) = (key(user.name()), user.encode());
     match before {
         Some(before) => write(batch, CommandId::Set, &[&key, &rules, b"IFEQ", before]),
         None => write(batch, CommandId::Set, &[&key, &rules, b"NX"]),

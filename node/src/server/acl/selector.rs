@@ -11,6 +11,7 @@ use cairn_protocol::glob;
 use cairn_protocol::resp::Argv;
 
 use super::databases::{Databases, Home};
+use super::foreign::is_known_elsewhere;
 
 /// What may be done with the keys that a pattern covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -193,9 +194,13 @@ impl Selector {
             Some(sign @ (b'+' | b'-')) => {
                 let name = std::str::from_utf8(&rule[1..]).map_err(|_| BadRule::Unknown)?;
                 let (name, allows) = (name.to_ascii_lowercase(), *sign == b'+');
-                match name.strip_prefix('@') {
+                let outcome = match name.strip_prefix('@') {
                     Some(category) => self.set_category(category, allows),
                     None => self.set_command(&name, allows),
+                };
+                match outcome {
+                    Err(BadRule::Unknown) if is_known_elsewhere(&name) => Ok(()),
+                    outcome => outcome,
                 }
             }
             _ => Err(BadRule::Syntax),

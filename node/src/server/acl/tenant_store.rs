@@ -95,7 +95,7 @@ impl<'a> TenantStore<'a> {
         loop {
             let (mut user, before) = self.read_tenant(name).await?;
             change(&mut user);
-            if user.describe() == before
+            if user.encode() == before
                 || self.write_users(|batch| records::push_if(batch, &user, Some(&before))).await?
             {
                 return Ok(());

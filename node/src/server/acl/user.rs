@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use cairn_protocol::command::Spec;
+use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::Argv;
 use ring::digest::{SHA256, digest};
 
 use super::databases::{Databases, Home};
+use super::metadata::{Metadata, PasswordSource};
 use super::selector::{BadRule, Denied, Selector};
 use super::tenant::Tenant;
 
@@ -26,7 +27,10 @@ enum Sanitize {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     name: Vec<u8>,
-    name_hash: u64,
+    identity: u64,
+    metadata: Metadata,
+    /// Commands that this node forbids to all users. They are no part of the rules.
+    disabled: Vec<CommandId>,
     is_on: bool,
     /// Any password does.
     is_open: bool,
@@ -51,7 +55,9 @@ impl User {
     pub fn new_where(hear_all: bool, name: &[u8]) -> User {
         User {
             name: name.to_vec(),
-            name_hash: cairn_store::hash::siphash13(&[0; 2], name),
+            identity: identity(name, 0),
+            metadata: Metadata::default(),
+            disabled: Vec::new(),
             is_on: false,
             is_open: false,
             sanitize: Sanitize::default(),
@@ -71,20 +77,50 @@ impl User {
             is_open: password.is_empty(),
             passwords: passwords.into_iter().collect(),
             selectors: vec![Selector::all()],
+            metadata: Metadata { source: PasswordSource::Inherited, ..Metadata::default() },
             ..User::new(DEFAULT)
         }
     }
 
-    /// The user of a line that [`User::describe`] has written.
-    pub fn read(name: &[u8], rules: &[u8]) -> Result<User, BadRule> {
-        let mut user = User::new(name);
-        for rule in split_rules(rules).ok_or(BadRule::Syntax)? {
+    /// The user of a line that [`User::encode`] has written.
+    pub fn read(name: &[u8], stored: &[u8]) -> Result<User, BadRule> {
+        let (metadata, rules) = Metadata::detach(stored);
+        let mut user = User { metadata, ..User::new(name) }.with_id(metadata.id);
+        for rule in split_rules(&rules).ok_or(BadRule::Syntax)? {
             match Tenant::of_rule(&rule) {
                 Some(tenant) => user.set_tenant(tenant),
                 None => user.apply(&rule)?,
             }
         }
         Ok(user)
+    }
+
+    /// The user as it is stored: its rules and its metadata.
+    pub fn encode(&self) -> Vec<u8> {
+        self.metadata.attach(self.describe())
+    }
+
+    /// What is stored beside its rules.
+    pub fn metadata(&self) -> Metadata {
+        self.metadata
+    }
+
+    /// The same with this [id](Metadata::id).
+    #[must_use]
+    pub fn with_id(mut self, id: u64) -> User {
+        (self.metadata.id, self.identity) = (id, identity(&self.name, id));
+        self
+    }
+
+    /// Takes note of where its password comes from, and of the change that stores that.
+    pub fn set_password_source(&mut self, source: PasswordSource, change: u64) {
+        (self.metadata.source, self.metadata.change) = (source, change);
+    }
+
+    /// The same without these commands, whatever its rules say.
+    #[must_use]
+    pub fn without_commands(self, disabled: &[CommandId]) -> User {
+        User { disabled: disabled.to_vec(), ..self }
     }
 
     /// The same with this password alone, or with none.
@@ -136,13 +172,14 @@ impl User {
         self.is_on = is_on;
     }
 
-    /// Whether the connections that it had as `earlier` are to be closed. A tenant's are once it is suspended, has none
-    /// of its former tokens, or is another of the same name.
+    /// Whether the connections that it had as `earlier` are to be closed: it is another of the same name, or a
+    /// tenant that is suspended or has none of its former tokens.
     pub fn shuts_out(&self, earlier: &User) -> bool {
         let has_token =
             self.is_open || earlier.passwords.iter().any(|it| self.passwords.contains(it));
-        self.tenant.or(earlier.tenant).is_some()
-            && (self.home != earlier.home || !self.is_on || !has_token)
+        self.identity != earlier.identity
+            || self.tenant.or(earlier.tenant).is_some()
+                && (self.home != earlier.home || !self.is_on || !has_token)
     }
 
     /// Whether some databases are closed to it.
@@ -165,9 +202,14 @@ impl User {
         &self.name
     }
 
-    /// A hash of that, the same on all nodes.
-    pub fn name_hash(&self) -> u64 {
-        self.name_hash
+    /// A hash of its name and its id, the same on all nodes.
+    pub fn identity(&self) -> u64 {
+        self.identity
+    }
+
+    /// Whether any password does, once it is on.
+    pub fn is_nopass(&self) -> bool {
+        self.is_open
     }
 
     /// Whether clients need no password to be this user.
@@ -177,7 +219,9 @@ impl User {
 
     /// Whether nothing needs to be checked.
     pub fn is_all_powerful(&self) -> bool {
-        self.home.is_none() && self.selectors.iter().any(Selector::is_all)
+        self.home.is_none()
+            && self.disabled.is_empty()
+            && self.selectors.iter().any(Selector::is_all)
     }
 
     /// The database that it sees as database 0, and whose family it cannot leave.
@@ -270,8 +314,8 @@ impl User {
             b"clearselectors" => self.selectors.truncate(1),
             b"reset" if self.tenant.is_some() => return Err(BadRule::Tenant),
             b"reset" => {
-                let name = std::mem::take(&mut self.name);
-                *self = User { sanitize: Sanitize::Always, ..User::new_where(hear_all, &name) };
+                let (new, metadata) = (User::new_where(hear_all, &self.name), self.metadata);
+                *self = User { sanitize: Sanitize::Always, metadata, ..new }.with_id(metadata.id);
             }
             _ => match Home::of_rule(rule) {
                 Some(_) if self.tenant.is_some() => return Err(BadRule::Tenant),
@@ -321,7 +365,7 @@ impl User {
     /// What is denied, by the selector that went furthest.
     pub fn check(&self, spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<(), Denied> {
         let mut worst = Denied::Command;
-        if self.tenant.is_some() && !spec.is_for_tenants() {
+        if !self.may_have(spec) {
             return Err(worst);
         }
         for selector in &self.selectors {
@@ -336,8 +380,15 @@ impl User {
     /// Whether the user may execute a command with some key, in some database.
     pub fn has_command(&self, spec: &Spec) -> bool {
         let words: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
-        (self.tenant.is_none() || spec.is_for_tenants())
+        self.may_have(spec)
             && self.selectors.iter().any(|it| it.allows_command(spec, Argv::from(&words[..])))
+    }
+
+    /// Whether any rule could allow it a command.
+    #[inline]
+    fn may_have(&self, spec: &Spec) -> bool {
+        (self.tenant.is_none() || spec.is_for_tenants())
+            && !self.disabled.contains(&spec.parent.unwrap_or(spec.id))
     }
 
     /// The patterns of the keys that the user may read by a command.
@@ -401,6 +452,16 @@ impl User {
         }
         text
     }
+}
+
+fn identity(name: &[u8], id: u64) -> u64 {
+    cairn_store::hash::siphash13(&[id, 0], name)
+}
+
+/// Whether a rule gives a user a password, or takes one away.
+pub fn is_about_passwords(rule: &[u8]) -> bool {
+    matches!(rule.first(), Some(b'>' | b'<' | b'#' | b'!'))
+        || [&b"nopass"[..], b"resetpass", b"reset"].iter().any(|it| rule.eq_ignore_ascii_case(it))
 }
 
 fn hash(password: &[u8]) -> String {

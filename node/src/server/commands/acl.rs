@@ -12,10 +12,11 @@ use super::{After, Context, SharedSettings, lossy};
 use crate::ops::{clock, entropy};
 use crate::routing::names::in_replica;
 use crate::server::acl::databases::Databases;
+use crate::server::acl::metadata::PasswordSource;
 use crate::server::acl::records::UserChange;
 use crate::server::acl::selector::{Selector, denied_text};
-use crate::server::acl::user::{DEFAULT, User, merge_selectors};
-use crate::server::acl::{file, tenant};
+use crate::server::acl::user::{DEFAULT, User, is_about_passwords, merge_selectors};
+use crate::server::acl::{self, file, tenant};
 
 /// Bits of a password that ACL GENPASS makes, unless told otherwise, and at most.
 const PASSWORD_BITS: i64 = 256;
@@ -235,7 +236,16 @@ pub(super) fn set_user(
     })?;
     let settings = cx.shared.config.get();
     let (known, hear_all) = (cx.shared.acl.user(name, &settings), settings.users_hear_all);
-    let mut user = known.map_or_else(|| User::new_where(hear_all, name), Arc::unwrap_or_clone);
+    let new = || User::new_where(hear_all, name).with_id(acl::new_id(cx.shared));
+    let mut user = known.map_or_else(new, Arc::unwrap_or_clone);
+    if name == DEFAULT {
+        let change = cx.shared.acl.changes() + 1;
+        if rules.iter().any(|rule| is_about_passwords(rule)) {
+            user.set_password_source(PasswordSource::Command, change);
+        } else if user.metadata().source != PasswordSource::Command {
+            user.set_password_source(PasswordSource::Inherited, change);
+        }
+    }
     for rule in rules {
         user.apply_where(hear_all, &rule).map_err(|why| {
             let (rule, why) = (lossy(&rule), why.text());
@@ -300,7 +310,7 @@ pub(super) fn load(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<After, WireEr
         .map_err(|why| WireError::Custom(format!("ERR {why}")))?;
     put.iter().try_for_each(|user| check_names(cx, user))?;
     w.ok();
-    Ok(change(cx.shared.acl.in_their_place(put)))
+    Ok(change(acl::replace_users(cx.shared, put)))
 }
 
 /// ACL SAVE

@@ -11,19 +11,32 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::media::is_device;
 
 use super::{After, Context, SharedSettings};
-use crate::ops::config::{MEMORY_MIN, SetError, TlsSettings};
+use crate::ops::config::{self, MEMORY_MIN, SetError, Settings, TlsSettings};
 use crate::ops::host;
-use crate::server::acl::tenant::Tenant;
+use crate::server::acl;
+use crate::server::acl::tenant::{Tenant, is_tenant};
+use crate::server::acl::user::DEFAULT;
 use crate::server::messages::notifications;
 use crate::shard::recovery::pool_path;
 
 /// The one setting of Redis's that is a limit of the shard's pool.
 const MAXMEMORY: &str = "maxmemory";
+const REQUIREPASS: &[u8] = b"requirepass";
 
 /// CONFIG GET pattern ...
 pub(super) fn get(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
     let patterns: Vec<&[u8]> = argv.iter().skip(2).collect();
-    let mut found = cx.shared.config.matching(&patterns);
+    let found = parameters(cx, &patterns);
+    w.map(found.len());
+    for (name, value) in found {
+        w.bulk(&name);
+        w.bulk(value.as_bytes());
+    }
+}
+
+/// The names and values of the parameters that match any of `patterns`.
+fn parameters(cx: &Context<'_>, patterns: &[&[u8]]) -> Vec<(Vec<u8>, String)> {
+    let mut found = cx.shared.config.matching(patterns);
     let (limits, memory) = {
         let engine = cx.shared.first_replica().read_data();
         (*engine.limits(), engine.store().limit_bytes())
@@ -45,11 +58,7 @@ pub(super) fn get(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
             }
         }
     }
-    w.map(found.len());
-    for (name, value) in found {
-        w.bulk(&name);
-        w.bulk(value.as_bytes());
-    }
+    found
 }
 
 /// Puts a tenant's own value in the place of the node's. False for a parameter that does not concern it.
@@ -103,6 +112,7 @@ pub(super) fn set(
             None => own.push((pair[0], pair[1])),
         }
     }
+    let before = cx.shared.config.get();
     let changed = cx.shared.config.set(&own, |changed| renew_certificate(cx, &own, &changed.tls));
     let changed = changed.map_err(|refusal| WireError::Custom(refusal.text()))?;
     cx.shared.log.set(changed.log_level);
@@ -111,9 +121,11 @@ pub(super) fn set(
         router.replica().set_eviction(changed.eviction());
         router.replica().scripting.set_busy_after_ms(changed.busy_reply_threshold_ms);
     }
-    if own.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass")) {
-        shared.users = cx.shared.acl.with_password(&changed.requirepass);
+    if own.iter().any(|(name, _)| name.eq_ignore_ascii_case(REQUIREPASS)) {
+        shared.users = cx.shared.acl.with_password(&changed.requirepass, &before);
     }
+    let stored = shared.limits.iter().map(|(number, _)| LIMITS[*number].name);
+    stored.chain(shared.memory.map(|_| MAXMEMORY)).for_each(|name| cx.shared.config.note_set(name));
     w.ok();
     let is_own = shared == SharedSettings::default();
     Ok(if is_own { After::Continue } else { After::Change(shared) })
@@ -221,12 +233,64 @@ fn limit_value(limit: &Limit, pair: &[&[u8]]) -> Result<i64, WireError> {
     Ok(value)
 }
 
-/// The answer to CONFIG REWRITE: the file is the operator's, with comments that a rewrite would
-/// lose.
-pub(super) fn no_rewrite() -> WireError {
-    WireError::Static(
-        "ERR Cairn does not rewrite its configuration file: put the option there by hand",
-    )
+/// CONFIG REWRITE
+pub(super) fn rewrite(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
+    let no_file = WireError::Static("ERR The server is running without a config file");
+    let path = cx.shared.config.get().config_file.clone().ok_or(no_file)?;
+    let rewritten = cx.shared.config.with_set_names(|names| {
+        let settings = cx.shared.config.get();
+        let mut names: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
+        if let Some(file) =
+            settings.requirepass_file.as_ref().filter(|_| names.contains(&REQUIREPASS))
+        {
+            // A node refuses to start with both options.
+            if config::read_secret(file)? != settings.requirepass {
+                return Err(format!(
+                    "the password comes from {}: put the new one there first",
+                    file.display()
+                ));
+            }
+            names.retain(|name| *name != REQUIREPASS);
+        }
+        let found = parameters(cx, &names).into_iter();
+        let found: Vec<_> =
+            found.map(|(name, value)| (name.escape_ascii().to_string(), value)).collect();
+        config::rewrite(&path, &found, user_lines(cx, &settings, &path)?.as_deref())
+    });
+    rewritten.map_err(|why| {
+        WireError::Custom(format!("ERR Rewriting config file {}: {why}", path.display()))
+    })?;
+    w.ok();
+    Ok(())
+}
+
+/// Each user's name and rules, if the file has `user` lines: at the next start those replace the stored users.
+fn user_lines(
+    cx: &Context<'_>,
+    settings: &Settings,
+    path: &Path,
+) -> Result<Option<Vec<Vec<u8>>>, String> {
+    if settings.users.is_empty() {
+        return Ok(None);
+    }
+    let mut users = cx.shared.acl.users(settings);
+    users.retain(|name, rules| {
+        !is_tenant(rules) && (name != DEFAULT || cx.shared.acl.has_stored_default())
+    });
+    let Some(other) = settings.users.iter().find(|line| !line.is_in(path)) else {
+        return Ok(Some(
+            users.iter().map(|(name, rules)| [name, &b" "[..], rules].concat()).collect(),
+        ));
+    };
+    let configured = acl::file::configured(settings)?;
+    let configured = configured.iter().map(|user| (user.name().to_vec(), user.describe()));
+    match users == configured.collect() {
+        true => Ok(None),
+        false => Err(format!(
+            "the users have changed, and {} names some: move all into this file",
+            other.source
+        )),
+    }
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use cairn_protocol::slot_map::Unit;
 use cairn_store::{Db, StoreError};
 
 use super::{After, Context, lossy};
+use crate::ops::config::DebugClients;
 use crate::shard::replica::Replica;
 
 /// The longest that DEBUG SLEEP takes: a day.
@@ -69,6 +70,16 @@ pub(super) fn run(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Result<After, WireError> {
+    let is_allowed = match cx.settings.debug_clients {
+        DebugClients::All => true,
+        DebugClients::Nobody => false,
+        DebugClients::Local => cx.client.address.ip().to_canonical().is_loopback(),
+    };
+    if !is_allowed {
+        return Err(WireError::Static(
+            "ERR DEBUG command not allowed: start the node with --enable-debug-command yes",
+        ));
+    }
     match (argv[1].to_ascii_lowercase().as_slice(), argv.len()) {
         (b"digest", 2) if !cx.shared.shards.are_all_here() => Err(NOT_HERE),
         (b"sleep", 3) => {

@@ -252,7 +252,7 @@ fn run(
             cx.shared.slot_stats.reset();
             w.ok();
         }
-        Id::ConfigRewrite => return Err(config::no_rewrite()),
+        Id::ConfigRewrite => config::rewrite(cx, w)?,
         Id::Shutdown => return admin::shutdown(cx, argv),
         Id::HotKeysStart => hot_keys::start(cx, argv, w)?,
         Id::HotKeysGet => hot_keys::get(cx, w),

@@ -76,13 +76,13 @@ impl Connection {
         check_receipts(&self.thread.shared)?;
         if let Some((account, tenant)) = self.session.account().zip(self.session.user.tenant()) {
             account.hold_receipt(
-                siphash13(&[self.session.user.name_hash(), 0], &whole[1]),
+                siphash13(&[self.session.user.identity(), 0], &whole[1]),
                 step,
                 tenant.memory_bytes,
             )?;
         }
         // No user gets another's replies. A long pipeline has several receipts, so that each stays short.
-        let key = [self.session.user.name_hash(), (step >> 8).into()];
+        let key = [self.session.user.identity(), (step >> 8).into()];
         Ok(Once {
             kind: SenderKind::Client,
             sender: siphash13(&key, &whole[1]),

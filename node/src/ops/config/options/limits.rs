@@ -81,16 +81,12 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Limits,
         value_name: "BYTES",
         default: "512mb",
-        help: "Longest single argument of a request, 1mb to 512mb",
+        help: "Longest single argument of a request, 1mb at least. More than 512mb counts as 512mb",
         change: Change::Live,
         several: false,
         set: |s, text| {
-            let bytes = at_least(memory_value(text)?, 1 << 20)?;
             // A value of the store is 512 MiB at most, so a longer argument could never be kept.
-            if bytes > 512 << 20 {
-                return Err("argument must be at most 536870912".into());
-            }
-            s.proto_max_bulk_len = bytes;
+            s.proto_max_bulk_len = at_least(memory_value(text)?, 1 << 20)?.min(512 << 20);
             Ok(())
         },
         get: |s| s.proto_max_bulk_len.to_string(),

@@ -1,6 +1,7 @@
 //! Options that say who may connect, and what they may do.
 
 use super::{Change, Group, OptionRow};
+use crate::ops::config::DebugClients;
 use crate::ops::config::values::{integer, one_of, path_or_none, path_text, yes_no};
 
 /// Whether new users may use all channels, by the rule that says so.
@@ -13,7 +14,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Security,
         value_name: "PASSWORD",
         default: "",
-        help: "Password that clients must AUTH with; empty asks for none. Prefer the environment or \
+        help: "Password that clients must AUTH with. Prefer the environment or \
                the file: flags show in the process list",
         change: Change::Live,
         several: false,
@@ -37,6 +38,37 @@ pub(super) const ROWS: &[OptionRow] = &[
             Ok(())
         },
         get: |s| path_text(s.requirepass_file.as_deref()),
+    },
+    OptionRow {
+        name: "allow-unauthenticated",
+        config_name: "allow-unauthenticated",
+        group: Group::Security,
+        value_name: "yes|no",
+        default: "no",
+        help: "Start without a password even if one seems to be meant: --requirepass is empty, or a variable \
+               such as REDIS_PASSWORD is set",
+        change: Change::AtStart,
+        several: false,
+        set: |s, text| {
+            s.allows_unauthenticated = yes_no(text)?;
+            Ok(())
+        },
+        get: |s| if s.allows_unauthenticated { "yes" } else { "no" }.into(),
+    },
+    OptionRow {
+        name: "enable-debug-command",
+        config_name: "enable-debug-command",
+        group: Group::Security,
+        value_name: "yes|no|local",
+        default: "yes",
+        help: "Who may send DEBUG: all clients whose user may, none, or those on this machine",
+        change: Change::AtStart,
+        several: false,
+        set: |s, text| {
+            s.debug_clients = one_of(text, &DebugClients::NAMES)?;
+            Ok(())
+        },
+        get: |s| DebugClients::NAMES[s.debug_clients as usize].0.into(),
     },
     OptionRow {
         name: "aclfile",

@@ -32,8 +32,8 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 
 /// Appends the directives of a file.
 pub(super) fn read(path: &Path, depth: usize, out: &mut Vec<Directive>) -> Result<(), ConfigError> {
-    let text =
-        text::read(path).map_err(|reason| ConfigError::File { path: path.to_owned(), reason })?;
+    let text = text::read_commented(path)
+        .map_err(|reason| ConfigError::File { path: path.to_owned(), reason })?;
     parse(path, &text, depth, out)
 }
 

@@ -1,12 +1,14 @@
 //! Takes a redis.conf and Redis's flags out of a command line. Such a flag has any number of values: `--save 60 1`.
 
 use std::ffi::{OsStr, OsString};
+use std::io::Read;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use super::{Directive, file, is_known};
 use crate::ops::config::load::ConfigError;
 use crate::ops::config::options::OPTIONS;
+use crate::ops::text;
 
 /// A command line, taken apart.
 #[derive(Debug, Default)]
@@ -36,10 +38,23 @@ fn is_address(word: &OsString) -> bool {
 }
 
 impl Line {
-    /// A flag that both know is Cairn's, unless the program is called as Redis.
-    pub fn split(args: impl IntoIterator<Item = OsString>) -> Result<Line, ConfigError> {
-        let (mut line, mut words) = (Line::default(), args.into_iter().peekable());
-        let is_redis = words.peek().is_some_and(|program| is_called(program, "server"));
+    /// A flag that both know is Cairn's, unless the program is called as Redis. Then `-` as the first or last word
+    /// stands for the directives in `input`.
+    pub fn split(
+        args: impl IntoIterator<Item = OsString>,
+        input: impl Read,
+    ) -> Result<Line, ConfigError> {
+        let mut words: Vec<OsString> = args.into_iter().collect();
+        let is_redis = words.first().is_some_and(|program| is_called(program, "server"));
+        let is_dash = |at: &usize| is_redis && words.get(*at).is_some_and(|word| word == "-");
+        let dash = [1, words.len().saturating_sub(1)].into_iter().find(is_dash);
+        if let Some(at) = dash {
+            words.remove(at);
+        }
+        if is_redis && words.get(1).is_some_and(|word| word == "-v") {
+            words[1] = "--version".into();
+        }
+        let (mut line, mut words) = (Line::default(), words.into_iter().peekable());
         line.own.extend(words.next());
         line.own.extend(words.next_if(|word| word == "server" || word == "cairn"));
         let is_file = |word: &OsString| {
@@ -49,6 +64,12 @@ impl Line {
         line.file = words.next_if(is_file).map(PathBuf::from);
         if let Some(path) = &line.file {
             file::read(path, 0, &mut line.directives)?;
+        }
+        if dash.is_some() {
+            let path = Path::new("standard input");
+            let text = text::read_all(input).and_then(|bytes| text::decode_commented(&bytes));
+            let text = text.map_err(|reason| ConfigError::File { path: path.into(), reason })?;
+            file::parse(path, &text, 0, &mut line.directives)?;
         }
         while let Some(word) = words.next_if(is_flag) {
             let flag = word.to_str().and_then(|word| word.strip_prefix("--")).unwrap_or_default();

@@ -7,15 +7,18 @@ pub(super) mod flags;
 mod needless;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use cairn_engine::LIMITS;
+use cairn_protocol::command::lookup;
 
 use super::facts::FACTS;
 use super::inert::{KeptValues, LATENCY_PERCENTILES};
 use super::load::ConfigError;
 use super::options::{OPTIONS, OptionRow};
-use super::settings::Settings;
+use super::password_hint::PasswordHint;
+use super::settings::{DerivedPort, MEMORY_MIN, Settings};
 use super::values::memory_value;
 
 /// A line of a redis.conf, or a flag with its values.
@@ -30,6 +33,17 @@ pub struct Directive {
 }
 
 impl Directive {
+    /// Whether it stands in this file itself, which has an absolute path.
+    pub fn is_in(&self, file: &Path) -> bool {
+        let path =
+            self.source.rsplit_once(':').and_then(|(path, _)| std::path::absolute(path).ok());
+        path.is_some_and(|path| path == file)
+    }
+
+    fn is_empty_password(&self) -> bool {
+        self.name.starts_with("requirepass") && self.args == [""]
+    }
+
     /// The arguments are left out, since they may hold a password.
     fn refused(&self, reason: &str) -> ConfigError {
         ConfigError::Directive {
@@ -43,22 +57,26 @@ impl Directive {
 pub type Needless = BTreeMap<&'static str, BTreeSet<String>>;
 
 /// Directives that add up. Of any other the last one counts.
-const REPEATED: [&str; 3] = ["user", "loadmodule", "client-output-buffer-limit"];
+const REPEATED: [&str; 4] = ["user", "loadmodule", "rename-command", "client-output-buffer-limit"];
 
 /// Directives without effect that take several words, beside `save`.
 const SEVERAL: &str = "loadmodule replicaof slaveof oom-score-adj-values rdma-bind \
                        shutdown-on-sigint shutdown-on-sigterm";
+
+/// Directives that Redis takes with any size. One outside this range counts as its nearer end.
+const CLAMPED: [(&str, RangeInclusive<u64>); 4] = [
+    ("maxmemory", MEMORY_MIN..=u64::MAX),
+    ("slowlog-max-len", 0..=100_000),
+    ("acllog-max-len", 0..=100_000),
+    ("tcp-backlog", 1..=i32::MAX as u64),
+];
 
 /// Modules whose commands are built in, by a part of their files' names.
 const MODULES: [&str; 2] = ["json", "search"];
 
 /// Directives that CONFIG GET does not list, each with the one value that holds here, and advice for any other.
 const UNSUPPORTED: [(&str, Option<&str>, &str); 9] = [
-    (
-        "rename-command",
-        None,
-        "forbid the command instead: user default on >PASSWORD ~* &* +@all -flushall",
-    ),
+    ("gopher-enabled", Some("no"), "have clients use the Redis protocol"),
     ("loadmodule", None, "JSON and search are built in; leave other modules out"),
     ("sentinel", None, "start the nodes of the cluster with --sentinel-port instead"),
     ("preload-file", Some(""), "`cairn import FILE` loads a dump"),
@@ -70,7 +88,7 @@ const UNSUPPORTED: [(&str, Option<&str>, &str); 9] = [
 ];
 
 /// The option that a directive sets.
-fn row_of(name: &str) -> Option<&'static OptionRow> {
+pub(super) fn row_of(name: &str) -> Option<&'static OptionRow> {
     let name = match name {
         "appendfsync" => "durability",
         "availability-zone" => "zone",
@@ -88,7 +106,7 @@ fn default_of_limit(name: &str) -> Option<i64> {
 }
 
 fn is_known(name: &str) -> bool {
-    ["include", "user"].contains(&name)
+    ["include", "user", "rename-command"].contains(&name)
         || row_of(name).is_some()
         || default_of_limit(name).is_some()
         || needless::reason(name).is_some()
@@ -108,13 +126,17 @@ pub(super) fn apply(
     let dir = last("dir").and_then(|dir| dir.args.first()).map_or(Path::new(""), Path::new);
     for (at, directive) in directives.iter().enumerate() {
         let name = directive.name.as_str();
-        if !REPEATED.contains(&name) && directives[at + 1..].iter().any(|it| it.name == name) {
+        // An empty password must not open a node that has one from elsewhere.
+        if directive.is_empty_password() {
+            settings.password_hint = Some(PasswordHint::empty(&directive.source, name));
+            continue;
+        }
+        let overrides = |later: &Directive| later.name == name && !later.is_empty_password();
+        if !REPEATED.contains(&name) && directives[at + 1..].iter().any(overrides) {
             continue;
         }
         let outcome = match row_of(name) {
             Some(row) if is_fixed(row.name) => Ok(()),
-            // An empty password must not open a node that has one from its environment.
-            Some(_) if name == "requirepass" && directive.args == [""] => Ok(()),
             Some(row) => {
                 value_for(row, directive, dir).and_then(|value| (row.set)(settings, &value))
             }
@@ -123,9 +145,7 @@ pub(super) fn apply(
         outcome.map_err(|reason| directive.refused(&reason))?;
     }
     if let Some(port) = last("port").filter(|_| settings.port == 0 && settings.tls.port == 0) {
-        return Err(port.refused(
-            "a node always has a TCP port: name one, with `bind 127.0.0.1` and a password",
-        ));
+        serve_socket_only(settings).map_err(|reason| port.refused(reason))?;
     }
     if let Some(user) = last("user").filter(|_| settings.aclfile.is_some()) {
         return Err(user.refused("there is an aclfile, too: move the users there"));
@@ -135,6 +155,34 @@ pub(super) fn apply(
     if is_private && last("http-bind").is_none() && !is_fixed("http-bind") {
         settings.http_bind = Settings::defaults().http_bind;
     }
+    Ok(())
+}
+
+/// For Redis `port 0` means no TCP port.
+fn serve_socket_only(settings: &mut Settings) -> Result<(), &'static str> {
+    if settings.unixsocket.as_ref().is_none_or(|path| path.as_os_str().is_empty()) {
+        return Err("nothing is left to listen on: name a port, a tls-port or a unixsocket");
+    }
+    if !settings.join.is_empty() {
+        return Err("a member of a cluster needs a TCP port: name one");
+    }
+    settings.bind.clear();
+    if settings.http_port == DerivedPort::Auto {
+        settings.http_port = DerivedPort::Off;
+    }
+    Ok(())
+}
+
+/// Takes `rename-command NAME ""`.
+fn disable_command(settings: &mut Settings, args: &[String]) -> Result<(), String> {
+    let [name, new_name] = args else { return Err("it takes a command and \"\"".to_owned()) };
+    if !new_name.is_empty() {
+        return Err("a command cannot have another name: forbid the command by renaming it to \"\", or by the \
+                    rules of a user"
+            .to_owned());
+    }
+    let spec = lookup(name.as_bytes()).ok_or("there is no such command")?;
+    settings.disabled_commands.push(spec.id);
     Ok(())
 }
 
@@ -150,6 +198,10 @@ fn value_for(row: &OptionRow, directive: &Directive, dir: &Path) -> Result<Strin
         ["FILE", "PATH"].contains(&row.value_name) && !["", "auto", "no"].contains(&&*value);
     Ok(match &*directive.name {
         "maxmemory" if memory_value(&value) == Ok(0) => "auto".to_owned(),
+        name if let Some((_, range)) = CLAMPED.iter().find(|(known, _)| *known == name) => {
+            let clamp = |number: u64| number.clamp(*range.start(), *range.end()).to_string();
+            memory_value(&value).map_or(value, clamp)
+        }
         "appendfsync" if value.eq_ignore_ascii_case("no") => "everysec".to_owned(),
         // Redis changes to `dir`, so relative paths begin there.
         name if is_path && name != "dir" => dir.join(value).display().to_string(),
@@ -167,6 +219,8 @@ fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), Str
         }
         settings.users.push(directive.clone());
         return Ok(());
+    } else if name == "rename-command" {
+        return disable_command(settings, &directive.args);
     } else if name == LATENCY_PERCENTILES {
         return kept.unwrap_or(Ok(()));
     } else if name == "loadmodule" && directive.args.first().is_some_and(|path| is_built_in(path)) {

@@ -20,7 +20,8 @@ const ROWS: &[(&str, &str)] = &[
          replica-read-only slave-read-only *-serve-stale-data replica-ignore-* slave-ignore-* \
          replica-priority slave-priority replica-full-sync-* dual-channel-replication-enabled \
          tls-replication tls-cluster tls-client-* cluster-config-* cluster-blacklist-ttl \
-         cluster-compatibility-* cluster-manual-* cluster-announce-client-* *slot-migration-*",
+         cluster-compatibility-* cluster-manual-* *slot-migration-* \
+         replica-announce* slave-announce-* cluster-announce-* cluster-port bind-source-addr",
     ),
     (
         "a node stays in the foreground, and leaves its process to a service manager (Type=simple)",
@@ -30,6 +31,14 @@ const ROWS: &[(&str, &str)] = &[
         "a node logs to standard error, in its own format",
         "logfile syslog-* log-format log-timestamp-format always-show-logo hide-user-data-from-log",
     ),
+    (
+        "Redis ignores them too",
+        "list-max-ziplist-entries list-max-ziplist-value lua-replicate-commands",
+    ),
+    (
+        "modules are built in or absent, and take no options",
+        "search-* search.* json.* bf-* bf.* cf-* ts-*",
+    ),
     ("SORT ALPHA compares bytes", "locale-collate"),
     ("XCFGSET sets that for each stream", "stream-idmp-*"),
     (
@@ -37,7 +46,8 @@ const ROWS: &[(&str, &str)] = &[
         "disable-thp io-threads-do-reads lfu-* active-defrag-* array-* vset-* hash-seed hash-rdb-load-* \
          lookahead prefetch-batch-max-size max-new-* mptcp key-memory-histograms slowlog-entry-* \
          extended-redis-compatibility enable-module-command enable-protected-configs rdma-bind \
-         rdma-completion-vector rdma-rx-size tls-auto-reload-interval tls-dh-params-file",
+         rdma-completion-vector rdma-rx-size tls-auto-reload-interval tls-dh-params-file watchdog-period \
+         key-load-delay loading-process-events-* use-exit-on-panic events-per-io-thread hash-max-zipmap-*",
     ),
 ];
 

@@ -80,7 +80,8 @@ impl Connection {
             return Err(EXISTS);
         }
         tenant.db = self.tenants().put_family(name, &rules.concat()).await?;
-        let (mut user, token) = (User::of_tenant(name, tenant), random_password(TOKEN_DIGITS)?);
+        let mut user = User::of_tenant(name, tenant).with_id(acl::new_id(&self.thread.shared));
+        let token = random_password(TOKEN_DIGITS)?;
         user.renew_password(&token, 0);
         match self.tenants().write_users(|batch| records::push_if(batch, &user, None)).await? {
             true => Ok(self.credentials(name, &token)),

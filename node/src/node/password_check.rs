@@ -1,0 +1,84 @@
+//! Refuses a start without a password where the operator evidently meant to set one.
+//!
+//! That holds for a new directory, and for one whose node last started with a password. A directory that has always
+//! been served without one gets a warning, so that an upgrade stops no node.
+
+use std::fs;
+use std::io::ErrorKind;
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::ShardId;
+
+use crate::ops::config::Settings;
+use crate::ops::durable;
+use crate::server::acl::user::{DEFAULT, User};
+use crate::shard::recovery::pool_path;
+
+/// The file that marks a directory whose node last started with a password.
+const MARKER: &str = "had-password";
+
+/// Checks a directory without data, before anything is made in it: a refused start must leave it new.
+pub(super) fn before_first_start(settings: &Settings, configured: &[User]) -> Result<(), String> {
+    if settings.allows_unauthenticated || pool_path(&settings.dir, ShardId::FIRST).exists() {
+        return Ok(());
+    }
+    let default = configured.iter().find(|user| user.name() == DEFAULT);
+    let is_open = settings.requirepass.is_empty() && default.is_none_or(is_open);
+    missing_password(settings, configured, is_open, false).map_or(Ok(()), |why| Err(refusal(&why)))
+}
+
+/// Checks a node that has read its stored users, and marks its directory for the next start.
+pub(super) fn before_serving(
+    settings: &Settings,
+    configured: &[User],
+    default: &User,
+) -> Result<(), String> {
+    let (marker, is_open) = (settings.dir.join(MARKER), is_open(default));
+    let had_password = marker.exists();
+    let missing = missing_password(settings, configured, is_open, had_password);
+    match &missing {
+        Some(_) if settings.allows_unauthenticated => {}
+        Some(why) if had_password => return Err(refusal(why)),
+        Some(why) => tracing::warn!("{why}, so clients get in without a password"),
+        None => {}
+    }
+    let marked = match (had_password, !is_open && missing.is_none()) {
+        (false, true) => durable::write(&marker, ""),
+        (true, false) => fs::remove_file(&marker),
+        _ => Ok(()),
+    };
+    match marked {
+        // A node on a full disk still serves reads.
+        Err(error) if error.kind() != ErrorKind::StorageFull => {
+            Err(format!("cannot update {}: {error}", marker.display()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A default user who may only PING, for a health check, opens nothing.
+fn is_open(default: &User) -> bool {
+    default.is_open()
+        && [CommandId::Get, CommandId::Set].iter().any(|id| default.has_command(id.spec()))
+}
+
+/// The evidence that a password is missing, if there is any.
+fn missing_password(
+    settings: &Settings,
+    configured: &[User],
+    is_open: bool,
+    had_password: bool,
+) -> Option<String> {
+    if let Some(user) = configured.iter().find(|user| !user.is_nopass() && user.takes(b"")) {
+        return Some(format!("the password of the user '{}' is empty", user.name().escape_ascii()));
+    }
+    let hint = settings.password_hint.as_ref()?;
+    (is_open && (had_password || !hint.is_weak)).then(|| hint.text.clone())
+}
+
+fn refusal(why: &str) -> String {
+    format!(
+        "{why}, so clients would get in without a password. Set one (--requirepass, --requirepass-file or \
+         CAIRN_REQUIREPASS), or start with --allow-unauthenticated yes (CAIRN_ALLOW_UNAUTHENTICATED=yes)"
+    )
+}

@@ -1,0 +1,82 @@
+//! Signs that the operator meant a node to have a password, although its options give none.
+
+use std::ffi::OsString;
+
+use super::cli::unknown_variables;
+
+/// One such sign.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PasswordHint {
+    /// What was found, for a message. It never holds a value.
+    pub text: String,
+    /// It counts only for a node that has had a password: compose files set variables empty that nobody gave.
+    pub is_weak: bool,
+}
+
+impl PasswordHint {
+    /// An option that is given with an empty value, as after a failed `$(cat FILE)` or an unset `$PASSWORD`.
+    pub(super) fn empty(source: &str, option: &str) -> PasswordHint {
+        PasswordHint { text: format!("{source}: {option} is empty"), is_weak: false }
+    }
+
+    /// The strongest sign among the variables of the environment.
+    pub(super) fn of_environment(variables: &[(OsString, OsString)]) -> Option<PasswordHint> {
+        let unknown = unknown_variables(variables.iter().cloned());
+        let hints = variables.iter().filter_map(|(name, value)| {
+            let (name, value) = (name.to_str()?, value.to_string_lossy());
+            let is_own = ["CAIRN_REQUIREPASS", "CAIRN_REQUIREPASS_FILE"].contains(&name);
+            let is_foreign = is_of_another_image(name) || unknown.iter().any(|it| it == name);
+            let text = match value.is_empty() {
+                true if is_own => format!("{name} is empty"),
+                false if is_foreign && gives_password(name, &value) => {
+                    format!("{name} is set, and Cairn does not read it")
+                }
+                _ => return None,
+            };
+            Some(PasswordHint { text, is_weak: is_own })
+        });
+        hints.min_by_key(|hint| hint.is_weak)
+    }
+}
+
+fn is_of_another_image(name: &str) -> bool {
+    ["REDIS_", "VALKEY_", "KEYDB_", "DFLY_"].iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Whether a variable holds the clients' password, names a file with it, or has flags that do.
+fn gives_password(name: &str, value: &str) -> bool {
+    let name = name.to_ascii_uppercase();
+    let has = |parts: &[&str]| parts.iter().any(|part| name.contains(part));
+    if has(&["ARGS", "FLAGS"]) {
+        return ["requirepass", "aclfile", "--user"].iter().any(|flag| value.contains(flag));
+    }
+    let is_for_clients = !has(&["MASTER", "PRIMARY", "SENTINEL", "TLS", "EMPTY", "EXPORTER"]);
+    is_for_clients
+        && (has(&["PASS", "ACLFILE"]) || name.ends_with("_AUTH") || name.ends_with("_PWD"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_variables_with_the_clients_password_count() {
+        for (name, value, is_weak) in [
+            ("REDIS_PASSWORD", "x", Some(false)),
+            ("VALKEY_PASSWORD_FILE", "/run/secrets/x", Some(false)),
+            ("REDIS_ACLFILE", "/users", Some(false)),
+            ("REDIS_ARGS", "--save 60 1 --requirepass x", Some(false)),
+            ("CAIRN_PASSWORD", "x", Some(false)),
+            ("CAIRN_REQUIREPASS", "", Some(true)),
+            ("CAIRN_REQUIREPASS", "x", None),
+            ("CAIRN_SENTINEL_PASSWORD", "x", None),
+            ("REDIS_PASSWORD", "", None),
+            ("REDIS_ARGS", "--save 60 1", None),
+            ("REDIS_MASTER_PASSWORD", "x", None),
+            ("POSTGRES_PASSWORD", "x", None),
+        ] {
+            let hint = PasswordHint::of_environment(&[(name.into(), value.into())]);
+            assert_eq!(hint.map(|hint| hint.is_weak), is_weak, "{name}={value}");
+        }
+    }
+}

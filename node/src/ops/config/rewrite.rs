@@ -1,0 +1,120 @@
+//! CONFIG REWRITE: puts changed parameters into the configuration file, and keeps all its other lines.
+
+use std::path::Path;
+
+use cairn_protocol::resp::inline_split;
+
+use super::load::FileValues;
+use super::redis::file::is_redis_conf;
+use super::redis::row_of;
+use crate::ops::{durable, text};
+
+/// Lines that take the place of all lines for one parameter.
+struct Replacement {
+    name: String,
+    lines: Vec<String>,
+}
+
+/// Writes `parameters`, by their names in CONFIG GET, into the file. With `users`, each a name and its rules, it
+/// replaces the `user` lines too.
+///
+/// # Errors
+/// The file cannot be read or written, or would not be accepted at the next start. It is unchanged then.
+pub fn rewrite(
+    path: &Path,
+    parameters: &[(String, String)],
+    users: Option<&[Vec<u8>]>,
+) -> Result<(), String> {
+    let bytes = text::read_bytes(path)?;
+    // Bytes that are no UTF-8 are those of comments, and stay.
+    let old = text::decode(&bytes).map_or(bytes, String::into_bytes);
+    let old_text = String::from_utf8_lossy(&old);
+    let is_toml = path.extension().is_some_and(|extension| extension == "toml")
+        || !is_redis_conf(path, &old_text)
+            && old_text.lines().any(|it| name_in(it.as_bytes()).is_some());
+    let mut replacements: Vec<Replacement> =
+        parameters.iter().filter_map(|(name, value)| replacement(name, value, is_toml)).collect();
+    if let Some(users) = users {
+        let line = |user: &Vec<u8>| {
+            let words: Vec<String> = user.split(|byte| *byte == b' ').map(quoted).collect();
+            format!("user {}", words.join(" "))
+        };
+        replacements
+            .push(Replacement { name: "user".into(), lines: users.iter().map(line).collect() });
+    }
+    let new = replacements.iter().fold(old.clone(), |content, it| replace(&content, it));
+    if new == old {
+        return Ok(());
+    }
+    FileValues::parse(path, &String::from_utf8_lossy(&new)).map_err(|error| error.to_string())?;
+    durable::replace(path, &new).map_err(|error| error.to_string())
+}
+
+/// None for a parameter of Redis's that a TOML file has no key for.
+fn replacement(name: &str, value: &str, is_toml: bool) -> Option<Replacement> {
+    let line = match is_toml {
+        true => format!("{} = {}", row_of(name)?.name, toml_string(value)),
+        false => format!("{name} {}", quoted(value.as_bytes())),
+    };
+    // An empty password in the file would look like a failed substitution.
+    let lines = if name == "requirepass" && value.is_empty() { Vec::new() } else { vec![line] };
+    Some(Replacement { name: canonical(name), lines })
+}
+
+/// Puts the new lines in the place of the last old one. They go to the end if there is none, or if a file that is
+/// included later could override them.
+fn replace(content: &[u8], new: &Replacement) -> Vec<u8> {
+    let (mut lines, mut place) = (Vec::new(), None);
+    for line in content.split_inclusive(|byte| *byte == b'\n') {
+        match name_in(line) {
+            Some(name) if name == new.name => place = Some(lines.len()),
+            name => {
+                place = place.filter(|_| name.as_deref() != Some("include"));
+                lines.push([line, if line.ends_with(b"\n") { b"" } else { b"\n" }].concat());
+            }
+        }
+    }
+    let at = place.unwrap_or(lines.len());
+    lines.splice(at..at, new.lines.iter().map(|line| format!("{line}\n").into_bytes()));
+    lines.concat()
+}
+
+/// The parameter that a line of either format sets.
+fn name_in(line: &[u8]) -> Option<String> {
+    let first = line.trim_ascii().split(|byte| b" \t=".contains(byte)).next()?;
+    let name = inline_split(first).filter(|_| !first.starts_with(b"#"))?.pop()?;
+    Some(canonical(&String::from_utf8_lossy(&name).to_ascii_lowercase()))
+}
+
+/// One name for all names of a parameter.
+fn canonical(name: &str) -> String {
+    match name {
+        "lua-time-limit" => "busy-reply-threshold".to_owned(),
+        name => row_of(name).map_or(name, |row| row.name).to_owned(),
+    }
+}
+
+/// A word as a redis.conf has it.
+fn quoted(word: &[u8]) -> String {
+    let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
+    if !word.is_empty() && word.iter().all(is_plain) && !word.starts_with(b"=") {
+        return String::from_utf8_lossy(word).into_owned();
+    }
+    let mut text = String::from('"');
+    for byte in word {
+        match is_plain(byte) || *byte == b' ' {
+            true => text.push(char::from(*byte)),
+            false => text.push_str(&format!("\\x{byte:02x}")),
+        }
+    }
+    text + "\""
+}
+
+fn toml_string(value: &str) -> String {
+    let escaped =
+        value.chars().map(|letter| match letter.is_control() || "\"\\".contains(letter) {
+            true => format!("\\u{:04x}", u32::from(letter)),
+            false => letter.to_string(),
+        });
+    format!("\"{}\"", escaped.collect::<String>())
+}

@@ -1,0 +1,84 @@
+//! Whether `requirepass` or the stored default user decides who gets in.
+//!
+//! A password that a command has set is kept. In all other cases a node that starts with `requirepass` asks for it.
+//! A member whose file closes the default user stays closed, although its cluster takes no users from the file.
+
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+
+use super::metadata::{Metadata, PasswordSource};
+use super::user::User;
+
+/// The state by which this node chooses its default user.
+#[derive(Debug, Default)]
+pub(super) struct DefaultUser {
+    /// The default user of this node's `aclfile` or `user` lines.
+    configured: Mutex<Option<Arc<User>>>,
+    /// How often the users had changed when this node first had the cluster's.
+    changes_at_start: OnceLock<u64>,
+    /// The last result of [`DefaultUser::with_requirepass`], after the user and the password that it was made of.
+    cached: Mutex<Option<(Arc<User>, String, Arc<User>)>>,
+}
+
+impl DefaultUser {
+    /// Takes note of the default user that this node's options name.
+    pub(super) fn set_configured(&self, user: Option<User>) {
+        *self.configured.lock() = user.map(|mut user| {
+            user.set_password_source(PasswordSource::File, 0);
+            Arc::new(user)
+        });
+    }
+
+    /// Later changes than these count as made while this node runs.
+    pub(super) fn set_changes_at_start(&self, changes: u64) {
+        self.changes_at_start.get_or_init(|| changes);
+    }
+
+    /// The default user. `usual` is the one that has `requirepass` and all permissions.
+    pub(super) fn choose(
+        &self,
+        stored: Option<Arc<User>>,
+        usual: Arc<User>,
+        requirepass: &str,
+    ) -> Arc<User> {
+        let configured = self.configured.lock().clone();
+        let user = match stored {
+            None => usual,
+            Some(stored) => {
+                let Metadata { source, change, .. } = stored.metadata();
+                let is_recent = self.changes_at_start.get().is_some_and(|start| change > *start);
+                let is_outdated = !is_recent && configured.is_none();
+                match source {
+                    // So `nopass` by a command holds until the restart, as in Redis.
+                    PasswordSource::Command if is_recent => return stored,
+                    _ if requirepass.is_empty() => stored,
+                    PasswordSource::File if is_outdated => usual,
+                    PasswordSource::Inherited if is_outdated => {
+                        self.with_requirepass(stored, requirepass)
+                    }
+                    _ if stored.is_nopass() => self.with_requirepass(stored, requirepass),
+                    _ => stored,
+                }
+            }
+        };
+        configured.filter(|configured| user.is_open() && !configured.is_open()).unwrap_or(user)
+    }
+
+    /// `user` with this password alone.
+    fn with_requirepass(&self, user: Arc<User>, requirepass: &str) -> Arc<User> {
+        let mut cached = self.cached.lock();
+        match &*cached {
+            Some((of, password, made)) if Arc::ptr_eq(of, &user) && password == requirepass => {
+                Arc::clone(made)
+            }
+            _ => {
+                let mut made = User::clone(&user).with_password(requirepass);
+                made.set_password_source(PasswordSource::Inherited, 0);
+                let made = Arc::new(made);
+                *cached = Some((user, requirepass.to_owned(), Arc::clone(&made)));
+                made
+            }
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! What is stored with a user beside its rules.
+//!
+//! It is written as `~cairn-user:ID,SOURCE,CHANGE resetkeys`, before the other rules and after a tenant's. A build that
+//! knows nothing of it reads a key pattern that is reset at once.
+
+use cairn_protocol::number::parse_u64;
+
+use super::tenant::is_tenant;
+
+const PREFIX: &str = "~cairn-user:";
+const SUFFIX: &str = " resetkeys ";
+
+/// Where the default user's password, or the lack of one, comes from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PasswordSource {
+    /// ACL SETUSER or CONFIG SET. Builds without metadata store every user so.
+    #[default]
+    Command = 0,
+    /// An `aclfile` or a `user` line, which gave the whole user.
+    File = 1,
+    /// The node's options, when ACL SETUSER changed something else.
+    Inherited = 2,
+}
+
+/// A user's metadata.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Metadata {
+    /// Tells a user from earlier ones of the same name. 0 if it was made while a node did not know ids.
+    pub id: u64,
+    /// Only the default user has another than `Command`.
+    pub source: PasswordSource,
+    /// The number of the change of the users that stored `source`, or a lower one.
+    pub change: u64,
+}
+
+impl Metadata {
+    /// Returns `rules` with this in them.
+    pub(super) fn attach(self, mut rules: Vec<u8>) -> Vec<u8> {
+        if self != Metadata::default() {
+            let (Metadata { id, source, change }, at) = (self, offset_in(&rules));
+            rules.splice(at..at, format!("{PREFIX}{id},{},{change}{SUFFIX}", source as u8).bytes());
+        }
+        rules
+    }
+
+    /// Takes the metadata out of stored rules.
+    pub(super) fn detach(stored: &[u8]) -> (Metadata, Vec<u8>) {
+        let (before, rest) = stored.split_at(offset_in(stored));
+        match Metadata::parse(rest) {
+            Some((metadata, after)) => (metadata, [before, after].concat()),
+            None => (Metadata::default(), stored.to_vec()),
+        }
+    }
+
+    /// A later build may append further fields.
+    fn parse(text: &[u8]) -> Option<(Metadata, &[u8])> {
+        let text = text.strip_prefix(PREFIX.as_bytes())?;
+        let (fields, rest) = text.split_at(text.iter().position(|byte| *byte == b' ')?);
+        let mut fields = fields.split(|byte| *byte == b',').map(parse_u64);
+        let (id, source, change) = (fields.next()??, fields.next()??, fields.next()??);
+        let source = match source {
+            1 => PasswordSource::File,
+            2 => PasswordSource::Inherited,
+            _ => PasswordSource::Command,
+        };
+        Some((Metadata { id, source, change }, rest.strip_prefix(SUFFIX.as_bytes())?))
+    }
+}
+
+/// A tenant is known by its first rule.
+fn offset_in(rules: &[u8]) -> usize {
+    let first_blank = rules.iter().position(|byte| *byte == b' ');
+    first_blank.filter(|_| is_tenant(rules)).map_or(0, |at| at + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::acl::user::{User, split_rules};
+
+    #[test]
+    fn it_changes_no_permission_for_a_build_that_takes_it_for_rules() {
+        let metadata = Metadata { id: u64::MAX, source: PasswordSource::File, change: 7 };
+        for rules in ["on nopass ~* &* +@all", "off ~app:* resetchannels -@all +get"] {
+            let stored = metadata.attach(rules.into());
+            assert_eq!(Metadata::detach(&stored), (metadata, rules.into()));
+            let mut user = User::new(b"app");
+            for rule in split_rules(&stored).expect("rules") {
+                user.apply(&rule).expect("an ordinary rule");
+            }
+            assert_eq!(user.describe(), rules.as_bytes());
+        }
+    }
+}
