@@ -179,7 +179,11 @@ fn a_flush_is_atomic_over_shards_also_while_keys_migrate() {
             });
             let stop = StopOnDrop(&is_over);
             insist(address, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
-            let is_moving = || layout(address)["is_moving"] == true;
+            // The newest shard has been given slots, and has not got all of them.
+            let is_moving = || {
+                let layout = layout(address);
+                layout["is_moving"] == true && layout["shards"][shards]["slots"][0].is_array()
+            };
             while_moving += u32::from(eventually(Duration::from_secs(10), is_moving));
             insist(address, &["FLUSHDB"]);
             await_spread(address, shards, PATIENCE);

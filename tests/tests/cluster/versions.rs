@@ -646,8 +646,12 @@ fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
             .as_array()
             .map(|all| all[1..].iter().map(|it| it["voters"].clone()).collect::<Vec<_>>())
     };
-    let is_apart =
-        || voters().is_some_and(|all| all.iter().all(|it| it[0].is_string() && it[1].is_null()));
+    let is_apart = || {
+        voters().is_some_and(|all| {
+            all.iter().all(|it| it[0].is_string() && it[1].is_null())
+                && all.iter().any(|it| *it != all[0])
+        })
+    };
     assert!(eventually(Duration::from_secs(120), is_apart), "{:?}", voters());
     let voters = voters().expect("they were told");
     let id_of = |at: usize| {
