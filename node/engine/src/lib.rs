@@ -91,7 +91,7 @@ pub use search::check::{IndexReport, check_indexes};
 pub use search::inquiry::{Inquiry, Progress};
 pub use search::redefinition::{Order, Plan, Redefinition};
 pub use search::survey::Survey;
-pub use transfer::export::{Exported, export};
+pub use transfer::export::{ExportOptions, Exported, export};
 pub use transfer::moving::{
     Bodies, Definitions, encode_changes, encode_families, encode_key, encode_receipts,
 };

@@ -5,7 +5,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use cairn_engine::rdb::Target;
 use cairn_engine::{Exported, Units, export as write_keys, read_shard_map};
+use cairn_protocol::database;
 use cairn_protocol::ids::ShardId;
 use cairn_store::layout::backup::moment;
 use cairn_store::{BackupReader, Pin, PoolOptions, Store, View};
@@ -133,31 +135,16 @@ fn write(
     let (seconds, mut bytes) = ((now_ms / 1000).to_string(), 0);
     // Redis says by these who wrote a file, and complains of none that is missing.
     let about = [("cairn-ver", env!("CARGO_PKG_VERSION")), ("ctime", seconds.as_str())];
-    let written = write_keys(shards, now_ms, &about, &mut |piece, keys| {
+    let written = write_keys(shards, now_ms, &about, args.options, &mut |piece, keys| {
         progress(keys, total);
         bytes += piece.len() as u64;
         out.write(piece)
     });
     bar.finish_and_clear();
-    let Exported { keys, libraries, lasting_hashes, left_out, artifacts } = written?;
-    if artifacts > 0 {
-        remark(&format!(
-            "{artifacts} artifacts are not in the file, since Redis has no such thing: `cairn backup` keeps them"
-        ));
-    }
-    if left_out > 0 {
-        remark(&format!(
-            "{left_out} snapshots and branches of databases are not in the file, since Redis has no such thing: \
-             `cairn backup` keeps them"
-        ));
-    }
-    if lasting_hashes > 0 {
-        remark(&format!(
-            "{lasting_hashes} hashes have fields that expire. Redis 7.2 knows no such fields: in the file they \
-             stay"
-        ));
-    }
+    let written = written?;
     out.finish_as(&args.file)?;
+    warn(&written, args.options.target);
+    let Exported { keys, libraries, .. } = written;
     if !args.quiet {
         remark(&format!(
             "{keys} keys and {libraries} libraries of functions as of {}, {} in {:.1} s",
@@ -167,6 +154,55 @@ fn write(
         ));
     }
     Ok(())
+}
+
+/// Says what the file lacks, and what a server needs to load it.
+fn warn(written: &Exported, target: Target) {
+    let backup = "are not in the file, since Redis has no such thing: `cairn backup` keeps them";
+    let loader = match target {
+        Target::Redis => {
+            "Only Redis 8.8 and later load the file. For others, export with --for valkey-9.1 or --for older"
+        }
+        Target::Valkey => "Servers before Valkey 9.1 and Redis 8.8 crash when they read them",
+        Target::Older => "Redis since 8.8 and Valkey since 9.1 crash when they read them",
+    };
+    for (count, text) in [
+        (written.artifacts, format!("artifacts {backup}")),
+        (written.left_out, format!("snapshots and branches of databases {backup}")),
+        (written.indexes, "indexes are not in the file: define them again with FT.CREATE".into()),
+        (
+            written.lasting_hashes,
+            "hashes have fields that expire. Redis 7.2 knows no such fields: in the file they stay"
+                .into(),
+        ),
+        (
+            written.tenant_libraries,
+            "libraries of functions belong to tenants: `cairn import` loads them, Redis skips them"
+                .into(),
+        ),
+        (written.documents, "keys are JSON documents: the server needs RedisJSON".into()),
+        (written.vector_sets, "keys are vector sets: the server must be Redis 8 or later".into()),
+        (written.suggestions, "keys are suggestions: the server needs RediSearch".into()),
+        (
+            written.specific_streams,
+            format!("streams have a string whose encoding differs between servers. {loader}"),
+        ),
+    ] {
+        if count > 0 {
+            remark(&format!("{count} {text}"));
+        }
+    }
+    for (database, number) in &written.renumbered {
+        remark(&format!("{database} is database {number} in Redis"));
+    }
+    if written.databases > database::CLASSIC {
+        remark(&format!(
+            "the server loads the file only with `databases {}` or more in its configuration; \
+             --databases {} renumbers the databases to fit the default",
+            written.databases,
+            database::CLASSIC
+        ));
+    }
 }
 
 /// A directory that goes when this is dropped.

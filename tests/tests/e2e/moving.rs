@@ -25,6 +25,7 @@ use cairn_tests::tools;
 use crate::backup::text;
 
 mod following;
+mod loadable;
 
 /// A redis-server whose data lie in `dir`.
 fn redis(dir: &Path, options: &[&str]) -> Peer {

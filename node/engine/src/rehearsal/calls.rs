@@ -16,6 +16,7 @@ use super::scripts::NoteRead;
 use super::{Rehearsal, Stage, names};
 use crate::base::failure::Fatal;
 use crate::commands::sort;
+use crate::values::rdb::newer::in_known_form;
 
 /// What a script may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -166,6 +167,13 @@ impl Calls<'_> {
             self.rights.is_admitted |= spec.is_write();
             if let Some(note) = self.note_read.filter(|_| spec.answered_by == AnsweredBy::Read) {
                 note(spec, argv);
+            }
+            if spec.id == CommandId::Restore
+                && let Some(known) = in_known_form(&argv[3])
+            {
+                let mut words: Vec<&[u8]> = argv.iter().collect();
+                words[3] = &known;
+                return stage.execute(rehearsal, (spec, self.db, Argv::from(&words[..])), w);
             }
             let by_name = match sort::by_name(spec, argv) {
                 Some(by_name) if self.is_set(rehearsal, stage, &argv[1])? => by_name,

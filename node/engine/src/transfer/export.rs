@@ -1,26 +1,41 @@
 //! All data of one moment as an RDB file, which Redis since 7.0 loads. It has no place for the deadlines of
 //! hash fields.
+//!
+//! Redis allocates every database up to the highest number, and has no names. So a database with a name or a large
+//! number gets a free small one. The file keeps the original in fields that Redis skips, for `cairn import`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_protocol::database;
-use cairn_store::{Db, Role, Type, View};
+use cairn_store::{Db, Encoding, Record, Role, Type, View};
 
 use crate::base::expiry::exists_at;
 use crate::base::failure::Failure;
+use crate::index::catalogue;
 use crate::keyspace::census::Census;
 use crate::keyspace::names::name_of;
 use crate::keyspace::units::Units;
 use crate::rehearsal::library_codes;
 use crate::values::dumped::Dumped;
-use crate::values::rdb::{FileWriter, write};
+use crate::values::rdb::{FileWriter, Target, write};
 use crate::values::typed::{Piece, Typed};
 
 /// Bytes that are handed out at once.
 const PIECE_BYTES: usize = 1 << 20;
+/// Databases below this number keep it, unless the server's `databases` is known.
+const KEPT_NUMBERS: u64 = 1 << 16;
+
+/// The server that is to load a file.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ExportOptions {
+    /// Its kind and version.
+    pub target: Target,
+    /// Its `databases` setting, if that cannot be raised.
+    pub databases: Option<u64>,
+}
 
 /// What went into a file.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Exported {
     /// Keys of all databases.
     pub keys: u64,
@@ -32,6 +47,22 @@ pub struct Exported {
     pub left_out: u64,
     /// Artifacts, which it does not have either.
     pub artifacts: u64,
+    /// Indexes, which it does not have either.
+    pub indexes: u64,
+    /// Libraries of tenants, which only Cairn reads.
+    pub tenant_libraries: u64,
+    /// JSON documents, which need RedisJSON.
+    pub documents: u64,
+    /// Vector sets, which need Redis 8.
+    pub vector_sets: u64,
+    /// Dictionaries of suggestions, which need RediSearch.
+    pub suggestions: u64,
+    /// Streams that only the [`Target`] can load.
+    pub specific_streams: u64,
+    /// The least `databases` setting with which a server loads the file.
+    pub databases: u64,
+    /// The databases that have another number in the file: a description of each, and that number.
+    pub renumbered: Vec<(String, u64)>,
 }
 
 /// Takes a file's bytes in order, and the number of keys in them so far; an error ends the writing.
@@ -41,11 +72,12 @@ pub type Put<'p> = dyn FnMut(&[u8], u64) -> Result<(), String> + 'p;
 /// it. `put` gets the file.
 ///
 /// # Errors
-/// What `put` returns; a text that names the key that cannot be read.
+/// What `put` returns; a text that names the key that cannot be read, or what the server could not load.
 pub fn export(
     shards: &[(View<'_>, &Units)],
     now_ms: u64,
     about: &[(&str, &str)],
+    options: ExportOptions,
     put: &mut Put<'_>,
 ) -> Result<Exported, String> {
     let mut out = Vec::new();
@@ -74,27 +106,39 @@ pub fn export(
         listed.map_err(|damage| damage.to_string())?;
     }
     all.sort_by_key(|(db, _)| *db);
+    let mut indexes = BTreeSet::new();
+    for (db, (view, _)) in all.iter().filter(|(db, _)| !database::is_hidden(db.0)) {
+        let names = catalogue::indexes(view, *db).unwrap_or_default();
+        indexes.extend(names.into_iter().map(|name| (*db, name)));
+    }
+    done.indexes = indexes.len() as u64;
+    all.retain(|(db, (view, _))| !view.is_empty(*db));
+    let numbers = numbers(all.iter().map(|(db, _)| *db), options.databases)?;
+    done.databases = numbers.values().max().map_or(1, |highest| highest + 1);
     for (db, (view, units)) in all {
         let view = &view.at(now_ms);
         // A tenant's functions follow its name. Scripts are left out, as Redis leaves them out.
         let codes = database::is_hidden(db.0).then(|| library_codes(*view, db));
-        if view.is_empty(db) || codes.as_ref().is_some_and(Vec::is_empty) {
+        if codes.as_ref().is_some_and(Vec::is_empty) {
             continue;
         }
         if last.replace(db) != Some(db) {
-            let (keys, expires) = sizes(shards, db, now_ms);
-            if let Some(name) = name_of(view, db).map_err(|damage| damage.to_string())? {
-                writer.database_name(&name, &mut out);
-            }
-            match codes {
-                Some(_) => writer.database(db.family().0, 0, 0, &mut out),
-                None => writer.database(db.0, keys, expires, &mut out),
+            let name = name_of(view, db).map_err(|damage| damage.to_string())?;
+            name.iter().for_each(|name| writer.database_name(name, &mut out));
+            if let Some(&number) = numbers.get(&db) {
+                if number != db.0 {
+                    writer.database_number(db.0, &mut out);
+                    done.renumbered.push((described(db, name.as_deref()), number));
+                }
+                let (keys, expires) = sizes(shards, db, now_ms);
+                writer.database(number, keys, expires, &mut out);
             }
         }
         let mut failed = None;
         if let Some(codes) = codes {
-            codes.iter().for_each(|code| writer.library(code, &mut out));
+            codes.iter().for_each(|code| writer.tenant_library(code, &mut out));
             done.libraries += codes.len() as u64;
+            done.tenant_libraries += codes.len() as u64;
             flush(&mut out, done.keys, put, &mut failed);
             failed.map_or(Ok(()), Err)?;
             continue;
@@ -109,13 +153,7 @@ pub fn export(
             }
             let key = record.key()?;
             let mut write = || {
-                let value = match Dumped::of(view, record)? {
-                    Dumped::Expiring(..) => {
-                        done.lasting_hashes += 1;
-                        Dumped::Stored(write::HASH, Typed::of(view, record)?)
-                    }
-                    value => value.with_graph()?,
-                };
+                let value = value_of(view, record, options.target, &mut done)?;
                 writer.key(value.kind(), &key, record.deadline_ms(), &mut out);
                 value.each_piece(&mut |piece| {
                     match piece {
@@ -145,6 +183,60 @@ pub fn export(
     writer.end(&mut out);
     put(&out, done.keys)?;
     Ok(done)
+}
+
+/// The number in the file of each database that has keys.
+fn numbers(
+    all: impl Iterator<Item = Db>,
+    databases: Option<u64>,
+) -> Result<BTreeMap<Db, u64>, String> {
+    let all: BTreeSet<Db> = all.filter(|db| !database::is_hidden(db.0)).collect();
+    let (kept, limit) = (databases.unwrap_or(KEPT_NUMBERS), databases.unwrap_or(u64::MAX));
+    // Clients that select no database see number 0, so it is given last.
+    let mut free = (1..limit).chain([0]).filter(|number| !all.contains(&Db(*number)));
+    let numbered = all.iter().map(|db| Some((*db, if db.0 < kept { db.0 } else { free.next()? })));
+    numbered.collect::<Option<_>>().ok_or_else(|| {
+        let count = all.len();
+        format!(
+            "{count} databases have keys, and the server has only {limit}: raise its `databases`"
+        )
+    })
+}
+
+/// A database as its users know it.
+fn described(db: Db, name: Option<&[u8]>) -> String {
+    let family =
+        name.map_or_else(|| db.family().0.to_string(), |name| format!("'{}'", name.escape_ascii()));
+    match db.member() {
+        0 => format!("database {family}"),
+        member => format!("database {member} of the home {family}"),
+    }
+}
+
+/// A key's value as the file has it. `done` counts the values that not every server loads whole.
+fn value_of<'a>(
+    view: &View<'a>,
+    record: &Record<'a>,
+    target: Target,
+    done: &mut Exported,
+) -> Result<Dumped<'a>, Failure> {
+    done.documents += u64::from(record.ty() == Type::Json);
+    done.vector_sets += u64::from(record.encoding() == Encoding::VectorSet);
+    done.suggestions += u64::from(record.encoding() == Encoding::Suggestions);
+    let (value, is_specific) = Dumped::of(view, record)?.with_graph()?.for_target(target)?;
+    done.specific_streams += u64::from(is_specific);
+    match value {
+        Dumped::Expiring(..) => {
+            done.lasting_hashes += 1;
+            Ok(Dumped::Stored(write::HASH, Typed::of(view, record)?))
+        }
+        // It has got no graph.
+        value if value.vectors().is_some() => Err(Failure::reply(
+            "ERR the matrix of this vector set's REDUCE has more than 2^24 numbers, and is too large to be written \
+             for Redis: delete the key, or use `cairn backup`",
+        )),
+        value => Ok(value),
+    }
 }
 
 /// How many keys of a database exist, and how many of them have a deadline: what a reader makes room for.

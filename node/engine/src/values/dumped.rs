@@ -3,7 +3,8 @@
 use cairn_store::{Record, Tree, Value, View};
 
 use super::module::vector_set::VectorSet;
-use super::rdb::{fields, graph, payload, write};
+use super::rdb::{Target, fields, graph, newer, payload, write};
+use super::stream::serial::{self, Written};
 use super::typed::{EachPiece, Piece, Typed, string};
 use crate::base::failure::Outcome;
 
@@ -29,7 +30,11 @@ impl<'a> Dumped<'a> {
 
     /// The version of Redis's format that has it.
     pub(crate) fn version(&self) -> u16 {
-        if matches!(self, Dumped::Expiring(..)) { fields::VERSION } else { payload::VERSION }
+        match self.kind() {
+            fields::KIND => fields::VERSION,
+            newer::STREAM_WITH_RETURNS => newer::WITH_RETURNS,
+            _ => payload::VERSION,
+        }
     }
 
     /// Elements.
@@ -58,6 +63,13 @@ impl<'a> Dumped<'a> {
     pub(crate) fn with_graph(self) -> Outcome<Dumped<'a>> {
         let (Some(set), kind) = (self.vectors(), self.kind()) else { return Ok(self) };
         Ok(graph::written(&set)?.map_or(self, |bytes| Dumped::Ready(kind, bytes)))
+    }
+
+    /// The same for another server, and whether only that one can read it.
+    pub(crate) fn for_target(self, target: Target) -> Outcome<(Dumped<'a>, bool)> {
+        let Dumped::Stored(_, Typed::Stream(stream)) = &self else { return Ok((self, false)) };
+        let Written { kind, bytes, is_specific } = serial::written(stream, target)?;
+        Ok((Dumped::Ready(kind, bytes), is_specific))
     }
 
     /// The same, of which the pieces can be shown again at no cost.

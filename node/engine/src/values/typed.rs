@@ -9,7 +9,7 @@ use super::json::Document;
 use super::list::List;
 use super::members::Members;
 use super::module::Module;
-use super::rdb::{entries, modules, write};
+use super::rdb::{Target, entries, modules, write};
 use super::stream::{Stream, serial};
 use super::zset::ZSet;
 use crate::base::failure::{Failure, Outcome};
@@ -89,7 +89,7 @@ impl<'a> Typed<'a> {
     /// All of that form behind the kind, if it can only be made at once.
     pub(super) fn written_whole(&self) -> Outcome<Option<Vec<u8>>> {
         Ok(match self {
-            Typed::Stream(stream) => Some(serial::written(stream)?),
+            Typed::Stream(stream) => Some(serial::written(stream, Target::Older)?.bytes),
             Typed::Json(document) => Some(modules::json(&document.text()?)),
             _ => None,
         })

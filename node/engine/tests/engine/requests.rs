@@ -1,6 +1,7 @@
 //! Requests made from the command table: a row's arguments say what they may look like, so that a
 //! command which comes later is asked with the others.
 
+use cairn_engine::rdb::Target;
 use cairn_engine::rdb::stream::{Nodes, raw_bytes};
 use cairn_engine::rdb::{payload, write};
 use cairn_protocol::command::spec::{Arg, ArgType, ChangedKeys, Group};
@@ -143,7 +144,7 @@ fn any_json(rng: &mut Rng, typical: u64) -> String {
 
 /// A stream of `len` entries, of which one consumer has the first `pending`.
 pub fn stream_of(len: u64, pending: u64, value: &[u8], [group, consumer]: [&[u8]; 2]) -> Vec<u8> {
-    let mut nodes = Nodes::default();
+    let mut nodes = Nodes::new(Target::Older);
     (1..=len).for_each(|n| nodes.push((n, 0), &[b"field", value]));
     let mut out = nodes.finish();
     let lengths = |out: &mut Vec<u8>, numbers: &[u64]| {

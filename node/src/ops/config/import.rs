@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use cairn_engine::ExportOptions;
+use cairn_engine::rdb::Target;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::reach::{HealthArgs, TlsArgs};
@@ -73,6 +75,8 @@ pub struct ExportArgs {
     pub dir: Option<PathBuf>,
     /// The file to write.
     pub file: PathBuf,
+    /// The server that is to load it.
+    pub options: ExportOptions,
     /// Say nothing but errors.
     pub quiet: bool,
 }
@@ -169,6 +173,27 @@ pub(super) fn export_command(node: impl IntoIterator<Item = Arg>) -> Command {
                 .value_parser(values::path)
                 .help("The directory of a stopped node, whose data are written instead"),
         )
+        .arg(
+            Arg::new("databases")
+                .long("databases")
+                .value_name("N")
+                .value_parser(clap::value_parser!(u64).range(1..=i32::MAX as u64))
+                .help(
+                    "The `databases` setting of the server that loads the file: higher numbers are \
+                     replaced by free ones, and the export fails if there are too few",
+                ),
+        )
+        .arg(
+            Arg::new("for")
+                .long("for")
+                .value_name("SERVER")
+                .value_parser(["redis-8.8", "valkey-9.1", "older"])
+                .default_value("redis-8.8")
+                .help(
+                    "The server that loads the file, or a later one; `older` is any before these two. \
+                     It matters only for a few streams, and the export says if there are any",
+                ),
+        )
         .arg(quiet())
 }
 
@@ -220,8 +245,14 @@ pub(super) fn import_args(
 }
 
 pub(super) fn export_args(node: HealthArgs, matches: &ArgMatches) -> ExportArgs {
+    let target = match matches.get_one::<String>("for").map(String::as_str) {
+        Some("valkey-9.1") => Target::Valkey,
+        Some("older") => Target::Older,
+        _ => Target::Redis,
+    };
     ExportArgs {
         node,
+        options: ExportOptions { target, databases: matches.get_one("databases").copied() },
         dir: matches.get_one::<PathBuf>("dir").cloned(),
         file: matches.get_one::<PathBuf>("file").cloned().unwrap_or_default(),
         quiet: matches.get_flag("quiet"),

@@ -1,12 +1,12 @@
 //! DUMP: a value as bytes, for RESTORE here or at any Redis since 7.0; a hash whose fields have deadlines for
-//! Redis since 7.4.
+//! Redis since 7.4, and [a few streams](Target) for Redis since 8.8.
 
 use cairn_protocol::resp::{Argv, Writer};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
 use crate::values::dumped::Dumped;
-use crate::values::rdb::{Crc64, payload};
+use crate::values::rdb::{Crc64, Target, payload};
 use crate::values::typed::Piece;
 
 /// A larger vector set goes without its graph, for which a transaction would wait too long.
@@ -28,7 +28,7 @@ pub(crate) fn dump(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
             )?;
             value.with_graph()?
         }
-        None => value.ready()?,
+        None => value.for_target(Target::Redis)?.0.ready()?,
     };
     // The reply says first how long it is.
     let mut bytes = 1;

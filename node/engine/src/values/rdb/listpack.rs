@@ -8,6 +8,8 @@
 //!        110 + 13 bits, signed          | 1110 + 12 bits: text
 //!        0xf0 u32: text | 0xf1 to 0xf4: i16, i24, i32, i64
 //! ```
+//!
+//! Three lengths are [ambiguous](AMBIGUOUS_BYTES): older servers spend a byte more on their back length.
 
 use cairn_protocol::number::parse_i64;
 
@@ -16,6 +18,50 @@ use super::{Entry, Refused, array, i24, split};
 const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
 const COUNT_UNKNOWN: u16 = u16::MAX;
+/// The head of a text of 4096 bytes or more.
+const LARGE_HEAD_BYTES: usize = 5;
+/// The lengths of entries whose back length has two forms.
+pub(super) const AMBIGUOUS_BYTES: [usize; 3] = [(1 << 14) - 1, (1 << 21) - 1, (1 << 28) - 1];
+
+/// The form of the back length of such an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BackLength {
+    /// With a leading zero byte, as before Redis 8.8 and Valkey 9.1. [`entries`] reads only this form.
+    Wide,
+    /// Without it.
+    Narrow,
+}
+
+/// Whether the entry of a text has an ambiguous length.
+pub(super) fn is_ambiguous(text: &[u8]) -> bool {
+    AMBIGUOUS_BYTES.contains(&(text.len() + LARGE_HEAD_BYTES))
+}
+
+/// The same listpack with wide back lengths. None if it has no narrow one, or is malformed.
+pub(super) fn widened(bytes: &[u8]) -> Option<Vec<u8>> {
+    let (mut rest, mut narrow_at) = (bytes.get(HEADER_BYTES..)?, Vec::new());
+    while rest != [END] {
+        let before = rest.len();
+        head_and_text(&mut rest).ok()?;
+        let len = before - rest.len();
+        let is_narrow = AMBIGUOUS_BYTES.contains(&len) && rest.first() != Some(&0);
+        narrow_at.extend(is_narrow.then_some(bytes.len() - rest.len()));
+        let form = if is_narrow { BackLength::Narrow } else { BackLength::Wide };
+        check_length(len, form, &mut rest).ok()?;
+    }
+    if narrow_at.is_empty() {
+        return None;
+    }
+    let len = u32::from_le_bytes(*bytes.first_chunk()?).checked_add(narrow_at.len() as u32)?;
+    let (mut out, mut from) = (len.to_le_bytes().to_vec(), size_of::<u32>());
+    for at in narrow_at {
+        out.extend_from_slice(&bytes[from..at]);
+        out.extend([0, bytes[at] | 0x80]);
+        from = at + 1;
+    }
+    out.extend_from_slice(&bytes[from..]);
+    Some(out)
+}
 
 /// The entries of a listpack that is all of `bytes`. The last item is an error if they do not add up.
 pub(super) fn entries(
@@ -45,9 +91,15 @@ pub(super) fn entries(
 }
 
 fn entry<'b>(rest: &mut &'b [u8]) -> Result<Entry<'b>, Refused> {
-    let start = *rest;
+    let before = rest.len();
+    let entry = head_and_text(rest)?;
+    check_length(before - rest.len(), BackLength::Wide, rest)?;
+    Ok(entry)
+}
+
+fn head_and_text<'b>(rest: &mut &'b [u8]) -> Result<Entry<'b>, Refused> {
     let [head] = array(rest)?;
-    let entry = match head {
+    Ok(match head {
         0..=0x7f => Entry::number(head.into()),
         0x80..=0xbf => Entry::Text(split(rest, usize::from(head & 0x3f))?),
         0xc0..=0xdf => {
@@ -69,26 +121,18 @@ fn entry<'b>(rest: &mut &'b [u8]) -> Result<Entry<'b>, Refused> {
         0xf3 => Entry::number(i32::from_le_bytes(array(rest)?).into()),
         0xf4 => Entry::number(i64::from_le_bytes(array(rest)?)),
         _ => return Err(Refused::Malformed),
-    };
-    check_length(start.len() - rest.len(), rest)?;
-    Ok(entry)
+    })
 }
 
-/// Bytes of the length that stands behind an entry of `len` bytes. Where one more is needed Redis says one
-/// too early, from the second on.
-fn length_bytes(len: usize) -> usize {
-    match len {
-        0..=127 => 1,
-        128..=16_382 => 2,
-        16_383..=2_097_150 => 3,
-        2_097_151..=268_435_454 => 4,
-        _ => 5,
-    }
+/// Bytes of the length that stands behind an entry of `len` bytes.
+fn length_bytes(len: usize, form: BackLength) -> usize {
+    let leading_zero = form == BackLength::Wide && AMBIGUOUS_BYTES.contains(&len);
+    (len.max(1).ilog2() / 7) as usize + 1 + usize::from(leading_zero)
 }
 
 /// The length that stands behind an entry of `len` bytes.
-fn length_behind(len: usize) -> impl Iterator<Item = u8> {
-    let width = length_bytes(len);
+fn length_behind(len: usize, form: BackLength) -> impl Iterator<Item = u8> {
+    let width = length_bytes(len, form);
     (0..width).map(move |at| {
         let bits = (len >> (7 * (width - 1 - at))) as u8 & 0x7f;
         if at == 0 { bits } else { bits | 0x80 }
@@ -96,9 +140,9 @@ fn length_behind(len: usize) -> impl Iterator<Item = u8> {
 }
 
 /// Takes the length that stands behind an entry of `len` bytes.
-fn check_length(len: usize, rest: &mut &[u8]) -> Result<(), Refused> {
-    let written = split(rest, length_bytes(len))?;
-    let is_right = written.iter().copied().eq(length_behind(len));
+fn check_length(len: usize, form: BackLength, rest: &mut &[u8]) -> Result<(), Refused> {
+    let written = split(rest, length_bytes(len, form))?;
+    let is_right = written.iter().copied().eq(length_behind(len, form));
     if is_right { Ok(()) } else { Err(Refused::Malformed) }
 }
 
@@ -106,12 +150,13 @@ fn check_length(len: usize, rest: &mut &[u8]) -> Result<(), Refused> {
 pub(crate) struct Builder {
     bytes: Vec<u8>,
     count: u64,
+    form: BackLength,
 }
 
 impl Builder {
     /// One without entries.
-    pub(crate) fn new() -> Builder {
-        Builder { bytes: vec![0; HEADER_BYTES], count: 0 }
+    pub(crate) fn new(form: BackLength) -> Builder {
+        Builder { bytes: vec![0; HEADER_BYTES], count: 0, form }
     }
 
     /// Bytes so far.
@@ -167,7 +212,7 @@ impl Builder {
     }
 
     fn end_entry(&mut self, start: usize) {
-        self.bytes.extend(length_behind(self.bytes.len() - start));
+        self.bytes.extend(length_behind(self.bytes.len() - start, self.form));
         self.count += 1;
     }
 
@@ -197,7 +242,7 @@ mod tests {
                 .map(|len| vec![b'x'; len])
                 .into();
         texts.extend(["007", "-0", "+5", "18446744073709551615"].map(|text| text.into()));
-        let mut pack = Builder::new();
+        let mut pack = Builder::new(BackLength::Wide);
         numbers.iter().for_each(|number| pack.push_number(*number));
         texts.iter().for_each(|text| pack.push(text));
         let bytes = pack.finish();

@@ -26,6 +26,7 @@ mod listpack;
 mod lzf;
 pub mod modules;
 pub mod newer;
+mod normalize;
 pub mod payload;
 mod read;
 mod skip;
@@ -50,6 +51,19 @@ use cairn_protocol::number::IntText;
 
 /// No string is longer, packed or not.
 const STRING_BYTES_MAX: u64 = 512 << 20;
+
+/// The server that a value is written for. It matters only for a stream with a string of 16,378, 2,097,146 or
+/// 268,435,450 bytes: servers disagree on its encoding, and crash on the one that is not theirs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Target {
+    /// Redis since 8.8. Such a stream gets a kind that all other servers refuse.
+    #[default]
+    Redis,
+    /// Valkey since 9.1.
+    Valkey,
+    /// Earlier versions of both, and the log.
+    Older,
+}
 
 /// The bytes of a value that is being read.
 ///

@@ -10,12 +10,13 @@
 //! ```
 //!
 //! Hashes with [templates](super::templates) become plain ones, and documents in CBOR become text. Data that modules
-//! have attached to a key are left out.
+//! have attached to a key are left out. All values are [normalized](super::normalize).
 //!
 //! The ids of producers are not kept. An entry that was given back is pending for a consumer of its own, so that
 //! XAUTOCLAIM hands it to whoever asks next.
 
 use super::modules::{self, Module};
+use super::normalize::{may_apply, normalized};
 use super::skip::{each, skip, skip_lengths, skip_strings};
 use super::{
     Refused, Source, fields, payload, read_length, read_string, skip_string, templates, write,
@@ -23,6 +24,8 @@ use super::{
 
 /// The newest version of Redis's format that is read: that of Redis 8.10.
 pub const REDIS_MAX: u16 = 15;
+/// That of Redis 8.8, which has [`STREAM_WITH_RETURNS`].
+pub(crate) const WITH_RETURNS: u16 = 14;
 /// From this version on a payload that Redis sends to its replicas may have 0 in the place of its checksum.
 const UNSUMMED_SINCE: u16 = 15;
 /// That of Valkey 9, which counts its own.
@@ -33,7 +36,7 @@ pub(super) const VALKEY_HASH: u8 = 22;
 /// A stream that knows what its producers have sent.
 pub(super) const STREAM_WITH_PRODUCERS: u8 = 26;
 /// The same, whose consumers may give entries back.
-pub(super) const STREAM_WITH_RETURNS: u8 = 27;
+pub(crate) const STREAM_WITH_RETURNS: u8 = 27;
 /// An array.
 pub(super) const ARRAY: u8 = 28;
 /// A stream as Redis 7.2 has it.
@@ -49,7 +52,7 @@ pub(crate) const NOBODY: &[u8] = b"nobody";
 #[must_use]
 pub fn in_known_form(given: &[u8]) -> Option<Vec<u8>> {
     let version = version_of(given)?;
-    if !matches!(version, 13..=REDIS_MAX | VALKEY) {
+    if !is_newer(given) || !matches!(version, 0..=REDIS_MAX | VALKEY) {
         return None;
     }
     let is_unsummed = (UNSUMMED_SINCE..=REDIS_MAX).contains(&version) && given.ends_with(&[0; 8]);
@@ -70,7 +73,13 @@ pub fn in_known_form(given: &[u8]) -> Option<Vec<u8>> {
 #[must_use]
 #[inline]
 pub fn is_newer(given: &[u8]) -> bool {
-    version_of(given).is_some_and(|version| version > fields::VERSION)
+    match (version_of(given), given) {
+        // Redis 8.0 has vector sets, and a change to listpacks needs no new version of the format.
+        (Some(payload::VERSION_MAX..=fields::VERSION), [kind, value @ ..]) => {
+            may_apply(*kind, value)
+        }
+        (version, _) => version.is_some_and(|version| version > fields::VERSION),
+    }
 }
 
 fn version_of(given: &[u8]) -> Option<u16> {
@@ -78,12 +87,20 @@ fn version_of(given: &[u8]) -> Option<u16> {
     Some(u16::from_le_bytes([footer[0], footer[1]]))
 }
 
-/// The content with another kind, for one that older builds do not know; None where they do.
+/// The kind and the bytes of a value as all builds read it; None if that is how it was given.
 pub(super) fn known_kind(
     kind: u8,
     is_valkey: bool,
-    mut value: &[u8],
+    value: &[u8],
 ) -> Result<Option<Vec<u8>>, Refused> {
+    Ok(match older_kind(kind, is_valkey, value)? {
+        Some(older) => Some(normalized(older[0], &older[1..]).unwrap_or(older)),
+        None => normalized(kind, value),
+    })
+}
+
+/// The content with another kind, for one that older builds do not know; None where they do.
+fn older_kind(kind: u8, is_valkey: bool, mut value: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
     match kind {
         VALKEY_HASH if is_valkey => hash(value).map(Some),
         STREAM_WITH_PRODUCERS | STREAM_WITH_RETURNS => stream(kind, value).map(Some),

@@ -19,8 +19,11 @@ use std::collections::BTreeMap;
 
 use cairn_protocol::number::parse_i64;
 
+use super::listpack::BackLength;
 use super::strings::bytes;
-use super::{Each, Entry, Part, Refused, Source, array, listpack, read_length, read_string, write};
+use super::{
+    Each, Entry, Part, Refused, Source, Target, array, listpack, read_length, read_string, write,
+};
 
 /// The kind of Redis 5.
 const FIRST: u8 = 15;
@@ -234,20 +237,35 @@ fn read_time(source: &mut impl Source) -> Result<Option<u64>, Refused> {
 }
 
 /// The entries of a stream, being written: as many to a node as Redis has by its defaults.
-#[derive(Default)]
 pub struct Nodes {
+    form: BackLength,
+    is_ambiguous: bool,
     out: Vec<u8>,
     count: u64,
     open: Option<Node>,
 }
 
 impl Nodes {
+    /// Without entries.
+    #[must_use]
+    pub fn new(target: Target) -> Nodes {
+        let form = if target == Target::Older { BackLength::Wide } else { BackLength::Narrow };
+        Nodes { form, is_ambiguous: false, out: Vec::new(), count: 0, open: None }
+    }
+
+    /// Whether the entries so far would be written differently for another [`Target`].
+    #[must_use]
+    pub fn is_ambiguous(&self) -> bool {
+        self.is_ambiguous
+    }
+
     /// Adds an entry, with its fields and their values in turn.
     pub fn push(&mut self, id: EntryId, strings: &[&[u8]]) {
         if self.open.as_ref().is_some_and(Node::is_full) {
             self.close();
         }
-        let node = self.open.get_or_insert_with(|| Node::new(id, strings));
+        self.is_ambiguous |= strings.iter().any(|string| listpack::is_ambiguous(string));
+        let node = self.open.get_or_insert_with(|| Node::new(id, strings, self.form));
         node.push(id, strings);
     }
 
@@ -278,9 +296,9 @@ struct Node {
 
 impl Node {
     /// One that begins with such an entry, whose fields the others probably have too.
-    fn new(first: EntryId, strings: &[&[u8]]) -> Node {
+    fn new(first: EntryId, strings: &[&[u8]], form: BackLength) -> Node {
         let names: Vec<Vec<u8>> = strings.iter().step_by(2).map(|name| name.to_vec()).collect();
-        let mut pack = listpack::Builder::new();
+        let mut pack = listpack::Builder::new(form);
         // How many entries there are is known at the end; none is deleted.
         [0, 0, names.len() as i64].into_iter().for_each(|number| pack.push_number(number));
         names.iter().for_each(|name| pack.push(name));

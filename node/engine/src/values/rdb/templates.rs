@@ -43,7 +43,9 @@ impl Strings {
     /// Those of a listpack.
     fn read_packed(source: &mut impl Source) -> Result<Strings, Refused> {
         let (mut strings, mut scratch) = (Strings::default(), Vec::new());
-        for entry in listpack::entries(read_string(source, &mut scratch)?)? {
+        let packed = read_string(source, &mut scratch)?;
+        let widened = listpack::widened(packed);
+        for entry in listpack::entries(widened.as_deref().unwrap_or(packed))? {
             strings.push(entry?.as_bytes())?;
         }
         Ok(strings)

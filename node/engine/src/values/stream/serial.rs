@@ -5,12 +5,13 @@ use super::group::{
     of_consumer_name, pending_name,
 };
 use super::id::StreamId;
+use super::producers::Producers;
 use super::{Progress, Stream, StreamEdit, Totals, entry};
 use crate::base::failure::{Failure, Outcome};
 use crate::values::members::Stop;
-use crate::values::rdb::newer::NOBODY;
+use crate::values::rdb::newer::{NOBODY, STREAM_WITH_RETURNS};
 use crate::values::rdb::stream::{Nodes, raw_bytes};
-use crate::values::rdb::{EntriesRead, EntryId, Refused, StreamPart, write};
+use crate::values::rdb::{EntriesRead, EntryId, Refused, StreamPart, Target, write};
 
 /// Bytes of the longest entry that Redis reads: no listpack is longer.
 const ENTRY_BYTES_MAX: u64 = 1 << 30;
@@ -31,9 +32,17 @@ fn push_lengths(out: &mut Vec<u8>, numbers: &[u64]) {
     numbers.iter().for_each(|number| out.extend_from_slice(write::length(*number).as_bytes()));
 }
 
-/// A stream as it stands behind its kind.
-pub(crate) fn written(stream: &Stream<'_>) -> Outcome<Vec<u8>> {
-    let (mut nodes, mut is_too_long) = (Nodes::default(), false);
+/// A stream in Redis's form.
+pub(crate) struct Written {
+    pub(crate) kind: u8,
+    /// All that follows the kind.
+    pub(crate) bytes: Vec<u8>,
+    /// Only its [`Target`] can read it.
+    pub(crate) is_specific: bool,
+}
+
+pub(crate) fn written(stream: &Stream<'_>, target: Target) -> Outcome<Written> {
+    let (mut nodes, mut is_too_long) = (Nodes::new(target), false);
     stream.walk(0, u64::MAX, false, &mut |value| {
         is_too_long = value.len() > ENTRY_BYTES_MAX;
         if is_too_long {
@@ -50,6 +59,9 @@ pub(crate) fn written(stream: &Stream<'_>) -> Outcome<Vec<u8>> {
             "ERR the stream has an entry of more than 1 GiB, which no Redis could restore",
         ));
     }
+    let is_specific = nodes.is_ambiguous();
+    let kind =
+        if is_specific && target == Target::Redis { STREAM_WITH_RETURNS } else { write::STREAM };
     let mut out = nodes.finish();
     let Totals { last, added, deleted, groups: count, .. } = stream.totals()?;
     let first = stream.id_at(0)?.unwrap_or_default();
@@ -57,17 +69,26 @@ pub(crate) fn written(stream: &Stream<'_>) -> Outcome<Vec<u8>> {
     push_lengths(&mut out, &[deleted.ms, deleted.seq, added, count]);
     if let Some(groups) = stream.groups() {
         groups.each_group(&mut |(name, group)| {
-            push_group(&groups, name, &group, &mut out)?;
+            push_group(&groups, (name, &group), kind, &mut out)?;
+            if kind == STREAM_WITH_RETURNS {
+                // Entries that were given back have a consumer here.
+                push_lengths(&mut out, &[0]);
+            }
             Ok(true)
         })?;
     }
-    Ok(out)
+    if kind == STREAM_WITH_RETURNS {
+        // No producers, as in the older kind.
+        let memory = Producers::default().memory;
+        push_lengths(&mut out, &[memory.duration_s, memory.ids_max, 0, 0, 0]);
+    }
+    Ok(Written { kind, bytes: out, is_specific })
 }
 
 fn push_group(
     groups: &Groups<'_>,
-    name: &[u8],
-    group: &Group,
+    (name, group): (&[u8], &Group),
+    kind: u8,
     out: &mut Vec<u8>,
 ) -> cairn_store::Result<()> {
     write::push_string(out, name);
@@ -81,7 +102,7 @@ fn push_group(
     })?;
     push_lengths(out, &[group.consumers + u64::from(group.returned > 0)]);
     groups.each_consumer(group.number, &mut |(name, consumer)| {
-        push_consumer(groups, group, name, &consumer, out)?;
+        push_consumer(groups, group, (name, &consumer), kind, out)?;
         Ok(true)
     })?;
     if group.returned == 0 {
@@ -94,18 +115,22 @@ fn push_group(
     }
     let number = group::NOBODY;
     let nobody = Consumer { number, seen_ms: 0, active_ms: None, pending: group.returned };
-    push_consumer(groups, group, &name, &nobody, out)
+    push_consumer(groups, group, (&name, &nobody), kind, out)
 }
 
 fn push_consumer(
     groups: &Groups<'_>,
     group: &Group,
-    name: &[u8],
-    consumer: &Consumer,
+    (name, consumer): (&[u8], &Consumer),
+    kind: u8,
     out: &mut Vec<u8>,
 ) -> cairn_store::Result<()> {
     write::push_string(out, name);
     out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
+    if kind == STREAM_WITH_RETURNS {
+        // All bits set stand for never.
+        out.extend_from_slice(&consumer.active_ms.unwrap_or(u64::MAX).to_le_bytes());
+    }
     push_lengths(out, &[consumer.pending]);
     groups.each_of_consumer(group.number, consumer.number, StreamId::MIN, &mut |id| {
         out.extend_from_slice(&raw_bytes(id.into()));

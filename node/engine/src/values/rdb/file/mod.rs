@@ -15,6 +15,8 @@
 //! [`FileReader`] hands on each value as it stands there, for RESTORE to read; [`FileWriter`] makes files
 //! that Redis since 7.0 loads. Neither knows where the bytes come from and go.
 
+use cairn_protocol::number::parse_u64;
+
 use super::modules::{self, Data, Module};
 use super::skip::{skip_module, skip_value};
 use super::strings::{byte, bytes};
@@ -29,6 +31,10 @@ const MAGIC: &[u8; 5] = b"REDIS";
 const VALKEY: &[u8; 9] = b"VALKEY080";
 /// The field that has the name of the next database. Redis passes over fields that it does not know.
 const DATABASE_NAME: &[u8] = b"cairn-db-name";
+/// The field that has Cairn's own number of the next database, where the file has another one for Redis.
+const DATABASE_NUMBER: &[u8] = b"cairn-db-number";
+/// The field that has a library of the tenant that was named last. Redis has one namespace for all libraries.
+const TENANT_LIBRARY: &[u8] = b"cairn-library";
 /// From this version on there is a checksum.
 const SUMMED_SINCE: u32 = 5;
 
@@ -266,11 +272,11 @@ impl<S: Source> FileReader<S> {
     }
 
     fn read_item(&mut self, scratch: &mut Vec<u8>) -> Result<Option<Item>, Wrong> {
-        let (mut deadline_ms, source) = (None, &mut self.source);
+        let (mut deadline_ms, mut own_db, source) = (None, None, &mut self.source);
         loop {
             match byte(source)? {
                 END => return self.read_end().map(|()| None),
-                DATABASE => self.db = read_length(source)?,
+                DATABASE => self.db = own_db.take().unwrap_or(read_length(source)?),
                 SIZES => {
                     let keys = read_length(source)?;
                     read_length(source)?;
@@ -279,7 +285,15 @@ impl<S: Source> FileReader<S> {
                 ABOUT => {
                     let field = read_string(source, scratch)?;
                     let (is_script, is_name) = (*field == *SCRIPT, *field == *DATABASE_NAME);
+                    let (is_number, is_library) =
+                        (*field == *DATABASE_NUMBER, *field == *TENANT_LIBRARY);
                     let value = read_string(source, scratch)?;
+                    if is_number {
+                        own_db = Some(parse_u64(value).ok_or(Wrong::Malformed)?);
+                    }
+                    if is_library {
+                        return Ok(Some(Item::Library(value.to_vec())));
+                    }
                     if is_name {
                         return Ok(Some(Item::DatabaseName(value.to_vec())));
                     }
@@ -398,7 +412,7 @@ fn read_file_value<S: Source>(
                 return Ok(if len > VALUE_BYTES_MAX as u64 {
                     FileValue::TooLong(len)
                 } else {
-                    sealed(kept)
+                    sealed(newer::known_kind(kind, is_valkey, &kept[1..])?.unwrap_or(kept))
                 });
             }
             if !module.is_json() {
@@ -461,10 +475,24 @@ impl FileWriter {
 
     /// Says which name the next database's family has.
     pub fn database_name(&mut self, name: &[u8], out: &mut Vec<u8>) {
+        self.field(DATABASE_NAME, name, out);
+    }
+
+    /// Says which number the next database has in Cairn. It follows the name.
+    pub fn database_number(&mut self, db: u64, out: &mut Vec<u8>) {
+        self.field(DATABASE_NUMBER, db.to_string().as_bytes(), out);
+    }
+
+    /// Appends a library of the tenant that was named last. Redis skips it.
+    pub fn tenant_library(&mut self, code: &[u8], out: &mut Vec<u8>) {
+        self.field(TENANT_LIBRARY, code, out);
+    }
+
+    fn field(&mut self, name: &[u8], value: &[u8], out: &mut Vec<u8>) {
         self.put(out, |out| {
             out.push(ABOUT);
-            write::push_string(out, DATABASE_NAME);
             write::push_string(out, name);
+            write::push_string(out, value);
         });
     }
 
