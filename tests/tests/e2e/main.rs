@@ -21,6 +21,7 @@ mod differential;
 mod direct;
 mod edges;
 mod eviction;
+mod expired_fields;
 mod feeds;
 mod http;
 mod io_threads;

@@ -20,6 +20,7 @@ pub(crate) use nearest::{Among, Near, Reach};
 
 use self::numbers::Union;
 use self::postings::{Blocks, POSTINGS_AN_ELEMENT};
+use super::expired::ExpiredFields;
 use crate::base::failure::Outcome;
 use crate::index::definition::{Definition, Field};
 use crate::index::elements::{Known, State, document};
@@ -52,6 +53,7 @@ pub(crate) struct Evaluation<'a> {
     /// The documents that have a term, for terms that stand in several fields.
     pub(super) known_counts: BTreeMap<Vec<u8>, u64>,
     pub(crate) definition: &'a Definition,
+    pub(super) expired: ExpiredFields,
     pub(crate) budget: Budget,
     /// The SLOP and the INORDER of the command.
     pub(crate) slop: Option<u32>,
@@ -75,6 +77,7 @@ impl<'a> Evaluation<'a> {
             known_blocks: BTreeMap::new(),
             known_counts: BTreeMap::new(),
             definition,
+            expired: ExpiredFields::of(&cx.view, cx.db, definition, cx.now_ms)?,
             budget: Budget::new(cx.hold == Hold::Lock),
             slop: None,
             in_order: false,
@@ -197,7 +200,7 @@ impl<'a> Evaluation<'a> {
                 self.near(field, *lon, *lat, radius * unit.metres())
             }
             Kind::Missing { field } => match self.definition.field(field) {
-                Some((at, field)) if field.missing => self.below(&[MISSING, at as u8]),
+                Some((at, field)) if field.missing => self.missing(at as u8),
                 _ => Ok(RoaringBitmap::new()),
             },
             Kind::VectorRange { .. } => {
@@ -223,8 +226,18 @@ impl<'a> Evaluation<'a> {
         })?)
     }
 
+    /// The documents that lack a field.
+    fn missing(&mut self, field: u8) -> Outcome<RoaringBitmap> {
+        let mut found = self.below(&[MISSING, field])?;
+        if self.expired.exist() {
+            let all = self.all()?;
+            found |= self.expired_in(field, &all)?;
+        }
+        Ok(found)
+    }
+
     /// The documents of the lists whose names begin so.
-    fn below(&mut self, prefix: &[u8]) -> Outcome<RoaringBitmap> {
+    pub(super) fn below(&mut self, prefix: &[u8]) -> Outcome<RoaringBitmap> {
         self.between([prefix, &behind(prefix)], &|_| true)
     }
 

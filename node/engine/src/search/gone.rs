@@ -1,5 +1,6 @@
 //! Documents that an index still has, and that clients must not see: keys whose time has passed and that the leader has
-//! not deleted yet, and keys on their way to another shard.
+//! not deleted yet, hashes that have lost their place in the index with an expired field, and keys on their way to
+//! another shard.
 
 use roaring::RoaringBitmap;
 
@@ -17,6 +18,27 @@ const FEW: u64 = 500;
 impl Evaluation<'_> {
     /// The documents that are gone, of those that were found or, without any, of all.
     pub(crate) fn gone(
+        &mut self,
+        cx: &ReadContext<'_>,
+        found: Option<&RoaringBitmap>,
+    ) -> Outcome<RoaringBitmap> {
+        let mut gone = self.hidden(cx, found)?;
+        if !self.expired.exist() {
+            return Ok(gone);
+        }
+        let left = found.map_or_else(|| self.all(), |found| Ok(found.clone()))? - &gone;
+        for number in self.suspects(&left)? {
+            if let Some((_, record)) = self.key_of(number)?
+                && !(cx.shows(&record)? && self.definition.admits(&self.view, &record)?)
+            {
+                gone.insert(number);
+            }
+        }
+        Ok(gone)
+    }
+
+    /// Those of them whose keys have expired or belong to another shard.
+    fn hidden(
         &mut self,
         cx: &ReadContext<'_>,
         found: Option<&RoaringBitmap>,

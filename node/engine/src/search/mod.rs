@@ -13,6 +13,7 @@
 pub(crate) mod answer;
 pub(crate) mod check;
 pub(crate) mod evaluate;
+mod expired;
 pub(crate) mod gather;
 pub(crate) mod gone;
 pub(crate) mod inquiry;

@@ -158,6 +158,20 @@ impl<'a> Evaluation<'a> {
         if reach.count == 0 {
             return Ok(Vec::new());
         }
+        // Expired vectors would take the places of an approximate search's candidates.
+        let adjusted;
+        let among = match among {
+            _ if !self.expired.exist() => among,
+            Among::These(found) => {
+                adjusted = found - self.expired_in(at as u8, found)?;
+                Among::These(&adjusted)
+            }
+            Among::AllBut(gone) => {
+                let all = self.all()?;
+                adjusted = gone | self.expired_in(at as u8, &all)?;
+                Among::AllBut(&adjusted)
+            }
+        };
         if let Some(found) = self.approximately(at, &probe, among, reach)? {
             return Ok(found);
         }

@@ -82,8 +82,9 @@ impl Evaluation<'_> {
                 (!all.is_empty()).then_some(all)
             });
             if let Some(mut readers) = readers.collect::<Option<Vec<_>>>() {
-                kept |=
+                let near =
                     self.near_in_field(&(&found - &kept), &mut readers, &order, (slop, in_order))?;
+                kept |= &near - self.expired_in(field, &near)?;
             }
         }
         self.budget.release(held_bytes);

@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use roaring::RoaringBitmap;
 
-use super::numbers::Union;
 use super::{Evaluation, LOOK_UP};
 use crate::base::failure::Outcome;
 use crate::index::postings::{Number, term_name, word_of};
@@ -49,17 +48,17 @@ impl<'a> Evaluation<'a> {
         [from, to]: [&[u8]; 2],
         takes: &dyn Fn(&[u8]) -> bool,
     ) -> Outcome<RoaringBitmap> {
-        let mut found = Union::default();
+        let mut found = self.expired.hits();
         for source in self.lists.sources(from) {
             self.walk_in(source, from, |list, block, budget| {
                 let is_within = list < to;
                 if is_within && takes(list) {
-                    found.add(&block);
+                    found.add(|| word_of(list).map_or(list[1], |(_, field)| field), &block);
                 }
                 budget.charge(work_of(&block)).map(|()| is_within)
             })?;
         }
-        Ok(found.finish())
+        self.unexpired(found)
     }
 
     /// The blocks of a term. Matching, counting and scoring all need them, so those of a packed index are sought once.
@@ -103,16 +102,16 @@ impl<'a> Evaluation<'a> {
         terms: &[impl AsRef<[u8]>],
         fields: Option<&[u8]>,
     ) -> Outcome<RoaringBitmap> {
-        let mut found = Union::default();
+        let mut found = self.expired.hits();
         for term in terms {
             for (field, block) in self.blocks(term.as_ref())?.iter() {
                 self.charge(work_of(block))?;
                 if fields.is_none_or(|fields| fields.contains(field)) {
-                    found.add(block);
+                    found.add(|| *field, block);
                 }
             }
         }
-        Ok(found.finish())
+        self.unexpired(found)
     }
 
     /// Appends the positions of a term that are too many for its block.

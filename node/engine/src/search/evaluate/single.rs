@@ -58,7 +58,9 @@ impl Evaluation<'_> {
                 for term in terms_of(word, stem.as_deref()) {
                     for field in &fields {
                         let name = [&term_name(&term)[..], &[*field]].concat();
-                        if self.lists.get(&self.tree, &with_number(name, number))?.is_some() {
+                        if self.lists.get(&self.tree, &with_number(name, number))?.is_some()
+                            && !self.has_expired(*field, number)?
+                        {
                             return Ok(true);
                         }
                     }
@@ -75,7 +77,7 @@ impl Evaluation<'_> {
                             .get(&self.tree, &with_number(tag_name(at, tag), number))?
                             .is_some()
                     {
-                        return Ok(true);
+                        return Ok(!self.has_expired(at as u8, number)?);
                     }
                 }
                 Ok(false)

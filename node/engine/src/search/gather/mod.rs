@@ -6,7 +6,7 @@ mod order;
 mod rows;
 
 use cairn_protocol::glob;
-use cairn_store::{Store, Tree};
+use cairn_store::{Role, Store, Tree};
 use roaring::RoaringBitmap;
 
 use super::evaluate::{Among, Evaluation, Near, Reach};
@@ -17,7 +17,7 @@ use crate::base::failure::{Failure, Outcome};
 use crate::index::catalogue;
 use crate::index::definition::{Field, Kind};
 use crate::index::elements::{Index, State, number_of};
-use crate::index::postings::ERROR;
+use crate::index::postings::{ERROR, tag_name};
 use crate::index::runs::Lists;
 use crate::keyspace::ReadContext;
 use crate::query::syntax::ast::{Kind as Asked, Node, Query, TagValue};
@@ -39,8 +39,16 @@ pub(crate) fn gather(
     }
     let mut evaluation = Evaluation::new(cx, &index.definition, tree)?;
     let body = match &request.asks {
-        Asks::Facts => Body::Facts(facts(cx, &index, &tree)?),
-        Asks::Tags(field) => Body::Tags(tags(&mut evaluation, field)?),
+        Asks::Facts => {
+            let mut facts = facts(cx, &index, &tree)?;
+            // Elsewhere the leader deletes expired documents within a moment.
+            if cx.view.role(cx.db)? == Some(Role::Snapshot) {
+                let gone = evaluation.gone(cx, None)?.len();
+                facts.state.documents = facts.state.documents.saturating_sub(gone);
+            }
+            Body::Facts(facts)
+        }
+        Asks::Tags(field) => Body::Tags(tags(cx, &mut evaluation, field)?),
         Asks::Documents(search) => documents(cx, evaluation, search, question)?,
     };
     Ok((index.kept, body))
@@ -70,11 +78,24 @@ fn facts(cx: &ReadContext<'_>, index: &Index, tree: &Tree<'_>) -> Outcome<Facts>
     })
 }
 
-fn tags(evaluation: &mut Evaluation<'_>, name: &[u8]) -> Outcome<Vec<Vec<u8>>> {
+fn tags(
+    cx: &ReadContext<'_>,
+    evaluation: &mut Evaluation<'_>,
+    name: &[u8],
+) -> Outcome<Vec<Vec<u8>>> {
     let shown = name.escape_ascii();
     match evaluation.definition.field(name) {
         Some((at, Field { kind: Kind::Tag(_), .. })) => {
-            evaluation.expand_tags(at, &TagValue::Infix(Vec::new()))
+            let all = evaluation.expand_tags(at, &TagValue::Infix(Vec::new()))?;
+            let (gone, mut shown) = (evaluation.gone(cx, None)?, Vec::new());
+            if gone.is_empty() && !evaluation.expired.exist() {
+                return Ok(all);
+            }
+            for tag in all {
+                let is_gone = evaluation.below(&tag_name(at, &tag))?.is_subset(&gone);
+                shown.extend((!is_gone).then_some(tag));
+            }
+            Ok(shown)
         }
         Some(_) => Err(Failure::text(format!("ERR Not a tag field: '{shown}'"))),
         None => Err(Failure::text(format!("ERR No such field: '{shown}'"))),

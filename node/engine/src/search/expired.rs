@@ -1,0 +1,136 @@
+//! Fields of hashes whose TTL has passed, and whose postings are still in the index. In a snapshot they stay there, so a
+//! query has to leave them out.
+
+use std::collections::BTreeMap;
+
+use cairn_store::{Db, Record, View};
+use roaring::RoaringBitmap;
+
+use super::evaluate::numbers::Union;
+use super::evaluate::{Evaluation, FIELD_WORK};
+use crate::base::failure::Outcome;
+use crate::index::definition::{Definition, Source};
+use crate::index::document::Locator;
+use crate::index::elements::number_of;
+use crate::index::postings::Number;
+use crate::index::runs::Block;
+
+/// What a query knows of the hashes with expired fields.
+pub(super) struct ExpiredFields {
+    now_ms: u64,
+    /// The database has such hashes.
+    exist: bool,
+    /// Their documents, once they have been listed.
+    documents: Option<RoaringBitmap>,
+}
+
+impl ExpiredFields {
+    pub(super) fn of(
+        view: &View<'_>,
+        db: Db,
+        definition: &Definition,
+        now_ms: u64,
+    ) -> Outcome<ExpiredFields> {
+        let exist = definition.source == Source::Hash && are_more_than(view, db, 0, now_ms)?;
+        Ok(ExpiredFields { now_ms, exist, documents: None })
+    }
+
+    pub(super) fn exist(&self) -> bool {
+        self.exist
+    }
+
+    /// An empty set of matches.
+    pub(super) fn hits<'a>(&self) -> Hits<'a> {
+        if self.exist { Hits::ByField(BTreeMap::new()) } else { Hits::All(Union::default()) }
+    }
+}
+
+/// Whether more than `count` hashes of a database have expired fields.
+fn are_more_than(view: &View<'_>, db: Db, count: u64, now_ms: u64) -> Outcome<bool> {
+    Ok(view.deadline_of_fields(db, count)?.is_some_and(|first| first.ms() <= now_ms))
+}
+
+/// The postings that match. They are kept apart by field only if some may have expired.
+pub(super) enum Hits<'a> {
+    All(Union<'a>),
+    ByField(BTreeMap<u8, Union<'a>>),
+}
+
+impl<'a> Hits<'a> {
+    #[inline]
+    pub(super) fn add(&mut self, field: impl FnOnce() -> u8, block: &Block<'a>) {
+        match self {
+            Hits::All(all) => all.add(block),
+            Hits::ByField(fields) => fields.entry(field()).or_default().add(block),
+        }
+    }
+}
+
+impl Evaluation<'_> {
+    /// The documents of those postings whose fields have not expired.
+    pub(super) fn unexpired(&mut self, hits: Hits<'_>) -> Outcome<RoaringBitmap> {
+        let fields = match hits {
+            Hits::All(all) => return Ok(all.finish()),
+            Hits::ByField(fields) => fields,
+        };
+        let mut all = RoaringBitmap::new();
+        for (field, found) in fields {
+            let found = found.finish();
+            all |= &found - self.expired_in(field, &found)?;
+        }
+        Ok(all)
+    }
+
+    /// Those of the documents in which a field has expired.
+    pub(super) fn expired_in(
+        &mut self,
+        field: u8,
+        among: &RoaringBitmap,
+    ) -> Outcome<RoaringBitmap> {
+        let mut expired = RoaringBitmap::new();
+        for number in self.suspects(among)? {
+            if self.has_expired(field, number)? {
+                expired.insert(number);
+            }
+        }
+        Ok(expired)
+    }
+
+    /// Whether a field of a document has expired.
+    pub(super) fn has_expired(&mut self, field: u8, number: Number) -> Outcome<bool> {
+        let place = self.definition.fields.get(usize::from(field)).map(|field| &field.place);
+        let Some(Locator::Member(name)) = place.filter(|_| self.expired.exist) else {
+            return Ok(false);
+        };
+        let Some((_, record)) = self.key_of(number)? else { return Ok(false) };
+        // At the time 0 all stored fields are shown.
+        let Some(hash) = self.view.at(0).tree(&record).filter(|it| it.has_deadlines()) else {
+            return Ok(false);
+        };
+        let deadline_ms = hash.member(name)?.as_ref().and_then(Record::deadline_ms);
+        Ok(deadline_ms.is_some_and(|ms| ms <= self.expired.now_ms))
+    }
+
+    /// Those of the documents that may have expired fields. It takes the shorter way: through them, or through the
+    /// hashes that have such fields.
+    pub(super) fn suspects(&mut self, among: &RoaringBitmap) -> Outcome<RoaringBitmap> {
+        let (view, db, now_ms) = (self.view, self.db, self.expired.now_ms);
+        if !self.expired.exist {
+            return Ok(RoaringBitmap::new());
+        }
+        if let Some(documents) = &self.expired.documents {
+            return Ok(documents & among);
+        }
+        if are_more_than(&view, db, among.len() / 2, now_ms)? {
+            return Ok(among.clone());
+        }
+        let mut documents = RoaringBitmap::new();
+        for rank in 0.. {
+            let first = view.deadline_of_fields(db, rank)?;
+            let Some(first) = first.filter(|first| first.ms() <= now_ms) else { break };
+            self.charge(FIELD_WORK)?;
+            documents.extend(number_of(&self.tree, &view.key_of(&first)?.key()?)?);
+        }
+        Ok(&*self.expired.documents.insert(documents) & among)
+    }
+}
