@@ -29,6 +29,7 @@ const ARRIVAL_TICKS: u64 = 60 * LEFTOVERS_TICKS;
 struct Chores {
     submission: Arc<Submission>,
     reclaimer: expiry::Reclaimer,
+    indexer: indexing::Indexer,
     abandoned: AbandonedStages,
     receipts: super::receipts::Sweep,
     /// Databases whose reads are not in the log yet.
@@ -52,7 +53,7 @@ impl Chores {
             databases::note_uses(&mut way, &mut self.read).await;
             // A database must not go for a read that could not be noted.
             if self.read.is_empty() {
-                databases::tend(&mut way, stats, homes, expires).await;
+                databases::tend(&mut way, stats, homes, &mut self.indexer, expires).await;
             }
             if expires {
                 self.reclaimer.reclaim(&mut way, stats).await;
@@ -61,7 +62,7 @@ impl Chores {
                 expiry::look_at_clock(&mut way).await;
             }
             eviction::relieve(&mut way).await;
-            indexing::take_in(&mut way).await;
+            self.indexer.take_in(&mut way).await;
             names::sweep(&mut way, tick).await;
             self.receipts.step(&mut way, tick).await;
             if replica.has_due_claims() {

@@ -10,6 +10,7 @@ use cairn_store::Db;
 
 use super::expiry;
 use super::homes::Homes;
+use super::indexing::Indexer;
 use crate::ops::metrics::Shard as Stats;
 use crate::ops::{clock, entropy};
 use crate::routing::client::ShardClient;
@@ -46,7 +47,13 @@ pub async fn note_uses(way: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
 }
 
 /// Sees to the databases that are due, as far as there is time. `expires` says whether keys are reclaimed.
-pub async fn tend(way: &mut ShardClient<'_>, stats: &Stats, homes: &mut Homes, expires: bool) {
+pub(super) async fn tend(
+    way: &mut ShardClient<'_>,
+    stats: &Stats,
+    homes: &mut Homes,
+    indexer: &mut Indexer,
+    expires: bool,
+) {
     let (start, mut last) = (clock::now(), Vec::new());
     while start.elapsed() < AT_MOST && !way.is_lost() {
         let replica = way.replica();
@@ -57,7 +64,8 @@ pub async fn tend(way: &mut ShardClient<'_>, stats: &Stats, homes: &mut Homes, e
             let now_ms = draw.0.max(engine.store().clock_ms());
             let due = engine.due_databases(now_ms, DATABASES_AT_ONCE);
             let expired = engine.expired_in(if expires { &due } else { &[] }, now_ms, KEYS_AT_ONCE);
-            let slice = due.iter().find_map(|db| engine.next_to_index_in(*db));
+            let mut slices = due.iter().filter_map(|db| engine.next_to_index_in(*db));
+            let slice = slices.find(|slice| indexer.may_run(slice));
             let mut victims = due.iter().map(|db| engine.victims_of_family(*db, samples, draw));
             let victims = victims.find(|victims| !victims.is_empty());
             (due, expired, slice, victims)
@@ -67,8 +75,12 @@ pub async fn tend(way: &mut ShardClient<'_>, stats: &Stats, homes: &mut Homes, e
         if due.is_empty() || due == last && !has_work {
             return;
         }
+        if let Some(slice) = slice.as_ref().filter(|slice| slice.needs_trial) {
+            // A trial cannot have the other operations.
+            indexer.run(way, slice).await;
+        }
         expiry::push_expired(way, &expired);
-        if let Some(slice) = slice {
+        if let Some(slice) = slice.filter(|slice| !slice.needs_trial) {
             way.batch().push_encoded(CommandId::InternalIndex.spec(), |out| slice.encode(out));
         }
         // One family gives up keys at a time. All stay due meanwhile, since others may have to.

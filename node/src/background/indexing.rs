@@ -1,7 +1,8 @@
 //! Has indexes take in the keys that were there before them, while clients go on.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use cairn_engine::Slice;
 use cairn_protocol::command::CommandId;
 
 use super::expiry::EVERY;
@@ -10,20 +11,48 @@ use crate::routing::client::ShardClient;
 
 /// The part of [`EVERY`] that may be spent on it.
 const AT_MOST: Duration = EVERY.checked_div(4).expect("four is not zero");
+/// Writers wait during the trial of a slice, so one that has found no room is not repeated for so long.
+const TRIAL_BACKOFF: Duration = Duration::from_secs(10);
 
-/// Takes in slice after slice, as far as there is time.
-pub async fn take_in(way: &mut ShardClient<'_>) {
-    let start = clock::now();
-    while start.elapsed() < AT_MOST {
-        let Some(slice) = way.replica().read().next_to_index() else { return };
-        let spec = CommandId::InternalIndex.spec();
-        way.batch().push_encoded(spec, |out| slice.encode(out));
+/// The background indexing of one replica.
+#[derive(Default)]
+pub(super) struct Indexer {
+    /// When the last trial was refused.
+    refused_at: Option<Instant>,
+}
+
+impl Indexer {
+    /// Takes in slice after slice, as far as there is time.
+    pub(super) async fn take_in(&mut self, way: &mut ShardClient<'_>) {
+        let start = clock::now();
+        while start.elapsed() < AT_MOST {
+            let slice = way.replica().read().next_to_index();
+            let Some(slice) = slice.filter(|slice| self.may_run(slice)) else { return };
+            if !self.run(way, &slice).await {
+                // There was no room, or another node leads: a later tick tries again.
+                return;
+            }
+        }
+    }
+
+    /// False for a slice that has to wait for its trial.
+    pub(super) fn may_run(&self, slice: &Slice) -> bool {
+        !slice.needs_trial || self.refused_at.is_none_or(|at| at.elapsed() > TRIAL_BACKOFF)
+    }
+
+    /// Proposes a slice in a batch of its own; false if it is refused.
+    pub(super) async fn run(&mut self, way: &mut ShardClient<'_>, slice: &Slice) -> bool {
+        way.batch().push_encoded(CommandId::InternalIndex.spec(), |out| slice.encode(out));
+        if slice.needs_trial {
+            way.batch().ask_for_trial();
+        }
         way.run().await;
         let mut replies = Vec::new();
         way.batch().take_replies(&mut replies);
-        if !replies.starts_with(b"+") {
-            // There was no room, or another node leads: the next tick tries again.
-            return;
+        let is_done = replies.starts_with(b"+");
+        if slice.needs_trial && !is_done {
+            self.refused_at = Some(clock::now());
         }
+        is_done
     }
 }

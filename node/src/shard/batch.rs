@@ -24,7 +24,7 @@ use std::task::{Poll, Waker};
 pub use cairn_engine::first_key;
 use cairn_engine::{
     Effects, Engine, Estimate, FIFTH_ENGINE, REPLY_BYTES, Staged, Touch, Watch, encode_exec, forks,
-    is_wide, is_wide_with,
+    is_wide, is_wide_with, redefines,
 };
 use cairn_protocol::Cause;
 use cairn_protocol::command::spec::Effort;
@@ -232,6 +232,11 @@ impl Batch {
         self.inner_count > 0
     }
 
+    /// Whether the estimates of later writes have to wait until it is applied.
+    pub(crate) fn redefines(&self) -> bool {
+        self.commands.iter().any(|spec| redefines(spec.id))
+    }
+
     /// Whether some of its operations may take more of the pool than their bytes tell.
     pub(crate) fn is_wide(&self) -> bool {
         self.wide
@@ -288,19 +293,6 @@ impl Batch {
     /// Whether something is tried for clients that wait.
     pub(crate) fn has_hand_overs(&self) -> bool {
         !self.hand_overs.is_empty()
-    }
-
-    /// Whether it was all about a client that waits, and that now stands in line: none of its keys is there in
-    /// `engine`, to which nothing may be on its way.
-    pub(crate) fn settle_unfound(&mut self, engine: &Engine, now_ms: u64) -> bool {
-        let is_settled = match &self.hand_overs[..] {
-            [only] if self.steps.is_empty() => only.settle_unfound(engine, now_ms),
-            _ => false,
-        };
-        if is_settled {
-            self.hand_overs.clear();
-        }
-        is_settled
     }
 
     /// Gives up what was to be tried behind its own steps, for the batch is not proposed yet.
@@ -602,7 +594,8 @@ impl Batch {
         } else {
             out.extend_from_slice(&self.replies);
         }
-        if std::mem::take(&mut self.scripts) || self.trial.is_asked_for || self.tenant.is_some() {
+        let is_tried = self.trial.is_asked_for || self.sent.is_some();
+        if std::mem::take(&mut self.scripts) || is_tried || self.tenant.is_some() {
             self.unrehearse();
             self.trial = Trial::default();
             (self.note_read, self.tenant, self.rehearsal_nanos) = (None, None, 0);

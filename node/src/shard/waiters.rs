@@ -2,7 +2,7 @@
 //!
 //! What a client waits for is an operation that finds something; what has it tried is a change of a key.
 //! The operation is tried at once, in its turn in the log. If it finds nothing the client stands in line
-//! from that place in the log on; a lone node that sees none of the keys spares the entry. Behind a write
+//! from that place in the log on; a leader that finds nothing on trial spares the entry. Behind a write
 //! that may bring something the operations of those who stand first are put into the same entry
 //! ([`Waiters::feed`]): the write and the hand-over are agreed on together, and nobody comes in between.
 //! What no row of the command table foretells shows when the entry has been applied
@@ -255,7 +255,8 @@ impl Waiter {
         claim_ms <= now_ms
     }
 
-    fn tried(&self) -> OpRef<'_> {
+    /// The same operation as [`Waiter::op`], decoded.
+    pub(crate) fn tried(&self) -> OpRef<'_> {
         OpRef::decode(self.op()).expect("whoever made the waiter encoded it")
     }
 
@@ -694,6 +695,22 @@ impl Waiters {
         for place in places {
             self.note_one(&mut line, engine, place, 0);
         }
+    }
+
+    /// Queues a client whose first attempt has found nothing on trial in `term`, with nothing in flight. False if the
+    /// attempt has to be logged.
+    ///
+    /// No replica keeps what `$` meant. A node that misses the answer has been told no id, and begins its wait anew.
+    fn enqueue_unlogged(&self, engine: &Engine, waiter: &Arc<Waiter>, term: Term) -> bool {
+        let mut line = self.line.lock();
+        let mut state = waiter.state.lock();
+        if line.term != term || waiter.reads_log || state.leaves {
+            return false;
+        }
+        state.is_tried = false;
+        waiter.settle_ids(engine, 0);
+        line.place(waiter, &mut state, engine);
+        true
     }
 
     /// What was to be tried for a client is not applied here.

@@ -248,14 +248,6 @@ pub fn moved_count(argv: Argv<'_>) -> u64 {
     argv.get(6).and_then(parse_u64).unwrap_or(1)
 }
 
-/// Whether `op` surely finds nothing where none of its keys is there. Another may have an error to answer, or
-/// be refused because memory is full.
-#[must_use]
-pub fn finds_nothing_without_keys(op: &OpRef<'_>) -> bool {
-    matches!(op.command, CommandId::LMPop | CommandId::ZMPop)
-        && check_rest(op.argv().slice_from(1), op.command).is_ok()
-}
-
 /// Appends `op` as it is tried for the key at position `at` alone.
 pub fn narrowed(op: &OpRef<'_>, at: usize, out: &mut Vec<u8>) {
     let (argv, last) = (op.argv(), awaited(op).last().unwrap_or(at));
@@ -354,26 +346,6 @@ mod tests {
     }
 
     #[test]
-    fn what_may_answer_an_error_is_tried_though_its_keys_are_not_there() {
-        for (command, finds_nothing) in [
-            ("BLPOP a b 0", true),
-            ("BZPOPMAX a 0", true),
-            ("BLMPOP 0 2 a b RIGHT COUNT 3", true),
-            ("BLMPOP 0 2 a b RIGHT COUNT 0", false),
-            ("BLMPOP 0 0 a b RIGHT", false),
-            ("BZMPOP 0 1 a LEFT", false),
-            ("BLMOVE a b LEFT LEFT 0", false),
-        ] {
-            let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-            let argv = Argv::from(&words[..]);
-            let attempt = read(resolve(argv).expect("a command"), 0, argv).expect("a blocking one");
-            let op = attempt.expect("its timeout is right").op;
-            let op = OpRef::decode(&op).expect("encoded here");
-            assert_eq!(finds_nothing_without_keys(&op), finds_nothing, "{command}");
-        }
-    }
-
-    #[test]
     fn every_row_that_may_wait_says_what_is_tried() {
         let mut found = 0;
         for spec in TABLE {
@@ -414,7 +386,6 @@ mod tests {
             assert_eq!(longest, wanted, "{command}");
             let Some(Attempt { op, .. }) = attempt else { continue };
             let op = OpRef::decode(&op).expect("encoded here");
-            assert!(!finds_nothing_without_keys(&op));
             let mut keys = awaited(&op).map(|at| op.argv().get(at));
             assert!(keys.all(|key| matches!(key, Some(b"a" | b"b"))), "{command}");
         }

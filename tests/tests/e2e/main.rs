@@ -24,6 +24,8 @@ mod eviction;
 mod expired_fields;
 mod feeds;
 mod http;
+mod idle_queues;
+mod index_growth;
 mod io_threads;
 mod json;
 mod kill9;

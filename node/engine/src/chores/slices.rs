@@ -15,6 +15,8 @@ use crate::keyspace::backlog::{BYTES_MAX, SEEN_MAX, has_room, is_for, waits};
 const KEYS_MAX: usize = 128;
 /// ... and where each of them may split a partition of vectors.
 const APPROXIMATE_KEYS_MAX: usize = 12;
+/// The spare room of a pool takes a document whose estimate is no higher.
+const UNTRIED_BYTES_MAX: u64 = 2 << 20;
 
 /// Keys that an index is to take in next.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +29,8 @@ pub struct Slice {
     next: u64,
     seen: u64,
     keys: Vec<Vec<u8>>,
+    /// Its document may take more than the pool has. Only a trial can tell.
+    pub needs_trial: bool,
 }
 
 impl Slice {
@@ -63,17 +67,20 @@ impl Engine {
             set.filling().find_map(|index| slice_of(&view, index).ok().flatten())
         })?;
         // Each word copies a chunk of the index. A whole slice would take all free room of a full pool, and more.
-        while self.store.has_fourth_engine() && slice.keys.len() > 1 && !self.has_plenty_for(&slice)
-        {
+        while self.store.has_fourth_engine() {
+            let mut op = Vec::new();
+            slice.encode(&mut op);
+            let estimate = self.estimate(operations(&op));
+            if self.store.has_plenty(&estimate.demand(&self.store), Spare::Deletes) {
+                break;
+            }
+            if slice.keys.len() <= 1 {
+                slice.needs_trial = estimate.added_bytes() > UNTRIED_BYTES_MAX;
+                break;
+            }
             slice.keys.truncate(slice.keys.len() / 2);
         }
         Some(slice)
-    }
-
-    fn has_plenty_for(&self, slice: &Slice) -> bool {
-        let mut op = Vec::new();
-        slice.encode(&mut op);
-        self.store.has_plenty(&self.estimate(operations(&op)).demand(&self.store), Spare::Deletes)
     }
 
     /// Whether an index of a database waits for keys.
@@ -99,5 +106,6 @@ fn slice_of(view: &View<'_>, index: &Index) -> cairn_store::Result<Option<Slice>
         }
         Ok(seen < SEEN_MAX && keys.len() < keys_max && bytes < BYTES_MAX)
     })?;
-    Ok(Some(Slice { db, index: index.name.clone(), identity: state.identity, next, seen, keys }))
+    let (index, identity) = (index.name.clone(), state.identity);
+    Ok(Some(Slice { db, index, identity, next, seen, keys, needs_trial: false }))
 }

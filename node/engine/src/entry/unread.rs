@@ -101,7 +101,7 @@ impl Engine {
         Some(out)
     }
 
-    fn stream_at(&self, op: &OpRef<'_>, key: &[u8], now_ms: u64) -> Option<Stream<'_>> {
+    pub(crate) fn stream_at(&self, op: &OpRef<'_>, key: &[u8], now_ms: u64) -> Option<Stream<'_>> {
         let db = Db(op.db);
         self.holds(db, key, now_ms).filter(|ty| *ty == Type::Stream)?;
         Stream::of(&self.store.view(), &self.record(db, key)?).ok()

@@ -39,6 +39,11 @@ pub(crate) trait Derived: Send + Sync {
     fn lacks(&self, _view: &View<'_>, _key: &[u8]) -> bool {
         false
     }
+
+    /// The same, or it has yet to take in fields that were defined later.
+    fn lacks_fields(&self, view: &View<'_>, key: &[u8]) -> bool {
+        self.lacks(view, key)
+    }
 }
 
 /// All that follows from the keys of a shard.

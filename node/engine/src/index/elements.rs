@@ -14,6 +14,9 @@ use super::runs::Lists;
 use super::vector::approximate;
 use crate::index::derived::Derived;
 
+/// About the content of a posting that shares nothing with its neighbours.
+const POSTING_BYTES: u64 = 32;
+
 /// The state of an index as a whole, beside its elements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State {
@@ -137,8 +140,29 @@ impl Derived for Index {
         tree.is_ok_and(|tree| matches!(number_of(&tree, key), Ok(None)))
     }
 
+    fn lacks_fields(&self, view: &View<'_>, key: &[u8]) -> bool {
+        let known = || {
+            let tree = catalogue::tree(view, self.db, &self.name).ok()?;
+            document(&tree, number_of(&tree, key).ok()??).ok()?
+        };
+        known().is_none_or(|(_, known)| known.fields < self.definition.fields.len())
+    }
+
     fn upkeep(&self, bytes: u64) -> (u64, u64) {
-        approximate::upkeep(&self.definition, bytes)
+        let of_field = |field: &Field| match (field.kind, &field.place) {
+            // A number in an array has a digit and a comma at least.
+            (Kind::Numeric | Kind::Geo, Locator::Path(_)) => {
+                (bytes / 2).saturating_mul(POSTING_BYTES)
+            }
+            (Kind::Vector(_), Locator::Path(_)) => bytes,
+            (Kind::Vector(space), _) => bytes.min(space.blob_bytes() as u64),
+            _ => 0,
+        };
+        let (added, copied) = approximate::upkeep(&self.definition, bytes);
+        // Any field may have a posting, if only to say that the key lacks it.
+        let fields = self.definition.fields.iter().filter(|it| !it.unindexed || it.missing);
+        let postings = fields.map(|field| of_field(field).saturating_add(POSTING_BYTES));
+        (postings.fold(added, u64::saturating_add), copied)
     }
 
     fn words_bytes(&self, bytes: u64, fields: Option<Argv<'_>>) -> u64 {

@@ -96,6 +96,10 @@ impl IndexSet {
         self.heap_bytes
     }
 
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Index>> {
+        self.by_name.values()
+    }
+
     /// The indexes whose prefixes a key has, each once, in the order of their names.
     pub(crate) fn covering(&self, key: &[u8]) -> Vec<&Arc<Index>> {
         let lengths = self.by_prefix.range(..=key.len());

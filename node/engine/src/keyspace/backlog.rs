@@ -24,7 +24,7 @@ pub(crate) const SEEN_MAX: u64 = 5000;
 pub(crate) const BYTES_MAX: u64 = 256 << 10;
 /// A slice ends once it has added so much to its index. No document is left out that adds no more.
 pub(crate) const TAKEN_BYTES: u64 = 1 << 20;
-/// A slice has no trial, so one document may add only this part of the shard's limit. The pool can grow by as much.
+/// No limit refuses a slice, so one document may add only this part of the shard's limit. The pool can grow by as much.
 const DOCUMENT_PART: u64 = 4;
 
 /// Whether an index of the database waits for keys.

@@ -11,11 +11,13 @@ mod calls;
 mod interpreters;
 mod limits;
 mod names;
+mod polls;
 pub(crate) mod scripts;
 mod stage;
 
 pub use calls::Rights;
 pub use interpreters::Scripts;
+pub use polls::may_be_poll;
 pub use scripts::Asks;
 pub use scripts::cached_scripts;
 pub(crate) use scripts::library_codes;
@@ -235,6 +237,10 @@ impl Rehearsal {
             source: StoreError::Stopped(error.to_string()),
         })?;
         let verdict = self.admission.before_write(engine, &op)?;
+        let spec = op.command.spec();
+        // Commands on consumer groups do not count all their changes, such as the time of a consumer.
+        let may_hide_change =
+            spec.space == Space::Groups && !engine.note_consumer(&op, self.at.now_ms);
         let mut draws = self.draws.clone();
         let at = At { seed: draws.bits(), ..self.at };
         // The entry will ask for this version if an operation does more with it.
@@ -249,13 +255,11 @@ impl Rehearsal {
         self.admission.after_write(engine, w.since(reply_start));
         let expired = effects.expired > 0 || effects.expired_fields > 0;
         let changed = effects.changed > 0 || expired || effects.evicted > 0;
-        // What changes other than named keys may not count them, and that a consumer has asked for something is
-        // kept without anybody being told.
-        let spec = op.command.spec();
         // On trial nobody acts on the limit of a database that has rules.
         let may_have_rules = engine.store.view().may_have_block(Db(op.db));
         self.is_final &= spec.changes == ChangedKeys::Named && !may_have_rules;
-        let may_change = spec.changes != ChangedKeys::Named || spec.space == Space::Groups;
+        // What changes other than named keys may not count them.
+        let may_change = spec.changes != ChangedKeys::Named || may_hide_change;
         // A trial has refused a fork, and the log must not do it after all.
         if changed || may_change && !forks(op.command) {
             self.draws = draws;

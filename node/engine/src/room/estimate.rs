@@ -4,6 +4,9 @@
 //! An estimate can only admit a write. A write whose estimate does not fit is executed on trial, and goes by what that
 //! takes. An estimate that is too low costs some of the pool's [spare room](Spare), or makes the pool longer for a while.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use cairn_protocol::command::keys::{keys_and_flags, keys_of};
 use cairn_protocol::command::spec::{Categories, KeyFlags, Space, ValueType};
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, databases};
@@ -16,6 +19,7 @@ use crate::base::failure::foresee;
 use crate::commands::bits;
 use crate::entry::engine::Engine;
 use crate::index::catalogue;
+use crate::index::derived::Derived;
 use crate::keyspace::admission::limit_of;
 use crate::keyspace::{names, tenants};
 use crate::room::effort::{is_wide_with, paths, renames};
@@ -39,6 +43,8 @@ const MADE_TIMES: u64 = 4;
 const SCATTERED_TIMES: u64 = 16;
 /// The chunks that an index copies for words: one for every four bytes.
 const WORDS_COPIED_TIMES: u64 = 512;
+/// So few words of a key fit into any margin, so nobody looks whether its index has them already.
+const UNSEEN_WORDS_BYTES: u64 = 2 << 10;
 /// Copies up to so many bytes are not worth a trial.
 const SLIGHT_BYTES: u64 = 256 << 10;
 
@@ -201,10 +207,28 @@ impl Estimate {
         self.keys += keys;
         add(&mut self.doubted_bytes, bytes.saturating_mul(MADE_TIMES));
         add(&mut self.copied_bytes, keys.saturating_mul(PLACE_BYTES));
-        let mut sides = databases::named(op.command, op.argv()).map(|(_, db)| db).chain([op.db]);
-        if sides.any(|db| !engine.store.is_empty(Db(db).derived())) {
-            add(&mut self.doubted_bytes, bytes.saturating_mul(SCATTERED_TIMES));
-            add(&mut self.index_copied_bytes, bytes.saturating_mul(WORDS_COPIED_TIMES));
+        // The origin may get the branch's indexes first.
+        let view = engine.store.view();
+        let sides = databases::named(op.command, op.argv()).map(|(_, db)| db).chain([op.db]);
+        let mut indexes = BTreeMap::new();
+        for db in sides.map(Db) {
+            engine.derived.indexes.with(&view, db, |set| {
+                let all = set.all().map(|it| ((it.name.clone(), it.kept.clone()), Arc::clone(it)));
+                indexes.extend(all);
+            });
+        }
+        if indexes.is_empty() {
+            return;
+        }
+        // A change of the branch may bring a key into an index with all that the origin has there.
+        let bytes = bytes.saturating_add(engine.bytes_merged_into(op).unwrap_or_default());
+        for index in indexes.values() {
+            let words = index.words_bytes(bytes, None);
+            let (added, copied) = index.upkeep(bytes.div_ceil(keys.max(1)));
+            add(&mut self.doubted_bytes, bytes.saturating_add(added.saturating_mul(keys)));
+            add(&mut self.doubted_bytes, words.saturating_mul(SCATTERED_TIMES));
+            add(&mut self.index_copied_bytes, copied.saturating_mul(keys));
+            add(&mut self.index_copied_bytes, words.max(bytes).saturating_mul(WORDS_COPIED_TIMES));
         }
     }
 
@@ -358,15 +382,23 @@ impl Estimate {
                     _ if renames(op) || spec.space == Copy => {
                         engine.content_bytes(Db(op.db), &argv[1]).saturating_add(self.unseen_bytes)
                     }
+                    // Each value of the document may be a match, and get all arguments.
+                    Document
+                        if !paths::name_whole_documents(op.command, argv)
+                            && !paths::are_single(op) =>
+                    {
+                        let given_bytes = argv.total_bytes() as u64 + engine.staged_bytes(op);
+                        given_bytes.saturating_mul(1 + old_bytes / 8)
+                    }
                     _ if is_hash || spec.space == Document => {
                         (argv.total_bytes() as u64 + engine.staged_bytes(op)) / keys
                     }
                     _ => 0,
                 };
                 for derived in all {
-                    let words = match old_bytes > PLACE_BYTES
-                        && new_bytes > 0
-                        && derived.lacks(&view, name)
+                    let words = match new_bytes > 0
+                        && derived.words_bytes(old_bytes, None) > UNSEEN_WORDS_BYTES
+                        && derived.lacks_fields(&view, name)
                     {
                         true => derived.words_bytes(new_bytes.saturating_add(old_bytes), None),
                         false => derived.words_bytes(new_bytes, fields),

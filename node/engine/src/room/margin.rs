@@ -28,6 +28,8 @@ pub struct Outlook {
     pub known: Option<Estimate>,
     /// The bytes that others may add before them, ...
     pub coming_bytes: u64,
+    /// ... the room that they may take of the pool, which alone counts what their indexes add, ...
+    pub demand_bytes: u64,
     /// ... and what the shard gives up before them.
     pub going_bytes: u64,
     /// Keys are evicted behind them.
@@ -46,6 +48,9 @@ impl Engine {
         let shard = Gauge::of_shard(&self.store).map(|it| it.evicting(outlook.evicts_behind));
         let (mut coming_bytes, mut forecast) = (outlook.coming_bytes, Forecast::Fits);
         let mut unseen_bytes = coming_bytes;
+        if outlook.demand_bytes > coming_bytes && self.forecasts_commands() {
+            coming_bytes = outlook.demand_bytes;
+        }
         for op in ops.flatten() {
             let estimate = outlook.known.unwrap_or_else(|| {
                 let mut estimate = Estimate::behind(unseen_bytes);
@@ -90,7 +95,11 @@ impl Engine {
         // Keys that come from another shard were admitted by their family there.
         for part in writes_of(op).take_while(|part| !begins_put(op, part)) {
             let (spec, db) = (part.command.spec(), Db(part.db));
-            if std::mem::replace(&mut defines, spec.space == Space::Definition) && !defines {
+            let brings_indexes = spec.space == Space::Definition
+                || matches!(spec.id, CommandId::SwapDb | CommandId::DbMerge)
+                    && self.has_derived()
+                    && !writes_of(op).any(|part| forks(part.command));
+            if std::mem::replace(&mut defines, brings_indexes) && !defines {
                 // The estimate has not seen the new index.
                 forecast = forecast.max(Forecast::Unknown);
             }
@@ -141,6 +150,13 @@ pub fn forks(command: CommandId) -> bool {
             | DbBranch
             | DbAdopt
     )
+}
+
+/// Whether a command may give a database other indexes, or more fields in one.
+#[inline]
+pub fn redefines(command: CommandId) -> bool {
+    use CommandId::*;
+    matches!(command, FtCreate | FtAlter | SwapDb | DbRollback | DbAdopt)
 }
 
 /// The writes of a transaction, or the operation itself.

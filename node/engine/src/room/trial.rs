@@ -181,7 +181,10 @@ impl Engine {
                 continue;
             }
             let (db, adds) = (Db(op.db), Adds::of(op.command.spec(), Db(op.db), op.argv()));
-            baseline.note(self, db, adds).map_err(damage)?;
+            // A slice of an index has its own bounds. Its trial only tells whether the pool has room.
+            if op.command != CommandId::InternalIndex {
+                baseline.note(self, db, adds).map_err(damage)?;
+            }
             if let Some(shard) = baseline.shard.as_mut().filter(|_| op.has_staged()) {
                 // Its long arguments are part of what it adds.
                 shard.held_bytes = shard.held_bytes.saturating_sub(self.staged_bytes(&op));

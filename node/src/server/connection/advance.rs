@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
+use cairn_engine::redefines;
 use cairn_protocol::WireError;
 use cairn_protocol::command::blocking::may_wait;
 use cairn_protocol::command::spec::{Merge, Shards};
@@ -250,7 +251,8 @@ impl Connection {
         let held = self.queue_write(scratch, pass.requests, spec, at);
         let enough = held >= SUBMIT_BYTES
             || self.is_wide_for_room(scratch, held)
-            || self.may_serve_others(spec, argv);
+            || self.may_serve_others(spec, argv)
+            || self.may_bring_indexes(spec);
         // The client may say something else of its next script.
         let is_noted = is_script && self.session.tracked.is_some();
         if is_noted {
@@ -306,6 +308,14 @@ impl Connection {
         }
         let writes = scratch.submission.batch().write_count();
         writes >= SCARCE_WRITES || held_bytes >= SCARCE_BYTES
+    }
+
+    /// Whether later writes may meet indexes that their estimate could not see in the same batch.
+    #[inline]
+    fn may_bring_indexes(&self, spec: &Spec) -> bool {
+        let has_indexes = || self.replica().is_none_or(|it| it.read_data().has_derived());
+        redefines(spec.id)
+            || matches!(spec.id, CommandId::DbMerge | CommandId::DbBranch) && has_indexes()
     }
 
     /// Whether a write may bring something to clients that wait for its keys.

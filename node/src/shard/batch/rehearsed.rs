@@ -8,6 +8,8 @@
 //! pool, or within its [tenant's limits](super::tenant). A step that does not is refused whole: the trial is taken
 //! back, and the batch is rehearsed again without it.
 
+mod polls;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::mem;

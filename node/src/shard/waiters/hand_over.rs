@@ -6,12 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::{Applying, Effects, Engine, Unapplied};
 use cairn_protocol::cluster::deliveries::{Found, Received};
-use cairn_protocol::command::blocking::{
-    awaited, finds_nothing_without_keys, is_nothing, narrowed, reads_streams,
-};
+use cairn_protocol::command::blocking::{awaited, is_nothing, narrowed, reads_streams};
 use cairn_protocol::command::spec::ValueType;
 use cairn_protocol::command::{CommandId, Spec};
-use cairn_protocol::ids::{LogIndex, NodeId};
+use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_protocol::op::{OpRef, encode_op, operations};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::{Db, Type};
@@ -96,19 +94,9 @@ impl HandOver {
         Ok(sum)
     }
 
-    /// Ends the first try for a client if it would find nothing, for none of its keys is there: the client
-    /// stands in line from now on, and no entry is needed for that. False when it has to be tried.
-    pub(crate) fn settle_unfound(&self, engine: &Engine, now_ms: u64) -> bool {
-        let op = self.waiter.tried();
-        let is_there = |at: usize| engine.holds(Db(op.db), &op.argv()[at], now_ms).is_some();
-        let finds_nothing = self.is_first
-            && finds_nothing_without_keys(&op)
-            && !awaited(&op).any(is_there)
-            && !engine.lacks(op.command.spec(), Db(op.db), op.argv());
-        if finds_nothing {
-            self.line.settle(engine, self, None);
-        }
-        finds_nothing
+    /// As [`Waiters::enqueue_unlogged`].
+    pub(crate) fn enqueue_unlogged(&self, engine: &Engine, term: Term) -> bool {
+        self.line.enqueue_unlogged(engine, &self.waiter, term)
     }
 
     /// It will not be applied here, or it is not known whether it was.

@@ -426,6 +426,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("Depends on subcommand.")
         .help(help::XINFO),
     Spec::read(Id::XInfoConsumers, "xinfo|consumers", 4, Effort::Keys, Shards::One)
+        .about_use()
         .engine_version(2)
         .within(Id::XInfo)
         .acl(Categories::STREAM)
@@ -457,6 +458,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Returns helpful text about the different subcommands.")
         .complexity("O(1)"),
     Spec::read(Id::XInfoStream, "xinfo|stream", -3, Effort::Keys, Shards::One)
+        .about_use()
         .engine_version(2)
         .within(Id::XInfo)
         .acl(Categories::STREAM)

@@ -7,6 +7,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use super::{Replies, refusal, shown, text};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
+use crate::observe::recency::consumer_id;
 use crate::values::limits;
 use crate::values::stream::group::{Consumer, Group, Groups};
 use crate::values::stream::id::StreamId;
@@ -18,6 +19,12 @@ const COUNT: u64 = 10;
 
 fn require<'a>(cx: &mut ReadContext<'a>, key: &[u8]) -> Outcome<Stream<'a>> {
     cx.stream(key)?.ok_or_else(|| WireError::NoSuchKey.into())
+}
+
+/// A consumer with the time of its last poll, which the pool may not have. `names` are of stream, group and consumer.
+fn as_last_seen(cx: &ReadContext<'_>, names: [&[u8]; 3], stored: Consumer) -> Consumer {
+    let polled_ms = cx.recency.polled_ms(consumer_id(&cx.view, cx.db, names));
+    Consumer { seen_ms: stored.seen_ms.max(polled_ms), ..stored }
 }
 
 fn int_or_null(value: Option<i64>, w: &mut Writer<'_>) {
@@ -87,7 +94,7 @@ pub(crate) fn info_stream(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
         w.int(number as i64);
     }
     match count {
-        Some(count) => full(&stream, count, w),
+        Some(count) => full((cx, &argv[2]), &stream, count, w),
         None => {
             w.bulk(b"groups");
             w.int(totals.groups as i64);
@@ -125,7 +132,12 @@ fn size(stream: &Stream<'_>, count: u64) -> Outcome<u64> {
 }
 
 /// Entries, and groups with all they have.
-fn full(stream: &Stream<'_>, count: u64, w: &mut Writer<'_>) -> Outcome {
+fn full(
+    key: (&ReadContext<'_>, &[u8]),
+    stream: &Stream<'_>,
+    count: u64,
+    w: &mut Writer<'_>,
+) -> Outcome {
     w.bulk(b"entries");
     w.array(stream.len().min(count) as usize);
     stream.walk(0, count, false, &mut |value| entry::reply(value, w).map(|()| true))?;
@@ -133,7 +145,7 @@ fn full(stream: &Stream<'_>, count: u64, w: &mut Writer<'_>) -> Outcome {
     let (mut found, progress) = (Replies::new(w), Progress::of(stream)?);
     if let Some(groups) = stream.groups() {
         groups.each_group(&mut |(name, group)| {
-            full_group(groups, name, &group, &progress, count, &mut found.next())?;
+            full_group(key, groups, name, &group, &progress, count, &mut found.next())?;
             Ok(true)
         })?;
     }
@@ -142,6 +154,7 @@ fn full(stream: &Stream<'_>, count: u64, w: &mut Writer<'_>) -> Outcome {
 }
 
 fn full_group(
+    (cx, key): (&ReadContext<'_>, &[u8]),
     groups: Groups<'_>,
     name: &[u8],
     group: &Group,
@@ -175,8 +188,9 @@ fn full_group(
     }
     w.bulk(b"consumers");
     w.array(group.consumers as usize);
-    groups.each_consumer(group.number, &mut |(name, consumer)| {
-        full_consumer(groups, group.number, name, &consumer, count, w)?;
+    groups.each_consumer(group.number, &mut |(own_name, consumer)| {
+        let consumer = as_last_seen(cx, [key, name, own_name], consumer);
+        full_consumer(groups, group.number, own_name, &consumer, count, w)?;
         Ok(true)
     })
 }
@@ -267,6 +281,7 @@ pub(crate) fn info_consumers(
     w.array(group.consumers as usize);
     let since = |at: u64| cx.now_ms.saturating_sub(at) as i64;
     groups.each_consumer(group.number, &mut |(name, consumer)| {
+        let consumer = as_last_seen(cx, [&argv[2], &argv[3], name], consumer);
         w.map(4);
         w.bulk(b"name");
         w.bulk(name);

@@ -9,17 +9,18 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8};
 
 use cairn_store::persist::prefetch;
-use cairn_store::{Bucket, Cells, Db};
+use cairn_store::{Bucket, Cells, Db, View};
 use parking_lot::Mutex;
 
 use self::mark::{IDLE_MS_MAX, Mark, USES_INITIAL};
 use self::table::{BUCKETS, Found, Table, encode_use, place_of};
+use crate::base::seed::mix;
 
 pub use self::mark::RecencyPolicy;
 
@@ -27,6 +28,8 @@ pub use self::mark::RecencyPolicy;
 const READ_DATABASES_MAX: usize = 1024;
 /// Uses of keys that wait to be reported to the leader, at most: 2 MiB.
 const UNREPORTED_MAX: usize = 1 << 18;
+/// Consumers of streams whose last polls are kept, at most: about 2 MiB.
+const POLLS_MAX: usize = 1 << 16;
 /// The buckets of a shard with few keys, or without eviction: a megabyte.
 const BUCKETS_LEAST: usize = 1 << 14;
 const CELLS_A_BUCKET: u64 = 8;
@@ -39,6 +42,11 @@ const TOLD_BUCKETS: usize = 1 << 13;
 #[inline]
 pub(crate) fn in_db(db: Db, hash: u64) -> u64 {
     hash ^ db.0.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
+}
+
+/// The hash of a consumer for the record, made of the names of its stream, its group and itself.
+pub(crate) fn consumer_id(view: &View<'_>, db: Db, names: [&[u8]; 3]) -> u64 {
+    names.into_iter().fold(db.0, |id, name| mix(mix(id) ^ view.key(name).hash))
 }
 
 /// The record of one replica. Readers share it; a use is some relaxed loads from one cache line, and one store.
@@ -61,6 +69,8 @@ struct Lasting {
     read_databases: Mutex<BTreeSet<Db>>,
     /// Uses by reads that this follower has answered.
     unreported: Mutex<Vec<[u8; 8]>>,
+    /// The time of each consumer's last poll that was not logged.
+    polls_ms: Mutex<BTreeMap<u64, u64>>,
 }
 
 /// The state of the sweep for victims.
@@ -91,6 +101,21 @@ impl Recency {
         if has_deadline || read.len() < READ_DATABASES_MAX {
             read.insert(db);
         }
+    }
+
+    /// Notes a poll of a [consumer](consumer_id) that may not be logged.
+    pub(crate) fn note_poll(&self, consumer: u64, now_ms: u64) {
+        let mut polls_ms = self.lasting.polls_ms.lock();
+        if polls_ms.len() >= POLLS_MAX {
+            // Those that still poll come back at once.
+            polls_ms.clear();
+        }
+        polls_ms.insert(consumer, now_ms);
+    }
+
+    /// The time of the last such poll; 0 if none is known.
+    pub(crate) fn polled_ms(&self, consumer: u64) -> u64 {
+        self.lasting.polls_ms.lock().get(&consumer).copied().unwrap_or(0)
     }
 
     /// Takes the databases that were noted.

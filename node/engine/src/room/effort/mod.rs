@@ -260,6 +260,20 @@ impl Engine {
         })
     }
 
+    /// The bytes that the origin of a merge has in those keys.
+    pub(crate) fn bytes_merged_into(&self, op: &OpRef<'_>) -> Option<u64> {
+        let (view, origin) = (self.store.view(), Db(op.db));
+        let branch = Db(databases::named(op.command, op.argv()).next()?.1);
+        let (base, mut bytes) = (view.base_of(branch).ok()??.0, 0);
+        let next = view.differences(branch, (view, base), 0, CHANGES_STEPS, &mut |new, _| {
+            if let Some(new) = new {
+                bytes += self.content_bytes(origin, &new.key()?);
+            }
+            Ok(true)
+        });
+        Some(if next.ok()? == 0 { bytes } else { view.content_bytes(origin) })
+    }
+
     /// Documents that an operation on indexes takes in or deletes.
     fn documents_met(&self, op: &OpRef<'_>) -> Option<u64> {
         let (view, db, argv) = (self.store.view(), Db(op.db), op.argv());

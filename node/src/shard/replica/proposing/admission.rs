@@ -214,11 +214,12 @@ pub(super) fn doubt(
     }
     // The stage of a long transaction is dropped ahead of it.
     let going_bytes = ahead.freed + batch.staged().map_or(0, |staged| staged.len_bytes);
-    let mut outlook =
-        Outlook { known: batch.estimate(), coming_bytes: ahead_bytes, going_bytes, evicts_behind };
+    let (known, coming_bytes, demand_bytes) = (batch.estimate(), ahead_bytes, ahead.demand.bytes);
+    let mut outlook = Outlook { known, coming_bytes, demand_bytes, going_bytes, evicts_behind };
     for InFlight { foreseen, may_take_long, .. } in replica.in_flight.lock().iter() {
         let wide_bytes = if *may_take_long { foreseen.demand.bytes } else { 0 };
         outlook.coming_bytes = outlook.coming_bytes.saturating_add(foreseen.need.max(wide_bytes));
+        outlook.demand_bytes = outlook.demand_bytes.saturating_add(foreseen.demand.bytes);
         outlook.going_bytes += foreseen.freed;
     }
     let ops = operations(batch.writes());

@@ -29,6 +29,11 @@ impl Proposer {
     /// operations. One without submissions is none: all that there were have been answered here.
     /// None when nothing can be proposed until the pool has room.
     pub(super) fn stamp(&mut self, replica: &Replica) -> Option<(InFlight, u32)> {
+        // No estimate can see those indexes yet.
+        self.awaits_indexes = self.awaits_indexes && !replica.in_flight.lock().is_empty();
+        if self.awaits_indexes {
+            return None;
+        }
         let mut submissions = Vec::new();
         let (mut bytes, mut count, mut work, mut wide) = (0, 0u32, 0u32, false);
         let (mut engine_version, mut reads_long) = (ENGINE_VERSION_USUAL, false);
@@ -73,6 +78,13 @@ impl Proposer {
                     continue;
                 }
             }
+            if submissions.is_empty() && self.may_skip_log(replica, &batch) {
+                drop((batch, held.take()));
+                if self.skip_log(replica, &submission) {
+                    continue;
+                }
+                batch = submission.batch();
+            }
             let engine = held.get_or_insert_with(|| replica.engine.read());
             let wide_bytes = if wide { foreseen.demand.bytes } else { 0 };
             let ahead_bytes = content_bytes(bytes, work).max(wide_bytes);
@@ -86,13 +98,6 @@ impl Proposer {
             }
             if !replica.waiters.is_idle() {
                 let is_up_to_date = submissions.is_empty() && replica.in_flight.lock().is_empty();
-                let may_settle = is_up_to_date && replica.is_alone() && batch.has_hand_overs();
-                if may_settle && batch.settle_unfound(engine, self.now_ms) {
-                    drop(held.take());
-                    drop(batch);
-                    submission.finish();
-                    continue;
-                }
                 // Behind staged operations nothing has a place: who waits is called when they were applied.
                 if batch.staged().is_none() {
                     replica.waiters.feed(engine, &mut batch, is_up_to_date);
@@ -150,8 +155,9 @@ impl Proposer {
             count += batch.write_count();
             work += batch.work();
             wide |= batch.is_wide();
+            self.awaits_indexes = batch.redefines();
             // Followers look for the name of staged operations only at an entry's end.
-            is_closed = batch.staged().is_some();
+            is_closed = batch.staged().is_some() || self.awaits_indexes;
             reads_long |=
                 batch.has_transaction() && batch.commands().iter().any(|spec| is_long_read(spec));
             engine_version = engine_version.max(batch.engine_version());

@@ -6,6 +6,7 @@ mod entry;
 mod keep;
 mod long_entry;
 mod piece;
+mod polls;
 pub(crate) mod switches;
 mod trials;
 
@@ -61,6 +62,10 @@ pub(super) struct Proposer {
     script_evictions: u32,
     /// An entry that is too long for one record, and goes ahead of all others.
     long: Option<LongEntry>,
+    /// Until then no batch has a trial to see whether it needs an entry.
+    polls_from: Instant,
+    /// An entry in flight changes which indexes cover a database.
+    awaits_indexes: bool,
 }
 
 impl Proposer {
@@ -76,6 +81,8 @@ impl Proposer {
             evicts_behind: false,
             script_evictions: 0,
             long: None,
+            polls_from: executor.now(),
+            awaits_indexes: false,
         }
     }
 

@@ -205,6 +205,7 @@ impl Proposer {
                 fatal = rehearsed.err();
                 break;
             }
+            self.awaits_indexes |= batch.redefines();
             scripts.settle();
             held.trace.show();
             bytes += batch.write_bytes();
@@ -399,7 +400,7 @@ fn put_last(batches: &mut VecDeque<Arc<Submission>>, tenant: u64) {
 }
 
 /// Answers what wrote nothing.
-fn answer_at_once(replica: &Replica, submissions: &[Arc<Submission>], at: At) {
+pub(super) fn answer_at_once(replica: &Replica, submissions: &[Arc<Submission>], at: At) {
     let mut turn =
         WriteGuard::begin(replica.engine.write(), &replica.progress.is_halfway, &replica.stats);
     for submission in submissions {

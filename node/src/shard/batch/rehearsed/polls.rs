@@ -1,0 +1,135 @@
+//! A batch of [polls](cairn_engine::may_be_poll). If its trial changes nothing, it is answered like scripts that wrote
+//! nothing.
+
+use std::iter;
+use std::mem;
+
+use cairn_engine::{At, Engine, Rehearsal, Touch, may_be_poll};
+use cairn_protocol::command::CommandId;
+use cairn_protocol::command::blocking::is_nothing;
+use cairn_protocol::ids::Term;
+use cairn_protocol::op::{OpRef, operations};
+use cairn_protocol::resp::Writer;
+
+use super::{Known, Part, Told};
+use crate::shard::batch::{Batch, Source, Step};
+use crate::shard::room::leaves;
+use crate::shard::waiters::hand_over::HandOver;
+
+/// The most [effort](Engine::effort) that is spent on the trial of one batch: some hundred microseconds.
+const EFFORT_BYTES_MAX: u64 = 256 << 10;
+
+impl Batch {
+    /// Whether all its operations may change nothing.
+    #[inline]
+    pub(crate) fn may_be_polls(&self) -> bool {
+        self.write_count > 0
+            && leaves(operations(&self.writes)).all(|op| may_be_poll(&op))
+            && self.staged.is_none()
+            && !self.has_hand_overs()
+            && !self.is_rehearsed()
+            && (self.touch == Touch::Use || !self.logs_reads && !self.has_transaction())
+    }
+
+    /// Executes its operations in the trial that is under way. True if none has changed anything: then it has no
+    /// operations any more and knows its replies, until [`Batch::unrehearse`].
+    pub(crate) fn rehearse_polls(&mut self, engine: &mut Engine, at: At, version: u16) -> bool {
+        let mut told = mem::take(&mut self.told);
+        let mut effort_bytes = 0;
+        let is_unchanged = operations(&self.writes).flatten().all(|op| {
+            effort_bytes = engine.effort(&op).saturating_add(effort_bytes);
+            // A retry has to leave a receipt, or a delayed earlier attempt could still be executed.
+            let needs_receipt = op.once().is_some_and(|once| {
+                once.is_binding || !engine.is_first(&once, &at).unwrap_or(false)
+            });
+            effort_bytes <= EFFORT_BYTES_MAX
+                && !needs_receipt
+                && self.tell_poll(engine, Rehearsal::new(at, version), &op, &mut told)
+        });
+        self.told = told;
+        if !is_unchanged {
+            self.told.clear();
+            return false;
+        }
+        let answered = |step: &Step| match step.source {
+            Source::Write => Step { source: Source::Rehearsed, len: 0, ..*step },
+            _ => *step,
+        };
+        let steps = self.steps.iter().map(answered).collect();
+        self.sent = Some(Part {
+            steps: mem::replace(&mut self.steps, steps),
+            writes: mem::take(&mut self.writes),
+            write_count: mem::take(&mut self.write_count),
+            inner_count: mem::take(&mut self.inner_count),
+            staged: None,
+        });
+        true
+    }
+
+    /// Executes a command or a transaction, and notes its reply. False if it needs a log entry.
+    fn tell_poll(
+        &self,
+        engine: &mut Engine,
+        mut rehearsal: Rehearsal,
+        op: &OpRef<'_>,
+        told: &mut Told,
+    ) -> bool {
+        let Told { replies, ends, steps, .. } = told;
+        let (start, first) = (replies.len(), ends.len());
+        let body = op.argv().get(1).filter(|_| op.command == CommandId::InternalExec);
+        let parts = || operations(body.unwrap_or_default()).flatten();
+        let counts_exec = body.is_some() && self.split.is_none();
+        if counts_exec {
+            Writer::new(replies, self.proto).array(parts().count());
+        }
+        let from = replies.len();
+        for part in parts().chain(iter::once(*op).filter(|_| body.is_none())) {
+            // The usual path meets the same failure, and deals with it.
+            if !rehearsal
+                .poll(engine, &part, &mut Writer::new(replies, self.proto))
+                .unwrap_or(false)
+            {
+                return false;
+            }
+            ends.push(replies.len());
+        }
+        let (ends, effects) = (first..ends.len(), rehearsal.effects());
+        steps.push(Known { start, from, ends, counts_exec, effects });
+        true
+    }
+
+    /// Takes back [`Batch::rehearse_polls`] and the replies that were made of it.
+    pub(crate) fn unanswer_polls(&mut self) {
+        self.unrehearse();
+        self.unanswer();
+        self.failed.clear();
+        self.split.iter_mut().for_each(Vec::clear);
+    }
+
+    /// The first attempt of a blocking command, if the batch is only that.
+    pub(crate) fn first_attempt(&self) -> Option<&HandOver> {
+        match &self.hand_overs[..] {
+            [only] if only.is_first && self.steps.is_empty() => Some(only),
+            _ => None,
+        }
+    }
+
+    /// Executes that attempt in the trial that is under way. True if it has found and changed nothing.
+    pub(crate) fn rehearse_attempt(&self, engine: &mut Engine, at: At, version: u16) -> bool {
+        let Some(attempt) = self.first_attempt() else { return false };
+        let (op, mut reply) = (attempt.waiter.tried(), Vec::new());
+        let mut w = Writer::new(&mut reply, attempt.waiter.proto());
+        engine.effort(&op) <= EFFORT_BYTES_MAX
+            && Rehearsal::new(at, version).poll(engine, &op, &mut w).unwrap_or(false)
+            && is_nothing(&reply)
+    }
+
+    /// Puts the client of that attempt into the wait queue of `term`. False if the attempt has to be logged.
+    pub(crate) fn enqueue_unlogged(&mut self, engine: &Engine, term: Term) -> bool {
+        let is_queued = self.first_attempt().is_some_and(|it| it.enqueue_unlogged(engine, term));
+        if is_queued {
+            self.hand_overs.clear();
+        }
+        is_queued
+    }
+}

@@ -1,0 +1,74 @@
+//! Answers writes that change nothing without a log entry, so that workers which poll an idle queue cause no I/O.
+//!
+//! The batch is executed on trial while nothing is in flight, and the trial is taken back. If nothing has changed it was
+//! a read, and the lease makes it linearizable like any other. In every other case the batch is proposed as usual.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_engine::{At, unless_panic};
+
+use super::Proposer;
+use super::trials::answer_at_once;
+use crate::shard::batch::{Batch, Submission};
+use crate::shard::replica::Replica;
+
+/// After a trial in vain there is none for so many times its duration, within these bounds. Writes that do change
+/// something are thus rarely executed twice.
+const BACKOFF_FACTOR: u32 = 32;
+const BACKOFF_MIN: Duration = Duration::from_millis(1);
+const BACKOFF_MAX: Duration = Duration::from_millis(50);
+
+impl Proposer {
+    /// Whether a batch that would begin an entry is worth a trial.
+    #[inline]
+    pub(super) fn may_skip_log(&self, replica: &Replica, batch: &Batch) -> bool {
+        // The client's node has looked already, so the first attempt of a blocking command rarely finds anything.
+        let is_likely = batch.first_attempt().is_some()
+            || batch.may_be_polls() && replica.executor.now() >= self.polls_from;
+        is_likely && replica.in_flight.lock().is_empty() && replica.pace.has_begun()
+    }
+
+    /// Finishes such a submission if it changes nothing. Otherwise it stays as it was, and false is returned.
+    pub(super) fn skip_log(&mut self, replica: &Replica, submission: &Arc<Submission>) -> bool {
+        let Some(lease) = replica.lease() else { return false };
+        let (start, term) = (replica.executor.now(), replica.term());
+        let (at, version) =
+            (At { now_ms: self.now_ms, seed: self.seeds.next_seed() }, replica.engine_version());
+        let mut engine = replica.engine.write();
+        let mut batch = submission.batch();
+        let is_attempt = batch.first_attempt().is_some();
+        engine.set_evicts_behind(self.evicts_behind);
+        engine.begin_trial(false);
+        let rehearsed = unless_panic(|| match is_attempt {
+            true => batch.rehearse_attempt(&mut engine, at, version),
+            false => batch.rehearse_polls(&mut engine, at, version),
+        });
+        let mut is_unchanged = rehearsed.unwrap_or(false);
+        if let Err(damage) = engine.end_trial() {
+            replica.halt(format!("{damage}; this shard serves no more writes"));
+            is_unchanged = false;
+        }
+        if is_attempt {
+            let is_queued =
+                is_unchanged && replica.still_holds(lease) && batch.enqueue_unlogged(&engine, term);
+            drop((batch, engine));
+            if is_queued {
+                submission.finish();
+            }
+            return is_queued;
+        }
+        drop((batch, engine));
+        if is_unchanged {
+            answer_at_once(replica, std::slice::from_ref(submission), at);
+            if replica.still_holds(lease) {
+                submission.finish();
+                return true;
+            }
+        }
+        submission.batch().unanswer_polls();
+        let now = replica.executor.now();
+        self.polls_from = now + ((now - start) * BACKOFF_FACTOR).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        false
+    }
+}
