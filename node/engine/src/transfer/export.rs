@@ -1,5 +1,5 @@
-//! All data of one moment as an RDB file, which Redis since 7.0 loads. It has no place for the deadlines of
-//! hash fields.
+//! All data of one moment as an RDB file, which Redis since 7.0 loads. The TTLs of hash fields need
+//! the format of Redis 7.4, and are optional.
 //!
 //! Redis allocates every database up to the highest number, and has no names. So a database with a name or a large
 //! number gets a free small one. The file keeps the original in fields that Redis skips, for `cairn import`.
@@ -17,7 +17,7 @@ use crate::keyspace::names::name_of;
 use crate::keyspace::units::Units;
 use crate::rehearsal::library_codes;
 use crate::values::dumped::Dumped;
-use crate::values::rdb::{FileWriter, Target, write};
+use crate::values::rdb::{FileWriter, Target, fields, payload, write};
 use crate::values::typed::{Piece, Typed};
 
 /// Bytes that are handed out at once.
@@ -32,6 +32,8 @@ pub struct ExportOptions {
     pub target: Target,
     /// Its `databases` setting, if that cannot be raised.
     pub databases: Option<u64>,
+    /// It knows TTLs of hash fields, if the data have any.
+    pub has_field_ttls: bool,
 }
 
 /// What went into a file.
@@ -81,7 +83,13 @@ pub fn export(
     put: &mut Put<'_>,
 ) -> Result<Exported, String> {
     let mut out = Vec::new();
-    let mut writer = FileWriter::begin(about, &mut out);
+    let mut version = payload::VERSION;
+    for (view, _) in shards.iter().filter(|_| options.has_field_ttls) {
+        if has_field_ttls(view).map_err(|damage| damage.to_string())? {
+            version = fields::VERSION;
+        }
+    }
+    let mut writer = FileWriter::begin_version(version, about, &mut out);
     let mut done = Exported::default();
     // All shards have all of them.
     let codes: BTreeSet<_> =
@@ -153,7 +161,7 @@ pub fn export(
             }
             let key = record.key()?;
             let mut write = || {
-                let value = value_of(view, record, options.target, &mut done)?;
+                let value = value_of(view, record, options, &mut done)?;
                 writer.key(value.kind(), &key, record.deadline_ms(), &mut out);
                 value.each_piece(&mut |piece| {
                     match piece {
@@ -217,16 +225,17 @@ fn described(db: Db, name: Option<&[u8]>) -> String {
 fn value_of<'a>(
     view: &View<'a>,
     record: &Record<'a>,
-    target: Target,
+    options: ExportOptions,
     done: &mut Exported,
 ) -> Result<Dumped<'a>, Failure> {
     done.documents += u64::from(record.ty() == Type::Json);
     done.vector_sets += u64::from(record.encoding() == Encoding::VectorSet);
     done.suggestions += u64::from(record.encoding() == Encoding::Suggestions);
-    let (value, is_specific) = Dumped::of(view, record)?.with_graph()?.for_target(target)?;
+    let (value, is_specific) =
+        Dumped::of(view, record)?.with_graph()?.for_target(options.target)?;
     done.specific_streams += u64::from(is_specific);
     match value {
-        Dumped::Expiring(..) => {
+        Dumped::Expiring(..) if !options.has_field_ttls => {
             done.lasting_hashes += 1;
             Ok(Dumped::Stored(write::HASH, Typed::of(view, record)?))
         }
@@ -237,6 +246,19 @@ fn value_of<'a>(
         )),
         value => Ok(value),
     }
+}
+
+/// Whether any hash has a field with a TTL.
+fn has_field_ttls(view: &View<'_>) -> cairn_store::Result<bool> {
+    let mut found = false;
+    for db in Db::classic() {
+        found |= view.deadline_of_fields(db, 0)?.is_some();
+    }
+    view.databases(0, &mut |db, view| {
+        found |= view.deadline_of_fields(db, 0)?.is_some();
+        Ok(!found)
+    })?;
+    Ok(found)
 }
 
 /// How many keys of a database exist, and how many of them have a deadline: what a reader makes room for.

@@ -34,7 +34,7 @@ pub struct ImportArgs {
 /// Where keys come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImportFrom {
-    /// An RDB file; None: standard input.
+    /// An RDB file, an AOF, or a directory with one; None: standard input.
     File(Option<PathBuf>),
     /// A running server.
     Server(SourceServer),
@@ -85,6 +85,7 @@ const IMPORT_EXAMPLES: &str = "\
 Examples:
   cairn import dump.rdb                               into the node on 127.0.0.1:6379
   cairn import dump.rdb --to 10.0.0.5:6379 --replace  over what is there already
+  cairn import appendonlydir                          all parts of an AOF
   cairn import redis://:secret@10.0.0.9:6379          a running server, and then what it is written
 
 A running server is followed until Ctrl-C: stop its writers, wait for 0 bytes behind, and point them to
@@ -118,7 +119,8 @@ pub(super) fn import_command(node: impl IntoIterator<Item = Arg>) -> Command {
                 .hide_env_values(true)
                 .required(true)
                 .help(
-                    "An RDB file, - for standard input, or a running server: \
+                    "An RDB file or AOF, - for standard input, the directory of a multi-part AOF or of a Redis, \
+                     or a running server: \
                      redis://[user:password@]host[:port], rediss:// under TLS",
                 ),
         )
@@ -147,7 +149,7 @@ pub(super) fn import_command(node: impl IntoIterator<Item = Arg>) -> Command {
                 .value_name("DIR")
                 .value_parser(values::path)
                 .help(
-                    "Where what a running server sends waits until the target has taken it [default: \
+                    "Where an AOF is replayed, and where the data of a running server wait for the target [default: \
                      the system's directory for that]",
                 ),
         )
@@ -252,7 +254,11 @@ pub(super) fn export_args(node: HealthArgs, matches: &ArgMatches) -> ExportArgs 
     };
     ExportArgs {
         node,
-        options: ExportOptions { target, databases: matches.get_one("databases").copied() },
+        options: ExportOptions {
+            target,
+            databases: matches.get_one("databases").copied(),
+            has_field_ttls: false,
+        },
         dir: matches.get_one::<PathBuf>("dir").cloned(),
         file: matches.get_one::<PathBuf>("file").cloned().unwrap_or_default(),
         quiet: matches.get_flag("quiet"),

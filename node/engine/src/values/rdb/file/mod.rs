@@ -452,10 +452,15 @@ pub struct FileWriter {
 impl FileWriter {
     /// Begins a file; `about` names whoever writes it.
     pub fn begin(about: &[(&str, &str)], out: &mut Vec<u8>) -> FileWriter {
+        FileWriter::begin_version(payload::VERSION, about, out)
+    }
+
+    /// The same with a later version of the format.
+    pub fn begin_version(version: u16, about: &[(&str, &str)], out: &mut Vec<u8>) -> FileWriter {
         let mut writer = FileWriter::default();
         writer.put(out, |out| {
             out.extend_from_slice(MAGIC);
-            out.extend_from_slice(format!("{:04}", payload::VERSION).as_bytes());
+            out.extend_from_slice(format!("{version:04}").as_bytes());
             for (name, value) in about {
                 out.push(ABOUT);
                 write::push_string(out, name.as_bytes());
