@@ -15,9 +15,8 @@ const WRONG_USAGE: u8 = 2;
 fn main() -> ExitCode {
     let started = clock::now();
     let outcome = match parse_command_line(std::env::args_os()) {
-        Ok(Invocation::Server(settings)) => {
-            tools::stay_with_dev().and_then(|()| node::serve(*settings, started))
-        }
+        Ok(Invocation::Server(settings)) => tools::stay_with_dev()
+            .and_then(|()| node::serve(*settings, started, tools::load_redis_files)),
         Ok(Invocation::Check(args)) => return looked(tools::check(&args)),
         Ok(Invocation::Inspect(args)) => return looked(tools::inspect(&args)),
         Ok(Invocation::Repair(args)) => return looked(tools::repair(&args)),

@@ -9,6 +9,7 @@ mod means;
 mod password_check;
 mod ready;
 mod start;
+mod takeover;
 
 use std::io;
 use std::net::SocketAddr;
@@ -38,10 +39,11 @@ use crate::server::stop::{Stop, Why};
 use crate::server::tasks::drain::drain;
 use crate::server::tasks::handshake::Handshakes;
 use crate::server::tasks::listener::{Dealer, Next, accept_all, accept_local};
-use crate::server::{Shared, http, sentinel};
+use crate::server::{Shared, http, rdb, sentinel};
 use crate::shard::host::Host;
 
 pub use ready::CONSOLE_AT;
+pub use takeover::Loader;
 
 /// How long an orderly stop waits for what other nodes have forwarded.
 const FORWARDS: Duration = Duration::from_secs(2);
@@ -244,6 +246,10 @@ impl Node {
         clients.iter().for_each(|client| client.wake());
         let handles = self.shared.io_threads.finish();
         drain(&self.shared, &handles);
+        let saved = match why {
+            Why::Failed(_) => Ok(()),
+            _ => rdb::save_at_stop(&self.shared),
+        };
         self.messenger.stop();
         if let Some(peers) = &self.peers {
             finish_forwards(&self.shared.shards);
@@ -259,7 +265,10 @@ impl Node {
         committed.map_err(|error| format!("the last commit failed: {error}"))?;
         closed.map_err(|error| format!("the log could not be closed: {error}"))?;
         let ended = self.kept.map_or(Ok(()), |kept| kept.end(log));
-        ended.map_err(|error| format!("that this node stopped in order could not be kept: {error}"))
+        ended.map_err(|error| {
+            format!("that this node stopped in order could not be kept: {error}")
+        })?;
+        saved
     }
 }
 
@@ -286,7 +295,7 @@ fn farewell(peers: &Peers) {
 ///
 /// # Errors
 /// What kept it from starting, or made it stop.
-pub fn serve(settings: Settings, started: Instant) -> Result<(), String> {
+pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), String> {
     let log = telemetry::start(settings.log_level);
     signals::outlive_terminal_and_limits()?;
     cairn_store::reuse_long_buffers();
@@ -303,7 +312,7 @@ pub fn serve(settings: Settings, started: Instant) -> Result<(), String> {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         tracing::warn!("without effect, since {reason}: {}", names.join(", "));
     }
-    let node = match Node::start(settings, started, log) {
+    let node = match Node::start(settings, started, log, load) {
         Ok(node) => node,
         Err(NotStarted::Stopped(signal)) => {
             tracing::info!("{signal}: stopping; this node belongs to no cluster yet");
@@ -335,7 +344,13 @@ mod tests {
         else {
             panic!("these words start a node");
         };
-        let node = Node::start(*settings, clock::now(), telemetry::LogControl::none()).unwrap();
+        let node = Node::start(
+            *settings,
+            clock::now(),
+            telemetry::LogControl::none(),
+            crate::tools::load_redis_files,
+        )
+        .unwrap();
         let (address, shared) = (node.addresses()[0], Arc::clone(&node.shared));
         let ping = || {
             let (mut stream, mut reply) = (std::net::TcpStream::connect(address)?, [0; 7]);

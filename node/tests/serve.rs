@@ -12,6 +12,7 @@ use cairn_node::node::Node;
 use cairn_node::ops::config::{Invocation, Settings, parse_command_line};
 use cairn_node::ops::telemetry::LogControl;
 use cairn_node::server::stop::{Stop, Why};
+use cairn_node::tools::load_redis_files;
 use cairn_protocol::command::{AnsweredBy, Spec, TABLE};
 
 struct Running {
@@ -32,8 +33,9 @@ fn settings(dir: &Path, flags: &[&str]) -> Settings {
 }
 
 fn start(dir: &Path, flags: &[&str]) -> Running {
-    let node = Node::start(settings(dir, flags), Instant::now(), LogControl::none())
-        .unwrap_or_else(|error| panic!("{error}"));
+    let node =
+        Node::start(settings(dir, flags), Instant::now(), LogControl::none(), load_redis_files)
+            .unwrap_or_else(|error| panic!("{error}"));
     let (address, stop) = (node.addresses()[0], node.stop_handle());
     let ready = node.ready_line().to_owned();
     let thread = std::thread::spawn(move || node.run());
@@ -283,7 +285,12 @@ fn a_client_that_reads_nothing_is_bounded_then_closed() {
 fn a_second_node_on_the_directory_is_refused_with_the_pid() {
     let dir = memory_scratch();
     let node = start(dir.path(), &[]);
-    let second = Node::start(settings(dir.path(), &[]), Instant::now(), LogControl::none());
+    let second = Node::start(
+        settings(dir.path(), &[]),
+        Instant::now(),
+        LogControl::none(),
+        load_redis_files,
+    );
     let refusal = second.err().expect("the directory is in use").to_string();
     assert!(refusal.contains(&format!("pid {}", std::process::id())), "{refusal}");
     node.stop();
@@ -341,7 +348,12 @@ fn a_log_without_its_pool_and_a_pool_without_its_log_are_refused() {
     }
     node.stop();
     let start_again = || {
-        let node = Node::start(settings(dir.path(), &[]), Instant::now(), LogControl::none());
+        let node = Node::start(
+            settings(dir.path(), &[]),
+            Instant::now(),
+            LogControl::none(),
+            load_redis_files,
+        );
         node.err().map(|error| error.to_string())
     };
     let log = dir.path().join("log");

@@ -9,8 +9,8 @@ use super::Node;
 use crate::background::{eviction, expiry};
 use crate::ops::{clock, host as machine};
 use crate::routing::client::ShardClient;
-use crate::server::acl;
 use crate::server::tasks::cron;
+use crate::server::{acl, rdb};
 use crate::shard::batch::Submission;
 use crate::shard::paging;
 
@@ -68,6 +68,7 @@ impl Node {
             cron::keep_memory(shared, &self.stats);
             if tick % 10 == 0 {
                 cron::sweep(shared, &self.stats, now);
+                rdb::save_if_due(shared);
             }
         }
     }

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use super::doors::{Doors, Listening};
 use super::means::{affordable_clients, artifacts_bounds, capacity_bytes, no_less_than_before};
 use super::ready::{console_text, durability_on, medium_text, ready_line};
+use super::takeover::{Loader, take_over};
 use super::{Node, NotStarted, password_check};
 use crate::artifacts::Artifacts;
 use crate::artifacts::shelf::Shelf;
@@ -37,6 +38,7 @@ use crate::server::messages::messenger::Messenger;
 use crate::server::messages::notifications;
 use crate::server::net::certificate::Certificate;
 use crate::server::net::unix_socket::UnixSocket;
+use crate::server::rdb::Saves;
 use crate::server::stats::latency::LatencyMonitor;
 use crate::server::stop::{Stop, Why};
 use crate::server::tasks::handshake::{HANDSHAKES_MAX, Handshakes};
@@ -57,7 +59,8 @@ const OWN_FILES: u64 = 128;
 type Late = Arc<OnceLock<Weak<Shared>>>;
 
 impl Node {
-    /// Recovers what lies in `--dir` and binds the listeners. `started` is when `main` began.
+    /// Recovers what lies in `--dir` and binds the listeners. `started` is when `main` began; `load` loads Redis's
+    /// files.
     ///
     /// # Errors
     /// The reason why the node cannot start, or that it was told to stop.
@@ -65,6 +68,7 @@ impl Node {
         mut settings: Settings,
         started: Instant,
         log: LogControl,
+        load: Loader,
     ) -> Result<Node, NotStarted> {
         read_secret_files(&mut settings)?;
         let users_of_file = users_of_file(&settings)?;
@@ -76,20 +80,20 @@ impl Node {
         let metrics = Arc::new(Metrics::new(TABLE.len()));
         let doors = Doors::take(&mut settings)?;
         let (direct_port, sentinel_port) = (doors.direct_port(), doors.sentinel_port());
+        // Whatever refuses a new directory must come before this, which may give it a pool.
+        let takeover = take_over(&mut settings, load)?;
         let (peers, signals) = match Peers::meet(&settings, ground.capacity_bytes, metrics.shard())?
         {
-            Met::Alone => (None, None),
-            Met::Member(peers, signals) => (Some(peers), signals),
+            Met::Alone => (None, takeover.signals),
+            Met::Member(peers, signals) => (Some(peers), signals.or(takeover.signals)),
             Met::Stopped(signal) => return Err(NotStarted::Stopped(signal)),
         };
         let base = Base::lay(&mut settings, &ground, peers.as_ref(), &metrics)?;
-        if base.found.created {
-            warn_of_dumps(&settings.dir);
-        }
         let late = Late::default();
         let keeper = {
             let direct_at = direct_advertise(&settings, direct_port);
-            let is_new = base.found.created && peers.as_ref().is_none_or(Peers::is_founder);
+            let is_new = (base.found.created || takeover.has_loaded)
+                && peers.as_ref().is_none_or(Peers::is_founder);
             let found_by =
                 (&settings, [direct_at, sentinel_advertise(&settings, sentinel_port)], is_new);
             keeper(&base.host, &base.shards, found_by, peers.as_ref(), &late, metrics.shard())
@@ -106,7 +110,15 @@ impl Node {
         );
         let stats = metrics.shard();
         let artifacts = base.artifacts(&settings, peers.as_ref(), metrics.shard())?;
-        let ends = Ends { artifacts, metrics, certificate, log, keeper: Arc::clone(&keeper) };
+        let rdb_file = settings.dir.join(&settings.redis_files.dbfilename);
+        let saves = Saves::new(
+            takeover.record,
+            &rdb_file,
+            (&base.shards, base.found.keys),
+            metrics.shard(),
+        );
+        let ends =
+            Ends { artifacts, saves, metrics, certificate, log, keeper: Arc::clone(&keeper) };
         let shared = share(settings, &base, identity, peers.as_ref(), ends);
         if let Some(peers) = &peers {
             let shared = Arc::downgrade(&shared);
@@ -326,6 +338,7 @@ impl Base {
 /// The handles that the clients' side of the node gets from its other parts.
 struct Ends {
     artifacts: Arc<Artifacts>,
+    saves: Saves,
     metrics: Arc<Metrics>,
     certificate: Option<Arc<Certificate>>,
     log: LogControl,
@@ -371,6 +384,7 @@ fn share(
         cursors: Default::default(),
         mapped: Default::default(),
         artifacts: ends.artifacts,
+        saves: ends.saves,
         latency: LatencyMonitor::default(),
         memory_peak: AtomicU64::default(),
         http_told_ms: AtomicU64::default(),
@@ -390,20 +404,6 @@ fn users_of_file(settings: &Settings) -> Result<Option<Vec<User>>, String> {
         acl::file::refuse_empty(settings, &users)?;
     }
     Ok(settings.names_users().then_some(users))
-}
-
-/// Says so if a new node has taken over the directory of a Redis, whose data its operator may expect to find.
-fn warn_of_dumps(dir: &std::path::Path) {
-    for path in dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()) {
-        if path.ends_with("appendonlydir")
-            || path.extension().is_some_and(|it| it == "rdb" || it == "aof")
-        {
-            tracing::warn!(
-                "{} is not loaded: `cairn import FILE` loads a dump of Redis",
-                path.display()
-            );
-        }
-    }
 }
 
 /// Has the users be those that are stored, or on a lone node those of its file.

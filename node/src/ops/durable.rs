@@ -64,3 +64,12 @@ fn behind_links(path: &Path) -> PathBuf {
         Err(_) => path.to_owned(),
     })
 }
+
+/// Renames a file or a directory. The new name is durable when this returns, and the old one is gone.
+///
+/// # Errors
+/// The system's.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    [to, from].into_iter().filter_map(Path::parent).try_for_each(|dir| File::open(dir)?.sync_all())
+}

@@ -15,6 +15,7 @@ pub mod connection;
 pub mod http;
 pub mod messages;
 pub mod net;
+pub mod rdb;
 pub mod sentinel;
 pub mod stats;
 pub mod stop;
@@ -157,6 +158,8 @@ pub struct Shared {
     pub mapped: Mapped,
     /// The files that keys name.
     pub artifacts: Arc<Artifacts>,
+    /// The state of the RDB file.
+    pub saves: rdb::Saves,
     /// What took long, by kind.
     pub latency: LatencyMonitor,
     /// The most bytes that the data have taken since the start, as far as somebody looked.

@@ -42,6 +42,8 @@ pub(crate) struct Backups {
     current: Mutex<Weak<Backup>>,
     /// Those that wait for a commit.
     beginning: AtomicUsize,
+    /// See [`Replica::pin_shortages`].
+    shortages: AtomicUsize,
     /// The current one, where another node takes it.
     lent: Mutex<Option<(NodeId, Arc<Backup>)>>,
 }
@@ -358,8 +360,14 @@ impl Replica {
         }
     }
 
+    /// How often writers have needed space that a pinned root kept. A save gives up when this rises.
+    pub fn pin_shortages(&self) -> usize {
+        self.backups.shortages.load(Ordering::Relaxed)
+    }
+
     /// Lets go of a backup that keeps the room which writers need; false when there is none.
     pub(crate) fn let_go_of_backup(&self) -> bool {
+        self.backups.shortages.fetch_add(1, Ordering::Relaxed);
         let Some(backup) = self.backups.current() else { return false };
         let text = "writers needed the room of what was overwritten while it was taken: take it when \
                     less is written, from another node, or give this one more --memory";

@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_protocol::resp::{Value, inline_split};
 
 use super::peer::Peer;
+use super::snapshot;
 use crate::ops::config::CallArgs;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -16,6 +17,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The node cannot be asked. As in redis-cli, an error reply counts only with `-e`.
 pub fn call(args: &CallArgs) -> Result<(), String> {
     let mut peer = Peer::connect(&args.node, PATIENCE)?;
+    if let Some(path) = &args.rdb {
+        return snapshot::save(peer, path);
+    }
     if let Some(db) = &args.db {
         peer.ask(&[b"SELECT", db.as_bytes()])?;
     }

@@ -19,6 +19,7 @@ mod inspect;
 mod peer;
 mod repair;
 mod restore;
+mod snapshot;
 
 pub use backup::backup;
 pub use call::call;
@@ -28,7 +29,7 @@ pub use cluster::cluster;
 pub use dev::{dev, stay_with_dev};
 pub use export::export;
 pub use health::health;
-pub use import::import;
+pub use import::{import, load_redis_files};
 pub use inspect::inspect;
 pub use repair::repair;
 pub use restore::restore;

@@ -26,6 +26,8 @@ use crate::backup::text;
 
 mod following;
 mod loadable;
+mod saving;
+mod takeover;
 
 /// A redis-server whose data lie in `dir`.
 fn redis(dir: &Path, options: &[&str]) -> Peer {

@@ -32,7 +32,7 @@ fn parameter(node: &Node, name: &str) -> String {
 #[test]
 fn debians_file_starts_a_node_and_flags_override_it() {
     let scratch = Scratch::new(Medium::Memory);
-    write(&scratch, "dump.rdb", "");
+    write(&scratch, "other.rdb", "");
     write(&scratch, "1.more", "timeout 7\nsave 60 1\nsave 1 9\nmaxmemory 1gb\ndatabases 64");
     write(
         &scratch,
@@ -59,7 +59,7 @@ fn debians_file_starts_a_node_and_flags_override_it() {
     }
     assert!(parameter(&node, "client-output-buffer-limit").starts_with("normal 9000000 "));
     assert_eq!(node.connect().call(&["AUTH", "app", "a b"]).expect("answered").text(), "OK");
-    assert!(node.comes_to_log("dump.rdb is not loaded"));
+    assert!(node.comes_to_log("other.rdb is not loaded") && node.comes_to_log("--save-rdb yes"));
     let log = node.log();
     for name in ["save", "daemonize", "logfile", "hz"] {
         assert_eq!(

@@ -27,6 +27,8 @@ pub struct CallArgs {
     pub scan: Option<String>,
     /// An error reply makes the exit code 1.
     pub fails_on_error: bool,
+    /// The file that gets a snapshot, in place of a command; `-` is standard output.
+    pub rdb: Option<PathBuf>,
 }
 
 pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<CallArgs, clap::Error> {
@@ -58,6 +60,13 @@ pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<Call
         .args(["raw", "no-auth-warning"].map(|name| flag(name).long(name).help("Always so")))
         .args(connection_args())
         .arg(
+            Arg::new("rdb")
+                .long("rdb")
+                .value_name("FILE")
+                .value_parser(value_parser!(PathBuf))
+                .help("Fetch an RDB file; - is standard output"),
+        )
+        .arg(
             Arg::new("command")
                 .num_args(1..)
                 .trailing_var_arg(true)
@@ -85,6 +94,7 @@ pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<Call
         node,
         db: text("db"),
         words,
+        rdb: matches.get_one("rdb").cloned(),
         appends_input: matches.get_flag("input"),
         scan: text("pattern").filter(|_| matches.get_flag("scan")),
         fails_on_error: matches.get_flag("fail"),

@@ -40,11 +40,12 @@ const PEERS_FIND_IT_BY: &str = "--advertise and --peer-port say where peers reac
 const PEERS_KNOW_IT_BY: &str = "--peer-cert and --peer-key are for the other nodes";
 const PEERS_TRUST_IT_BY: &str = "--cluster-secret is what the nodes of a cluster share";
 const SERVICE_MANAGER: &str = "that is for whoever starts the process, as systemd's CPUAffinity";
-const NO_FILES: &str = "the data lie in the pool, and `cairn export` writes them for Redis";
+const NO_FILES: &str =
+    "the data lie in the pool; `--save-rdb yes` and `cairn export` write them for Redis";
 const LEADS_OR_FOLLOWS: &str = "a node follows the leader of the cluster that --join names";
 
 pub(super) const FACTS: &[Fact] = &[
-    // Every acknowledged write is in a log first, and there are no dump files.
+    // Every acknowledged write is in a log first, and dump files are optional (`redis_files.rs`).
     instead("save", "", NO_FILES),
     instead("dbfilename", "", NO_FILES),
     fact("appendonly", "yes"),

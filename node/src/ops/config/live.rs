@@ -138,6 +138,8 @@ fn set_one(settings: &mut Settings, name: String, value: &[u8]) -> Result<(), Se
             }
             Change::AtStart => Err("can't set immutable config".into()),
         }
+    } else if let Some(outcome) = settings.redis_files.set(&name, &value) {
+        outcome
     } else if let Some(fact) = FACTS.iter().find(|fact| fact.name == name) {
         fact.admit(&value)
     } else if name == APPENDFSYNC {
@@ -160,7 +162,9 @@ fn row_of(name: &str) -> Option<&'static OptionRow> {
 
 fn parameters(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {
     let rows = OPTIONS.iter().map(|row| (row.config_name, (row.get)(settings)));
-    let facts = FACTS.iter().map(|fact| (fact.name, fact.value.to_owned()));
+    let facts = FACTS.iter().map(|fact| {
+        (fact.name, settings.redis_files.get(fact.name).unwrap_or_else(|| fact.value.to_owned()))
+    });
     let fsync = (APPENDFSYNC, settings.durability.name().to_owned());
     let zone = (AVAILABILITY_ZONE, settings.zone.clone());
     rows.chain(facts).chain([fsync, zone]).chain(settings.kept.iter())

@@ -18,6 +18,7 @@ mod options;
 mod password_hint;
 mod reach;
 mod redis;
+mod redis_files;
 mod rewrite;
 mod secret_files;
 mod settings;
@@ -42,6 +43,7 @@ pub use options::{Change, Group, OPTIONS, OptionRow};
 pub use password_hint::PasswordHint;
 pub use reach::{HealthArgs, TlsArgs};
 pub use redis::{Directive, Needless};
+pub use redis_files::{RedisFiles, SavePoint};
 pub use rewrite::rewrite;
 pub use secret_files::{read_or_make_secret, read_secret, read_secret_files};
 pub use settings::{

@@ -12,6 +12,7 @@ use super::notify::Notify;
 use super::options::OPTIONS;
 use super::password_hint::PasswordHint;
 use super::redis::{Directive, Needless};
+use super::redis_files::RedisFiles;
 use super::slot_stats::SlotMetrics;
 use super::values::{bind_text, integer, text_value};
 use crate::ops::telemetry::LogLevel;
@@ -256,6 +257,7 @@ pub struct Settings {
     pub scrub_mib: u64,
     pub databases: u64,
     pub approximate_vectors: bool,
+    pub redis_files: RedisFiles,
     /// Empty for a node that has only its Unix socket.
     pub bind: Vec<IpAddr>,
     /// Those of them that are left out where this machine does not have them.
@@ -396,6 +398,7 @@ impl Settings {
             scrub_mib: 200,
             databases: 16,
             approximate_vectors: false,
+            redis_files: RedisFiles::default(),
             bind: Vec::new(),
             bind_if_there: Vec::new(),
             port: 0,

@@ -193,7 +193,7 @@ fn uses_selected(spec: &Spec) -> bool {
 fn needs_all(spec: &Spec, argv: Argv<'_>) -> bool {
     use CommandId as Id;
     match spec.id {
-        Id::FlushAll | Id::DbList | Id::Monitor | Id::BackupBegin => true,
+        Id::FlushAll | Id::DbList | Id::Monitor | Id::BackupBegin | Id::Sync => true,
         Id::ClusterGetKeysInSlot | Id::ClusterCountKeysInSlot => true,
         // Notices of changes name keys, and no database.
         Id::ClientTracking => argv.iter().any(|word| word.eq_ignore_ascii_case(b"bcast")),

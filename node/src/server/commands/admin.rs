@@ -81,7 +81,7 @@ pub(super) fn log_get(
 }
 
 /// SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] | SHUTDOWN ABORT. What was acknowledged is durable whatever
-/// is said; an orderly stop commits and takes milliseconds, so there is never one to abort.
+/// is said: SAVE and NOSAVE concern only the RDB file. A stop waits for no replicas, so there is never one to abort.
 pub(super) fn shutdown(cx: &Context<'_>, argv: Argv<'_>) -> Result<After, WireError> {
     let words: Vec<Vec<u8>> = argv.iter().skip(1).map(<[u8]>::to_ascii_lowercase).collect();
     let has = |name: &[u8]| words.iter().any(|word| word == name);
@@ -94,6 +94,9 @@ pub(super) fn shutdown(cx: &Context<'_>, argv: Argv<'_>) -> Result<After, WireEr
     }
     if has(b"abort") {
         return Err(WireError::Static("ERR No shutdown in progress."));
+    }
+    if has(b"save") || has(b"nosave") {
+        cx.shared.saves.set_saves_at_stop(has(b"save"));
     }
     cx.shared.stop.ask(Why::Command);
     Ok(After::Close)

@@ -96,7 +96,7 @@ pub(super) fn run(
         (b"populate", 3..=5) => Population::parse(argv).map(After::Populate),
         (b"digest", 2) => Ok(After::Digest),
         (b"digest-value", 3..) => digest_values(cx, argv, w).map(|()| After::Continue),
-        (b"reload" | b"loadaof", _) => Ok(After::Save("OK")),
+        (b"reload" | b"loadaof", _) => Ok(After::Save(super::Save::LogOnly("OK"))),
         // How long elements of lists are kept is decided by their length alone.
         (b"quicklist-packed-threshold", 3) => {
             w.ok();

@@ -38,6 +38,7 @@ pub(super) use self::any_caller::answer_script;
 pub(super) use self::connection::check_receipts;
 pub(super) use self::debug::Population;
 pub(super) use self::migrate::Migration;
+pub(super) use self::persistence::Save;
 use super::Shared;
 use super::acl::records::UserChange;
 use super::clients::registry::Client;
@@ -106,8 +107,10 @@ pub(super) enum After {
     Populate(Population),
     /// Answers with one number for all data.
     Digest,
-    /// Has the medium take all that was written, and then says this.
-    Save(&'static str),
+    /// Makes all writes durable, and answers.
+    Save(Save),
+    /// Sends an RDB file.
+    Sync,
     /// Begins a backup, or hands out the next bytes of one.
     Backup(BackupStep),
     /// Sends keys to another server.
@@ -301,14 +304,17 @@ fn run(
         Id::ModuleLoad | Id::ModuleLoadEx | Id::ModuleUnload => {
             return Err(diagnostics::no_modules());
         }
-        Id::Save => return persistence::save(argv, "OK"),
-        Id::BgSave => return persistence::save(argv, "Background saving started"),
+        Id::Save => return persistence::save(argv, Save::Foreground),
+        Id::BgSave => return persistence::save(argv, Save::Background),
         Id::BgRewriteAof => {
-            return persistence::save(argv, "Background append only file rewriting scheduled");
+            let said = "Background append only file rewriting scheduled";
+            return persistence::save(argv, Save::LogOnly(said));
         }
         Id::ReplicaOf | Id::SlaveOf => persistence::replica_of(cx, argv, w)?,
         Id::Failover => return persistence::failover(cx, argv),
-        Id::Sync | Id::PSync | Id::ReplConf => return Err(persistence::no_replicas()),
+        Id::Sync if !cx.session.is_replica => return Ok(After::Sync),
+        Id::Sync | Id::PSync => return Err(persistence::refuse_replica(cx)),
+        Id::ReplConf => persistence::repl_conf(cx, argv, w)?,
         // Nothing is ever on its way for one client and not for another.
         Id::Asking if cx.session.is_direct => w.ok(),
         Id::Asking => return Err(replication::no_cluster()),

@@ -8,18 +8,39 @@ use super::replication::named;
 use super::{After, Context, lossy};
 use crate::server::stats::info::Snapshot;
 
-/// LASTSAVE: when the pool was last committed. A node that has had nothing to commit says when it started.
-pub(super) fn last_save(snapshot: &Snapshot, w: &mut Writer<'_>) {
-    w.int(i64::try_from(snapshot.committed_at_ms / 1000).unwrap_or(i64::MAX));
+/// A command that makes all writes durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Save {
+    /// SAVE. If the node keeps an RDB file, the reply waits for that.
+    Foreground,
+    /// BGSAVE. The reply waits only until the data for the file are captured.
+    Background,
+    /// It writes no file, and has this reply.
+    LogOnly(&'static str),
 }
 
-/// SAVE, BGSAVE [SCHEDULE], BGREWRITEAOF: have the medium take all that was written.
-pub(super) fn save(argv: Argv<'_>, said: &'static str) -> Result<After, WireError> {
+impl Save {
+    pub(in crate::server) fn reply(self) -> &'static str {
+        match self {
+            Save::Foreground => "OK",
+            Save::Background => "Background saving started",
+            Save::LogOnly(reply) => reply,
+        }
+    }
+}
+
+/// LASTSAVE
+pub(super) fn last_save(snapshot: &Snapshot, w: &mut Writer<'_>) {
+    w.int(i64::try_from(snapshot.saves().saved_at).unwrap_or(i64::MAX));
+}
+
+/// SAVE, BGSAVE [SCHEDULE], BGREWRITEAOF
+pub(super) fn save(argv: Argv<'_>, save: Save) -> Result<After, WireError> {
     match argv.get(1) {
         Some(word) if !word.eq_ignore_ascii_case(b"schedule") || argv.len() > 2 => {
             Err(WireError::Syntax)
         }
-        _ => Ok(After::Save(said)),
+        _ => Ok(After::Save(save)),
     }
 }
 
@@ -88,8 +109,33 @@ pub(super) fn failover(cx: &Context<'_>, argv: Argv<'_>) -> Result<After, WireEr
     }
 }
 
-/// SYNC, PSYNC, REPLCONF
-pub(super) fn no_replicas() -> WireError {
+/// REPLCONF option value ...: only the options that `redis-cli --rdb` sends before SYNC.
+pub(super) fn repl_conf(
+    cx: &mut Context<'_>,
+    argv: Argv<'_>,
+    w: &mut Writer<'_>,
+) -> Result<(), WireError> {
+    if argv.len().is_multiple_of(2) {
+        return Err(WireError::Syntax);
+    }
+    for at in (1..argv.len()).step_by(2) {
+        match (&argv[at].to_ascii_lowercase()[..], &argv[at + 1]) {
+            (b"capa", _) | (b"rdb-only", b"1") => {}
+            (b"rdb-filter-only", _) => {
+                return Err(WireError::Static(
+                    "ERR Cairn sends only whole RDB files: FUNCTION DUMP returns the functions",
+                ));
+            }
+            _ => return Err(refuse_replica(cx)),
+        }
+    }
+    w.ok();
+    Ok(())
+}
+
+/// Refuses a command that only a replica sends. Redis falls back to SYNC then, which must fail too.
+pub(super) fn refuse_replica(cx: &mut Context<'_>) -> WireError {
+    cx.session.is_replica = true;
     WireError::Static(
         "ERR Cairn does not speak Redis's replication: `cairn export` writes an RDB file, and nodes join \
          with --join",
@@ -102,9 +148,9 @@ mod tests {
 
     #[test]
     fn saving_takes_the_words_that_redis_takes() {
-        let ask = |words: &[&[u8]]| save(Argv::from(words), "done");
-        assert_eq!(ask(&[b"BGSAVE"]), Ok(After::Save("done")));
-        assert_eq!(ask(&[b"BGSAVE", b"Schedule"]), Ok(After::Save("done")));
+        let ask = |words: &[&[u8]]| save(Argv::from(words), Save::Background);
+        assert_eq!(ask(&[b"BGSAVE"]), Ok(After::Save(Save::Background)));
+        assert_eq!(ask(&[b"BGSAVE", b"Schedule"]), Ok(After::Save(Save::Background)));
         assert!(ask(&[b"BGSAVE", b"now"]).is_err());
         assert!(ask(&[b"BGSAVE", b"schedule", b"now"]).is_err());
     }

@@ -111,6 +111,8 @@ pub struct Session {
     pub touch: Touch,
     /// The backup that it takes.
     pub backup: Option<Box<TakenBackup>>,
+    /// It has acted as a replica, so it would take a snapshot for the start of a stream of writes.
+    pub is_replica: bool,
     /// The artifact that it writes.
     pub draft: Option<Box<OwnDraft>>,
     /// What it subscribes to.
@@ -152,6 +154,7 @@ impl Session {
             readonly: false,
             touch: Touch::Use,
             backup: None,
+            is_replica: false,
             draft: None,
             subscriber: None,
             tracked: None,

@@ -460,6 +460,7 @@ impl Connection {
             let mut cx = self.context(&thread);
             match commands::execute(&mut cx, spec, argv, &mut scratch.out) {
                 After::Change(changes) => self.change(scratch, from, &changes).await,
+                After::Save(save) => Box::pin(self.save(save, &mut scratch.out)).await,
                 // As in Redis: nothing waits inside a transaction.
                 After::Wait(waiting) => {
                     let found = self.others_in_step();

@@ -6,6 +6,7 @@
 use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 pub use cairn_engine::script::REDIS_VERSION;
 use cairn_engine::{Census, cached_scripts};
@@ -22,13 +23,13 @@ use crate::ops::metrics::{CommandTotals, Counter, Instantaneous, Totals};
 use crate::ops::units::human_bytes;
 use crate::ops::{clock, host};
 use crate::routing::router::Router;
-use crate::server::Shared;
 use crate::server::acl::user::User;
 use crate::server::clients::account::Account;
 use crate::server::clients::registry::Names;
 use crate::server::clients::role::is_master;
 use crate::server::messages::tracking::TrackingCounts;
 use crate::server::net::certificate::Certificate;
+use crate::server::{Shared, rdb};
 use crate::shard::replica::{GroupMember, GroupStatus, Replica, Role, Unready};
 use crate::transport::{Class, LinkState, PeerStatus, RefusedCounts};
 
@@ -169,6 +170,8 @@ pub struct Snapshot {
     pub commits: u64,
     /// When the last one ended, or this node began.
     pub committed_at_ms: u64,
+    /// The state of the RDB file, if the node keeps one.
+    pub rdb: Option<rdb::Status>,
     pub commit_us_last: u64,
     pub commit_us_max: u64,
     pub scrub_passes: u64,
@@ -301,6 +304,7 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
     let commits = shared.commits.totals();
     snapshot.committed_index = shared.commits.committed_index(shared.first_replica().shard());
     snapshot.commits = commits.count;
+    snapshot.rdb = settings.redis_files.writes_rdb.then(|| shared.saves.status(&shared.shards));
     snapshot.committed_at_ms = match commits.at_ms {
         0 => clock::wall_ms().saturating_sub(clock::millis(identity.started.elapsed())),
         at_ms => at_ms,
@@ -625,16 +629,32 @@ fn memory(s: &Snapshot, lines: &mut Lines) {
     lines.field("lazyfreed_objects", s.dropped_trees);
 }
 
+impl Snapshot {
+    /// The saves of the RDB file. On a node without one, the checkpoints of the pool count as saves.
+    pub fn saves(&self) -> rdb::Status {
+        self.rdb.unwrap_or(rdb::Status {
+            changes: self.uncommitted_entries,
+            running: None,
+            saved_at: self.committed_at_ms / 1000,
+            has_failed: false,
+            took: Some(Duration::from_micros(self.commit_us_last)),
+            count: self.commits,
+        })
+    }
+}
+
 fn persistence(s: &Snapshot, lines: &mut Lines) {
+    let saves = s.saves();
+    let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs().cast_signed());
     lines.field("loading", 0);
     lines.field("async_loading", 0);
-    lines.field("rdb_changes_since_last_save", s.uncommitted_entries);
-    lines.field("rdb_bgsave_in_progress", 0);
-    lines.field("rdb_last_save_time", s.committed_at_ms / 1000);
-    lines.field("rdb_last_bgsave_status", "ok");
-    lines.field("rdb_last_bgsave_time_sec", s.commit_us_last / 1_000_000);
-    lines.field("rdb_current_bgsave_time_sec", -1);
-    lines.field("rdb_saves", s.commits);
+    lines.field("rdb_changes_since_last_save", saves.changes);
+    lines.field("rdb_bgsave_in_progress", u8::from(saves.running.is_some()));
+    lines.field("rdb_last_save_time", saves.saved_at);
+    lines.field("rdb_last_bgsave_status", if saves.has_failed { "err" } else { "ok" });
+    lines.field("rdb_last_bgsave_time_sec", seconds(saves.took));
+    lines.field("rdb_current_bgsave_time_sec", seconds(saves.running));
+    lines.field("rdb_saves", saves.count);
     lines.field("rdb_last_cow_size", 0);
     lines.field("aof_enabled", 1);
     lines.field("aof_rewrite_in_progress", 0);

@@ -61,15 +61,25 @@ pub(super) fn put_off(write: Argv<'_>) -> Option<(usize, IntText)> {
 /// # Errors
 /// The target does not answer, or refuses it.
 pub(super) fn put_right(target: &HealthArgs) -> Result<(), String> {
+    scan_keys(target, &[], put_keys_right)
+}
+
+/// Shows `each` the keys of all databases, some at a time, with their database selected. `filter` is for SCAN.
+pub(super) fn scan_keys(
+    target: &HealthArgs,
+    filter: &[&[u8]],
+    mut each: impl FnMut(&mut Peer, Vec<&[u8]>) -> Result<(), String>,
+) -> Result<(), String> {
     let mut target = Peer::connect(target, ANSWER)?;
     for db in databases_with_keys(&mut target)? {
         target.ask(&[b"SELECT", IntText::unsigned(db).as_bytes()])?;
         let mut cursor = b"0".to_vec();
         loop {
-            let found = target.ask(&[b"SCAN", &cursor, b"COUNT", b"1000"])?;
+            let found =
+                target.ask(&[&[b"SCAN", &cursor[..], b"COUNT", b"1000"], filter].concat())?;
             let Value::Array(found) = found else { break };
             let [Value::Bulk(next), Value::Array(keys)] = &found[..] else { break };
-            put_keys_right(&mut target, keys.iter().filter_map(Value::as_bytes).collect())?;
+            each(&mut target, keys.iter().filter_map(Value::as_bytes).collect())?;
             if parse_u64(next) == Some(0) {
                 break;
             }
@@ -91,7 +101,7 @@ fn put_keys_right(target: &mut Peer, mut keys: Vec<&[u8]>) -> Result<(), String>
 }
 
 /// Sends requests together, and returns their replies if none is an error.
-fn ask_all<'a>(
+pub(super) fn ask_all<'a>(
     target: &mut Peer,
     requests: impl Iterator<Item = Vec<&'a [u8]>>,
 ) -> Result<Vec<Value>, String> {

@@ -17,7 +17,7 @@ use super::stream::Stream;
 use super::target::refusal;
 use super::translate::{Databases, ScriptBodies, Translator};
 use super::writer::Writer;
-use super::{Load, counted, deadlines, indexes};
+use super::{Load, Postponed, counted, deadlines, indexes};
 use crate::ops::clock;
 use crate::ops::config::{ImportArgs, SourceServer};
 use crate::ops::signals::Signals;
@@ -44,7 +44,7 @@ const BATCH_BYTES: usize = 1 << 20;
 pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), String> {
     let progress: Arc<Progress> = Arc::default();
     hear_end(&progress);
-    let mut load = Load::begin(args, true)?;
+    let mut load = Load::begin(args, Postponed::Keys)?;
     let spool = Spool::create(&args.temp)?;
     let mut report = Report::new(args.quiet, None);
     report.say(|| format!("{}:{} makes its data ready", source.host, source.port));

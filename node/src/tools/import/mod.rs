@@ -1,19 +1,26 @@
-//! `cairn import`: keys out of an RDB file, or out of a running Redis or Valkey, whose writes it follows.
+//! `cairn import`: keys out of an RDB file or an AOF, or out of a running Redis or Valkey, whose writes it follows.
+//! A new node loads Redis's files with the same code ([`staged`]).
 
+mod aof;
 mod deadlines;
+mod field_ttls;
 mod follow;
 mod indexes;
+mod input;
 mod link;
+mod private_node;
+mod replay;
 mod report;
 mod spool;
+mod staged;
 mod stream;
 mod target;
 mod translate;
 mod writer;
 
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::Path;
+pub use staged::load_redis_files;
+
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,6 +28,7 @@ use std::time::Duration;
 use cairn_engine::rdb::{FileKey, FileReader, FileValue, Item, Source};
 use cairn_protocol::resp::Value;
 
+use self::input::{Input, Part, begins_commands, manifest_listing};
 use self::report::Report;
 use self::stream::Stream;
 use self::target::{Manner, Tally, Target, databases_with_keys};
@@ -39,59 +47,74 @@ const ANSWER: Duration = Duration::from_secs(60);
 /// # Errors
 /// What of it is not in the target, and what to do.
 pub fn import(args: &ImportArgs) -> Result<(), String> {
-    match &args.from {
-        ImportFrom::Server(source) => follow::follow(args, source),
-        ImportFrom::File(None) => import_file(args, "standard input", io::stdin(), None),
-        ImportFrom::File(Some(path)) => {
-            let name = path.display().to_string();
-            let (file, len) = open(path).map_err(|error| format!("{name}: {error}"))?;
-            import_file(args, &name, file, Some(len))
+    let input = match &args.from {
+        ImportFrom::Server(source) => return follow::follow(args, source),
+        ImportFrom::File(None) => {
+            Input::of(Part::new("standard input".to_owned(), io::stdin(), None)?)
         }
-    }
-}
-
-fn open(path: &Path) -> io::Result<(File, u64)> {
-    let file = File::open(path)?;
-    let about = file.metadata()?;
-    match about.is_dir() {
-        true => Err(io::Error::other("it is a directory, and no RDB file")),
-        false => Ok((file, about.len())),
-    }
-}
-
-fn import_file(
-    args: &ImportArgs,
-    name: &str,
-    from: impl Read,
-    len: Option<u64>,
-) -> Result<(), String> {
-    let mut report = Report::new(args.quiet, len);
-    let file = FileReader::open(Stream::new(from));
-    let mut file = file.map_err(|error| format!("{name}: {error}"))?;
-    let mut load = Load::begin(args, false)?;
-    let read = load.read_all(&mut file, &mut report, &|| false);
-    let done = load.finish();
-    report.finish();
-    let stood = match &file.source().failed {
-        Some(why) => Err(format!("{why}, at byte {}", file.at())),
-        None => read,
+        ImportFrom::File(Some(path)) => {
+            if let Some(manifest) = manifest_listing(path) {
+                let (path, manifest) = (path.display(), manifest.display());
+                remark(&format!(
+                    "{path} is only one part of an AOF: import {manifest} for all of it"
+                ));
+            }
+            Input::open(path)?
+        }
     };
-    if let Err(why) = stood {
+    match input {
+        Input::Rdb(part) => import_rdb(args, part),
+        Input::Aof(parts) => staged::import_aof(args, parts),
+    }
+}
+
+fn import_rdb(args: &ImportArgs, part: Part) -> Result<(), String> {
+    let start = clock::now();
+    let (done, read) = load_rdb(args, part)?;
+    if let Err(why) = read {
         let there = match args.check {
             true => "Nothing was written".to_owned(),
             false => format!("What came before is in the target: {}", done.keys()),
         };
         // What the target says comes first: reading has ended because of that.
-        let why = done.failed.unwrap_or_else(|| format!("{name}: {why}"));
-        return Err(format!("{why}. {there}"));
+        return Err(format!("{}. {there}", done.failed.unwrap_or(why)));
     }
     if let Some(why) = &done.failed {
         return Err(format!("{why}. In the target: {}", done.keys()));
     }
     if !args.quiet {
-        done.tell(args.check, report.elapsed());
+        done.tell(args.check, start.elapsed());
     }
     Ok(())
+}
+
+/// Sends the keys of an RDB file. Returns what became of them, and whether the file was read to its end.
+fn load_rdb(args: &ImportArgs, part: Part) -> Result<(Loaded, Result<(), String>), String> {
+    let (name, mut report) = (part.name, Report::new(args.quiet, part.len_bytes));
+    let file = FileReader::open(Stream::new(part.bytes));
+    let mut file = file.map_err(|error| format!("{name}: {error}"))?;
+    let mut load = Load::begin(args, Postponed::Nothing)?;
+    let read = load.read_all(&mut file, &mut report, &|| false);
+    let done = load.finish();
+    report.finish();
+    let read = match &file.source().failed {
+        Some(why) => Err(format!("{why}, at byte {}", file.at())),
+        None => read,
+    };
+    let read = read.and_then(|()| match file.into_source().take(1).is_some_and(begins_commands) {
+        true => Err("commands follow its keys: give it a name that ends in .aof".to_owned()),
+        false => Ok(()),
+    });
+    Ok((done, read.map_err(|why| format!("{name}: {why}"))))
+}
+
+/// The expiry times that a load postpones, because writes follow that may extend them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Postponed {
+    /// Keys that have expired are left out.
+    Nothing,
+    Keys,
+    KeysAndFields,
 }
 
 /// Keys on their way from a file into a target.
@@ -103,8 +126,9 @@ struct Load {
     libraries: Libraries,
     scripts: ScriptBodies,
     skips: bool,
-    /// Deadlines are put off; else keys that have expired are left out.
-    puts_off: bool,
+    postponed: Postponed,
+    /// Whether the expiry time of a hash field was postponed.
+    has_field_ttls: bool,
     now_ms: u64,
     keys: u64,
     expired: u64,
@@ -123,7 +147,7 @@ struct Loaded {
 
 impl Load {
     /// Connects to the target, and looks whether keys may go there.
-    fn begin(args: &ImportArgs, puts_off: bool) -> Result<Load, String> {
+    fn begin(args: &ImportArgs, postponed: Postponed) -> Result<Load, String> {
         let node = Arc::new(args.node.clone());
         let manner = Manner { existing: args.existing, skips: args.skip_unsupported };
         let mut libraries = Libraries { node: None, existing: args.existing, count: 0 };
@@ -144,7 +168,8 @@ impl Load {
             libraries,
             scripts: ScriptBodies::default(),
             skips: args.skip_unsupported,
-            puts_off,
+            postponed,
+            has_field_ttls: false,
             now_ms: clock::wall_ms(),
             keys: 0,
             expired: 0,
@@ -194,11 +219,12 @@ impl Load {
 
     fn send(&mut self, key: &FileKey) -> Result<(), String> {
         let FileKey { db, name, deadline_ms, value } = key;
-        if !self.puts_off && deadline_ms.is_some_and(|at| at <= self.now_ms) {
+        let puts_off = self.postponed != Postponed::Nothing;
+        if !puts_off && deadline_ms.is_some_and(|at| at <= self.now_ms) {
             self.expired += 1;
             return Ok(());
         }
-        let deadline_ms = match self.puts_off {
+        let deadline_ms = match puts_off {
             true => deadline_ms.map(deadlines::later),
             false => *deadline_ms,
         };
@@ -216,7 +242,12 @@ impl Load {
         }
         match value {
             FileValue::String(value) => target.set(*db, name, value, deadline_ms),
-            FileValue::Payload(payload) => target.restore(*db, name, payload, deadline_ms),
+            FileValue::Payload(payload) => {
+                let postpones = self.postponed == Postponed::KeysAndFields;
+                let later = postpones.then(|| field_ttls::postpone_in_payload(payload)).flatten();
+                self.has_field_ttls |= later.is_some();
+                target.restore(*db, name, later.as_ref().unwrap_or(payload), deadline_ms)
+            }
             value => self.send_none(value, &named()),
         }
     }
@@ -262,10 +293,19 @@ impl Loaded {
         }
     }
 
+    fn tell_left_out(&self) {
+        let (named, skipped) =
+            (self.tally.named.lock(), self.tally.skipped.load(Ordering::Relaxed));
+        named.iter().for_each(|what| remark(&format!("left out: {what}")));
+        if skipped > named.len() as u64 {
+            remark(&format!("left out: {} more", skipped - named.len() as u64));
+        }
+    }
+
     /// Says what has become of all keys.
     fn tell(&self, is_check: bool, took: Duration) {
         let load = |number: &std::sync::atomic::AtomicU64| number.load(Ordering::Relaxed);
-        self.tally.named.lock().iter().for_each(|what| remark(&format!("left out: {what}")));
+        self.tell_left_out();
         let mut said = match is_check {
             true => format!("whole: {}", counted(self.read, "key", "keys")),
             false => format!("{} imported", self.keys()),

@@ -52,6 +52,15 @@ impl Report {
         self.say(|| format!("{keys} keys, {} at {rate}/s", human_bytes(bytes)));
     }
 
+    /// So many bytes of an AOF have been replayed.
+    pub(super) fn replayed(&mut self, bytes: u64) {
+        self.looks += 1;
+        if self.looks.is_multiple_of(LOOK_KEYS) {
+            self.bar.set_position(bytes);
+            self.say(|| format!("{} replayed", human_bytes(bytes)));
+        }
+    }
+
     /// Shows what is so now: at once in the bar, in a line if the last one is old enough.
     pub(super) fn say(&mut self, text: impl FnOnce() -> String) {
         if self.has_lines {

@@ -37,6 +37,9 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// Keys that are named when they are left out; of others only the number is told.
 const NAMED_MAX: usize = 100;
 
+/// How an error says that the target has answered OOM.
+pub(super) const MEMORY_IS_FULL: &str = "its memory is full";
+
 const MSET: &[u8] = b"MSET";
 
 /// Codes of errors that pass: another node is to lead, or the target starts.
@@ -368,7 +371,7 @@ fn is_passing(text: &str) -> bool {
 pub(super) fn refusal(place: &str, what: &str, text: &str) -> String {
     if text.starts_with("OOM") {
         return format!(
-            "{place}: {what}: its memory is full. Give it more (CONFIG SET maxmemory, or --memory and a \
+            "{place}: {what}: {MEMORY_IS_FULL}. Give it more (CONFIG SET maxmemory, or --memory and a \
              restart) and import again: --replace writes all keys anew, --keep only those that are not \
              there yet"
         );

@@ -6,6 +6,7 @@
 //! | a command with very many arguments | several: older targets refuse it |
 //! | `EVALSHA` | `EVAL`: servers before Redis 7 have their replicas know all scripts, from the file too. |
 //! | `XADD` with a producer | the entry without it, or nothing: the source has said which is new |
+//! | `XIDMPRECORD`, in a rewritten AOF | Nothing: the records of producers are left out, as in an RDB file. |
 //! | RediSearch's commands for replicas | those for clients, see [`indexes`](super::indexes) |
 //! | deadlines | put off, see [`deadlines`](super::deadlines) |
 //! | what is for a database that the target lacks | nothing, if it may be left out |
@@ -108,7 +109,7 @@ impl ScriptBodies {
 /// Turns writes into those for the target, one after the other.
 pub(super) struct Translator {
     databases: Databases,
-    scripts: ScriptBodies,
+    pub(super) scripts: ScriptBodies,
     /// Leave out what is for databases that the target lacks.
     skips: bool,
     /// The database that the source writes to, and the one that the target was last told.
@@ -134,7 +135,7 @@ impl Translator {
             let word = write.get(at).unwrap_or_default();
             words.iter().any(|other| word.eq_ignore_ascii_case(other.as_bytes()))
         };
-        if is(0, &["MULTI", "EXEC"]) {
+        if is(0, &["MULTI", "EXEC", "XIDMPRECORD"]) {
             return Ok(0);
         }
         if is(0, &["SELECT"]) {
@@ -325,6 +326,7 @@ mod tests {
             "XADD s MAXLEN 3 IDMPAUTO p 5-1 IDMP p",
             "XADD s IDMPAUTO p * b 2 a 1",
             "XADD s 5-2 IDMP p",
+            "XIDMPRECORD s p i 5-0",
         ];
         let wanted = ["XADD s 5-0 a 1", "XADD s MAXLEN 3 5-1 IDMP p", "XADD s 5-2 IDMP p"];
         let wanted = wanted.map(str::to_owned).to_vec();

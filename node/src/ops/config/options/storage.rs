@@ -171,6 +171,54 @@ pub(super) const ROWS: &[OptionRow] = &[
         get: |s| s.durability.name().into(),
     },
     OptionRow {
+        name: "load-redis-files",
+        config_name: "load-redis-files",
+        group: Group::Storage,
+        value_name: "yes|no",
+        default: "yes",
+        help: "Load Redis's RDB file or AOF from --dir before serving, if this node has no pool yet and joins no \
+               cluster. The node does not start if that fails",
+        change: Change::AtStart,
+        several: false,
+        set: |s, text| {
+            s.redis_files.loads = yes_no(text)?;
+            Ok(())
+        },
+        get: |s| if s.redis_files.loads { "yes" } else { "no" }.into(),
+    },
+    OptionRow {
+        name: "skip-unsupported",
+        config_name: "skip-unsupported",
+        group: Group::Storage,
+        value_name: "yes|no",
+        default: "no",
+        help: "When loading Redis's files, leave out what Cairn cannot hold, such as the data of modules, and \
+               log it",
+        change: Change::AtStart,
+        several: false,
+        set: |s, text| {
+            s.redis_files.skips_unsupported = yes_no(text)?;
+            Ok(())
+        },
+        get: |s| if s.redis_files.skips_unsupported { "yes" } else { "no" }.into(),
+    },
+    OptionRow {
+        name: "save-rdb",
+        config_name: "save-rdb",
+        group: Group::Storage,
+        value_name: "yes|no",
+        default: "auto",
+        help: "Also write an RDB file in --dir at SAVE, BGSAVE, the `save` points and an orderly stop, for backup \
+               jobs and for Redis. `auto` does so once Redis's files were found there, or such a file was written",
+        change: Change::AtStart,
+        several: false,
+        set: |s, text| {
+            s.redis_files.save_rdb = or_auto(text, yes_no)?;
+            Ok(())
+        },
+        get: |s| s.redis_files.save_rdb.map_or("auto", |on| if on { "yes" } else { "no" }).into(),
+    },
+    OptionRow {
         name: "epoch-ms",
         config_name: "epoch-ms",
         group: Group::Storage,

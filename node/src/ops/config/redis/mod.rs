@@ -57,7 +57,8 @@ impl Directive {
 pub type Needless = BTreeMap<&'static str, BTreeSet<String>>;
 
 /// Directives that add up. Of any other the last one counts.
-const REPEATED: [&str; 4] = ["user", "loadmodule", "rename-command", "client-output-buffer-limit"];
+const REPEATED: [&str; 5] =
+    ["user", "loadmodule", "rename-command", "client-output-buffer-limit", "save"];
 
 /// Directives without effect that take several words, beside `save`.
 const SEVERAL: &str = "loadmodule replicaof slaveof oom-score-adj-values rdma-bind \
@@ -246,7 +247,9 @@ fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), Str
     if has_stray_words(directive, &value) {
         return Err("stray words follow it: give each option apart, and a file first".to_owned());
     }
-    settings.needless.entry(reason).or_default().insert(name.to_owned());
+    if !settings.redis_files.apply(name, &value)? {
+        settings.needless.entry(reason).or_default().insert(name.to_owned());
+    }
     Ok(())
 }
 

@@ -7,6 +7,7 @@ mod map;
 mod migrate;
 mod operations;
 mod populate;
+mod saving;
 mod tenants;
 mod waiting;
 mod whole;
@@ -40,7 +41,6 @@ use crate::shard::pinned_read::PinnedRoot;
 
 const NOBODY_TOOK_OVER: &str =
     "nobody took over: the others are away, or not in step yet (see CAIRN.RAFT STATUS)";
-const NOT_SAVED: &str = "the medium did not take what was written: see the log";
 
 impl Connection {
     /// Runs any other command of the server's, after all before it were answered.
@@ -85,6 +85,7 @@ impl Connection {
         if let After::Wait(_)
         | After::Populate(_)
         | After::Backup(_)
+        | After::Sync
         | After::Migrate(_)
         | After::Map
         | After::Artifact = after
@@ -129,10 +130,11 @@ impl Connection {
                 Ok(())
             }
             After::Digest => self.answer_status(scratch, self.digest().await),
-            After::Save(said) => {
-                let is_saved = self.thread.shared.first_replica().sync_log().await;
-                self.answer_status(scratch, is_saved.then_some(said).ok_or(NOT_SAVED))
+            After::Save(save) => {
+                Box::pin(self.save(save, &mut scratch.out)).await;
+                Ok(())
             }
+            After::Sync => Box::pin(self.send_snapshot(&mut scratch.out)).await,
             After::Backup(step) => {
                 self.back_up(step, &mut scratch.out).await;
                 Ok(())

@@ -1,0 +1,267 @@
+//! How a node takes over the directory of a Redis.
+//!
+//! The data are loaded into a pool in a staging directory, so a start that fails or is killed leaves no pool behind.
+//! Then three steps follow, each durable before the next:
+//!
+//! 1. The [`Record`] is written into the staging directory: the staged pool is complete.
+//! 2. Redis's files are moved aside, the loaded one last. That is the commit point. Until then Redis may run again
+//!    and change them, so the next start discards the staged pool.
+//! 3. Log, pool and record move into the node's directory. The next start completes that if it is interrupted.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cairn_protocol::ids::ShardId;
+use cairn_store::PoolOptions;
+use cairn_store::media::is_device;
+
+use crate::cluster::identity;
+use crate::ops::config::Settings;
+use crate::ops::lock_file::{LockError, LockFile};
+use crate::ops::redis_files::{
+    Present, RECORD_FILE, Record, Source, is_written_by_cairn, move_aside, save_time,
+};
+use crate::ops::signals::Signals;
+use crate::ops::temp_dir::{self, TempDir};
+use crate::ops::units::human_bytes;
+use crate::ops::{clock, durable, entropy};
+use crate::shard::pool_file::PoolFile;
+use crate::shard::recovery::{LOG_DIR, pool_path};
+
+/// The staging directory, inside `--dir`.
+const STAGING_DIR: &str = "redis-load.tmp";
+/// How long the loading process of a killed node may take to end.
+const LOADER_EXIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Loads a source into a new pool in a directory, and closes that pool.
+pub type Loader = fn(&Settings, &Source, &Path) -> Result<(), String>;
+
+/// The outcome of looking for Redis's files.
+pub(super) struct Takeover {
+    /// The record as the previous process left it.
+    pub(super) record: Option<Record>,
+    /// The pool was made from Redis's files during this start.
+    pub(super) has_loaded: bool,
+    /// The signals, if they were heard while loading.
+    pub(super) signals: Option<Signals>,
+}
+
+/// Loads Redis's files if this node is new and standalone, and decides whether SAVE writes an RDB file. The
+/// directory is locked.
+pub(super) fn take_over(settings: &mut Settings, load: Loader) -> Result<Takeover, String> {
+    let dir = settings.dir.clone();
+    let (mut has_loaded, mut signals) = (recover_staging(settings)?, None);
+    let is_standalone = settings.join.is_empty() && !identity::is_in(&dir);
+    let may_load = is_standalone && settings.redis_files.loads;
+    let present = Present::find(&dir, &settings.redis_files);
+    if may_load
+        && !has_pool(&dir)
+        && let Some(source) = present.choose(settings.redis_files.appendonly)?
+    {
+        let loaded = load_and_commit(settings, &present, source, load);
+        (has_loaded, signals) = (true, Some(loaded?));
+    }
+    let (present, record) = (Present::find(&dir, &settings.redis_files), Record::read(&dir)?);
+    if let Some(record) = record {
+        if may_load && has_pool(&dir) {
+            check_pool_is_newest(&dir, &present, record)?;
+        }
+        resume(&dir, &present, record)?;
+    }
+    let files = &mut settings.redis_files;
+    let is_expected = record.is_some() || present.foreign().next().is_some();
+    files.writes_rdb = files.save_rdb.unwrap_or(is_expected);
+    warn_of_unused(settings, record.is_some());
+    Ok(Takeover { record, has_loaded, signals })
+}
+
+/// A device is linked into the directory before it holds a pool.
+fn has_pool(dir: &Path) -> bool {
+    let pool = pool_path(dir, ShardId::FIRST);
+    dir.join(LOG_DIR).exists() || pool.exists() && !is_device(&pool)
+}
+
+/// Completes a takeover that was interrupted after its commit point, and says so; discards any other.
+fn recover_staging(settings: &Settings) -> Result<bool, String> {
+    let (dir, staging) = (&settings.dir, settings.dir.join(STAGING_DIR));
+    if !staging.exists() {
+        return Ok(false);
+    }
+    let start = clock::now();
+    while let Err(refusal @ LockError::Held { .. }) = LockFile::acquire_to_look(&staging) {
+        if start.elapsed() > LOADER_EXIT_TIMEOUT {
+            return Err(refusal.to_string());
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let is_committed = match staging.join(LOG_DIR).exists() {
+        true => !has_pool(dir) && Present::find(dir, &settings.redis_files).paths().count() == 0,
+        false => dir.join(LOG_DIR).exists(),
+    };
+    if is_committed && staging.join(RECORD_FILE).exists() {
+        return install(&staging, dir).map(|()| true);
+    }
+    // Without the record, what an interrupted removal leaves cannot pass for a complete pool.
+    let _ = fs::remove_file(staging.join(RECORD_FILE));
+    let removed = temp_dir::remove(&staging);
+    removed.map_err(|error| format!("cannot remove {}: {error}", staging.display()))?;
+    Ok(false)
+}
+
+fn load_and_commit(
+    settings: &Settings,
+    present: &Present,
+    source: Source,
+    load: Loader,
+) -> Result<Signals, String> {
+    let (dir, start, name) = (&settings.dir, clock::now(), source.path.display().to_string());
+    let not_loaded = |why: String| {
+        format!(
+            "cannot load {name}: {why}. This node does not start without Redis's data, which are unchanged"
+        )
+    };
+    if is_device(&pool_path(dir, ShardId::FIRST)) {
+        return Err(not_loaded(
+            "a pool on a device is not loaded at start; start with `--load-redis-files no`, and run `cairn import`"
+                .to_owned(),
+        ));
+    }
+    tracing::info!("loading {name}; clients are accepted afterwards");
+    let mut paths: Vec<&Path> = present.paths().collect();
+    paths.sort_by_key(|path| *path == source.path);
+    let record = Record { had_aof: source.is_aof, ..Record::default() };
+    let staging = TempDir::create(dir.join(STAGING_DIR))?;
+    let (own_settings, own_dir) = (settings.clone(), staging.path().to_owned());
+    let signals = unless_signalled(move || load(&own_settings, &source, &own_dir));
+    let signals = signals.map_err(not_loaded)?;
+    check_fits(staging.path(), settings.memory.unwrap_or(u64::MAX)).map_err(not_loaded)?;
+    record.write(staging.path())?;
+    staging.keep();
+    let kept = move_aside(dir, &paths)?;
+    install(&dir.join(STAGING_DIR), dir)?;
+    let seconds = start.elapsed().as_secs_f64();
+    tracing::info!("loaded {name} in {seconds:.1} s; Redis's files are now in {}", kept.display());
+    Ok(signals)
+}
+
+/// Waits for `work`, or for a signal to stop: the first process of a container ignores those that it has no
+/// handler for.
+fn unless_signalled(
+    work: impl FnOnce() -> Result<(), String> + Send + 'static,
+) -> Result<Signals, String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| format!("cannot start a runtime: {error}"))?.block_on(async {
+        let mut signals = Signals::hear()?;
+        let (sender, outcome) = tokio::sync::oneshot::channel();
+        let thread = std::thread::Builder::new().name("cairn-load".to_owned());
+        let started = thread.spawn(move || sender.send(work()));
+        started.map_err(|error| format!("cannot start a thread: {error}"))?;
+        tokio::select! {
+            outcome = outcome => outcome.map_err(|_| "loading has panicked".to_owned())??,
+            name = signals.asked() => return Err(format!("{name} interrupted it")),
+        }
+        Ok(signals)
+    })
+}
+
+/// A node that started above its limit would refuse all writes, or evict what it has just loaded.
+fn check_fits(staging: &Path, limit_bytes: u64) -> Result<(), String> {
+    let pool = pool_path(staging, ShardId::FIRST);
+    let pool_bytes =
+        fs::metadata(&pool).map_err(|error| format!("{}: {error}", pool.display()))?.len();
+    let options = PoolOptions {
+        capacity_bytes: pool_bytes.saturating_mul(2),
+        new_hash_key: [0; 2],
+        new_uuid: entropy::random_16(),
+    };
+    let (store, _committer, _) = PoolFile::new(pool).open_early(&options)?;
+    match store.overflow_bytes(limit_bytes, 0) {
+        0 => Ok(()),
+        excess_bytes => Err(format!(
+            "the data take {}, and the memory limit is {}; raise --memory (maxmemory)",
+            human_bytes(limit_bytes + excess_bytes),
+            human_bytes(limit_bytes)
+        )),
+    }
+}
+
+/// Moves the staged files into `dir`: the log first, since no build starts on a log without its pool.
+fn install(staging: &Path, dir: &Path) -> Result<(), String> {
+    let failed = |error| format!("cannot move the pool out of {}: {error}", staging.display());
+    let pool = pool_path(staging, ShardId::FIRST);
+    for from in [staging.join(LOG_DIR), pool, staging.join(RECORD_FILE)] {
+        if from.exists() {
+            durable::rename(&from, &dir.join(from.file_name().unwrap_or_default()))
+                .map_err(failed)?;
+        }
+    }
+    temp_dir::remove(staging).map_err(failed)
+}
+
+/// Refuses a pool that may be stale: Redis has run here since, or somebody has put a backup here.
+fn check_pool_is_newest(dir: &Path, present: &Present, record: Record) -> Result<(), String> {
+    let is_backup = |path: &&Path| save_time(path).is_some_and(|at| at < record.saved_at);
+    let found = present.foreign().next().or(present.rdb.as_deref().filter(is_backup));
+    let Some(path) = found else { return Ok(()) };
+    Err(format!(
+        "{} is not what this node last saved: Redis has run here since, or a backup was put here. To load it, \
+         move shard-* and {LOG_DIR} out of {}. To keep this node's data instead, start with `--load-redis-files no`",
+        path.display(),
+        dir.display()
+    ))
+}
+
+/// Withdraws what an orderly stop has left for Redis, since it is about to become stale.
+fn resume(dir: &Path, present: &Present, record: Record) -> Result<(), String> {
+    if let Some(aof) = present.aof_file.as_ref().filter(|aof| is_written_by_cairn(aof)) {
+        fs::remove_file(aof)
+            .map_err(|error| format!("cannot remove {}: {error}", aof.display()))?;
+    }
+    if let Some(rdb) = present.rdb.as_deref().filter(|_| !has_pool(dir)) {
+        // The new pool lacks its data, so no save may overwrite it.
+        let kept = move_aside(dir, &[rdb])?;
+        tracing::warn!("{} is not loaded, and is now in {}", rdb.display(), kept.display());
+    }
+    match record.is_current {
+        true => Record { is_current: false, ..record }.write(dir),
+        false => Ok(()),
+    }
+}
+
+/// Names the files whose data the operator may expect to find, and the directives that have no effect.
+fn warn_of_unused(settings: &Settings, has_record: bool) {
+    let (dir, files) = (&settings.dir, &settings.redis_files);
+    let present = Present::find(dir, files);
+    let mut unused: Vec<PathBuf> = present.foreign().map(Path::to_owned).collect();
+    if !has_pool(dir) {
+        let is_dump = |path: &PathBuf| {
+            path.ends_with("appendonlydir") && files.appenddirname != "appendonlydir"
+                || path.extension().is_some_and(|it| it == "rdb" || it == "aof")
+        };
+        let entries = dir.read_dir().into_iter().flatten().flatten();
+        unused.extend(entries.map(|entry| entry.path()).filter(is_dump));
+        unused.sort();
+        unused.dedup();
+    }
+    for path in unused {
+        tracing::warn!(
+            "{} is not loaded: `cairn import` loads it into a running node",
+            path.display()
+        );
+    }
+    if files.writes_rdb {
+        return;
+    }
+    if let Some(rdb) = present.rdb.filter(|_| has_record) {
+        tracing::warn!("with `--save-rdb no`, {} is no longer updated", rdb.display());
+    }
+    if !files.given.is_empty() {
+        let names: Vec<&str> = files.given.iter().map(String::as_str).collect();
+        tracing::warn!(
+            "without effect, since every write is kept in the log and the pool, and only `--save-rdb yes` adds an \
+             RDB file: {}",
+            names.join(", ")
+        );
+    }
+}

@@ -1,0 +1,154 @@
+//! The options about Redis's files: their names, whether they are loaded, and when an RDB file is written.
+
+use std::collections::BTreeSet;
+
+use super::values::yes_no;
+
+/// The save points of a Redis that was given none.
+const DEFAULT_SAVE_POINTS: [SavePoint; 3] = [
+    SavePoint { seconds: 3600, changes: 1 },
+    SavePoint { seconds: 300, changes: 100 },
+    SavePoint { seconds: 60, changes: 10_000 },
+];
+
+/// A save is due once this much time has passed since the last one, and this many changes were made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SavePoint {
+    /// Time since the last save.
+    pub seconds: u64,
+    /// Changes since the last save.
+    pub changes: u64,
+}
+
+/// Cairn's options about Redis's files, and Redis's directives under their own names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RedisFiles {
+    /// `--load-redis-files`.
+    pub loads: bool,
+    /// `--skip-unsupported`.
+    pub skips_unsupported: bool,
+    /// `--save-rdb`; None is `auto`.
+    pub save_rdb: Option<bool>,
+    /// Whether SAVE writes an RDB file. The node decides that when it starts.
+    pub writes_rdb: bool,
+    /// The name of the RDB file.
+    pub dbfilename: String,
+    /// The name of a single AOF, and the prefix of the files of a multi-part AOF.
+    pub appendfilename: String,
+    /// The directory of a multi-part AOF.
+    pub appenddirname: String,
+    /// None where the directive was not given.
+    pub appendonly: Option<bool>,
+    /// Whether an AOF that ends within a command is loaded up to there.
+    pub aof_load_truncated: bool,
+    /// The directives that were given.
+    pub given: BTreeSet<String>,
+    /// None where no `save` was given.
+    save_points: Option<Vec<SavePoint>>,
+}
+
+impl Default for RedisFiles {
+    fn default() -> RedisFiles {
+        RedisFiles {
+            loads: true,
+            skips_unsupported: false,
+            save_rdb: None,
+            writes_rdb: false,
+            dbfilename: "dump.rdb".to_owned(),
+            appendfilename: "appendonly.aof".to_owned(),
+            appenddirname: "appendonlydir".to_owned(),
+            appendonly: None,
+            aof_load_truncated: true,
+            given: BTreeSet::new(),
+            save_points: None,
+        }
+    }
+}
+
+impl RedisFiles {
+    /// When the RDB file is written in the background.
+    pub fn save_points(&self) -> &[SavePoint] {
+        self.save_points.as_deref().unwrap_or(&DEFAULT_SAVE_POINTS)
+    }
+
+    /// Applies a directive; false if it is about something else.
+    pub(super) fn apply(&mut self, name: &str, value: &str) -> Result<bool, String> {
+        match name {
+            "dbfilename" => set_file_name(&mut self.dbfilename, value)?,
+            "appendfilename" => set_file_name(&mut self.appendfilename, value)?,
+            "appenddirname" => set_file_name(&mut self.appenddirname, value)?,
+            "appendonly" => self.appendonly = Some(yes_no(value)?),
+            "aof-load-truncated" => self.aof_load_truncated = yes_no(value)?,
+            // As in Redis, several lines add up, and an empty one removes those before it.
+            "save" => match parse_save_points(value)? {
+                points if points.is_empty() => self.save_points = Some(points),
+                points => self.save_points.get_or_insert_default().extend(points),
+            },
+            _ => return Ok(false),
+        }
+        self.given.insert(name.to_owned());
+        Ok(true)
+    }
+
+    /// The value of a parameter for CONFIG GET, if the node writes an RDB file and the parameter is about that.
+    pub(super) fn get(&self, name: &str) -> Option<String> {
+        let text = |point: &SavePoint| format!("{} {}", point.seconds, point.changes);
+        match name {
+            _ if !self.writes_rdb => None,
+            "dbfilename" => Some(self.dbfilename.clone()),
+            "save" => Some(self.save_points().iter().map(text).collect::<Vec<_>>().join(" ")),
+            _ => None,
+        }
+    }
+
+    /// CONFIG SET of such a parameter; None for any other.
+    pub(super) fn set(&mut self, name: &str, value: &str) -> Option<Result<(), String>> {
+        let current = self.get(name)?;
+        Some(match name {
+            "save" => parse_save_points(value).map(|points| self.save_points = Some(points)),
+            _ if value == current => Ok(()),
+            _ => Err("can't set protected config".to_owned()),
+        })
+    }
+}
+
+/// An empty value leaves the default: CONFIG GET answers that on a node without such files.
+fn set_file_name(name: &mut String, value: &str) -> Result<(), String> {
+    if value.contains('/') || [".", ".."].contains(&value) {
+        return Err("it takes a name within `dir`, not a path".to_owned());
+    }
+    if !value.is_empty() {
+        value.clone_into(name);
+    }
+    Ok(())
+}
+
+fn parse_save_points(text: &str) -> Result<Vec<SavePoint>, String> {
+    let numbers: Option<Vec<u64>> = text.split_whitespace().map(|word| word.parse().ok()).collect();
+    match numbers.as_deref().map(<[u64]>::as_chunks) {
+        Some((pairs, [])) => {
+            Ok(pairs.iter().map(|&[seconds, changes]| SavePoint { seconds, changes }).collect())
+        }
+        _ => Err("Invalid save parameters".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn save_lines_add_up_and_config_set_replaces_them() {
+        let mut files = RedisFiles { writes_rdb: true, ..RedisFiles::default() };
+        assert_eq!(files.get("save").as_deref(), Some("3600 1 300 100 60 10000"));
+        for (line, wanted) in [("9 1", "9 1"), ("5 2 1 3", "9 1 5 2 1 3"), ("", ""), ("7 7", "7 7")]
+        {
+            assert_eq!(files.apply("save", line), Ok(true));
+            assert_eq!(files.get("save").as_deref(), Some(wanted));
+        }
+        assert_eq!(files.set("save", "1 1"), Some(Ok(())));
+        assert_eq!(files.get("save").as_deref(), Some("1 1"));
+        assert!(files.apply("save", "60").is_err() && files.apply("save", "60 -1").is_err());
+        assert!(files.apply("dbfilename", "../dump.rdb").is_err());
+    }
+}

@@ -1,0 +1,296 @@
+//! Redis's files in a node's directory: which are there, who wrote them, which one counts, and where they are kept
+//! once Cairn has taken over.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use cairn_engine::rdb::read_string;
+use serde_json::{Value, json};
+
+use super::config::RedisFiles;
+use super::durable;
+
+/// The subdirectory that keeps the files which Redis wrote.
+const ORIGINALS: &str = "redis-original";
+/// The name of the [`Record`].
+pub const RECORD_FILE: &str = "redis-files.json";
+/// The auxiliary field by which Cairn marks the RDB files that it writes.
+pub const CAIRN_FIELD: &str = "cairn-ver";
+/// The auxiliary field that says when a save began, in Unix seconds.
+pub const TIME_FIELD: &str = "ctime";
+/// The auxiliary fields of Redis, Valkey and Cairn lie within this many bytes from the start of a file.
+pub const HEAD_BYTES: u64 = 1024;
+/// The suffix of the file that lists the parts of an AOF.
+pub const MANIFEST_SUFFIX: &str = ".manifest";
+
+/// Whether a file that begins with these bytes is in the RDB format.
+pub fn is_rdb(head: &[u8]) -> bool {
+    head.starts_with(b"REDIS") || head.starts_with(b"VALKEY")
+}
+
+/// The value of an auxiliary field at the start of an RDB file.
+pub fn aux_field(head: &[u8], name: &str) -> Option<Vec<u8>> {
+    const VERSION_BYTES: usize = 9;
+    const AUX_OPCODE: u8 = 250;
+    let (mut rest, mut scratch) = (head.get(VERSION_BYTES..).filter(|_| is_rdb(head))?, Vec::new());
+    loop {
+        rest = rest.strip_prefix(&[AUX_OPCODE])?;
+        let is_wanted = read_string(&mut rest, &mut scratch).ok()? == name.as_bytes();
+        let value = read_string(&mut rest, &mut scratch).ok()?;
+        if is_wanted {
+            return Some(value.to_vec());
+        }
+    }
+}
+
+fn aux_field_of(path: &Path, name: &str) -> Option<Vec<u8>> {
+    let mut head = Vec::new();
+    File::open(path).ok()?.take(HEAD_BYTES).read_to_end(&mut head).ok()?;
+    aux_field(&head, name)
+}
+
+/// Whether `path` is an RDB file that Cairn wrote.
+pub fn is_written_by_cairn(path: &Path) -> bool {
+    aux_field_of(path, CAIRN_FIELD).is_some()
+}
+
+/// When the save of an RDB file began, in Unix seconds.
+pub fn save_time(path: &Path) -> Option<u64> {
+    String::from_utf8(aux_field_of(path, TIME_FIELD)?).ok()?.parse().ok()
+}
+
+/// The files of a directory that have the names which Redis would use.
+#[derive(Debug)]
+pub struct Present {
+    /// The RDB file.
+    pub rdb: Option<PathBuf>,
+    /// The directory of a multi-part AOF.
+    pub aof_dir: Option<PathBuf>,
+    /// A single AOF.
+    pub aof_file: Option<PathBuf>,
+}
+
+/// The file or directory that has the data.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Source {
+    /// Where it is.
+    pub path: PathBuf,
+    /// Whether it is an AOF.
+    pub is_aof: bool,
+}
+
+impl Present {
+    /// Looks into `dir`. What cannot be examined counts as present, so that loading it fails.
+    pub fn find(dir: &Path, names: &RedisFiles) -> Present {
+        let is_missing = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
+        let existing = |name: &str| {
+            Some(dir.join(name)).filter(|path| !path.symlink_metadata().is_err_and(is_missing))
+        };
+        let has_parts = |dir: &PathBuf| has_file(dir, &[MANIFEST_SUFFIX, ".aof", ".rdb"]);
+        Present {
+            rdb: existing(&names.dbfilename),
+            aof_dir: existing(&names.appenddirname).filter(has_parts),
+            aof_file: existing(&names.appendfilename),
+        }
+    }
+
+    /// All of them.
+    pub fn paths(&self) -> impl Iterator<Item = &Path> {
+        [&self.rdb, &self.aof_dir, &self.aof_file].into_iter().flatten().map(PathBuf::as_path)
+    }
+
+    /// Those that Cairn did not write.
+    pub fn foreign(&self) -> impl Iterator<Item = &Path> {
+        self.paths().filter(|path| !is_written_by_cairn(path))
+    }
+
+    /// The one to load, given what the `appendonly` directive says.
+    ///
+    /// # Errors
+    /// There is only an AOF, which Redis would ignore: the operator must say whether it is stale.
+    pub fn choose(&self, appendonly: Option<bool>) -> Result<Option<Source>, String> {
+        // Redis 7 converts a single AOF by writing a manifest first, and moving the file afterwards.
+        let aof = match (&self.aof_dir, &self.aof_file) {
+            (Some(dir), Some(file)) if !has_part(dir) => Some(file),
+            (dir, file) => dir.as_ref().or(file.as_ref()),
+        };
+        let (path, is_aof) = match (&self.rdb, aof, appendonly) {
+            (None, None, _) => return Ok(None),
+            (None, Some(aof), Some(false)) => {
+                return Err(format!(
+                    "{} holds data of Redis, which `appendonly no` would ignore: start with `--appendonly yes` \
+                     to load them, or move them out of the directory",
+                    aof.display()
+                ));
+            }
+            (Some(rdb), None, _) | (Some(rdb), _, Some(false)) => (rdb, false),
+            (Some(rdb), Some(aof), None) if !is_newer(aof, rdb) => (rdb, false),
+            (_, Some(aof), _) => (aof, true),
+        };
+        Ok(Some(Source { path: path.clone(), is_aof }))
+    }
+}
+
+/// Whether a directory has a file with one of these suffixes, or cannot be listed.
+fn has_file(dir: &Path, suffixes: &[&str]) -> bool {
+    let is_match = |name: &str| suffixes.iter().any(|suffix| name.ends_with(suffix));
+    fs::read_dir(dir).map_or(true, |entries| {
+        entries.flatten().any(|entry| is_match(&entry.file_name().to_string_lossy()))
+    })
+}
+
+/// Whether the directory of an AOF has more than manifests.
+fn has_part(dir: &Path) -> bool {
+    let is_part =
+        |entry: fs::DirEntry| !entry.file_name().to_string_lossy().ends_with(MANIFEST_SUFFIX);
+    fs::read_dir(dir).map_or(true, |entries| entries.flatten().any(is_part))
+}
+
+/// Whether an AOF was written to after the save of an RDB file began.
+fn is_newer(aof: &Path, rdb: &Path) -> bool {
+    let modified = |path: &Path| fs::metadata(path).ok().map(|it| (it.mtime(), it.mtime_nsec()));
+    let parts = fs::read_dir(aof).into_iter().flatten().flatten().map(|entry| entry.path());
+    let written = parts.filter_map(|part| modified(&part)).max().or_else(|| modified(aof));
+    let begun = save_time(rdb).map(|seconds| (seconds.cast_signed(), i64::MAX));
+    written > modified(rdb) || begun.is_some_and(|begun| written > Some(begun))
+}
+
+/// Moves files into a subdirectory of `dir`, durably and in order, and returns it. Nothing is overwritten.
+///
+/// # Errors
+/// A file cannot be moved.
+pub fn move_aside(dir: &Path, paths: &[&Path]) -> Result<PathBuf, String> {
+    let place = |kept: &Path, path: &Path| kept.join(path.file_name().unwrap_or_default());
+    let mut kept = dir.join(ORIGINALS);
+    for number in 2.. {
+        if paths.iter().all(|path| place(&kept, path).symlink_metadata().is_err()) {
+            break;
+        }
+        kept = dir.join(format!("{ORIGINALS}-{number}"));
+    }
+    for path in paths {
+        let moved =
+            fs::create_dir_all(&kept).and_then(|()| durable::rename(path, &place(&kept, path)));
+        moved.map_err(|error| {
+            format!(
+                "cannot move {} into {}: {error}; this user must be able to rename it, and it must not be a \
+                 mount point",
+                path.display(),
+                kept.display()
+            )
+        })?;
+    }
+    Ok(kept)
+}
+
+/// What a node remembers once it has loaded Redis's files or written an RDB file. From then on it keeps that file
+/// up to date.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Record {
+    /// The data came from an AOF, so a Redis that takes over will look for one.
+    pub had_aof: bool,
+    /// The [`save_time`] of the last file that the node wrote; 0 before the first.
+    pub saved_at: u64,
+    /// The node stopped in order, and that file has all its data.
+    pub is_current: bool,
+}
+
+impl Record {
+    /// The record in `dir`, if there is one.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn read(dir: &Path) -> Result<Option<Record>, String> {
+        let path = dir.join(RECORD_FILE);
+        let text = match fs::read(&path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
+        };
+        let parse = || {
+            let fields: Value = serde_json::from_slice(&text).ok()?;
+            Some(Record {
+                had_aof: fields["had_aof"].as_bool()?,
+                saved_at: fields["saved_at"].as_u64()?,
+                is_current: fields["is_current"].as_bool()?,
+            })
+        };
+        parse().map(Some).ok_or_else(|| {
+            format!("{} is corrupt: remove it, and start with --save-rdb yes", path.display())
+        })
+    }
+
+    /// Stores it in `dir`, durably.
+    ///
+    /// # Errors
+    /// It cannot be written.
+    pub fn write(self, dir: &Path) -> Result<(), String> {
+        let Record { had_aof, saved_at, is_current } = self;
+        let fields = json!({"had_aof": had_aof, "saved_at": saved_at, "is_current": is_current});
+        let path = dir.join(RECORD_FILE);
+        let written = durable::write(&path, &format!("{fields:#}\n"));
+        written.map_err(|error| format!("cannot write {}: {error}", path.display()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
+    use cairn_engine::rdb::FileWriter;
+
+    use super::*;
+
+    /// Writes a file whose save began at second 100, and sets when it was modified.
+    fn write(path: &Path, modified_seconds: u64) {
+        let mut bytes = Vec::new();
+        FileWriter::begin(&[("redis-ver", "8.8.0"), (TIME_FIELD, "100")], &mut bytes);
+        fs::create_dir_all(path.parent().expect("a directory")).expect("made");
+        fs::write(path, bytes).expect("written");
+        let file = File::options().write(true).open(path).expect("opened");
+        file.set_modified(UNIX_EPOCH + Duration::from_secs(modified_seconds)).expect("set");
+    }
+
+    #[test]
+    fn appendonly_chooses_the_file_and_without_it_the_newer_one_counts() {
+        const RDB: (&str, u64) = ("dump.rdb", 110);
+        const MANIFEST: (&str, u64) = ("appendonlydir/appendonly.aof.manifest", 1);
+        let part = |seconds| ("appendonlydir/appendonly.aof.1.incr.aof", seconds);
+        for (files, appendonly, wanted) in [
+            (vec![RDB], Some(true), Some("dump.rdb")),
+            (vec![RDB, MANIFEST, part(50)], Some(true), Some("appendonlydir")),
+            (vec![RDB, MANIFEST, part(200)], Some(false), Some("dump.rdb")),
+            (vec![RDB, MANIFEST, part(100)], None, Some("dump.rdb")),
+            // It was written to while the save ran.
+            (vec![RDB, MANIFEST, part(105)], None, Some("appendonlydir")),
+            (vec![RDB, ("appendonly.aof", 200)], None, Some("appendonly.aof")),
+            (vec![MANIFEST, part(1), ("appendonly.aof", 200)], None, Some("appendonlydir")),
+            (vec![MANIFEST, ("appendonly.aof", 1)], None, Some("appendonly.aof")),
+            (vec![MANIFEST, part(1)], Some(false), None),
+        ] {
+            let dir = tempfile::tempdir().expect("a directory");
+            files.iter().for_each(|(name, seconds)| write(&dir.path().join(name), *seconds));
+            let chosen = Present::find(dir.path(), &RedisFiles::default()).choose(appendonly);
+            let chosen = chosen.ok().map(|source| source.expect("there is one").path);
+            assert_eq!(
+                chosen,
+                wanted.map(|name| dir.path().join(name)),
+                "{files:?} {appendonly:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn files_that_are_moved_aside_overwrite_nothing() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let dump = dir.path().join("dump.rdb");
+        for name in ["redis-original", "redis-original-2", "redis-original-3"] {
+            fs::write(&dump, name).expect("written");
+            assert_eq!(move_aside(dir.path(), &[&dump]), Ok(dir.path().join(name)));
+        }
+        let first = fs::read_to_string(dir.path().join("redis-original/dump.rdb"));
+        assert_eq!(first.expect("kept"), "redis-original");
+    }
+}

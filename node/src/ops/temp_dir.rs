@@ -1,0 +1,50 @@
+//! A directory for work in progress.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+/// A directory that only this user can enter. It is removed when this is dropped.
+#[derive(Debug)]
+pub struct TempDir(PathBuf);
+
+impl TempDir {
+    /// Makes it, in the place of whatever a killed process has left there.
+    ///
+    /// # Errors
+    /// It cannot be made.
+    pub fn create(path: PathBuf) -> Result<TempDir, String> {
+        let made = remove(&path).and_then(|()| DirBuilder::new().mode(0o700).create(&path));
+        made.map_err(|error| format!("cannot make the directory {}: {error}", path.display()))?;
+        Ok(TempDir(path))
+    }
+
+    /// Where it is.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Leaves it in place.
+    pub fn keep(mut self) {
+        self.0 = PathBuf::new();
+    }
+}
+
+impl Drop for TempDir {
+    fn drop(&mut self) {
+        // What stays is removed before the name is used again.
+        let _ = remove(&self.0);
+    }
+}
+
+/// Removes a directory with its contents, if it exists.
+///
+/// # Errors
+/// The system's.
+pub fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}

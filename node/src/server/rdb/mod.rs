@@ -1,0 +1,347 @@
+//! RDB files of a running node: the file that SAVE, BGSAVE, the save points and an orderly stop write, and the
+//! snapshot that SYNC sends.
+//!
+//! The node never needs these files itself. They are for backup jobs, and for a Redis that takes over.
+
+mod moment;
+mod write;
+
+use std::fs::{self, File};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use tokio::sync::{OwnedMutexGuard, oneshot};
+
+use self::write::Written;
+use super::Shared;
+use crate::ops::metrics::Shard as Stats;
+use crate::ops::redis_files::{Present, Record, move_aside};
+use crate::ops::temp_dir::{self, TempDir};
+use crate::ops::{clock, durable};
+use crate::routing::Shards;
+
+/// The working directories of a save and of SYNC, inside `--dir`.
+const SAVE_DIR: &str = "rdb-save.tmp";
+const SYNC_DIR: &str = "rdb-sync.tmp";
+/// How long the save points wait after a failed save.
+const RETRY_BACKOFF: Duration = Duration::from_secs(30);
+
+/// The state of a node's saves.
+#[derive(Debug)]
+pub struct Saves {
+    state: Mutex<State>,
+    ended: Condvar,
+    /// The counters of the thread that pins a root.
+    stats: Mutex<Arc<Stats>>,
+    /// Held during a SYNC: each needs disk space for a whole file.
+    sync_turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+#[derive(Debug)]
+struct State {
+    record: Option<Record>,
+    /// When the running save began.
+    begun: Option<Instant>,
+    /// When the last save ended, or the node started.
+    ended: Instant,
+    /// The position that the file includes, and an estimate of the earlier changes that it lacks.
+    saved: Position,
+    earlier_changes: u64,
+    /// What SHUTDOWN said: SAVE or NOSAVE.
+    saves_at_stop: Option<bool>,
+    status: Status,
+}
+
+/// What INFO and LASTSAVE report.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Status {
+    /// Operations that the file lacks.
+    pub changes: u64,
+    /// How long the running save has taken so far.
+    pub running: Option<Duration>,
+    /// When the last save succeeded, in Unix seconds. As in Redis, the node's start if there is no file.
+    pub saved_at: u64,
+    /// Whether the last save failed.
+    pub has_failed: bool,
+    /// How long the last save took.
+    pub took: Option<Duration>,
+    /// Successful saves since the start.
+    pub count: u64,
+}
+
+/// How far this node's replicas have come.
+#[derive(Clone, Copy, Debug)]
+struct Position {
+    ops: u64,
+    /// A snapshot transfer advances the log index, and applies no operations.
+    entries: u64,
+}
+
+impl Position {
+    fn of(shards: &Shards) -> Position {
+        let here = shards.here();
+        let replicas = || here.iter().map(|router| router.replica());
+        Position {
+            ops: replicas().map(|replica| replica.applied_ops()).sum(),
+            entries: replicas().map(|replica| replica.applied().0).sum(),
+        }
+    }
+}
+
+impl Saves {
+    /// `record` is what the previous process left, `file` the RDB file, and `keys` the number of keys at start.
+    pub fn new(
+        record: Option<Record>,
+        file: &Path,
+        (shards, keys): (&Shards, u64),
+        stats: Arc<Stats>,
+    ) -> Saves {
+        for name in [SAVE_DIR, SYNC_DIR] {
+            // What stays is removed before the name is used again.
+            let _ = temp_dir::remove(&file.with_file_name(name));
+        }
+        let last = record.filter(|record| record.saved_at > 0 && file.exists());
+        let saved_at = last.map_or(clock::wall_ms() / 1000, |last| last.saved_at);
+        let state = State {
+            record,
+            begun: None,
+            ended: clock::now(),
+            saved: Position::of(shards),
+            earlier_changes: if last.is_some_and(|last| last.is_current) { 0 } else { keys.max(1) },
+            saves_at_stop: None,
+            status: Status { saved_at, ..Status::default() },
+        };
+        Saves {
+            state: Mutex::new(state),
+            ended: Condvar::new(),
+            stats: Mutex::new(stats),
+            sync_turn: Arc::default(),
+        }
+    }
+
+    /// The current status.
+    pub fn status(&self, shards: &Shards) -> Status {
+        let now = Position::of(shards);
+        // A node does not see the changes in shards that it has no replica of.
+        let unseen = u64::from(shards.is_spread() && !shards.are_all_here());
+        let state = self.state.lock();
+        let (ops, entries) =
+            (now.ops.abs_diff(state.saved.ops), now.entries.abs_diff(state.saved.entries));
+        Status {
+            changes: (ops.max(entries) + state.earlier_changes).max(unseen),
+            running: state.begun.map(|begun| begun.elapsed()),
+            ..state.status
+        }
+    }
+
+    /// Takes note of SHUTDOWN SAVE or SHUTDOWN NOSAVE.
+    pub fn set_saves_at_stop(&self, saves: bool) {
+        self.state.lock().saves_at_stop = Some(saves);
+    }
+
+    /// Whether the node saves without being asked. One that has not loaded the files in its directory leaves them
+    /// alone until the first SAVE.
+    fn is_automatic(&self, shared: &Shared) -> bool {
+        let files = &shared.config.get().redis_files;
+        files.writes_rdb && (files.save_rdb.is_some() || self.state.lock().record.is_some())
+    }
+}
+
+/// A save that runs in a thread of its own.
+#[derive(Debug)]
+pub struct Running {
+    /// Gets a value once later writes stay out of the file. It is closed if the save fails before that.
+    pub captured: oneshot::Receiver<()>,
+    /// Gets the outcome.
+    pub done: oneshot::Receiver<Result<(), String>>,
+}
+
+/// Begins a save.
+///
+/// # Errors
+/// One is running already.
+pub fn begin_save(shared: &Arc<Shared>) -> Result<Running, String> {
+    {
+        let mut state = shared.saves.state.lock();
+        if state.begun.is_some() {
+            return Err("Background save already in progress".to_owned());
+        }
+        state.begun = Some(clock::now());
+    }
+    let ((on_capture, captured), (on_end, done)) = (oneshot::channel(), oneshot::channel());
+    let own = Arc::clone(shared);
+    let started = spawn(move || {
+        // A client waits for one of the two at most.
+        let on_capture = || on_capture.send(()).unwrap_or_default();
+        let _ = on_end.send(save(&own, on_capture, &|| own.stop.has_begun()));
+    });
+    started.inspect_err(|_| shared.saves.state.lock().begun = None)?;
+    Ok(Running { captured, done })
+}
+
+/// Begins a save if a save point has been reached.
+pub fn save_if_due(shared: &Arc<Shared>) {
+    if !shared.saves.is_automatic(shared) {
+        return;
+    }
+    let Status { changes, running, has_failed, .. } = shared.saves.status(&shared.shards);
+    let elapsed = shared.saves.state.lock().ended.elapsed();
+    let settings = shared.config.get();
+    let mut points = settings.redis_files.save_points().iter();
+    if running.is_none()
+        && (!has_failed || elapsed >= RETRY_BACKOFF)
+        && points.any(|point| elapsed.as_secs() >= point.seconds && changes >= point.changes)
+        && let Err(why) = begin_save(shared)
+    {
+        tracing::warn!("a save point is skipped: {why}");
+    }
+}
+
+/// Leaves the files from which Redis would load all data. No client is served any more.
+///
+/// # Errors
+/// The files are stale or missing.
+pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
+    let (saves, settings) = (&shared.saves, shared.config.get());
+    let (dir, files) = (&settings.dir, &settings.redis_files);
+    // The cluster of a member takes writes after this stop, or has lost its majority by now.
+    let by_default = saves.is_automatic(shared) && shared.first_replica().is_alone();
+    let mut state = saves.state.lock();
+    // A running save is cancelled by the stop.
+    saves.ended.wait_while(&mut state, |state| state.begun.is_some());
+    if !files.writes_rdb || !state.saves_at_stop.unwrap_or(by_default) {
+        return Ok(());
+    }
+    drop(state);
+    let (rdb, aof) = (dir.join(&files.dbfilename), dir.join(&files.appendfilename));
+    let present = Present::find(dir, files);
+    let is_intact = present.rdb.is_some() && present.foreign().next().is_none();
+    if saves.status(&shared.shards).changes > 0 || !is_intact {
+        save(shared, || (), &|| false).map_err(|why| {
+            format!(
+                "{} is NOT up to date, so Redis must not take over: {why}. The pool has all data",
+                rdb.display()
+            )
+        })?;
+    }
+    let record = saves.state.lock().record.unwrap_or_default();
+    // With `appendonly yes` Redis ignores the RDB file. It does load a single AOF, of which that can be the preamble.
+    if files.appendonly.unwrap_or(record.had_aof) {
+        link_or_copy(&rdb, &aof, dir)?;
+    }
+    Record { is_current: true, ..record }.write(dir)
+}
+
+fn link_or_copy(from: &Path, to: &Path, dir: &Path) -> Result<(), String> {
+    let work = TempDir::create(dir.join(SAVE_DIR))?;
+    let new = work.path().join("aof");
+    let copy = |_| fs::copy(from, &new).and_then(|_| File::open(&new)?.sync_all());
+    let made = fs::hard_link(from, &new).or_else(copy).and_then(|()| durable::rename(&new, to));
+    made.map_err(|error| format!("cannot write {}: {error}", to.display()))
+}
+
+/// Writes the RDB file, and records the outcome.
+fn save(
+    shared: &Shared,
+    on_capture: impl FnOnce(),
+    is_cancelled: &dyn Fn() -> bool,
+) -> Result<(), String> {
+    let (start, position) = (clock::now(), Position::of(&shared.shards));
+    let outcome = without_panic(|| {
+        let work = TempDir::create(shared.identity.dir.join(SAVE_DIR))?;
+        publish(shared, &write::write(shared, work.path(), on_capture, is_cancelled)?)
+    });
+    let mut state = shared.saves.state.lock();
+    (state.begun, state.ended) = (None, clock::now());
+    (state.status.has_failed, state.status.took) = (outcome.is_err(), Some(start.elapsed()));
+    match &outcome {
+        Ok(()) => {
+            (state.saved, state.earlier_changes) = (position, 0);
+            state.status.saved_at = clock::wall_ms() / 1000;
+            state.status.count += 1;
+        }
+        Err(why) => tracing::error!("the RDB file was not saved: {why}"),
+    }
+    shared.saves.ended.notify_all();
+    outcome
+}
+
+/// Gives a complete file the name of the RDB file.
+fn publish(shared: &Shared, written: &Written) -> Result<(), String> {
+    let settings = shared.config.get();
+    let (dir, files) = (&settings.dir, &settings.redis_files);
+    let (present, record) = (Present::find(dir, files), shared.saves.state.lock().record);
+    // Data that this node has not loaded must not be overwritten, and Redis would prefer a stale AOF.
+    let unloaded: Vec<&Path> = match record {
+        Some(_) => present.foreign().collect(),
+        None => present.paths().collect(),
+    };
+    if !unloaded.is_empty() {
+        let kept = move_aside(dir, &unloaded)?;
+        tracing::warn!(
+            "Redis's files, which this node has not loaded, are now in {}",
+            kept.display()
+        );
+    }
+    let path = dir.join(&files.dbfilename);
+    let renamed = durable::rename(&written.path, &path);
+    renamed.map_err(|error| format!("cannot replace {}: {error}", path.display()))?;
+    let record = Record {
+        had_aof: record.is_some_and(|record| record.had_aof)
+            || present.aof_dir.or(present.aof_file).is_some(),
+        saved_at: written.time_seconds,
+        is_current: false,
+    };
+    record.write(dir)?;
+    shared.saves.state.lock().record = Some(record);
+    tracing::info!("saved {} keys in {}", written.keys, path.display());
+    Ok(())
+}
+
+/// An RDB file for one client. It is deleted when this is dropped.
+#[derive(Debug)]
+pub struct Snapshot {
+    /// The file, open for reading.
+    pub file: File,
+    /// Its length.
+    pub len_bytes: u64,
+    _work: TempDir,
+    _turn: OwnedMutexGuard<()>,
+}
+
+/// Writes a snapshot, once the previous one has been dropped.
+///
+/// # Errors
+/// Why there is none.
+pub async fn snapshot(shared: &Arc<Shared>) -> Result<Snapshot, String> {
+    let turn = Arc::clone(&shared.saves.sync_turn).lock_owned().await;
+    let (shared, (sender, outcome)) = (Arc::clone(shared), oneshot::channel());
+    spawn(move || {
+        let made = without_panic(|| {
+            let work = TempDir::create(shared.identity.dir.join(SYNC_DIR))?;
+            let is_cancelled = || shared.stop.has_begun() || sender.is_closed();
+            let Written { path, len_bytes, .. } =
+                write::write(&shared, work.path(), || (), &is_cancelled)?;
+            let file = File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+            Ok(Snapshot { file, len_bytes, _work: work, _turn: turn })
+        });
+        // The client may have gone.
+        let _ = sender.send(made);
+    })?;
+    outcome.await.map_err(|_| PANICKED.to_owned())?
+}
+
+/// The error of a save whose thread has ended without an outcome.
+pub const PANICKED: &str = "an internal error occurred; see the server's log";
+
+fn without_panic<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(PANICKED.to_owned()))
+}
+
+fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), String> {
+    let started = std::thread::Builder::new().name("cairn-rdb".to_owned()).spawn(work);
+    started.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+}

@@ -1,0 +1,133 @@
+//! The TTLs of hash fields while an AOF is replayed.
+//!
+//! A later command may extend or remove a TTL that has passed by now. So all expiry times are postponed during the
+//! replay and restored afterwards, as [`deadlines`](super::deadlines) does for keys. Fields need a smaller offset.
+
+use cairn_engine::rdb::{Part, Refused, fields, newer, payload, read_value, write};
+use cairn_protocol::number::{IntText, parse_u64};
+use cairn_protocol::resp::{Argv, Value};
+
+use super::deadlines::{ask_all, scan_keys};
+use crate::ops::config::HealthArgs;
+use crate::tools::peer::Peer;
+
+/// More than a thousand years, and half the range of a field's expiry time.
+const OFFSET_MS: u64 = 1 << 45;
+
+/// Times after the year 3084 become that year.
+fn later(expiry_ms: u64) -> u64 {
+    expiry_ms.min(OFFSET_MS - 1) + OFFSET_MS
+}
+
+/// The argument of a write that has expiry times of fields, and its postponed form.
+pub(super) fn postpone(write: Argv<'_>) -> Option<(usize, Vec<u8>)> {
+    let is = |at: usize, word: &str| {
+        write.get(at).is_some_and(|given| given.eq_ignore_ascii_case(word.as_bytes()))
+    };
+    // Redis and Valkey log these times as Unix milliseconds, whatever the client sent.
+    let at = match () {
+        () if is(0, "RESTORE") => {
+            let known = newer::in_known_form(write.get(3)?);
+            return Some((3, postpone_in_payload(known.as_deref().or(write.get(3))?)?));
+        }
+        () if is(0, "HPEXPIREAT") => 2,
+        () if is(0, "HSETEX") => {
+            let mut at = 2;
+            while at < write.len() && !is(at, "PXAT") {
+                // Options may follow the fields, and a field may be named like one.
+                let pairs = write.get(at + 1).and_then(parse_u64).filter(|_| is(at, "FIELDS"));
+                at += pairs.map_or(1, |pairs| 2 + 2 * pairs.min(write.len() as u64) as usize);
+            }
+            at + 1
+        }
+        () => return None,
+    };
+    Some((at, later(parse_u64(write.get(at)?)?).to_string().into_bytes()))
+}
+
+/// The same of a payload for RESTORE; None unless it is a valid hash with such times.
+pub(super) fn postpone_in_payload(given: &[u8]) -> Option<Vec<u8>> {
+    given.first().filter(|kind| fields::is_kind(**kind))?;
+    let (kind, mut value) = payload::open_up_to(given, fields::VERSION)?.split_first()?;
+    let (mut count, mut entries) = (0, Vec::new());
+    let read = read_value(*kind, &mut value, &mut |part| {
+        let (field, value, expiry_ms) = match part {
+            Part::Field(field, value) => (field, value, None),
+            Part::Expiring(field, value, expiry_ms) => (field, value, Some(later(expiry_ms))),
+            _ => return Err(Refused::Malformed),
+        };
+        entries.extend_from_slice(fields::time(expiry_ms, OFFSET_MS).as_bytes());
+        write::push_string(&mut entries, field);
+        write::push_string(&mut entries, value);
+        count += 1;
+        Ok(())
+    });
+    read.ok()?;
+    let count = write::length(count);
+    let content = [&[fields::KIND][..], &OFFSET_MS.to_le_bytes(), count.as_bytes(), &entries];
+    Some(payload::seal(content.concat(), fields::VERSION))
+}
+
+/// Gives all fields their real expiry times. Nobody else writes to the target.
+///
+/// # Errors
+/// The target does not answer, or refuses it.
+pub(super) fn restore(target: &HealthArgs) -> Result<(), String> {
+    scan_keys(target, &[b"TYPE", b"hash"], |target, keys| {
+        let names = ask_all(target, keys.iter().map(|key| vec![&b"HKEYS"[..], key]))?;
+        let hashes = keys.iter().zip(&names);
+        let fields = hashes.flat_map(|(key, names)| {
+            let names = if let Value::Array(names) = names { &names[..] } else { &[] };
+            names.iter().filter_map(Value::as_bytes).map(|name| (*key, name))
+        });
+        fields
+            .collect::<Vec<_>>()
+            .chunks(1000)
+            .try_for_each(|fields| restore_fields(target, fields))
+    })
+}
+
+fn restore_fields(target: &mut Peer, fields: &[(&[u8], &[u8])]) -> Result<(), String> {
+    let requests =
+        fields.iter().map(|&(key, name)| vec![b"HPEXPIRETIME", key, b"FIELDS", b"1", name]);
+    let times = ask_all(target, requests)?;
+    let real_time = |reply: &Value| match reply {
+        Value::Array(times) => match times[..] {
+            [Value::Int(ms)] => {
+                u64::try_from(ms).ok()?.checked_sub(OFFSET_MS).map(IntText::unsigned)
+            }
+            _ => None,
+        },
+        _ => None,
+    };
+    let expiring: Vec<_> = fields
+        .iter()
+        .zip(&times)
+        .filter_map(|(field, time)| Some((field, real_time(time)?)))
+        .collect();
+    let requests = expiring.iter().map(|((key, name), time)| {
+        vec![b"HPEXPIREAT", *key, time.as_bytes(), b"FIELDS", b"1", *name]
+    });
+    ask_all(target, requests).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_expiry_time_is_found_wherever_it_stands() {
+        for (write, wanted) in [
+            ("HPEXPIREAT h 5 NX FIELDS 1 a", Some(2)),
+            ("hsetex h FNX PXAT 5 FIELDS 1 a 1", Some(4)),
+            ("hsetex h FIELDS 1 PXAT 7 PXAT 5", Some(7)),
+            ("HSETEX h KEEPTTL FIELDS 1 PXAT 5", None),
+            ("HSETEX h FIELDS 18446744073709551615 PXAT 5", None),
+            ("HSET h PXAT 5", None),
+        ] {
+            let words: Vec<&[u8]> = write.split(' ').map(str::as_bytes).collect();
+            let wanted = wanted.map(|at| (at, (OFFSET_MS + 5).to_string().into_bytes()));
+            assert_eq!(postpone(Argv::from(&words[..])), wanted, "{write}");
+        }
+    }
+}

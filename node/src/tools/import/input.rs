@@ -1,0 +1,196 @@
+//! Opens what is to be imported, and tells its format: an RDB file, a single AOF, or a multi-part AOF.
+
+use std::fs::{self, File};
+use std::io::{Cursor, Read};
+use std::path::{Path, PathBuf};
+
+use cairn_protocol::resp::inline_split;
+
+use crate::ops::config::RedisFiles;
+use crate::ops::redis_files::{HEAD_BYTES, MANIFEST_SUFFIX, Present, Source, aux_field, is_rdb};
+
+/// No manifest that Redis writes comes near this size.
+const MANIFEST_BYTES_MAX: u64 = 1 << 20;
+
+/// The files of one data set.
+pub(super) enum Input {
+    Rdb(Part),
+    /// The parts of an AOF, in the order in which they are applied.
+    Aof(Vec<Part>),
+}
+
+/// One open file.
+pub(super) struct Part {
+    /// Its name, for messages.
+    pub(super) name: String,
+    pub(super) bytes: Box<dyn Read>,
+    pub(super) len_bytes: Option<u64>,
+    /// It begins in the RDB format.
+    pub(super) has_rdb: bool,
+    /// Its first bytes say that it is an AOF.
+    is_aof: bool,
+}
+
+impl Part {
+    pub(super) fn new(
+        name: String,
+        mut from: impl Read + 'static,
+        len_bytes: Option<u64>,
+    ) -> Result<Part, String> {
+        let mut head = Vec::new();
+        let read = from.by_ref().take(HEAD_BYTES).read_to_end(&mut head);
+        read.map_err(|error| format!("{name}: {error}"))?;
+        let says = |field| aux_field(&head, field).is_some_and(|value| value == b"1");
+        let is_aof = begins_commands(&head) || says("aof-preamble") || says("aof-base");
+        let has_rdb = is_rdb(&head);
+        Ok(Part {
+            name,
+            bytes: Box::new(Cursor::new(head).chain(from)),
+            len_bytes,
+            has_rdb,
+            is_aof,
+        })
+    }
+
+    fn open(path: &Path) -> Result<Part, String> {
+        let failed = |error| format!("{}: {error}", path.display());
+        let file = File::open(path).map_err(failed)?;
+        let len_bytes = file.metadata().map_err(failed)?.len();
+        Part::new(path.display().to_string(), file, Some(len_bytes))
+    }
+}
+
+/// Whether these bytes can be the start of a command or of an annotation.
+pub(super) fn begins_commands(bytes: &[u8]) -> bool {
+    matches!(bytes.first(), Some(b'*' | b'#'))
+}
+
+impl Input {
+    /// A single file, whose first bytes tell its format.
+    pub(super) fn of(part: Part) -> Input {
+        match part.is_aof || part.name.ends_with(".aof") {
+            true => Input::Aof(vec![part]),
+            false => Input::Rdb(part),
+        }
+    }
+
+    /// A file, a manifest, the directory of a multi-part AOF, or the directory of a Redis.
+    pub(super) fn open(path: &Path) -> Result<Input, String> {
+        if !path.is_dir() {
+            return match is_manifest(path) {
+                true => open_parts(path),
+                false => Part::open(path).map(Input::of),
+            };
+        }
+        match &manifests_in(path)?[..] {
+            [manifest] => open_parts(manifest),
+            [] => match Present::find(path, &RedisFiles::default()).choose(None)? {
+                Some(source) if source.path.is_dir() => Input::open(&source.path),
+                Some(source) => Input::of_source(&source, &RedisFiles::default()),
+                None => Err(format!(
+                    "{}: it is a directory without a manifest, dump.rdb or appendonly.aof",
+                    path.display()
+                )),
+            },
+            _ => Err(format!("{} has several manifests: name one of them", path.display())),
+        }
+    }
+
+    /// What Redis would load under these names.
+    pub(super) fn of_source(source: &Source, names: &RedisFiles) -> Result<Input, String> {
+        let Source { path, is_aof } = source;
+        match is_aof {
+            true if path.is_dir() => {
+                open_parts(&path.join(format!("{}{MANIFEST_SUFFIX}", names.appendfilename)))
+            }
+            true => Ok(Input::Aof(vec![Part::open(path)?])),
+            false => Part::open(path).map(Input::of),
+        }
+    }
+}
+
+fn is_manifest(path: &Path) -> bool {
+    path.to_string_lossy().ends_with(MANIFEST_SUFFIX)
+}
+
+/// The manifests in a directory, except the temporary one that a killed Redis may leave.
+fn manifests_in(dir: &Path) -> Result<Vec<PathBuf>, String> {
+    let entries = fs::read_dir(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let entries =
+        entries.flatten().filter(|it| !it.file_name().to_string_lossy().starts_with("temp-"));
+    Ok(entries.map(|entry| entry.path()).filter(|path| is_manifest(path)).collect())
+}
+
+/// The manifest beside a file that lists it as one of several parts.
+pub(super) fn manifest_listing(path: &Path) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok()?;
+    let lists =
+        |manifest: &PathBuf| read_manifest(manifest).is_ok_and(|parts| parts.contains(&path));
+    manifests_in(path.parent()?).ok()?.into_iter().find(lists)
+}
+
+/// Opens all parts at once, so that a rewrite by a running Redis cannot take one away.
+fn open_parts(manifest: &Path) -> Result<Input, String> {
+    let parts = read_manifest(manifest)?.iter().map(|path| Part::open(path)).collect();
+    Result::map(parts, Input::Aof)
+}
+
+fn read_manifest(path: &Path) -> Result<Vec<PathBuf>, String> {
+    let mut text = String::new();
+    let read =
+        File::open(path).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_string(&mut text));
+    let names = read.map_err(|error| error.to_string()).and_then(|_| parse_manifest(&text));
+    let names = names.map_err(|why| format!("{}: {why}", path.display()))?;
+    Ok(names.iter().map(|name| path.with_file_name(name)).collect())
+}
+
+/// The names of the base and of the incremental files. Each line has pairs of words: `file NAME seq 1 type b`.
+fn parse_manifest(text: &str) -> Result<Vec<String>, String> {
+    let (mut base, mut increments, mut last_seq) = (None, Vec::new(), 0);
+    for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.starts_with('#')) {
+        let invalid = || format!("line {number} is invalid");
+        let words = inline_split(line.as_bytes()).ok_or_else(invalid)?;
+        let value = |key: &str| {
+            let pair =
+                words.chunks_exact(2).find(|pair| pair[0].eq_ignore_ascii_case(key.as_bytes()));
+            pair.and_then(|pair| std::str::from_utf8(&pair[1]).ok()).ok_or_else(invalid)
+        };
+        let (name, seq) =
+            (value("file")?.to_owned(), value("seq")?.parse::<u64>().map_err(|_| invalid())?);
+        match value("type")? {
+            _ if name.contains('/') => return Err(invalid()),
+            "b" if base.is_none() => base = Some(name),
+            "i" if seq > last_seq => {
+                last_seq = seq;
+                increments.push(name);
+            }
+            // A rewrite has replaced it.
+            "h" => {}
+            _ => return Err(invalid()),
+        }
+    }
+    let names: Vec<String> = base.into_iter().chain(increments).collect();
+    if names.is_empty() { Err("it lists no files".to_owned()) } else { Ok(names) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manifest_gives_the_base_first_and_no_history() {
+        let text = "# note\nfile old seq 1 type h\nfile \"a b\" seq 2 type i startoffset 14\n\
+                    type b seq 2 file base\nfile last seq 3 type i\n";
+        assert_eq!(parse_manifest(text), Ok(["base", "a b", "last"].map(str::to_owned).to_vec()));
+        for wrong in [
+            "",
+            "file a seq 1",
+            "file ../a seq 1 type b",
+            "file a seq 1 type b\nfile b seq 2 type b",
+            "file a seq 2 type i\nfile b seq 1 type i",
+            "file a seq 1 type x",
+        ] {
+            assert!(parse_manifest(wrong).is_err(), "{wrong}");
+        }
+    }
+}

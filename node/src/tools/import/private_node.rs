@@ -1,0 +1,125 @@
+//! A node in a child process that only this process uses. Redis's files are loaded there, out of any client's sight.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::ANSWER;
+use super::target::MEMORY_IS_FULL;
+use crate::ops::config::{DEV_VARIABLE, HealthArgs, ImportArgs, ImportExisting, ImportFrom};
+use crate::ops::entropy;
+use crate::tools::peer::Peer;
+
+/// It has no other ports, never evicts, and syncs everything when it stops.
+const FLAGS: &str = "--bind 127.0.0.1 --port 0 --http-port no --direct-port no --unixsocket no \
+                     --maxmemory-policy noeviction --durability everysec --scrub-rate 0 --log-level warning";
+
+/// The process. It is killed when this is dropped, and stops when the thread that started it ends.
+pub(super) struct PrivateNode {
+    child: Child,
+    log: PathBuf,
+    /// How it is reached.
+    pub(super) node: HealthArgs,
+}
+
+impl PrivateNode {
+    /// Starts it in an empty directory.
+    pub(super) fn start(
+        dir: &Path,
+        memory_bytes: u64,
+        databases: u64,
+    ) -> Result<PrivateNode, String> {
+        let failed = |error| format!("cannot start the process that loads the data: {error}");
+        let secret = entropy::secret_32().map_err(failed)?;
+        let password: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
+        let log = dir.join("stderr");
+        let for_linker = std::env::vars_os().filter(|(name, _)| name == "LD_LIBRARY_PATH");
+        let mut command = Command::new(std::env::current_exe().map_err(failed)?);
+        command.arg0("cairn").arg("server").arg("--dir").arg(dir).args(FLAGS.split_whitespace());
+        command.args([
+            "--memory",
+            &memory_bytes.to_string(),
+            "--databases",
+            &databases.to_string(),
+        ]);
+        command.env_clear().envs(for_linker).env("CAIRN_REQUIREPASS", &password);
+        command.env(DEV_VARIABLE, std::process::id().to_string()).process_group(0);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(File::create(&log).map_err(failed)?);
+        let node = HealthArgs { host: "127.0.0.1".to_owned(), password, ..HealthArgs::default() };
+        let mut private = PrivateNode { child: command.spawn().map_err(failed)?, log, node };
+        let mut ready = String::new();
+        if let Some(stdout) = private.child.stdout.as_mut() {
+            BufReader::new(stdout).read_line(&mut ready).map_err(failed)?;
+        }
+        let mut words = ready.split_whitespace().map(|word| word.trim_end_matches(':'));
+        match words.find_map(|word| word.parse::<SocketAddr>().ok()) {
+            Some(address) => private.node.port = address.port(),
+            None => return Err(private.last_words()),
+        }
+        Ok(private)
+    }
+
+    /// The arguments of an import into it.
+    pub(super) fn import_args(&self, skip_unsupported: bool, quiet: bool) -> ImportArgs {
+        ImportArgs {
+            node: self.node.clone(),
+            from: ImportFrom::File(None),
+            existing: ImportExisting::Replace,
+            skip_unsupported,
+            check: false,
+            until_caught_up: false,
+            temp: PathBuf::new(),
+            quiet,
+        }
+    }
+
+    /// Rewords the error of such an import for an operator who does not know this node. `if_full` replaces the
+    /// advice about its memory.
+    pub(super) fn explain(&mut self, why: &str, if_full: &str) -> String {
+        match self.child.try_wait() {
+            Ok(Some(_)) => self.last_words(),
+            _ if why.contains(MEMORY_IS_FULL) => if_full.to_owned(),
+            _ => why.replace(&format!("{}:{}: ", self.node.host, self.node.port), ""),
+        }
+    }
+
+    /// Stops it in order, once it has freed what was deleted. Its pool then has all data.
+    pub(super) fn stop(mut self) -> Result<(), String> {
+        let mut peer = Peer::connect(&self.node, ANSWER)?;
+        while peer.info("memory")?.contains("lazyfree_pending_objects:1") {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        drop(peer);
+        let signalled = kill_process(Pid::from_child(&self.child), Signal::TERM);
+        signalled
+            .map_err(|error| format!("cannot stop the process that loads the data: {error}"))?;
+        match self.child.wait() {
+            Ok(status) if status.success() => Ok(()),
+            _ => Err(self.last_words()),
+        }
+    }
+
+    fn last_words(&mut self) -> String {
+        let status = self.child.wait().map_or_else(|error| error.to_string(), |it| it.to_string());
+        let log = fs::read_to_string(&self.log).unwrap_or_default();
+        let last = log.lines().next_back().unwrap_or("it logged nothing; memory may have run out");
+        format!("the process that loads the data has ended ({status}): {last}")
+    }
+}
+
+impl Drop for PrivateNode {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}

@@ -1,0 +1,176 @@
+//! Replays an AOF into an empty node that has no other clients.
+
+use std::io::{BufReader, Cursor, Read};
+use std::sync::Arc;
+
+use cairn_engine::rdb::FileReader;
+use cairn_protocol::resp::{Argv, Value};
+
+use super::aof::{AofError, AofReader, Command};
+use super::input::Part;
+use super::report::Report;
+use super::stream::Stream;
+use super::target::refusal;
+use super::translate::{Databases, Translator};
+use super::{Load, Postponed, counted, deadlines, field_ttls, indexes};
+use crate::ops::config::ImportArgs;
+use crate::tools::peer::Peer;
+use crate::tools::remark;
+
+/// Commands that are sent together, and their bytes.
+const BATCH_COMMANDS: usize = 1000;
+const BATCH_BYTES: usize = 1 << 20;
+/// Commands that are named when they are left out.
+const NAMED_MAX: u64 = 100;
+
+/// Applies all parts to `args.node`. `allows_truncated` is Redis's `aof-load-truncated`.
+///
+/// # Errors
+/// A part is corrupt, or the node refuses something. The node's data are then incomplete.
+pub(super) fn replay(
+    parts: Vec<Part>,
+    args: &ImportArgs,
+    allows_truncated: bool,
+) -> Result<(), String> {
+    let databases = Databases::of(&Arc::new(args.node.clone()));
+    let mut replay = Replay {
+        args,
+        target: Peer::connect(&args.node, super::ANSWER)?,
+        translator: Translator::new(databases, Default::default(), args.skip_unsupported),
+        requests: Vec::new(),
+        sent: Vec::new(),
+        has_field_ttls: false,
+        refused: 0,
+    };
+    let count = parts.len();
+    for (number, part) in (1..).zip(parts) {
+        let (name, mut report) = (part.name.clone(), Report::new(args.quiet, part.len_bytes));
+        let applied = replay.apply(part, &mut report);
+        report.finish();
+        let Some(valid_bytes) = applied.map_err(|why| format!("{name}: {why}"))? else { continue };
+        let what = format!(
+            "{name} ends within a command or transaction that begins at byte {valid_bytes}"
+        );
+        match (number == count, allows_truncated) {
+            (false, _) => {
+                return Err(format!("{what}, and it is not the last file: writes are missing"));
+            }
+            (true, false) => return Err(format!("{what}, which `aof-load-truncated no` forbids")),
+            (true, true) => {
+                remark(&format!("{what}: that one is left out, as Redis leaves it out"))
+            }
+        }
+    }
+    let left_out = replay.refused + replay.translator.left_out.values().sum::<u64>();
+    if left_out > 0 {
+        remark(&format!("left out: {}", counted(left_out, "command", "commands")));
+    }
+    if replay.has_field_ttls {
+        field_ttls::restore(&args.node)?;
+    }
+    deadlines::put_right(&args.node)
+}
+
+struct Replay<'a> {
+    args: &'a ImportArgs,
+    target: Peer,
+    translator: Translator,
+    requests: Vec<u8>,
+    /// For each request that awaits its reply: the start of its command, and whether it changes no keys.
+    sent: Vec<(String, bool)>,
+    has_field_ttls: bool,
+    /// Commands that the target refused, and that were left out.
+    refused: u64,
+}
+
+impl Replay<'_> {
+    /// Applies one file. If it is truncated, returns the length of its valid part.
+    fn apply(&mut self, part: Part, report: &mut Report) -> Result<Option<u64>, String> {
+        let (rest, offset) = match part.has_rdb {
+            true => self.load_preamble(part.bytes, report)?,
+            false => (part.bytes, 0),
+        };
+        let mut reader = AofReader::new(BufReader::with_capacity(BATCH_BYTES, rest), offset);
+        // Each file begins in database 0.
+        self.push(vec![b"SELECT".to_vec(), b"0".to_vec()])?;
+        let end = loop {
+            match reader.next_unit() {
+                Ok(Some(unit)) => unit.into_iter().try_for_each(|command| self.push(command))?,
+                Ok(None) => break None,
+                Err(AofError::Truncated) => break Some(reader.valid_bytes),
+                Err(AofError::Io(error)) => return Err(error.to_string()),
+                Err(AofError::Corrupt) => {
+                    return Err(format!(
+                        "it is corrupt after byte {}; `redis-check-aof --fix` cuts it off there",
+                        reader.valid_bytes
+                    ));
+                }
+            }
+            report.replayed(reader.valid_bytes);
+        };
+        self.flush().map(|()| end)
+    }
+
+    /// Loads the RDB data that a file begins with. Returns the rest of the file, and its offset.
+    fn load_preamble(
+        &mut self,
+        from: Box<dyn Read>,
+        report: &mut Report,
+    ) -> Result<(Box<dyn Read>, u64), String> {
+        let mut file = FileReader::open(Stream::new(from)).map_err(|error| error.to_string())?;
+        let mut load = Load::begin(self.args, Postponed::KeysAndFields)?;
+        let read = load.read_all(&mut file, report, &|| false);
+        self.has_field_ttls |= load.has_field_ttls;
+        let mut done = load.finish();
+        if let Some(why) = done.failed.take().or(file.source().failed.clone()).or(read.err()) {
+            return Err(why);
+        }
+        done.tell_left_out();
+        self.translator.scripts = done.scripts;
+        let offset = file.at();
+        let (held, from) = file.into_source().into_parts();
+        Ok((Box::new(Cursor::new(held).chain(from)), offset))
+    }
+
+    fn push(&mut self, command: Command) -> Result<(), String> {
+        let mut words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
+        let postponed = field_ttls::postpone(Argv::from(&words[..]));
+        if let Some((at, word)) = &postponed {
+            (words[*at], self.has_field_ttls) = (word, true);
+        }
+        let write = Argv::from(&words[..]);
+        let count = self.translator.push(write, &mut self.requests)?;
+        let may_fail = indexes::Change::of(write).is_some_and(|change| !change.deletes_keys);
+        let head =
+            words.iter().take(2).map(|word| word[..word.len().min(100)].escape_ascii().to_string());
+        self.sent
+            .extend(std::iter::repeat_n((head.collect::<Vec<_>>().join(" "), may_fail), count));
+        match self.sent.len() >= BATCH_COMMANDS || self.requests.len() >= BATCH_BYTES {
+            true => self.flush(),
+            false => Ok(()),
+        }
+    }
+
+    /// Sends the batch. Each command succeeded when it was logged, so an error means that data would differ.
+    fn flush(&mut self) -> Result<(), String> {
+        self.target.write(&self.requests)?;
+        self.requests.clear();
+        for (what, may_fail) in self.sent.drain(..) {
+            let Value::Error(text) = self.target.receive()? else { continue };
+            let (what, is_full) = (format!("the command '{what}'"), text.contains("OOM "));
+            if is_full {
+                return Err(refusal(&self.target.place, &what, "OOM"));
+            }
+            if !may_fail && !self.args.skip_unsupported {
+                return Err(format!(
+                    "{what}: {text}: leave out what Cairn refuses with --skip-unsupported"
+                ));
+            }
+            self.refused += 1;
+            if self.refused <= NAMED_MAX {
+                remark(&format!("left out: {what}: {text}"));
+            }
+        }
+        Ok(())
+    }
+}

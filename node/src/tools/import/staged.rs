@@ -1,0 +1,97 @@
+//! Imports that go through a private node: Redis's files at a node's first start, and an AOF for a running node.
+//!
+//! The commands of an AOF only make sense in an empty, unsharded node: RPUSH would append to a key that the target
+//! has already, and FLUSHALL would delete the others. So the target gets the keys that the replay results in.
+
+use std::path::Path;
+
+use cairn_protocol::database::CLASSIC;
+use cairn_protocol::resp::Value;
+
+use super::input::{Input, Part};
+use super::private_node::PrivateNode;
+use super::replay::replay;
+use super::{ANSWER, check_empty, import_rdb, load_rdb};
+use crate::ops::config::{ImportArgs, MEMORY_MIN, Settings};
+use crate::ops::redis_files::Source;
+use crate::ops::temp_dir::TempDir;
+use crate::ops::units::human_bytes;
+use crate::ops::{entropy, host};
+use crate::tools::peer::Peer;
+use crate::tools::{remark, snapshot};
+
+/// A replay may need this multiple of the memory that its result takes: no key expires until it ends.
+const HEADROOM: u64 = 2;
+
+/// Loads Redis's files into a new pool in `dir`, for a node with these settings.
+///
+/// # Errors
+/// Why the pool is incomplete.
+pub fn load_redis_files(settings: &Settings, source: &Source, dir: &Path) -> Result<(), String> {
+    let (files, limit_bytes) = (&settings.redis_files, settings.memory.unwrap_or(MEMORY_MIN));
+    let input = Input::of_source(source, files)?;
+    let mut private =
+        PrivateNode::start(dir, limit_bytes.saturating_mul(HEADROOM), settings.databases)?;
+    let args = private.import_args(files.skips_unsupported, false);
+    let loaded = match input {
+        Input::Rdb(part) => load_rdb(&args, part).and_then(|(done, read)| {
+            done.tell_left_out();
+            done.failed.map_or(read, Err)
+        }),
+        Input::Aof(parts) => replay(parts, &args, files.aof_load_truncated),
+    };
+    loaded.map_err(|why| {
+        let if_full = format!(
+            "the data do not fit in the memory limit of {}, or on the disk; raise --memory (maxmemory), or free \
+             disk space",
+            human_bytes(limit_bytes)
+        );
+        // The server's flag takes a value.
+        private.explain(&why, &if_full).replace("--skip-unsupported", "`--skip-unsupported yes`")
+    })?;
+    private.stop()
+}
+
+/// `cairn import` of an AOF.
+pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), String> {
+    let mut memory_bytes = (host::memory_bytes().unwrap_or(0) / 2).max(MEMORY_MIN);
+    if !args.check {
+        let mut target = Peer::connect(&args.node, ANSWER)?;
+        check_empty(&mut target, args.existing)?;
+        let about = target.info("memory")?;
+        let limit = about.lines().find_map(|line| line.strip_prefix("maxmemory:")?.parse().ok());
+        memory_bytes = memory_bytes.max(HEADROOM.saturating_mul(limit.unwrap_or(0)));
+    }
+    let dir =
+        TempDir::create(args.temp.join(format!(".cairn-import-{:016x}", entropy::random_u64())));
+    let dir = dir.map_err(|why| format!("{why}; choose another --temp"))?;
+    let mut private = PrivateNode::start(dir.path(), memory_bytes, CLASSIC)?;
+    let own = private.import_args(args.skip_unsupported, args.quiet);
+    let result = replay(parts, &own, true).and_then(|()| {
+        let mut peer = Peer::connect(&own.node, ANSWER)?;
+        name_indexes(&mut peer)?;
+        snapshot::fetch(peer)
+    });
+    let (bytes, len_bytes) = result.map_err(|why| {
+        let if_full = format!(
+            "the replay needs more than {} of memory, or more space in --temp {}",
+            human_bytes(memory_bytes),
+            args.temp.display()
+        );
+        format!("{}. Nothing was written", private.explain(&why, &if_full))
+    })?;
+    import_rdb(args, Part::new("the result of the replay".to_owned(), bytes, Some(len_bytes))?)
+}
+
+fn name_indexes(private: &mut Peer) -> Result<(), String> {
+    if let Value::Array(names) = private.ask(&[b"FT._LIST"])? {
+        for name in &names {
+            let name = match name {
+                Value::Simple(name) => name.clone(),
+                other => other.as_bytes().unwrap_or_default().escape_ascii().to_string(),
+            };
+            remark(&format!("the index '{name}' is not copied: define it again with FT.CREATE"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,58 @@
+//! Fetches an RDB file from a running server, as `redis-cli --rdb` does.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Cursor, Read, Write};
+use std::path::Path;
+
+use cairn_protocol::number::parse_u64;
+
+use super::peer::Peer;
+
+const LINE_BYTES_MAX: u64 = 64 << 10;
+
+/// Asks for a snapshot. Returns its bytes, which end early if the connection breaks, and their full number.
+///
+/// # Errors
+/// The server refuses, or does not answer.
+pub(super) fn fetch(mut peer: Peer) -> Result<(impl Read + use<>, u64), String> {
+    peer.send(&[b"SYNC"])?;
+    let place = peer.place.clone();
+    let (wire, received) = peer.into_wire();
+    let (mut from, mut line) = (BufReader::new(Cursor::new(received).chain(wire)), b"\n".to_vec());
+    // Empty lines come while the server prepares it.
+    while line == b"\n" {
+        line.clear();
+        let read = from.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
+        read.map_err(|error| format!("{place}: {error}"))?;
+    }
+    let line = line.trim_ascii_end();
+    match line.strip_prefix(b"$").and_then(parse_u64) {
+        Some(len) => Ok((from.take(len), len)),
+        None if line.is_empty() => Err(format!("{place}: it closed the connection")),
+        None => {
+            Err(format!("{place}: {}", String::from_utf8_lossy(line).trim_start_matches("-ERR ")))
+        }
+    }
+}
+
+/// Fetches a snapshot into a file; `-` is standard output.
+///
+/// # Errors
+/// The file is missing or incomplete.
+pub(super) fn save(peer: Peer, path: &Path) -> Result<(), String> {
+    let (mut bytes, len) = fetch(peer)?;
+    let mut copy =
+        |to: &mut dyn Write| io::copy(&mut bytes, to).and_then(|len| to.flush().map(|()| len));
+    let copied = match path == Path::new("-") {
+        true => copy(&mut io::stdout()),
+        false => File::create(path).and_then(|mut file| {
+            let len = copy(&mut file)?;
+            // A pipe, such as /dev/stdout, cannot be synced.
+            if file.metadata()?.is_file() { file.sync_all().map(|()| len) } else { Ok(len) }
+        }),
+    };
+    match copied.map_err(|error| format!("{} is incomplete: {error}", path.display()))? {
+        copied if copied == len => Ok(()),
+        copied => Err(format!("{} is incomplete: {copied} of {len} bytes came", path.display())),
+    }
+}
