@@ -226,6 +226,18 @@ fn every_command_of_the_server_has_a_handler() {
     let node = start(dir.path(), &[]);
     let is_servers = |spec: &&Spec| spec.answered_by == AnsweredBy::Server;
     for spec in TABLE.iter().filter(is_servers).filter(|spec| !spec.has_subcommands) {
+        if spec.name == "sync" {
+            // Its reply is no bulk string: the connection ends with the file.
+            let (mut client, mut reply) = (node.connect(), Vec::new());
+            client.send(b"SYNC\r\n");
+            client.reader.read_to_end(&mut reply).expect("a file");
+            assert!(
+                reply.windows(7).any(|bytes| bytes == b"\r\nREDIS"),
+                "{}",
+                reply.escape_ascii()
+            );
+            continue;
+        }
         // One more than it needs, where it takes more: SHUTDOWN must find something wrong.
         let more = usize::from(spec.arity < 0);
         let words = spec.name.split('|').chain(std::iter::repeat("x"));
