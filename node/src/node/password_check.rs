@@ -1,18 +1,17 @@
 //! Refuses a start without a password where the operator evidently meant to set one.
 //!
-//! That holds for a new directory, and for one whose node last started with a password. A directory that has always
+//! That holds for a new or restored directory, and for one whose node last started with a password. A directory that has always
 //! been served without one gets a warning, so that an upgrade stops no node.
 
 use std::fs;
 use std::io::ErrorKind;
 
-use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;
 
 use crate::ops::config::Settings;
 use crate::ops::durable;
 use crate::server::acl::user::{DEFAULT, User};
-use crate::shard::recovery::pool_path;
+use crate::shard::recovery::{RESTORED, pool_path};
 
 /// The file that marks a directory whose node last started with a password.
 const MARKER: &str = "had-password";
@@ -23,7 +22,7 @@ pub(super) fn before_first_start(settings: &Settings, configured: &[User]) -> Re
         return Ok(());
     }
     let default = configured.iter().find(|user| user.name() == DEFAULT);
-    let is_open = settings.requirepass.is_empty() && default.is_none_or(is_open);
+    let is_open = settings.requirepass.is_empty() && default.is_none_or(User::is_open_to_keys);
     missing_password(settings, configured, is_open, false).map_or(Ok(()), |why| Err(refusal(&why)))
 }
 
@@ -33,13 +32,17 @@ pub(super) fn before_serving(
     configured: &[User],
     default: &User,
 ) -> Result<(), String> {
-    let (marker, is_open) = (settings.dir.join(MARKER), is_open(default));
+    let (marker, is_open) = (settings.dir.join(MARKER), default.is_open_to_keys());
+    let restored = settings.dir.join(RESTORED);
     let had_password = marker.exists();
     let missing = missing_password(settings, configured, is_open, had_password);
     match &missing {
         Some(_) if settings.allows_unauthenticated => {}
-        Some(why) if had_password => return Err(refusal(why)),
+        Some(why) if had_password || restored.exists() => return Err(refusal(why)),
         Some(why) => tracing::warn!("{why}, so clients get in without a password"),
+        None if had_password && is_open && !settings.allows_unauthenticated => tracing::warn!(
+            "this node had a password at its last start and has none now, so any client gets in"
+        ),
         None => {}
     }
     let marked = match (had_password, !is_open && missing.is_none()) {
@@ -47,6 +50,8 @@ pub(super) fn before_serving(
         (true, false) => fs::remove_file(&marker),
         _ => Ok(()),
     };
+    // It is usually not there.
+    let _ = fs::remove_file(restored);
     match marked {
         // A node on a full disk still serves reads.
         Err(error) if error.kind() != ErrorKind::StorageFull => {
@@ -54,12 +59,6 @@ pub(super) fn before_serving(
         }
         _ => Ok(()),
     }
-}
-
-/// A default user who may only PING, for a health check, opens nothing.
-fn is_open(default: &User) -> bool {
-    default.is_open()
-        && [CommandId::Get, CommandId::Set].iter().any(|id| default.has_command(id.spec()))
 }
 
 /// The evidence that a password is missing, if there is any.

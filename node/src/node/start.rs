@@ -495,6 +495,7 @@ fn keeper(
         replicas: settings.replicas,
         shards: settings.shards,
         is_new,
+        has_password: (!settings.requirepass.is_empty()).into(),
     };
     let configure = peers.map_or_else(|| Box::new(|_| ReplicaConfig::Alone) as _, Peers::configure);
     let peers = peers.map(|peers| (Arc::clone(peers.transport()), peers.own()));

@@ -53,6 +53,8 @@ pub const LOG_DIR: &str = "log";
 
 /// A lone node's id in its group.
 pub const LONE_NODE: NodeId = NodeId(1);
+/// The file that marks a restored directory until a node has served it.
+pub const RESTORED: &str = "restored";
 
 /// What is open and replayed, before the replica exists.
 pub struct Recovery {

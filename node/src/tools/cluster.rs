@@ -240,6 +240,9 @@ fn text(status: &Value) -> String {
     if list("shards").len() > 1 {
         out.push_str("\nShard 0 is on all nodes. It keeps users, and where the others are.\n");
     }
+    if let Some(operation) = status["operation"].as_str() {
+        let _ = writeln!(out, "An operation on all shards is under way: {operation}.");
+    }
     out
 }
 

@@ -19,10 +19,10 @@ use crate::ops::config::{Durability, MEMORY_MIN, RestoreArgs};
 use crate::ops::lock_file::{LOCK_FILE, LockFile};
 use crate::ops::ownership::{Owner, is_root_here};
 use crate::ops::units::human_bytes;
-use crate::ops::{clock, entropy};
+use crate::ops::{clock, durable, entropy};
 use crate::shard::convert_standalone::settle;
 use crate::shard::pool_file::{PoolFile, PoolLocation};
-use crate::shard::recovery::{LONE_NODE, pool_path};
+use crate::shard::recovery::{LONE_NODE, RESTORED, pool_path};
 
 /// Restores a backup, or verifies it.
 ///
@@ -182,6 +182,9 @@ fn make<R: Read>(
     let about = backup.about();
     let moment = Some(about.id).filter(|_| about.shards > 0);
     settle(dir, Durability::Always, limit_bytes, moment)?;
+    // Its first start must check for a missing password, as that of an empty directory does.
+    durable::write(&dir.join(RESTORED), "")
+        .map_err(|error| format!("{}: {error}", dir.display()))?;
     let done = match args.new_cluster {
         true => {
             let mut first = IdentityFile::of_first(dir, LONE_NODE);

@@ -1,10 +1,11 @@
 //! Operations on all shards, with a coordinator that fails, a node whose map is old, or a shard that is down.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, await_spread, insist, layout, open};
+use cairn_tests::node::NodeOptions;
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::rig::faults::operations::{Hit, Operation, interrupt};
@@ -153,6 +154,44 @@ fn a_shard_that_is_down_makes_a_flush_fail_whole_and_a_drop_wait() {
     assert_eq!(insist(address, &["DBSIZE"]).int(), Some(KEYS as i64));
     // Any shard that still had the snapshot would refuse the name.
     insist(address, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
+}
+
+#[test]
+fn a_flush_that_a_long_script_refuses_blocks_no_other_shard() {
+    let scratch = Scratch::new(Medium::Memory);
+    let options = NodeOptions::new(scratch.path()).set("shards", "2");
+    let node = options.set("busy-reply-threshold", "2000").start();
+    await_spread(node.address(), 2, PATIENCE);
+    let keys = key_of_each(&layout(node.address()));
+    let [mut script, mut flush, mut other] =
+        [(); 3].map(|()| open(node.address(), PATIENCE).expect("it listens"));
+    script.queue(&["EVAL", "while true do end", "1", &keys[0]]);
+    script.flush().expect("sent");
+    std::thread::sleep(Duration::from_millis(500));
+    let flushing = std::thread::spawn(move || flush.call(&["FLUSHALL"]).expect("answered").text());
+    let mut longest = Duration::ZERO;
+    while !flushing.is_finished() {
+        let start = Instant::now();
+        assert!(!other.call(&["INCR", &keys[1]]).expect("answered").is_error());
+        longest = longest.max(start.elapsed());
+    }
+    assert!(flushing.join().expect("it is answered").starts_with("BUSY"));
+    process::assert_in_time(longest, Duration::from_secs(1));
+}
+
+#[test]
+fn a_tenant_can_be_deleted_from_a_node_that_is_over_its_limit() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).set("memory", "64mb").start();
+    insist(node.address(), &["CAIRN.TENANT", "CREATE", "ada"]);
+    let (mut conn, value) = (node.connect(), "v".repeat(200_000));
+    for key in 0..120 {
+        insist(node.address(), &["CAIRN.IN", "@ada", "SET", &key.to_string(), &value]);
+    }
+    insist(node.address(), &["CONFIG", "SET", "maxmemory", "16mb"]);
+    assert!(conn.call(&["SET", "k", "v"]).expect("answered").text().starts_with("OOM"));
+    assert_eq!(conn.call(&["CAIRN.TENANT", "DELETE", "ada"]).expect("answered").text(), "1");
+    assert!(insist(node.address(), &["ACL", "GETUSER", "ada"]).is_null());
 }
 
 /// Each key is written after the one before it, so the keys that outlive a flush must be the last ones.

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, insist, open};
 use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
 
+use crate::backup::{back_up, restore, text};
 use crate::shards::{check, said};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -30,9 +32,9 @@ fn with_conf(options: NodeOptions, text: &str) -> NodeOptions {
 
 #[track_caller]
 fn assert_refused(options: &NodeOptions, evidence: &str) {
-    let text = options.try_start().expect_err(evidence).text;
-    assert!(text.contains(evidence) && text.contains("--allow-unauthenticated yes"), "{text}");
-    assert!(!text.contains("sesame"), "{text}");
+    let told = options.try_start().expect_err(evidence).text;
+    assert!(told.contains(evidence) && told.contains("--allow-unauthenticated yes"), "{told}");
+    assert!(!told.contains("sesame"), "{told}");
 }
 
 #[test]
@@ -123,4 +125,35 @@ fn a_member_asks_for_the_password_of_its_options_although_its_cluster_has_users(
         cluster.up(at);
         assert_eq!(way_in(cluster.node(at), &["", password]), Some(password));
     }
+}
+
+#[test]
+fn a_restored_node_refuses_to_start_where_a_password_was_meant() {
+    let scratch = Scratch::new(Medium::Memory);
+    let source = NodeOptions::new(&scratch.path().join("source")).start();
+    let (file, dir) = (back_up(source.address(), scratch.path()), scratch.path().join("restored"));
+    restore(&["--from", text(&file), "--dir", text(&dir)], &[]).expect("it is restored");
+    let options = NodeOptions::new(&dir);
+    (0..2).for_each(|_| {
+        assert_refused(&options.clone().set("requirepass", ""), "the value is empty")
+    });
+    assert_eq!(way_in(&options.env("CAIRN_REQUIREPASS", "").start(), &[""]), Some(""));
+}
+
+#[test]
+fn a_member_with_a_new_disk_and_an_empty_password_lets_nobody_in() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut plan = Cluster::plan(scratch.path());
+    let without = plan.options(2).env("CAIRN_REQUIREPASS", "");
+    plan.set("requirepass", "sesame");
+    let mut cluster = plan.started();
+    cluster.kill9(2);
+    cluster.wipe(2);
+    let node = without.start();
+    assert!(eventually(PATIENCE, || node.log().contains("lets no client in")), "{}", node.log());
+    let mut conn = open(node.address(), Duration::from_secs(1)).expect("it listens");
+    let reply = conn.call(&["DBSIZE"]);
+    assert!(reply.as_ref().map_or(true, |reply| reply.is_error()), "{reply:?}");
+    let node = node.kill9().set("allow-unauthenticated", "yes").start();
+    assert_eq!(way_in(&node, &[""]), Some(""));
 }

@@ -26,7 +26,7 @@ mod tending;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -86,6 +86,8 @@ pub struct Settings {
     pub shards: usize,
     /// There were no data before this start: whatever is there by now came after it.
     pub is_new: bool,
+    /// It has a `requirepass` at the moment.
+    pub has_password: AtomicBool,
 }
 
 /// A node's part in what is said above.
@@ -183,7 +185,22 @@ impl Keeper {
         Standing::of(&self.shards, &self.settings, self.healthy_shards())
     }
 
-    /// The same for a node that asks.
+    /// Has this node's reports say whether it has a `requirepass`.
+    pub fn note_password(&self, has_password: bool) {
+        self.settings.has_password.store(has_password, Ordering::Relaxed);
+    }
+
+    /// Asks all nodes, and returns one that has a `requirepass`.
+    pub async fn node_with_password(&self) -> Option<NodeId> {
+        self.ask_all().await;
+        self.standings
+            .all()
+            .into_iter()
+            .find(|(_, (_, said))| said.has_password)
+            .map(|(node, _)| node)
+    }
+
+    /// This node's standing, for a node that asks.
     pub fn tell_standing(&self) -> Reply {
         standing::answer(&self.standing())
     }

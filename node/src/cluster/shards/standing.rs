@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -76,6 +77,8 @@ pub struct Standing {
     pub leads: BTreeMap<ShardId, Led>,
     /// The shards in which its replica votes, is current and takes writes; None from an older build.
     pub healthy: Option<Vec<ShardId>>,
+    /// It has a `requirepass`.
+    pub has_password: bool,
 }
 
 impl Standing {
@@ -94,6 +97,7 @@ impl Standing {
             sentinel: settings.sentinel.clone(),
             leads: leads.map(|replica| (replica.shard(), led(replica, map))).collect(),
             healthy: Some(healthy),
+            has_password: settings.has_password.load(Ordering::Relaxed),
         }
     }
 
@@ -126,6 +130,7 @@ impl Standing {
             "sentinel": self.sentinel,
             "leads": leads.collect::<Vec<_>>(),
             "healthy": self.healthy.as_ref().map(numbers),
+            "has_password": self.has_password,
         });
         told.to_string().into()
     }
@@ -168,6 +173,7 @@ impl Standing {
             sentinel: text("sentinel"),
             leads: told["leads"].as_array().into_iter().flatten().filter_map(led).collect(),
             healthy: told["healthy"].as_array().map(|all| all.iter().filter_map(shard).collect()),
+            has_password: told["has_password"] == true,
         })
     }
 }
@@ -400,6 +406,7 @@ mod tests {
             sentinel: ":26379".to_owned(),
             leads: [(ShardId(2), led)].into(),
             healthy: Some(vec![ShardId(0), ShardId(2)]),
+            has_password: true,
         };
         assert_eq!(Standing::decode(&standing.encode()), Some(standing));
         assert_eq!(Standing::decode(b"{}"), Some(Standing::default()));

@@ -41,6 +41,7 @@ impl PasswordHint {
 
 fn is_of_another_image(name: &str) -> bool {
     ["REDIS_", "VALKEY_", "KEYDB_", "DFLY_"].iter().any(|prefix| name.starts_with(prefix))
+        || ["REDISPASSWORD", "REQUIREPASS"].contains(&name)
 }
 
 /// Whether a variable holds the clients' password, names a file with it, or has flags that do.
@@ -64,6 +65,7 @@ mod tests {
         for (name, value, is_weak) in [
             ("REDIS_PASSWORD", "x", Some(false)),
             ("VALKEY_PASSWORD_FILE", "/run/secrets/x", Some(false)),
+            ("REDISPASSWORD", "x", Some(false)),
             ("REDIS_ACLFILE", "/users", Some(false)),
             ("REDIS_ARGS", "--save 60 1 --requirepass x", Some(false)),
             ("CAIRN_PASSWORD", "x", Some(false)),

@@ -40,6 +40,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(10);
 /// The same once clients are let in.
 const PAUSE_OPEN: Duration = Duration::from_millis(100);
+/// The same while a missing password keeps them out.
+const PAUSE_CLOSED: Duration = Duration::from_secs(5);
 /// How long the cluster may take to agree on the users of `--aclfile`.
 const FILE_WITHIN: Duration = Duration::from_secs(2);
 /// Names that the leader looks through at a time.
@@ -72,6 +74,9 @@ pub async fn learn(shared: &Shared, stats: &Stats) {
             false => before,
         };
         if before == Knows::Nothing && knows != before {
+            if !may_serve(shared).await {
+                continue;
+            }
             warn_if_open(shared);
         }
         if knows == Knows::Former && knows != before {
@@ -86,6 +91,28 @@ pub async fn learn(shared: &Shared, stats: &Stats) {
         }
         sleep(if knows == Knows::Nothing { PAUSE } else { PAUSE_OPEN }).await;
     }
+}
+
+/// Whether a member may begin to serve as far as its password goes; false after a wait. One with a new disk has only
+/// its peers to tell it that an empty password is a mistake.
+async fn may_serve(shared: &Shared) -> bool {
+    let settings = shared.config.get();
+    if settings.allows_unauthenticated || !shared.acl.default_user(&settings).is_open_to_keys() {
+        return true;
+    }
+    let Some(hint) = &settings.password_hint else { return true };
+    if shared.first_replica().members().is_empty() {
+        sleep(PAUSE).await;
+        return false;
+    }
+    let Some(node) = shared.keeper.node_with_password().await else { return true };
+    tracing::error!(
+        "{}, and node {node} has a password, so this node lets no client in. Start it with the password, or with \
+         --allow-unauthenticated yes (CAIRN_ALLOW_UNAUTHENTICATED=yes)",
+        hint.text
+    );
+    sleep(PAUSE_CLOSED).await;
+    false
 }
 
 /// What the leader says of the users.

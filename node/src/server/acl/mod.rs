@@ -294,6 +294,7 @@ pub fn replace_users(shared: &Shared, users: Vec<User>) -> UserChange {
 pub fn follow(shared: &Shared) {
     let (known, first) = (shared.acl.changes(), shared.first_replica());
     shared.acl.first.get_or_init(|| Arc::downgrade(first));
+    shared.keeper.note_password(!shared.config.get().requirepass.is_empty());
     let most = match first.takes_version(KEEPS_USERS) {
         true => IN_MEMORY_MAX,
         false => IN_MEMORY_MAX_BESIDE_OLDER,

@@ -112,7 +112,7 @@ impl<'a> TenantStore<'a> {
             |batch: &mut Batch| records::write(batch, CommandId::Append, &[DELETIONS, &line]);
         match self.ask_shard_of(None, record).await {
             // Deleting is the way out of a full pool, so it goes ahead without the record.
-            Err(refusal) if refusal.code() == "OOM" => {}
+            Err(refusal) if is_oom(&refusal) => {}
             recorded => drop(recorded?),
         }
         self.complete(&deletion).await.map(|()| true)
@@ -125,14 +125,23 @@ impl<'a> TenantStore<'a> {
         while let Some((mut user, rules)) = self.read_user(name).await?.filter(is_meant) {
             if user.is_on() {
                 user.set_on(false);
-                self.write_users(|batch| records::push_if(batch, &user, Some(&rules))).await?;
+                match self.write_users(|batch| records::push_if(batch, &user, Some(&rules))).await {
+                    // The tenant's data may be what fills the first shard, which takes no writes from it either.
+                    Err(refusal) if is_oom(&refusal) && self.delete_family(deletion).await? => {}
+                    suspended => drop(suspended.map_err(after_family)?),
+                }
                 continue;
             }
-            self.change_family(b"delete", name, &[db.to_string().as_bytes()]).await?;
+            self.delete_family(deletion).await?;
             self.write_users(|batch| records::push_remove_if(batch, name, &rules)).await?;
         }
         self.shared.forget_tenant(*db);
         self.forget(deletion).await
+    }
+
+    /// False if the family was gone already.
+    async fn delete_family(&self, Deletion { db, name }: &Deletion) -> Result<bool, WireError> {
+        Ok(self.change_family(b"delete", name, &[db.to_string().as_bytes()]).await? != 0)
     }
 
     /// Takes a completed deletion out of the record.
@@ -250,6 +259,20 @@ pub async fn resume_deletions(shared: Arc<Shared>) {
         let overdue = recorded.iter().filter(|deletion| earlier.contains(*deletion));
         join_all(overdue.map(|deletion| store.complete(deletion))).await;
         earlier = recorded;
+    }
+}
+
+fn is_oom(refusal: &WireError) -> bool {
+    refusal.code() == "OOM"
+}
+
+/// Tells a client that an OOM has come after the tenant's data were deleted.
+fn after_family(refusal: WireError) -> WireError {
+    match is_oom(&refusal) {
+        true => WireError::Static(
+            "OOM the tenant's data are deleted, and its user is left: free more memory, and send the command again",
+        ),
+        false => refusal,
     }
 }
 

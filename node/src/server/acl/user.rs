@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::command::{CommandId, Spec, TABLE};
 use cairn_protocol::resp::Argv;
 use ring::digest::{SHA256, digest};
 
@@ -215,6 +215,12 @@ impl User {
     /// Whether clients need no password to be this user.
     pub fn is_open(&self) -> bool {
         self.is_on && self.is_open
+    }
+
+    /// Whether they can then use some command on keys. A user who may only PING, for a health check, opens nothing.
+    pub fn is_open_to_keys(&self) -> bool {
+        let is_on_keys = |spec: &&Spec| !spec.keys.is_empty() && !spec.is_internal();
+        self.is_open() && TABLE.iter().filter(is_on_keys).any(|spec| self.has_command(spec))
     }
 
     /// Whether nothing needs to be checked.

@@ -30,7 +30,7 @@ const OPERATIONS: Fault =
 /// The delay of each link during an operation. A commit takes twice as long.
 const DELAY_MS: u64 = 15;
 /// No operation takes longer than so many commits.
-pub const PHASES: u64 = 12;
+const PHASES: u64 = 14;
 const SHARDS: usize = 4;
 const KEYS: usize = 24;
 const PATIENCE: Duration = Duration::from_secs(60);

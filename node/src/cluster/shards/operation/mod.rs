@@ -201,7 +201,17 @@ impl<'k> Coordination<'k> {
     async fn prepare(&self, action: &Action) -> Result<(), Failure> {
         self.check_migration(action)?;
         let shards = self.shards();
-        let lists = join_all(shards.iter().map(|shard| self.keeper.snapshots_of(*shard))).await;
+        // A shard that takes no writes, as during a long script, must not keep the others blocked. The probe is a
+        // release that belongs before this operation.
+        let probe =
+            self.fence(Step::Release).map(|fence| Fence::new(fence.id() - 1, Step::Release));
+        let ask = |shard: ShardId| async move {
+            if probe.is_some() {
+                self.keeper.release(shard, probe).await?;
+            }
+            self.keeper.snapshots_of(shard).await
+        };
+        let lists = join_all(shards.into_iter().map(ask)).await;
         let checks = lists.into_iter().map(|names| check(action, &names?));
         let checks: Vec<Result<(), String>> = checks.collect();
         match action {

@@ -125,7 +125,7 @@ impl Keeper {
             () = self.rest(STEP_TIMEOUT) => {}
         }
         Err(match last_error.as_deref().and_then(|why| why.split_once(' ')) {
-            Some((code @ ("TRYAGAIN" | "BUSY" | "MISCONF"), why)) => {
+            Some((code @ ("TRYAGAIN" | "MISCONF"), why)) => {
                 format!("{code} shard {shard}: {why}")
             }
             _ => format!("CLUSTERDOWN shard {shard} does not answer"),
@@ -148,9 +148,9 @@ impl Keeper {
     }
 }
 
-/// Whether a retry would get the same error.
+/// Whether a retry within moments would get the same error.
 fn is_final(error: &str) -> bool {
-    use Cause::{NoRoom, NoSnapshot, ShardFull, Superseded};
-    matches!(Cause::of(error), Some(NoRoom | NoSnapshot | ShardFull | Superseded))
+    use Cause::{Busy, NoRoom, NoSnapshot, ShardFull, Superseded};
+    matches!(Cause::of(error), Some(Busy | NoRoom | NoSnapshot | ShardFull | Superseded))
         || code_of(error).starts_with("SNAPSHOT")
 }
