@@ -145,6 +145,7 @@ impl Node {
         }
         let keeper_thread = KeeperThread::start(keeper)
             .map_err(|error| format!("cannot start the thread that keeps the shards: {error}"))?;
+        takeover.undo.cancel();
         let Listening { plain, tls, http, sentinel, addresses: [addresses, _], .. } = listening;
         Ok(Node {
             shared,

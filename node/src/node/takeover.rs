@@ -7,10 +7,12 @@
 //! 2. Redis's files are moved aside, the loaded one last. That is the commit point. Until then Redis may run again
 //!    and change them, so the next start discards the staged pool.
 //! 3. Log, pool and record move into the node's directory. The next start completes that if it is interrupted.
+//!
+//! A start that fails after that puts Redis's files back, since its operator may well return to Redis.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use cairn_protocol::ids::ShardId;
 use cairn_store::PoolOptions;
@@ -20,7 +22,7 @@ use crate::cluster::identity;
 use crate::ops::config::Settings;
 use crate::ops::lock_file::{LockError, LockFile};
 use crate::ops::redis_files::{
-    Present, RECORD_FILE, Record, Source, is_written_by_cairn, move_aside, save_time,
+    Present, RECORD_FILE, Record, Source, is_written_by_cairn, move_aside, writer_of,
 };
 use crate::ops::signals::Signals;
 use crate::ops::temp_dir::{self, TempDir};
@@ -45,6 +47,53 @@ pub(super) struct Takeover {
     pub(super) has_loaded: bool,
     /// The signals, if they were heard while loading.
     pub(super) signals: Option<Signals>,
+    /// Takes the load back unless the node comes to serve.
+    pub(super) undo: Undo,
+}
+
+/// Moves Redis's files back and removes the pool that was made of them, when it is dropped.
+#[derive(Default)]
+pub(super) struct Undo {
+    dir: PathBuf,
+    /// Where each file is kept.
+    originals: Vec<PathBuf>,
+}
+
+impl Undo {
+    /// The node is about to take writes.
+    pub(super) fn cancel(mut self) {
+        self.originals.clear();
+    }
+
+    /// The files go back first: a start refuses a pool beside them, and would be empty without either.
+    fn run(&self) -> io::Result<()> {
+        for path in self.originals.iter().rev() {
+            durable::rename(path, &self.dir.join(path.file_name().unwrap_or_default()))?;
+        }
+        for entry in fs::read_dir(&self.dir)?.flatten() {
+            if entry.file_name().to_string_lossy().starts_with("shard-") {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        fs::remove_dir_all(self.dir.join(LOG_DIR))?;
+        fs::remove_file(self.dir.join(RECORD_FILE))?;
+        self.originals[0].parent().map_or(Ok(()), fs::remove_dir)
+    }
+}
+
+impl Drop for Undo {
+    fn drop(&mut self) {
+        // A cluster that has been founded on the pool keeps it.
+        if self.originals.is_empty() || identity::is_in(&self.dir) {
+            return;
+        }
+        match self.run() {
+            Ok(()) => {
+                tracing::warn!("this node does not start, so Redis's files are back in place")
+            }
+            Err(error) => tracing::error!("cannot take the load of Redis's files back: {error}"),
+        }
+    }
 }
 
 /// Loads Redis's files if this node is new and standalone, and decides whether SAVE writes an RDB file. The
@@ -52,6 +101,7 @@ pub(super) struct Takeover {
 pub(super) fn take_over(settings: &mut Settings, load: Loader) -> Result<Takeover, String> {
     let dir = settings.dir.clone();
     let (mut has_loaded, mut signals) = (recover_staging(settings)?, None);
+    let mut undo = Undo::default();
     let is_standalone = settings.join.is_empty() && !identity::is_in(&dir);
     let may_load = is_standalone && settings.redis_files.loads;
     let present = Present::find(&dir, &settings.redis_files);
@@ -59,8 +109,9 @@ pub(super) fn take_over(settings: &mut Settings, load: Loader) -> Result<Takeove
         && !has_pool(&dir)
         && let Some(source) = present.choose(settings.redis_files.appendonly)?
     {
-        let loaded = load_and_commit(settings, &present, source, load);
-        (has_loaded, signals) = (true, Some(loaded?));
+        let (heard, originals) = load_and_commit(settings, &present, source, load)?;
+        (has_loaded, signals) = (true, Some(heard));
+        (undo.dir, undo.originals) = (dir.clone(), originals);
     }
     let (present, record) = (Present::find(&dir, &settings.redis_files), Record::read(&dir)?);
     if let Some(record) = record {
@@ -70,10 +121,10 @@ pub(super) fn take_over(settings: &mut Settings, load: Loader) -> Result<Takeove
         resume(&dir, &present, record)?;
     }
     let files = &mut settings.redis_files;
-    let is_expected = record.is_some() || present.foreign().next().is_some();
+    let is_expected = record.is_some() || present.paths().next().is_some();
     files.writes_rdb = files.save_rdb.unwrap_or(is_expected);
     warn_of_unused(settings, record.is_some());
-    Ok(Takeover { record, has_loaded, signals })
+    Ok(Takeover { record, has_loaded, signals, undo })
 }
 
 /// A device is linked into the directory before it holds a pool.
@@ -109,12 +160,13 @@ fn recover_staging(settings: &Settings) -> Result<bool, String> {
     Ok(false)
 }
 
+/// Returns the signals, and where Redis's files are kept now.
 fn load_and_commit(
     settings: &Settings,
     present: &Present,
     source: Source,
     load: Loader,
-) -> Result<Signals, String> {
+) -> Result<(Signals, Vec<PathBuf>), String> {
     let (dir, start, name) = (&settings.dir, clock::now(), source.path.display().to_string());
     let not_loaded = |why: String| {
         format!(
@@ -126,6 +178,11 @@ fn load_and_commit(
             "a pool on a device is not loaded at start; start with `--load-redis-files no`, and run `cairn import`"
                 .to_owned(),
         ));
+    }
+    if let Some(pid) = present.paths().find_map(writer_of) {
+        return Err(not_loaded(format!(
+            "process {pid} still writes to Redis's files; stop it first"
+        )));
     }
     tracing::info!("loading {name}; clients are accepted afterwards");
     let mut paths: Vec<&Path> = present.paths().collect();
@@ -142,7 +199,10 @@ fn load_and_commit(
     install(&dir.join(STAGING_DIR), dir)?;
     let seconds = start.elapsed().as_secs_f64();
     tracing::info!("loaded {name} in {seconds:.1} s; Redis's files are now in {}", kept.display());
-    Ok(signals)
+    Ok((
+        signals,
+        paths.iter().map(|path| kept.join(path.file_name().unwrap_or_default())).collect(),
+    ))
 }
 
 /// Waits for `work`, or for a signal to stop: the first process of a container ignores those that it has no
@@ -201,12 +261,18 @@ fn install(staging: &Path, dir: &Path) -> Result<(), String> {
 
 /// Refuses a pool that may be stale: Redis has run here since, or somebody has put a backup here.
 fn check_pool_is_newest(dir: &Path, present: &Present, record: Record) -> Result<(), String> {
-    let is_backup = |path: &&Path| save_time(path).is_some_and(|at| at < record.saved_at);
-    let found = present.foreign().next().or(present.rdb.as_deref().filter(is_backup));
-    let Some(path) = found else { return Ok(()) };
+    let unknown = present.rdb.as_deref().filter(|rdb| !record.knows(rdb, dir));
+    let Some(path) = present.foreign().next().or(unknown) else { return Ok(()) };
+    let caution = match record.is_current {
+        true => "",
+        false => {
+            " This node's last run did not end with a save, so its pool may have data that no file has."
+        }
+    };
     Err(format!(
-        "{} is not what this node last saved: Redis has run here since, or a backup was put here. To load it, \
-         move shard-* and {LOG_DIR} out of {}. To keep this node's data instead, start with `--load-redis-files no`",
+        "{} is not what this node last saved: Redis has run here since, or a backup was put here.{caution} To load \
+         it, move shard-* and {LOG_DIR} out of {}. To keep this node's data instead, start with \
+         `--load-redis-files no`",
         path.display(),
         dir.display()
     ))
@@ -233,7 +299,8 @@ fn resume(dir: &Path, present: &Present, record: Record) -> Result<(), String> {
 fn warn_of_unused(settings: &Settings, has_record: bool) {
     let (dir, files) = (&settings.dir, &settings.redis_files);
     let present = Present::find(dir, files);
-    let mut unused: Vec<PathBuf> = present.foreign().map(Path::to_owned).collect();
+    let is_unused = |path: &&Path| !has_record || !is_written_by_cairn(path);
+    let mut unused: Vec<PathBuf> = present.paths().filter(is_unused).map(Path::to_owned).collect();
     if !has_pool(dir) {
         let is_dump = |path: &PathBuf| {
             path.ends_with("appendonlydir") && files.appenddirname != "appendonlydir"

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use cairn_engine::rdb::read_string;
 use serde_json::{Value, json};
@@ -109,7 +110,7 @@ impl Present {
     /// The one to load, given what the `appendonly` directive says.
     ///
     /// # Errors
-    /// There is only an AOF, which Redis would ignore: the operator must say whether it is stale.
+    /// Redis would ignore an AOF that may have the newest data: the operator must say whether it is stale.
     pub fn choose(&self, appendonly: Option<bool>) -> Result<Option<Source>, String> {
         // Redis 7 converts a single AOF by writing a manifest first, and moving the file afterwards.
         let aof = match (&self.aof_dir, &self.aof_file) {
@@ -127,6 +128,14 @@ impl Present {
             }
             (Some(rdb), None, _) | (Some(rdb), _, Some(false)) => (rdb, false),
             (Some(rdb), Some(aof), None) if !is_newer(aof, rdb) => (rdb, false),
+            (Some(rdb), Some(aof), None) if has_lost_its_time(rdb) => {
+                return Err(format!(
+                    "{} and {} were copied without their times, so either may be stale: start with `--appendonly \
+                     yes` for the first or `--appendonly no` for the second, or give `cairn import` its path",
+                    aof.display(),
+                    rdb.display()
+                ));
+            }
             (_, Some(aof), _) => (aof, true),
         };
         Ok(Some(Source { path: path.clone(), is_aof }))
@@ -157,6 +166,32 @@ fn is_newer(aof: &Path, rdb: &Path) -> bool {
     written > modified(rdb) || begun.is_some_and(|begun| written > Some(begun))
 }
 
+/// Whether an RDB file is a copy that was modified when it was made. Redis creates the file before it notes the time.
+fn has_lost_its_time(rdb: &Path) -> bool {
+    let look = || {
+        let metadata = fs::metadata(rdb).ok()?;
+        let (created, modified) = (metadata.created().ok()?, metadata.modified().ok()?);
+        let created_seconds = created.duration_since(UNIX_EPOCH).ok()?.as_secs();
+        Some(created_seconds > save_time(rdb)? && modified >= created)
+    };
+    look().unwrap_or(false)
+}
+
+/// Another process that has a file at or below `path` open for writing, as far as this user can see.
+pub fn writer_of(path: &Path) -> Option<u32> {
+    let path = fs::canonicalize(path).ok()?;
+    // The mode of a descriptor's link tells how it was opened.
+    let writes = |fd: &fs::DirEntry| {
+        fs::read_link(fd.path()).is_ok_and(|file| file.starts_with(&path))
+            && fd.metadata().is_ok_and(|link| link.mode() & 0o200 != 0)
+    };
+    fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
+        let pid = process.file_name().to_str()?.parse().ok()?;
+        let mut descriptors = fs::read_dir(process.path().join("fd")).ok()?.flatten();
+        descriptors.any(|fd| writes(&fd)).then_some(pid)
+    })
+}
+
 /// Moves files into a subdirectory of `dir`, durably and in order, and returns it. Nothing is overwritten.
 ///
 /// # Errors
@@ -185,6 +220,39 @@ pub fn move_aside(dir: &Path, paths: &[&Path]) -> Result<PathBuf, String> {
     Ok(kept)
 }
 
+/// Tells an RDB file that a node has written from one that was put in its place.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FileId {
+    /// Its [`save_time`] and its length, which a copy has too.
+    content: [u64; 2],
+    /// Its inode and when it was modified, in nanoseconds.
+    file: [u64; 2],
+    /// The inode of the node's directory. In a copy of all that, `file` says nothing.
+    dir: u64,
+}
+
+impl FileId {
+    /// Of the file at `path`, which is or will be the RDB file of `dir`.
+    pub fn of(path: &Path, dir: &Path) -> Option<FileId> {
+        let metadata = fs::metadata(path).ok()?;
+        let modified = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
+        Some(FileId {
+            content: [save_time(path)?, metadata.len()],
+            file: [metadata.ino(), modified.as_nanos() as u64],
+            dir: fs::metadata(dir).ok()?.ino(),
+        })
+    }
+
+    fn to_json(self) -> Value {
+        json!([self.content[0], self.content[1], self.file[0], self.file[1], self.dir])
+    }
+
+    fn from_json(value: &Value) -> Option<FileId> {
+        let at = |at: usize| value[at].as_u64();
+        Some(FileId { content: [at(0)?, at(1)?], file: [at(2)?, at(3)?], dir: at(4)? })
+    }
+}
+
 /// What a node remembers once it has loaded Redis's files or written an RDB file. From then on it keeps that file
 /// up to date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -195,9 +263,23 @@ pub struct Record {
     pub saved_at: u64,
     /// The node stopped in order, and that file has all its data.
     pub is_current: bool,
+    /// That file.
+    pub saved: Option<FileId>,
+    /// The file that is about to replace it.
+    pub next: Option<FileId>,
 }
 
 impl Record {
+    /// Whether the RDB file of `dir` is the one that the node left there. A copy that was put back is not, unless it
+    /// has the node's data anyway.
+    pub fn knows(&self, rdb: &Path, dir: &Path) -> bool {
+        let Some(found) = FileId::of(rdb, dir) else { return false };
+        [self.saved, self.next].into_iter().flatten().any(|known| {
+            known.content == found.content
+                && (known.file == found.file || known.dir != found.dir || self.is_current)
+        })
+    }
+
     /// The record in `dir`, if there is one.
     ///
     /// # Errors
@@ -215,6 +297,8 @@ impl Record {
                 had_aof: fields["had_aof"].as_bool()?,
                 saved_at: fields["saved_at"].as_u64()?,
                 is_current: fields["is_current"].as_bool()?,
+                saved: FileId::from_json(&fields["saved"]),
+                next: FileId::from_json(&fields["next"]),
             })
         };
         parse().map(Some).ok_or_else(|| {
@@ -227,8 +311,13 @@ impl Record {
     /// # Errors
     /// It cannot be written.
     pub fn write(self, dir: &Path) -> Result<(), String> {
-        let Record { had_aof, saved_at, is_current } = self;
-        let fields = json!({"had_aof": had_aof, "saved_at": saved_at, "is_current": is_current});
+        let fields = json!({
+            "had_aof": self.had_aof,
+            "saved_at": self.saved_at,
+            "is_current": self.is_current,
+            "saved": self.saved.map(FileId::to_json),
+            "next": self.next.map(FileId::to_json),
+        });
         let path = dir.join(RECORD_FILE);
         let written = durable::write(&path, &format!("{fields:#}\n"));
         written.map_err(|error| format!("cannot write {}: {error}", path.display()))
@@ -237,7 +326,7 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, UNIX_EPOCH};
+    use std::time::Duration;
 
     use cairn_engine::rdb::FileWriter;
 

@@ -103,6 +103,10 @@ impl RedisFiles {
 
     /// CONFIG SET of such a parameter; None for any other.
     pub(super) fn set(&mut self, name: &str, value: &str) -> Option<Result<(), String>> {
+        // CONFIG REWRITE then writes the directive, so a Redis that takes over will look for an AOF.
+        if name == "appendonly" && yes_no(value) == Ok(true) {
+            self.appendonly = Some(true);
+        }
         let current = self.get(name)?;
         Some(match name {
             "save" => parse_save_points(value).map(|points| self.save_points = Some(points)),

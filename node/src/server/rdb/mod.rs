@@ -18,7 +18,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use self::write::Written;
 use super::Shared;
 use crate::ops::metrics::Shard as Stats;
-use crate::ops::redis_files::{Present, Record, move_aside};
+use crate::ops::redis_files::{FileId, Present, Record, move_aside};
 use crate::ops::temp_dir::{self, TempDir};
 use crate::ops::{clock, durable};
 use crate::routing::Shards;
@@ -218,7 +218,9 @@ pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
     drop(state);
     let (rdb, aof) = (dir.join(&files.dbfilename), dir.join(&files.appendfilename));
     let present = Present::find(dir, files);
-    let is_intact = present.rdb.is_some() && present.foreign().next().is_none();
+    let known = saves.state.lock().record;
+    let is_intact =
+        known.is_some_and(|record| record.knows(&rdb, dir)) && present.foreign().next().is_none();
     if saves.status(&shared.shards).changes > 0 || !is_intact {
         save(shared, || (), &|| false).map_err(|why| {
             format!(
@@ -232,7 +234,9 @@ pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
     if files.appendonly.unwrap_or(record.had_aof) {
         link_or_copy(&rdb, &aof, dir)?;
     }
-    Record { is_current: true, ..record }.write(dir)
+    Record { is_current: true, ..record }.write(dir)?;
+    tracing::info!("{} has all data: Redis can take over", rdb.display());
+    Ok(())
 }
 
 fn link_or_copy(from: &Path, to: &Path, dir: &Path) -> Result<(), String> {
@@ -287,14 +291,15 @@ fn publish(shared: &Shared, written: &Written) -> Result<(), String> {
         );
     }
     let path = dir.join(&files.dbfilename);
+    let had_aof = record.is_some_and(|record| record.had_aof)
+        || present.aof_dir.or(present.aof_file).is_some();
+    let file = FileId::of(&written.path, dir);
+    // After a crash in between, either file must count as this node's own.
+    Record { had_aof, is_current: false, next: file, ..record.unwrap_or_default() }.write(dir)?;
     let renamed = durable::rename(&written.path, &path);
     renamed.map_err(|error| format!("cannot replace {}: {error}", path.display()))?;
-    let record = Record {
-        had_aof: record.is_some_and(|record| record.had_aof)
-            || present.aof_dir.or(present.aof_file).is_some(),
-        saved_at: written.time_seconds,
-        is_current: false,
-    };
+    let record =
+        Record { had_aof, saved_at: written.time_seconds, saved: file, ..Record::default() };
     record.write(dir)?;
     shared.saves.state.lock().record = Some(record);
     tracing::info!("saved {} keys in {}", written.keys, path.display());

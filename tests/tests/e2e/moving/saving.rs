@@ -5,7 +5,7 @@ use cairn_tests::cluster::Cluster;
 use cairn_tests::node::lone_node;
 use cairn_tests::process::eventually;
 
-use super::takeover::{check_redis_8, names, recorded, with_aof};
+use super::takeover::{check_redis_8, copy_of, names, recorded, with_aof};
 use super::*;
 use crate::shards::{check, said};
 
@@ -134,6 +134,30 @@ fn redis_takes_over_after_a_stop_and_the_stale_pool_is_refused() {
         pools.for_each(|name| fs::remove_file(dir.join(name)).expect("removed"));
         check(&mut options.start().connect(), &[("GET n", "4")]);
     }
+}
+
+#[test]
+fn the_last_save_is_not_ignored_when_it_is_put_back_and_a_copied_directory_starts() {
+    let scratch = with_aof(&["SET k 1"]);
+    let (dump, node) = (scratch.path().join("dump.rdb"), NodeOptions::new(scratch.path()).start());
+    check(&mut node.connect(), &[("SAVE", "OK"), ("FLUSHALL", "OK")]);
+    let (options, backup) = (node.kill9(), fs::read(&dump).expect("saved"));
+    let copy = copy_of(scratch.path(), "-r");
+    check(&mut NodeOptions::new(copy.path()).start().connect(), &[("DBSIZE", "0")]);
+    fs::write(&dump, backup).expect("put back");
+    let refusal = options.try_start().expect_err("which one?").text;
+    assert!(
+        refusal.contains("a backup was put here") && refusal.contains("no file has"),
+        "{refusal}"
+    );
+}
+
+#[test]
+fn the_stop_leaves_an_aof_once_config_set_has_asked_for_one() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).set("save-rdb", "yes").start();
+    check(&mut node.connect(), &[("SET k 1", "OK"), ("CONFIG SET appendonly yes", "OK")]);
+    assert!(node.stop().1.success() && scratch.path().join("appendonly.aof").exists());
 }
 
 #[test]

@@ -39,11 +39,15 @@ pub(super) fn with_aof(lines: &[&str]) -> Scratch {
 
 /// A copy of the files that a version of Redis has left.
 pub(super) fn recorded(version: &str) -> Scratch {
+    let from = format!("{}/tests/e2e/moving/files/redis-{version}", env!("CARGO_MANIFEST_DIR"));
+    copy_of(Path::new(&from), "-r")
+}
+
+/// What `cp` with this flag makes of a directory.
+pub(super) fn copy_of(dir: &Path, flag: &str) -> Scratch {
     let scratch = Scratch::new(Medium::Memory);
-    let from = format!("{}/tests/e2e/moving/files/redis-{version}/.", env!("CARGO_MANIFEST_DIR"));
-    assert!(
-        Command::new("cp").args(["-r", &from]).arg(scratch.path()).status().expect("cp").success()
-    );
+    let status = Command::new("cp").arg(flag).arg(dir.join(".")).arg(scratch.path()).status();
+    assert!(status.expect("cp").success());
     scratch
 }
 
@@ -124,6 +128,9 @@ fn a_new_node_replays_a_multi_part_aof_in_preference_to_the_rdb_file() {
         ];
         let redis = redis_with_history(scratch.path(), &own);
         let options = NodeOptions::new(scratch.path()).set("appenddirname", "aof");
+        assert_refused(&options, "still writes to Redis's files");
+        let scratch = copy_of(scratch.path(), "-a");
+        let options = options.in_dir(scratch.path());
         assert_refused(&options, "appendonly.aof.manifest");
         let node = options.set("appendfilename", "a b").set("appendonly", "yes").start();
         assert!(assert_same(redis.address(), node.address()) > 10);
@@ -140,6 +147,27 @@ fn appendonly_no_loads_the_rdb_file_and_never_ignores_the_only_data() {
     assert_refused(&options, "--appendonly yes");
     check(&mut redis(scratch.path(), &[]).connect(), &[("SET from rdb", "OK"), ("SAVE", "OK")]);
     check(&mut options.start().connect(), &[("GET from", "rdb")]);
+}
+
+#[needs(redis)]
+#[test]
+fn a_stale_aof_does_not_win_by_the_time_of_its_copy() {
+    let original = with_aof(&["SET from aof"]);
+    check(&mut redis(original.path(), &[]).connect(), &[("SET from rdb", "OK"), ("SAVE", "OK")]);
+    std::thread::sleep(Duration::from_millis(1100));
+    let copy = copy_of(original.path(), "-r");
+    assert_refused(&NodeOptions::new(copy.path()), "copied without their times");
+    let copy = copy_of(original.path(), "-a");
+    check(&mut NodeOptions::new(copy.path()).start().connect(), &[("GET from", "rdb")]);
+}
+
+// Promise: moving.md#when-the-load-fails
+#[test]
+fn a_start_that_fails_after_the_load_leaves_the_files_to_redis() {
+    let scratch = with_aof(&["INCR n"]);
+    let options = NodeOptions::new(scratch.path());
+    assert_refused(&options.clone().set("unixsocket", "/missing/dir/socket"), "back in place");
+    check(&mut options.start().connect(), &[("GET n", "1")]);
 }
 
 fn check_redis_6(address: SocketAddr) {
