@@ -656,7 +656,8 @@ mod tests {
         assert_eq!(broken(1, 2), OpError::Reserved { offset: 1 });
         assert_eq!(broken(31, 1), OpError::Reserved { offset: 31 });
         assert_eq!(broken(37, 0x7f), OpError::UnknownCommand { number: 0x7f02, offset: 36 });
-        assert_eq!(broken(39, 8), OpError::Reserved { offset: 39 });
+        assert_eq!(broken(39, 16), OpError::Reserved { offset: 39 });
+        assert_eq!(broken(39, 8), OpError::Damaged { offset: 40 }, "flag without a token");
         assert_eq!(
             broken(39, 1),
             OpError::Damaged { offset: 56 },

@@ -190,6 +190,7 @@ fn a_tenant_can_be_deleted_from_a_node_that_is_over_its_limit() {
     }
     insist(node.address(), &["CONFIG", "SET", "maxmemory", "16mb"]);
     assert!(conn.call(&["SET", "k", "v"]).expect("answered").text().starts_with("OOM"));
+    assert_eq!(conn.call(&["CAIRN.IN", "@ada", "DEL", "0"]).expect("answered").text(), "1");
     assert_eq!(conn.call(&["CAIRN.TENANT", "DELETE", "ada"]).expect("answered").text(), "1");
     assert!(insist(node.address(), &["ACL", "GETUSER", "ada"]).is_null());
 }

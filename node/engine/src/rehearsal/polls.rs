@@ -29,6 +29,8 @@ pub fn may_be_poll(op: &OpRef<'_>) -> bool {
     let is_conditional = || match op.command {
         CommandId::Set => op.argv().iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"NX")),
         CommandId::SetNx | CommandId::HSetNx => true,
+        // It has a keyspace event even if it removes nothing, and subscribers may be on any node.
+        CommandId::LTrim => false,
         _ => spec.space == Space::Moved || !spec.flags.contains(Flags::DENYOOM),
     };
     match spec.answered_by {

@@ -17,8 +17,15 @@ pub(super) struct DefaultUser {
     configured: Mutex<Option<Arc<User>>>,
     /// How often the users had changed when this node first had the cluster's.
     changes_at_start: OnceLock<u64>,
-    /// The last result of [`DefaultUser::with_requirepass`], after the user and the password that it was made of.
-    cached: Mutex<Option<(Arc<User>, String, Arc<User>)>>,
+    cached: Mutex<Option<WithRequirepass>>,
+}
+
+/// The last result of [`DefaultUser::with_requirepass`], with its arguments.
+#[derive(Debug)]
+struct WithRequirepass {
+    of: Arc<User>,
+    password: String,
+    made: Arc<User>,
 }
 
 impl DefaultUser {
@@ -69,14 +76,20 @@ impl DefaultUser {
     fn with_requirepass(&self, user: Arc<User>, requirepass: &str) -> Arc<User> {
         let mut cached = self.cached.lock();
         match &*cached {
-            Some((of, password, made)) if Arc::ptr_eq(of, &user) && password == requirepass => {
+            Some(WithRequirepass { of, password, made })
+                if Arc::ptr_eq(of, &user) && password == requirepass =>
+            {
                 Arc::clone(made)
             }
             _ => {
                 let mut made = User::clone(&user).with_password(requirepass);
                 made.set_password_source(PasswordSource::Inherited, 0);
                 let made = Arc::new(made);
-                *cached = Some((user, requirepass.to_owned(), Arc::clone(&made)));
+                *cached = Some(WithRequirepass {
+                    of: user,
+                    password: requirepass.to_owned(),
+                    made: Arc::clone(&made),
+                });
                 made
             }
         }

@@ -238,11 +238,18 @@ impl Alloc {
     ///
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when the records of an extent are damaged.
-    pub(crate) fn look_for_room(&mut self, demand: &Demand, spare: Spare) -> Result<bool> {
+    pub(crate) fn look_for_room(
+        &mut self,
+        demand: &Demand,
+        spare: Spare,
+        is_over_limit: bool,
+    ) -> Result<bool> {
         while !self.has_plenty(demand, spare) {
             if !self.load_next()? {
                 // A pool that has outgrown its limit comes back only by deletes, and these need room first.
-                if self.extents() > self.extents_allowed() && self.is_stuck_full() {
+                // A lowered limit may also allow exactly the extents that the content fills.
+                let has_outgrown = is_over_limit || self.extents() > self.extents_allowed();
+                if has_outgrown && self.is_stuck_full() {
                     self.lend_extent();
                 }
                 return Ok(self.room_left().takes(demand, spare));

@@ -486,8 +486,15 @@ mod tests {
                 heap.make(kind::LEAF, 0, 0, 4000).unwrap();
             }
             heap.alloc.is_agreed = false;
-            assert!(heap.alloc.look_for_room(&Demand::of_nodes(1), Spare::Snapshots).unwrap());
-            assert!(!heap.alloc.look_for_room(&Demand::of_nodes(4 << 20), Spare::Deletes).unwrap());
+            assert!(
+                heap.alloc.look_for_room(&Demand::of_nodes(1), Spare::Snapshots, false).unwrap()
+            );
+            assert!(
+                !heap
+                    .alloc
+                    .look_for_room(&Demand::of_nodes(4 << 20), Spare::Deletes, false)
+                    .unwrap()
+            );
             assert_eq!(heap.alloc.extents(), extents + 1);
         }
     }

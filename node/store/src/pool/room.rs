@@ -30,7 +30,8 @@ impl Store {
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when the records of an extent are damaged.
     pub fn look_for_room(&mut self, demand: &Demand, spare: Spare) -> Result<bool> {
-        self.heap.alloc.look_for_room(demand, spare)
+        let is_over_limit = !self.room_for(0);
+        self.heap.alloc.look_for_room(demand, spare, is_over_limit)
     }
 
     /// What an entry takes at most for the catalogue of snapshots, whatever it does: what has died

@@ -87,9 +87,8 @@ impl Keeper {
             };
             match tried {
                 Some(Err(Failure::Deposed)) if request.can_be_retried() => {
-                    if request.retried_since.replace(since).is_none() {
-                        start = self.now();
-                    }
+                    start = request.retried_since.map_or(self.now(), |_| start);
+                    request.retried_since = Some(since);
                 }
                 Some(done) => return done.map_err(Failure::into_text),
                 None => {}
