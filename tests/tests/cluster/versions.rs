@@ -632,8 +632,8 @@ fn snapshots_work_whichever_build_coordinates() {
     assert!(coordinators.iter().any(|(_, is_ours)| !is_ours));
 }
 
-/// The released build leaves a snapshot in some shards when one is down during its drop. A rollback past that snapshot
-/// then blocks all clients for good.
+/// The released build leaves a snapshot in some shards when its drop is interrupted. A rollback past that snapshot then
+/// blocks all clients for good.
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
@@ -652,7 +652,13 @@ fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
                 && all.iter().any(|it| *it != all[0])
         })
     };
-    assert!(eventually(Duration::from_secs(120), is_apart), "{:?}", voters());
+    // Replicas go on moving for a while after each shard has only one.
+    let is_settled = || {
+        let before = voters();
+        std::thread::sleep(Duration::from_secs(4));
+        is_apart() && voters() == before
+    };
+    assert!(eventually(Duration::from_secs(120), is_settled), "{:?}", voters());
     let voters = voters().expect("they were told");
     let id_of = |at: usize| {
         insist(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"])
@@ -677,11 +683,12 @@ fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
             .expect("answered")
     };
     assert!(ask(&["CAIRN.SNAPSHOT", "DROP", "b"]).is_error());
-    // It tries the shard for some seconds more.
-    std::thread::sleep(Duration::from_secs(12));
-    cluster.up(down);
+    // The coordinator would go on trying the shard.
+    (0..3).filter(|at| *at != down).for_each(|at| cluster.kill9(at));
+    cluster.up_all(0..3);
     insist(address, &["DBSIZE"]);
-    assert!(ask(&["CAIRN.SNAPSHOT", "ROLLBACK", "a"]).text().starts_with("LATERSNAPSHOTS"));
+    let refusal = ask(&["CAIRN.SNAPSHOT", "ROLLBACK", "a"]).text();
+    assert!(refusal.starts_with("LATERSNAPSHOTS"), "{refusal}: {}", layout(address));
     assert!(ask(&["GET", "a"]).is_error(), "the released build is stuck");
     (0..3).for_each(|at| cluster.kill9(at));
     (0..3).for_each(|at| cluster.program_for(at, binary()));
