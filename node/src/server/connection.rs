@@ -445,11 +445,12 @@ impl Connection {
                     self.settle(scratch).await?;
                     return self.run_in_known_form(scratch, requests, at).await;
                 }
-                Next::RefreshMap => {
+                Next::RefreshMap(spec) => {
                     self.settle(scratch).await?;
-                    // Without a leader of the first shard the map cannot change either, unless this node is cut off.
-                    Box::pin(self.thread.shared.keeper.refresh_map(&self.thread.stats)).await;
-                    self.session.has_current_map = true;
+                    if !Box::pin(self.refresh_map(scratch, spec)).await {
+                        self.session.end_command();
+                        at += 1;
+                    }
                 }
                 Next::Find(sought) => {
                     self.settle(scratch).await?;

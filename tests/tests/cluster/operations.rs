@@ -127,6 +127,22 @@ fn a_node_that_missed_new_shards_counts_all_keys_and_loads_functions_everywhere(
     }
 }
 
+#[test]
+fn a_function_that_one_shard_has_no_memory_for_is_an_error() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).set("memory", "64mb").set("shards", "2").start();
+    await_spread(node.address(), 2, PATIENCE);
+    let mut conn = node.connect();
+    let mut keys = (0..100_000).map(|number| format!("{{one}}{number}"));
+    for value in ["v".repeat(100_000), "v".repeat(100)] {
+        assert!(keys.any(|key| conn.call(&["SET", &key, &value]).expect("answered").is_error()));
+    }
+    let code = format!("redis.register_function('f', function() return '{}' end)", "v".repeat(999));
+    let reply = conn.call(&["FUNCTION", "LOAD", &format!("#!lua name=lib\n{code}")]);
+    let reply = reply.expect("answered").text();
+    assert!(reply.starts_with("OOM"), "{reply}");
+}
+
 // Promise: shards.md#operations-on-all-shards
 #[test]
 fn a_shard_that_is_down_makes_a_flush_fail_whole_and_a_drop_wait() {

@@ -2,7 +2,7 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Merge;
-use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::command::{CommandId, Flags, Spec};
 use cairn_protocol::number::{parse_i64, parse_u64};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::frame::{elements, reply_end};
@@ -72,7 +72,10 @@ impl Asker<'_> {
             parts.extend(again);
         }
         let replies: Vec<Vec<u8>> = replies.into_iter().map(|answered| answered.reply).collect();
-        Ok(merged(merge, replies))
+        Ok(match not_executed(&replies).filter(|_| spec.flags.contains(Flags::WRITE)) {
+            Some(error) => Outcome::One(error.clone()),
+            None => merged(merge, replies),
+        })
     }
 
     /// SCAN of database 0: one shard after the other, in the order of their slots. The cursor says at which
@@ -176,6 +179,12 @@ impl Asker<'_> {
         }
         Ok(None)
     }
+}
+
+/// The reply of a shard that could not execute a write, which fails it whatever the others did. `ERR` is not one: it
+/// says that a shard has, or lacks, a library already.
+fn not_executed(replies: &[Vec<u8>]) -> Option<&Vec<u8>> {
+    replies.iter().find(|reply| reply.starts_with(b"-") && !reply.starts_with(b"-ERR "))
 }
 
 /// Merges the replies to the same question into one outcome.

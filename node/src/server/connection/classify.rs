@@ -54,7 +54,7 @@ pub(super) enum Next {
     /// RESTORE with a value of a newer server: it is to be had in an older form first.
     Newer,
     /// The request at hand is for all shards, and this node may not know all of them; then go on.
-    RefreshMap,
+    RefreshMap(&'static Spec),
     /// The request at hand needs numbers that have to be asked for.
     Find(Sought),
     /// The request at hand has a name that no operation can carry: the log is to note that it was begun.
@@ -165,7 +165,7 @@ impl Connection {
             return Err(Detour::Queue(spec));
         }
         if needs_all_shards(spec) && self.may_have_old_map(spec) {
-            return Err(Next::RefreshMap.into());
+            return Err(Next::RefreshMap(spec).into());
         }
         if self.table.is_none() {
             return Ok((spec, None));

@@ -1,7 +1,7 @@
 //! Commands that several shards have a part in, as a client's connection answers them.
 
 use cairn_protocol::command::spec::Merge;
-use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::spread::for_client;
@@ -9,7 +9,7 @@ use super::tally::{note_call, note_failure};
 use super::{Connection, Gone};
 use crate::ops::clock;
 use crate::routing::Way;
-use crate::routing::several::{Asker, ShardReply};
+use crate::routing::several::{Asker, PATIENCE, PAUSE, ShardReply};
 use crate::routing::target::Target;
 use crate::server::connection::thread::Scratch;
 use crate::shard::batch::{Batch, Ran};
@@ -56,6 +56,27 @@ impl Connection {
         let reply_bytes = reply.len();
         self.note_ran(nanos, reply_bytes, || [Ran { spec, argv, reply_bytes }]);
         Ok(())
+    }
+
+    /// Learns of shards that this node has missed. False if the request has been refused instead.
+    pub(super) async fn refresh_map(&mut self, scratch: &mut Scratch, spec: &'static Spec) -> bool {
+        let start = clock::now();
+        // Other commands can do without the first shard. A change of functions cannot, and must not leave a shard out.
+        while !self.thread.shared.keeper.refresh_map(&self.thread.stats).await
+            && spec.answered_by == AnsweredBy::Script
+        {
+            if start.elapsed() > PATIENCE {
+                let reply = b"-CLUSTERDOWN the leader of shard 0 does not answer, so no function was changed\r\n";
+                note_failure(&self.thread, spec, reply);
+                if !self.session.is_silent() {
+                    scratch.out.extend_from_slice(reply);
+                }
+                return false;
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        self.session.has_current_map = true;
+        true
     }
 
     /// Whether `--approximate-vectors` applies to a command. Fields stay exact while a member could not read the choice.
