@@ -80,7 +80,7 @@ impl Node {
         let metrics = Arc::new(Metrics::new(TABLE.len()));
         let doors = Doors::take(&mut settings)?;
         let (direct_port, sentinel_port) = (doors.direct_port(), doors.sentinel_port());
-        // Whatever refuses a new directory must come before this, which may give it a pool.
+        // Every check that refuses a new directory must come before this, which may give it a pool.
         let takeover = take_over(&mut settings, load)?;
         let (peers, signals) = match Peers::meet(&settings, ground.capacity_bytes, metrics.shard())?
         {

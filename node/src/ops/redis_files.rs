@@ -253,7 +253,7 @@ impl FileId {
     }
 }
 
-/// What a node remembers once it has loaded Redis's files or written an RDB file. From then on it keeps that file
+/// The state of a node that has loaded Redis's files or written an RDB file. From then on it keeps that file
 /// up to date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Record {

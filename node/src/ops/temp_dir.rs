@@ -33,7 +33,7 @@ impl TempDir {
 
 impl Drop for TempDir {
     fn drop(&mut self) {
-        // What stays is removed before the name is used again.
+        // Leftovers are removed before the name is used again.
         let _ = remove(&self.0);
     }
 }

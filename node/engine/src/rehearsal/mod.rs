@@ -258,7 +258,7 @@ impl Rehearsal {
         // On trial nobody acts on the limit of a database that has rules.
         let may_have_rules = engine.store.view().may_have_block(Db(op.db));
         self.is_final &= spec.changes == ChangedKeys::Named && !may_have_rules;
-        // What changes other than named keys may not count them.
+        // A command that changes more than its named keys may not count its changes.
         let may_change = spec.changes != ChangedKeys::Named || may_hide_change;
         // A trial has refused a fork, and the log must not do it after all.
         if changed || may_change && !forks(op.command) {

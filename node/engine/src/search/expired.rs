@@ -15,7 +15,7 @@ use crate::index::elements::number_of;
 use crate::index::postings::Number;
 use crate::index::runs::Block;
 
-/// What a query knows of the hashes with expired fields.
+/// A query's state for the hashes with expired fields.
 pub(super) struct ExpiredFields {
     now_ms: u64,
     /// The database has such hashes.

@@ -1,7 +1,7 @@
 //! A backup of data that are spread over several shards: the pool of each, one after the other, all of one
 //! moment.
 //!
-//! The moment is a snapshot of all shards, which whoever steers takes as it takes those of users ([`super::operation`]).
+//! The moment is a snapshot of all shards, which the coordinator takes as it takes those of users ([`super::operation`]).
 //! As soon as each shard has a node that holds a commit with it for the taker, the snapshot is dropped: from then on
 //! the backup keeps room on those nodes alone, and gives way to writers there. If this node dies before that, the
 //! shards drop it by themselves ([`crate::background::abandoned_moments`]).

@@ -27,7 +27,7 @@ const RECENT: Duration = Duration::from_millis(700);
 /// A shard without a leader for so long is unavailable. An election is over by then, also after a restart.
 const UNAVAILABLE_AFTER: Duration = Duration::from_secs(4);
 
-/// What a node remembers for these questions.
+/// The state of a node's health checks.
 #[derive(Default)]
 pub(super) struct Health {
     artifacts: OnceLock<Arc<Artifacts>>,

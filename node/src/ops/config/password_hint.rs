@@ -7,7 +7,7 @@ use super::cli::unknown_variables;
 /// One such sign.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PasswordHint {
-    /// What was found, for a message. It never holds a value.
+    /// The finding, for a message. It never holds a value.
     pub text: String,
     /// It counts only for a node that has had a password: compose files set variables empty that nobody gave.
     pub is_weak: bool,

@@ -84,6 +84,10 @@ pub(super) fn yes_no(text: &str) -> Result<bool, String> {
     }
 }
 
+pub(super) fn show_yes_no(is_on: bool) -> String {
+    if is_on { "yes" } else { "no" }.to_owned()
+}
+
 /// `auto`, which is None, or what `parse` makes of the text.
 pub(super) fn or_auto<T>(
     text: &str,

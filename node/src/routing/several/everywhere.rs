@@ -15,6 +15,7 @@ use super::super::router::Lost;
 use super::super::{Table, Way};
 use super::{Asker, Outcome, PATIENCE, PAUSE, Part, ShardReply};
 use crate::ops::{clock, entropy};
+use crate::shard::batch::error_code;
 
 /// The slot at which a cursor of database 0 stands.
 fn slot_at(cursor: u64) -> Option<Unit> {
@@ -184,7 +185,7 @@ impl Asker<'_> {
 /// The reply of a shard that could not execute a write, which fails it whatever the others did. `ERR` is not one: it
 /// says that a shard has, or lacks, a library already.
 fn not_executed(replies: &[Vec<u8>]) -> Option<&Vec<u8>> {
-    replies.iter().find(|reply| reply.starts_with(b"-") && !reply.starts_with(b"-ERR "))
+    replies.iter().find(|reply| error_code(reply).is_some_and(|code| code != "ERR"))
 }
 
 /// Merges the replies to the same question into one outcome.

@@ -1,4 +1,4 @@
-//! What is stored with a user beside its rules.
+//! The metadata that is stored with a user beside its rules.
 //!
 //! It is written as `~cairn-user:ID,SOURCE,CHANGE resetkeys`, before the other rules and after a tenant's. A build that
 //! knows nothing of it reads a key pattern that is reset at once.

@@ -100,7 +100,7 @@ impl Saves {
         stats: Arc<Stats>,
     ) -> Saves {
         for name in [SAVE_DIR, SYNC_DIR] {
-            // What stays is removed before the name is used again.
+            // Leftovers are removed before the name is used again.
             let _ = temp_dir::remove(&file.with_file_name(name));
         }
         let last = record.filter(|record| record.saved_at > 0 && file.exists());

@@ -11,7 +11,7 @@ use super::strings::{byte, skip_string};
 use super::{Refused, STRING_BYTES_MAX, listpack, read_length, read_string, write};
 use crate::values::module::quantized::Quantization;
 
-/// What stands before a string that is compressed with LZF.
+/// The prefix of a string that is compressed with LZF.
 const COMPRESSED: u8 = 0xc3;
 /// LZF makes at most 88 bytes of one.
 const EXPANSION_MAX: usize = 88;
@@ -149,7 +149,7 @@ mod tests {
         out
     }
 
-    /// What stands before the listpack of each type, and its entries after the first.
+    /// The bytes before the listpack of each type, and its entries after the first.
     const TYPES: [(&[u8], &[&str]); 6] = [
         (&[16], &["value"]),
         (&[17], &["1.5"]),

@@ -134,7 +134,7 @@ impl Keeper {
     }
 }
 
-/// What the map says of operations.
+/// The state of an operation, as the shard map records it.
 enum State {
     Idle,
     Preparing,
@@ -257,7 +257,7 @@ impl<'k> Coordination<'k> {
             Ok(()) => "TRYAGAIN the shards had no common moment".to_owned().into(),
             Err(failure) => failure,
         };
-        // What this does not reach is dropped in the background.
+        // Parts that this does not reach are dropped in the background.
         match self.abort_create(name).await {
             Err(Failure::Deposed) => Err(Failure::Deposed),
             _ => Err(failure),

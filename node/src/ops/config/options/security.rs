@@ -2,7 +2,7 @@
 
 use super::{Change, Group, OptionRow};
 use crate::ops::config::DebugClients;
-use crate::ops::config::values::{integer, one_of, path_or_none, path_text, yes_no};
+use crate::ops::config::values::{integer, one_of, path_or_none, path_text, show_yes_no, yes_no};
 
 /// Whether new users may use all channels, by the rule that says so.
 const USERS_HEAR: [(&str, bool); 2] = [("allchannels", true), ("resetchannels", false)];
@@ -53,7 +53,7 @@ pub(super) const ROWS: &[OptionRow] = &[
             s.allows_unauthenticated = yes_no(text)?;
             Ok(())
         },
-        get: |s| if s.allows_unauthenticated { "yes" } else { "no" }.into(),
+        get: |s| show_yes_no(s.allows_unauthenticated),
     },
     OptionRow {
         name: "enable-debug-command",
@@ -133,6 +133,6 @@ pub(super) const ROWS: &[OptionRow] = &[
             s.protected_mode = yes_no(text)?;
             Ok(())
         },
-        get: |s| if s.protected_mode { "yes" } else { "no" }.into(),
+        get: |s| show_yes_no(s.protected_mode),
     },
 ];

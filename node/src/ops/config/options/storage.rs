@@ -5,7 +5,7 @@ use cairn_engine::EvictionPolicy;
 use super::{Change, Group, OptionRow};
 use crate::ops::config::settings::Durability;
 use crate::ops::config::values::{
-    integer, memory_value, one_of, or_auto, path, path_or_none, path_text, yes_no,
+    integer, memory_value, one_of, or_auto, path, path_or_none, path_text, show_yes_no, yes_no,
 };
 
 pub(super) const ROWS: &[OptionRow] = &[
@@ -184,7 +184,7 @@ pub(super) const ROWS: &[OptionRow] = &[
             s.redis_files.loads = yes_no(text)?;
             Ok(())
         },
-        get: |s| if s.redis_files.loads { "yes" } else { "no" }.into(),
+        get: |s| show_yes_no(s.redis_files.loads),
     },
     OptionRow {
         name: "skip-unsupported",
@@ -200,7 +200,7 @@ pub(super) const ROWS: &[OptionRow] = &[
             s.redis_files.skips_unsupported = yes_no(text)?;
             Ok(())
         },
-        get: |s| if s.redis_files.skips_unsupported { "yes" } else { "no" }.into(),
+        get: |s| show_yes_no(s.redis_files.skips_unsupported),
     },
     OptionRow {
         name: "save-rdb",
@@ -298,6 +298,6 @@ pub(super) const ROWS: &[OptionRow] = &[
             s.approximate_vectors = yes_no(text)?;
             Ok(())
         },
-        get: |s| if s.approximate_vectors { "yes" } else { "no" }.into(),
+        get: |s| show_yes_no(s.approximate_vectors),
     },
 ];

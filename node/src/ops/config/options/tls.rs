@@ -2,7 +2,9 @@
 
 use super::{Change, Group, OptionRow};
 use crate::ops::config::settings::AuthClients;
-use crate::ops::config::values::{integer, one_of, path_or_none, path_text, text_value, yes_no};
+use crate::ops::config::values::{
+    integer, one_of, path_or_none, path_text, show_yes_no, text_value, yes_no,
+};
 
 pub(super) const ROWS: &[OptionRow] = &[
     OptionRow {
@@ -173,7 +175,7 @@ pub(super) const ROWS: &[OptionRow] = &[
             s.tls.prefer_server_ciphers = yes_no(text)?;
             Ok(())
         },
-        get: |s| if s.tls.prefer_server_ciphers { "yes" } else { "no" }.into(),
+        get: |s| show_yes_no(s.tls.prefer_server_ciphers),
     },
     OptionRow {
         name: "tls-session-caching",
@@ -189,7 +191,7 @@ pub(super) const ROWS: &[OptionRow] = &[
             s.tls.session_caching = yes_no(text)?;
             Ok(())
         },
-        get: |s| if s.tls.session_caching { "yes" } else { "no" }.into(),
+        get: |s| show_yes_no(s.tls.session_caching),
     },
     OptionRow {
         name: "tls-session-cache-size",
