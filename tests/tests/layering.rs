@@ -88,6 +88,7 @@ fn unsafe_stands_in_the_store_alone() {
         "client/src",
         "client/tools/src",
         "node/src",
+        "node/lua/src",
         "node/engine/src",
         "tests/src",
         "tests/sim/src",

@@ -29,6 +29,8 @@ mod strings;
 mod tests;
 mod thrown;
 
+// Links the Lua that mlua calls.
+use cairn_lua as _;
 use cairn_protocol::resp::{Argv, Proto};
 
 pub use machine::Machine;
