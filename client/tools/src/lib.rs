@@ -10,6 +10,8 @@ mod mcp;
 mod model;
 mod tenant;
 
+pub use base::address::{URL_HELP, options_for, parse_url};
+pub use base::program::set_program_name;
 pub use cairn_client::Options;
 pub use mcp::TOKEN_VARIABLE;
 

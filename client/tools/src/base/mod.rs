@@ -1,11 +1,14 @@
 //! The parts that all commands use.
 
+pub mod address;
 pub mod json;
+pub mod program;
 pub mod terminal;
 
 use cairn_client::{Client, Cmd, Error, List};
 use cairn_protocol::database_name::{DatabaseName, NAME_BYTES_MAX};
 use ring::rand::{SystemRandom, generate};
+#[cfg(unix)]
 use tokio::signal::unix::{SignalKind, signal};
 
 /// A failure is only ever shown, to a person or to an agent.
@@ -32,7 +35,14 @@ pub fn random_id() -> Outcome<String> {
     Ok(hex(&bytes.map_err(|_| "the system gives no random numbers")?.expose()))
 }
 
+/// Waits for Ctrl-C.
+#[cfg(not(unix))]
+pub async fn interrupted() -> Outcome {
+    Ok(tokio::signal::ctrl_c().await?)
+}
+
 /// Waits for SIGINT or SIGTERM.
+#[cfg(unix)]
 pub async fn interrupted() -> Outcome {
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {

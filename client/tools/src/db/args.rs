@@ -1,6 +1,7 @@
 //! The command line of `cairn db`.
 
 use crate::base::database;
+use crate::base::program::with_program_name;
 
 const EXAMPLES: &str = "\
 A database is a name or a number, and a branch is DATABASE/BRANCH or its number.
@@ -12,7 +13,7 @@ Examples:
   cairn db merge ada/run1 --forget    bring that into ada";
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = with_program_name(EXAMPLES))]
 pub struct Args {
     #[command(subcommand)]
     pub order: Order,

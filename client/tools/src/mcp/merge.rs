@@ -8,6 +8,7 @@ use super::files::{ATTEMPTS_MAX, KEY_PREFIX, WRITTEN_KEY};
 use super::tools::Side;
 use crate::base::Outcome;
 use crate::base::json::{Json, json};
+use crate::base::program::with_program_name;
 use crate::history::diff::Diff;
 use crate::history::lines;
 
@@ -36,12 +37,12 @@ pub async fn merge(main: &Client, branch: &Client, prefer: Option<Side>) -> Outc
 async fn merge_by_lines(main: &Client, branch: u64, prefer: Option<Side>) -> Outcome<Option<Json>> {
     let watch = match watch_changes(main, branch).await {
         Err(Error::ConnectionLost(_) | Error::NotSent) => return Ok(None),
-        watch => watch?.ok_or(TOO_LARGE)?,
+        watch => watch?.ok_or_else(|| with_program_name(TOO_LARGE))?,
     };
     let trial =
         main.db_merge(branch, MergeOptions { dry_run: true, ..MergeOptions::default() }).await?;
     if trial.conflict_count > trial.conflicts.len() as u64 {
-        return Err(TOO_LARGE.into());
+        return Err(with_program_name(TOO_LARGE).into());
     }
     let takes_theirs = prefer == Some(Side::Branch);
     let winner = if takes_theirs { "THEIRS" } else { "OURS" };

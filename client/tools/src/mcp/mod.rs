@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use cairn_client::{Client, Options};
 use rmcp::ServiceExt;
 
+use crate::base::program::with_program_name;
 use crate::base::{Outcome, database, interrupted};
 pub use http::TOKEN_VARIABLE;
 use server::Server;
@@ -26,7 +27,7 @@ Examples:
   cairn mcp --db ada --http                    at http://127.0.0.1:9379/mcp";
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = with_program_name(EXAMPLES))]
 pub struct Args {
     /// The agent's database, unless --url names it. The agent can roll all of it back
     #[arg(long, value_name = "DATABASE", value_parser = database)]

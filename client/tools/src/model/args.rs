@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use crate::base::database;
+use crate::base::program::with_program_name;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -11,7 +12,7 @@ Examples:
   cairn model rollback tiny                go back to the version before";
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = with_program_name(EXAMPLES))]
 pub struct Args {
     #[command(subcommand)]
     pub order: Order,

@@ -5,6 +5,7 @@ use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 
 use crate::base::Outcome;
+use crate::base::program::with_program_name;
 use crate::base::terminal::is_printable;
 
 pub const KEY_PREFIX: &str = "model:{";
@@ -39,8 +40,10 @@ impl Catalog {
     }
 
     pub fn entry(&self, version: &str) -> Outcome<&Entry> {
-        let why =
-            || format!("the model has no version '{version}': `cairn model log` lists them").into();
+        let why = || {
+            let hint = with_program_name("`cairn model log` lists them");
+            format!("the model has no version '{version}': {hint}").into()
+        };
         self.versions.get(version).ok_or_else(why)
     }
 
@@ -61,7 +64,7 @@ impl Catalog {
     pub fn rollback(&mut self) -> Outcome<String> {
         self.history.pop();
         let why = "no version was current before: choose one with `cairn model switch`";
-        Ok(self.current().ok_or(why)?.to_owned())
+        Ok(self.current().ok_or_else(|| with_program_name(why))?.to_owned())
     }
 }
 
@@ -86,7 +89,7 @@ impl<'a> Model<'a> {
 
     pub async fn catalog(&self) -> Outcome<Catalog> {
         let why = "this database has no such model: `cairn model list` names those that it has";
-        Ok(self.catalog_if_any().await?.ok_or(why)?)
+        Ok(self.catalog_if_any().await?.ok_or_else(|| with_program_name(why))?)
     }
 
     /// Edits the catalog, and deletes keys with it. `edit` runs again if another write came first.

@@ -5,6 +5,8 @@ use std::time::Duration;
 use cairn_client::commands::tenants::TenantLimits;
 use cairn_protocol::number::parse_bytes;
 
+use crate::base::program::with_program_name;
+
 const EXAMPLES: &str = "\
 Examples:
   cairn tenant create acme                   prints the URL of a new tenant
@@ -13,7 +15,7 @@ Examples:
   cairn tenant renew acme --keep-old         a second token, while programs change to it";
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = with_program_name(EXAMPLES))]
 pub struct Args {
     #[command(subcommand)]
     pub order: Order,

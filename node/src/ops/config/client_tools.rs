@@ -1,14 +1,11 @@
 //! The command lines of `cairn mcp`, `db`, `model` and `tenant`. Their crate has their own arguments; the way to a node is added here.
 
-use cairn_tools::{Options, Tool};
+use cairn_tools::{Options, Tool, URL_HELP, options_for, parse_url};
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 
 use super::cli::{CommandLineError, command};
 use super::reach::{HealthArgs, TlsArgs, args_without_url, node_args};
-
-const URL_HELP: &str = "All of that at once: redis://[user:password@]host[:port][,host...][/database], \
-                        rediss:// under TLS, or unix:///path";
 
 /// Arguments of `cairn mcp`, `db`, `model` and `tenant`.
 #[derive(Debug)]
@@ -42,27 +39,10 @@ pub(super) fn client_tool_args(
     let tool = Tool::from_arg_matches(all).map_err(CommandLineError::Usage)?;
     let (node, tls) = args_without_url(own)?;
     let (options, is_tls) = match own.get_one::<String>("url") {
-        Some(url) => {
-            // The flags say whom to trust, as for the other tools, unless the URL does.
-            let has_files = url.split_once('?').is_some_and(|(_, query)| query.contains("ssl_"));
-            let plain = url
-                .strip_prefix("rediss:")
-                .filter(|_| !has_files)
-                .map(|rest| format!("redis:{rest}"));
-            let options = Options::from_url(plain.as_ref().unwrap_or(url)).map_err(|why| {
-                CommandLineError::Usage(
-                    command().error(ErrorKind::ValueValidation, format!("--url: {why}")),
-                )
-            })?;
-            (options, plain.is_some() || own.get_flag("tls") && !has_files)
-        }
-        None => {
-            let address = match node.host.parse() {
-                Ok(ip) => std::net::SocketAddr::new(ip, node.port).to_string(),
-                Err(_) => format!("{}:{}", node.host, node.port),
-            };
-            (Options::new(address).failover(), node.tls.is_some())
-        }
+        Some(url) => parse_url(url, own.get_flag("tls")).map_err(|why| {
+            CommandLineError::Usage(command().error(ErrorKind::ValueValidation, why))
+        })?,
+        None => (options_for(&node.host, node.port), node.tls.is_some()),
     };
     Ok(ClientToolArgs { tool, options, node, tls: is_tls.then_some(tls) })
 }
