@@ -155,6 +155,21 @@ const EXTENDED: [&str; 13] = [
     "geosearchstore",
 ];
 
+/// Our wording is our own, so only a text's presence is compared, and the versions of a history.
+fn without_prose(field: &Value, value: Value) -> Value {
+    let version = |change| match change {
+        Value::Array(mut pair) => pair.remove(0),
+        other => other,
+    };
+    match (field.as_bytes(), value) {
+        (Some(b"complexity" | b"notes" | b"replaced_by"), _) => field.clone(),
+        (Some(b"history"), Value::Set(changes)) => {
+            Value::Set(changes.into_iter().map(version).collect())
+        }
+        (_, value) => value,
+    }
+}
+
 /// Makes replies comparable: sets and maps in an order of their own, `drop` fields left out.
 fn normal(value: Value, drop: &[&str]) -> Value {
     let all = |items: Vec<Value>| items.into_iter().map(|i| normal(i, drop)).collect::<Vec<_>>();
@@ -168,7 +183,12 @@ fn normal(value: Value, drop: &[&str]) -> Value {
         Value::Map(pairs) => {
             let kept = |key: &Value| !drop.iter().any(|d| key.as_bytes() == Some(d.as_bytes()));
             let pairs = pairs.into_iter().filter(|(key, _)| kept(key));
-            let mut pairs: Vec<_> = pairs.map(|(k, v)| (k, normal(v, drop))).collect();
+            let mut pairs: Vec<_> = pairs
+                .map(|(k, v)| {
+                    let v = without_prose(&k, v);
+                    (k, normal(v, drop))
+                })
+                .collect();
             pairs.sort_by_key(|(key, _)| format!("{key:?}"));
             Value::Map(pairs)
         }
@@ -208,7 +228,7 @@ fn command_info_says_what_redis_says() {
 #[test]
 fn command_docs_say_what_redis_says() {
     let mut redis = Redis::start();
-    // 7.2 reworded every summary, added display_text, and deprecated SETNX, SETEX, PSETEX and QUIT.
+    // Summaries are our own. 7.2 added display_text, and deprecated SETNX, SETEX, PSETEX and QUIT.
     let drop = ["summary", "display_text", "subcommands"];
     let newly_deprecated = ["doc_flags", "deprecated_since", "replaced_by"];
     for name in names() {

@@ -10,7 +10,7 @@ const ADMIN: Flags = Flags::ADMIN.or(ANYBODY);
 /// What is said of users may hold their passwords.
 const ABOUT_USERS: &[Secret] = &[Secret::From(2)];
 const USERNAME: Arg = Arg::value("username", ArgType::String);
-const BY_USERS: &str = "O(N). Where N is the number of configured users.";
+const BY_USERS: &str = "O(users)";
 
 const fn sub(id: Id, name: &'static str, arity: i16) -> Spec {
     Spec::server(id, name, arity, Timing::InTurn, Shards::Node).within(Id::Acl)
@@ -19,15 +19,15 @@ const fn sub(id: Id, name: &'static str, arity: i16) -> Spec {
 pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Acl, "acl", -2, Timing::InTurn, Shards::Node)
         .about(Group::Server, "6.0.0")
-        .summary("A container for Access List Control commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Manages users and their permissions.")
+        .complexity("See each subcommand.")
         .help(help::ACL),
     sub(Id::AclCat, "acl|cat", -2)
         .flags(ANYBODY)
         .reply(Reply::Array)
         .about(Group::Server, "6.0.0")
-        .summary("Lists the ACL categories, or the commands inside a category.")
-        .complexity("O(1) since the categories and commands are a fixed set.")
+        .summary("Names all permission categories, or the commands of one.")
+        .complexity("O(1)")
         .args(&[Arg::value("category", ArgType::String).optional()]),
     sub(Id::AclDelUser, "acl|deluser", -3)
         .flags(ADMIN)
@@ -35,14 +35,14 @@ pub(super) const ROWS: &[Spec] = &[
         .secrets(ABOUT_USERS)
         .reply(Reply::Integer)
         .about(Group::Server, "6.0.0")
-        .summary("Deletes ACL users, and terminates their connections.")
-        .complexity("O(1) amortized time considering the typical user.")
+        .summary("Removes users and disconnects their clients.")
+        .complexity("O(1) per user")
         .args(&[USERNAME.multiple()]),
     sub(Id::AclDryRun, "acl|dryrun", -4)
         .flags(ADMIN)
         .secrets(&[Secret::OfCommand(3)])
         .about(Group::Server, "7.0.0")
-        .summary("Simulates the execution of a command by a user, without executing the command.")
+        .summary("Checks whether a user may run a command line.")
         .complexity("O(1).")
         .args(&[
             USERNAME,
@@ -53,54 +53,46 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(ANYBODY)
         .reply(Reply::Bulk)
         .about(Group::Server, "6.0.0")
-        .summary(
-            "Generates a pseudorandom, secure password that can be used to identify ACL users.",
-        )
+        .summary("Returns a random password in hexadecimal.")
         .complexity("O(1)")
         .args(&[Arg::value("bits", ArgType::Integer).optional()]),
     sub(Id::AclGetUser, "acl|getuser", 3)
         .flags(ADMIN)
         .reply(Reply::Map)
         .about(Group::Server, "6.0.0")
-        .summary("Lists the ACL rules of a user.")
-        .complexity(
-            "O(N). Where N is the number of password, command and pattern rules that the user has.",
-        )
+        .summary("Describes one user's permissions.")
+        .complexity("O(the user's rules)")
         .history(&[
-            ("6.2.0", "Added Pub/Sub channel patterns."),
-            (
-                "7.0.0",
-                "Added selectors and changed the format of key and channel patterns from a list to \
-                 their rule representation.",
-            ),
+            ("6.2.0", "New: channel permissions."),
+            ("7.0.0", "New: selectors. Key and channel permissions are shown as rules."),
         ])
         .args(&[USERNAME]),
     sub(Id::AclHelp, "acl|help", 2)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Server, "6.0.0")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     sub(Id::AclList, "acl|list", 2)
         .flags(ADMIN)
         .reply(Reply::Array)
         .about(Group::Server, "6.0.0")
-        .summary("Dumps the effective rules in ACL file format.")
+        .summary("Returns one line of rules per user.")
         .complexity(BY_USERS),
     sub(Id::AclLoad, "acl|load", 2)
         .flags(ADMIN)
         .engine_version(2)
         .reply(Reply::Simple)
         .about(Group::Server, "6.0.0")
-        .summary("Reloads the rules from the configured ACL file.")
+        .summary("Replaces all users with those in the ACL file.")
         .complexity(BY_USERS),
     sub(Id::AclLog, "acl|log", -2)
         .flags(ADMIN)
         .reply(Reply::Array)
         .about(Group::Server, "6.0.0")
-        .summary("Lists recent security events generated due to ACL rules.")
-        .complexity("O(N) with N being the number of entries shown.")
-        .history(&[("7.2.0", "Added entry ID, timestamp created, and timestamp last updated.")])
+        .summary("Shows or clears the log of denied commands and failed logins.")
+        .complexity("O(entries returned)")
+        .history(&[("7.2.0", "Entries have an ID, a creation time and an update time.")])
         .args(&[Arg::one_of(
             "operation",
             &[Arg::value("count", ArgType::Integer), Arg::flag("reset", "RESET")],
@@ -110,7 +102,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(ADMIN)
         .reply(Reply::Simple)
         .about(Group::Server, "6.0.0")
-        .summary("Saves the effective ACL rules in the configured ACL file.")
+        .summary("Writes all users to the ACL file.")
         .complexity(BY_USERS),
     sub(Id::AclSetUser, "acl|setuser", -3)
         .flags(ADMIN)
@@ -118,23 +110,23 @@ pub(super) const ROWS: &[Spec] = &[
         .secrets(ABOUT_USERS)
         .reply(Reply::Simple)
         .about(Group::Server, "6.0.0")
-        .summary("Creates and modifies an ACL user and its rules.")
-        .complexity("O(N). Where N is the number of rules provided.")
+        .summary("Applies rules to a new or existing user.")
+        .complexity("O(rules given)")
         .history(&[
-            ("6.2.0", "Added Pub/Sub channel patterns."),
-            ("7.0.0", "Added selectors and key based permissions."),
+            ("6.2.0", "New: channel permissions."),
+            ("7.0.0", "New: selectors, and read or write permissions per key pattern."),
         ])
         .args(&[USERNAME, Arg::value("rule", ArgType::String).optional().multiple()]),
     sub(Id::AclUsers, "acl|users", 2)
         .flags(ADMIN)
         .reply(Reply::Array)
         .about(Group::Server, "6.0.0")
-        .summary("Lists all ACL users.")
+        .summary("Names every user.")
         .complexity(BY_USERS),
     sub(Id::AclWhoAmI, "acl|whoami", 2)
         .flags(ANYBODY)
         .reply(Reply::Bulk)
         .about(Group::Server, "6.0.0")
-        .summary("Returns the authenticated username of the current connection.")
+        .summary("Names the user that this connection is logged in as.")
         .complexity("O(1)"),
 ];

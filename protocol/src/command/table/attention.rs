@@ -14,8 +14,8 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Connection, "6.0.0")
-        .summary("Controls server-assisted client-side caching for the connection.")
-        .complexity("O(1). Some options may introduce additional complexity.")
+        .summary("Turns cache invalidation messages on or off.")
+        .complexity("O(1) without options")
         .args(&[
             Arg::one_of("status", &[Arg::flag("on", "ON"), Arg::flag("off", "OFF")]),
             Arg::value("client-id", ArgType::Integer).token("REDIRECT").optional(),
@@ -35,7 +35,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Connection, "6.0.0")
-        .summary("Instructs the server whether to track the keys in the next request.")
+        .summary("Opts the next command in to or out of key tracking.")
         .complexity("O(1)")
         .args(&[Arg::one_of("mode", &[Arg::flag("yes", "YES"), Arg::flag("no", "NO")])]),
     Spec::server(Id::ClientTrackingInfo, "client|trackinginfo", 2, Timing::InTurn, Shards::Node)
@@ -44,7 +44,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Map)
         .about(Group::Connection, "6.2.0")
-        .summary("Returns information about server-assisted client-side caching for the connection.")
+        .summary("Shows this connection's tracking settings.")
         .complexity("O(1)"),
     Spec::server(Id::ClientGetRedir, "client|getredir", 2, Timing::InTurn, Shards::Node)
         .within(Id::Client)
@@ -52,9 +52,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Integer)
         .about(Group::Connection, "6.0.0")
-        .summary(
-            "Returns the client ID to which the connection's tracking notifications are redirected.",
-        )
+        .summary("Tells which client receives this connection's invalidations.")
         .complexity("O(1)"),
     Spec::server(Id::ClientPause, "client|pause", -3, Timing::InTurn, Shards::Node)
         .within(Id::Client)
@@ -62,9 +60,9 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Connection, "2.9.50")
-        .summary("Suspends commands processing.")
+        .summary("Holds back all commands, or only writes, for a time.")
         .complexity("O(1)")
-        .history(&[("6.2.0", "`CLIENT PAUSE WRITE` mode added along with the `mode` option.")])
+        .history(&[("6.2.0", "New: a mode that pauses only writes.")])
         .args(&[
             Arg::value("timeout", ArgType::Integer),
             Arg::one_of("mode", &[Arg::flag("write", "WRITE"), Arg::flag("all", "ALL")])
@@ -77,12 +75,12 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Connection, "6.2.0")
-        .summary("Resumes processing commands from paused clients.")
-        .complexity("O(N) Where N is the number of paused clients"),
+        .summary("Ends a pause early.")
+        .complexity("O(paused clients)"),
     Spec::server(Id::Monitor, "monitor", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(OF_CLIENT))
         .reply(Reply::Simple)
         .about(Group::Server, "1.0.0")
         .for_tenants(true)
-        .summary("Listens for all requests received by the server in real-time."),
+        .summary("Streams commands to this connection as they arrive."),
 ];

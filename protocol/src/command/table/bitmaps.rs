@@ -21,10 +21,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .about(Group::Bitmap, "2.2.0")
-        .summary(
-            "Sets or clears the bit at offset of the string value. Creates the key if \
-            it doesn't exist.",
-        )
+        .summary("Writes one bit of a string and returns the old bit.")
         .complexity("O(1)")
         .args(&[
             Arg::key("key", 0),
@@ -38,7 +35,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
         .about(Group::Bitmap, "2.2.0")
-        .summary("Returns a bit value by offset.")
+        .summary("Reads one bit of a string.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("offset", ArgType::Integer)])
         .engine_version(2),
@@ -47,9 +44,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
         .about(Group::Bitmap, "2.6.0")
-        .summary("Counts the number of set bits (population counting) in a string.")
+        .summary("Counts the 1 bits of a string or of a range in it.")
         .complexity("O(N)")
-        .history(&[("7.0.0", "Added the `BYTE|BIT` option.")])
+        .history(&[("7.0.0", "New: `BYTE|BIT`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::block(
@@ -64,9 +61,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
         .about(Group::Bitmap, "2.8.7")
-        .summary("Finds the first set (1) or clear (0) bit in a string.")
+        .summary("Locates the first 0 or 1 bit of a string.")
         .complexity("O(N)")
-        .history(&[("7.0.0", "Added the `BYTE|BIT` option.")])
+        .history(&[("7.0.0", "New: `BYTE|BIT`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("bit", ArgType::Integer),
@@ -90,7 +87,7 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .reply(Reply::Integer)
         .about(Group::Bitmap, "2.6.0")
-        .summary("Performs bitwise operations on multiple strings, and stores the result.")
+        .summary("Combines strings bit by bit into a destination key.")
         .complexity("O(N)")
         .args(&[
             Arg::one_of(
@@ -127,11 +124,11 @@ pub(super) const ROWS: &[Spec] = &[
             )],
             otherwise: KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE),
         })
-        .notes("This command allows both access and modification of the key")])
+        .notes("Subcommands may read or write.")])
         .reply(Reply::Array)
         .about(Group::Bitmap, "3.2.0")
-        .summary("Performs arbitrary bitfield integer operations on strings.")
-        .complexity("O(1) for each subcommand specified")
+        .summary("Reads, writes and increments integers packed into a string.")
+        .complexity("O(operations)")
         .args(&[
             Arg::key("key", 0),
             Arg::one_of(
@@ -188,8 +185,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
         .about(Group::Bitmap, "6.0.0")
-        .summary("Performs arbitrary read-only bitfield integer operations on strings.")
-        .complexity("O(1) for each subcommand specified")
+        .summary("Reads integers packed into a string.")
+        .complexity("O(operations)")
         .args(&[Arg::key("key", 0), GET.optional().multiple().multiple_token()])
         .engine_version(2),
 ];

@@ -16,7 +16,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Snapshot, "cairn.snapshot", -2, Timing::InTurn, Shards::Node)
         .about(Group::Cairn, SINCE)
         .summary("A container for commands about snapshots of all the data.")
-        .complexity("Depends on subcommand.")
+        .complexity("See each subcommand.")
         .help(help::SNAPSHOT),
     // A snapshot is of all databases, so these have no keys.
     Spec::write(
@@ -86,12 +86,12 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Cairn, SINCE)
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Raft, "cairn.raft", -2, Timing::InTurn, Shards::Node)
         .about(Group::Cairn, SINCE)
         .summary("A container for commands about the groups of this node.")
-        .complexity("Depends on subcommand.")
+        .complexity("See each subcommand.")
         .help(help::RAFT),
     Spec::server(Id::RaftStatus, "cairn.raft|status", 2, Timing::InTurn, Shards::Node)
         .within(Id::Raft)
@@ -113,12 +113,12 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Cairn, SINCE)
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Layout, "cairn.cluster", -2, Timing::InTurn, Shards::Node)
         .about(Group::Cairn, SINCE)
         .summary("A container for commands about how the data lie over shards and nodes.")
-        .complexity("Depends on subcommand.")
+        .complexity("See each subcommand.")
         .help(help::LAYOUT),
     Spec::server(Id::LayoutStatus, "cairn.cluster|status", 2, Timing::InTurn, Shards::Node)
         .within(Id::Layout)
@@ -176,12 +176,12 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Cairn, SINCE)
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Backup, "cairn.backup", -2, Timing::InTurn, Shards::Node)
         .about(Group::Cairn, SINCE)
         .summary("A container for commands that take a backup; `cairn backup` gives them.")
-        .complexity("Depends on subcommand.")
+        .complexity("See each subcommand.")
         .help(help::BACKUP),
     Spec::server(Id::BackupBegin, "cairn.backup|begin", 2, Timing::InTurn, Shards::Node)
         .within(Id::Backup)
@@ -211,7 +211,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Cairn, SINCE)
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Map, "cairn.map", 2, Timing::InTurn, Shards::One)
         .flags(Flags::READONLY.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))

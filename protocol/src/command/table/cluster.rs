@@ -9,19 +9,19 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::FAST)
         .acl(Categories::CONNECTION)
         .about(Group::Cluster, "3.0.0")
-        .summary("Signals that a cluster client is following an -ASK redirect.")
+        .summary("Precedes a command that is retried after an ASK redirection.")
         .complexity("O(1)"),
     Spec::server(Id::Cluster, "cluster", -2, Timing::InTurn, Shards::Node)
         .about(Group::Cluster, "3.0.0")
-        .summary("A container for Redis Cluster commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Serves clients of the Redis Cluster protocol.")
+        .complexity("See each subcommand.")
         .help(help::CLUSTER),
     Spec::server(Id::ClusterAddSlots, "cluster|addslots", -3, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Cluster, "3.0.0")
-        .summary("Assigns new hash slots to a node.")
-        .complexity("O(N) where N is the total number of hash slot arguments")
+        .summary("Asks the node to own the given slots.")
+        .complexity("O(slots given)")
         .args(&[Arg::value("slot", ArgType::Integer).multiple()]),
     Spec::server(
         Id::ClusterAddSlotsRange,
@@ -33,11 +33,8 @@ pub(super) const ROWS: &[Spec] = &[
     .within(Id::Cluster)
     .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
     .about(Group::Cluster, "7.0.0")
-    .summary("Assigns new hash slot ranges to a node.")
-    .complexity(
-        "O(N) where N is the total number of the slots between the start slot \
-and end slot arguments.",
-    )
+    .summary("Asks the node to own ranges of slots.")
+    .complexity("O(slots in the ranges)")
     .args(&[Arg::block(
         "start-slot_end-slot",
         &[Arg::value("start-slot", ArgType::Integer), Arg::value("end-slot", ArgType::Integer)],
@@ -48,7 +45,7 @@ and end slot arguments.",
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .tips(&["nondeterministic_output"])
         .about(Group::Cluster, "3.0.0")
-        .summary("Advances the cluster config epoch.")
+        .summary("Asks for a higher configuration epoch.")
         .complexity("O(1)"),
     Spec::server(
         Id::ClusterCountFailureReports,
@@ -61,8 +58,8 @@ and end slot arguments.",
     .flags(Flags::ADMIN.or(Flags::STALE))
     .tips(&["nondeterministic_output"])
     .about(Group::Cluster, "3.0.0")
-    .summary("Returns the number of active failure reports active for a node.")
-    .complexity("O(N) where N is the number of failure reports")
+    .summary("Counts the reports that a node is down.")
+    .complexity("O(reports)")
     .args(&[Arg::value("node-id", ArgType::String)]),
     Spec::server(
         Id::ClusterCountKeysInSlot,
@@ -74,15 +71,15 @@ and end slot arguments.",
     .within(Id::Cluster)
     .flags(Flags::STALE)
     .about(Group::Cluster, "3.0.0")
-    .summary("Returns the number of keys in a hash slot.")
+    .summary("Counts a slot's keys.")
     .complexity("O(1)")
     .args(&[Arg::value("slot", ArgType::Integer)]),
     Spec::server(Id::ClusterDelSlots, "cluster|delslots", -3, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Cluster, "3.0.0")
-        .summary("Sets hash slots as unbound for a node.")
-        .complexity("O(N) where N is the total number of hash slot arguments")
+        .summary("Asks the node to give up the given slots.")
+        .complexity("O(slots given)")
         .args(&[Arg::value("slot", ArgType::Integer).multiple()]),
     Spec::server(
         Id::ClusterDelSlotsRange,
@@ -94,11 +91,8 @@ and end slot arguments.",
     .within(Id::Cluster)
     .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
     .about(Group::Cluster, "7.0.0")
-    .summary("Sets hash slot ranges as unbound for a node.")
-    .complexity(
-        "O(N) where N is the total number of the slots between the start slot \
-and end slot arguments.",
-    )
+    .summary("Asks the node to give up ranges of slots.")
+    .complexity("O(slots in the ranges)")
     .args(&[Arg::block(
         "start-slot_end-slot",
         &[Arg::value("start-slot", ArgType::Integer), Arg::value("end-slot", ArgType::Integer)],
@@ -108,7 +102,7 @@ and end slot arguments.",
         .within(Id::Cluster)
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Cluster, "3.0.0")
-        .summary("Forces a replica to perform a manual failover of its master.")
+        .summary("Asks a replica to take over from its primary.")
         .complexity("O(1)")
         .args(&[Arg::one_of(
             "options",
@@ -119,13 +113,13 @@ and end slot arguments.",
         .within(Id::Cluster)
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Cluster, "3.0.0")
-        .summary("Deletes all slots information from a node.")
+        .summary("Asks the node to give up all its slots.")
         .complexity("O(1)"),
     Spec::server(Id::ClusterForget, "cluster|forget", 3, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Cluster, "3.0.0")
-        .summary("Removes a node from the nodes table.")
+        .summary("Asks the node to drop a peer.")
         .complexity("O(1)")
         .args(&[Arg::value("node-id", ArgType::String)]),
     Spec::server(
@@ -139,28 +133,28 @@ and end slot arguments.",
     .flags(Flags::STALE)
     .tips(&["nondeterministic_output"])
     .about(Group::Cluster, "3.0.0")
-    .summary("Returns the key names in a hash slot.")
-    .complexity("O(log(N)) where N is the number of requested keys")
+    .summary("Lists a slot's keys, up to a count.")
+    .complexity("O(keys returned)")
     .args(&[Arg::value("slot", ArgType::Integer), Arg::value("count", ArgType::Integer)]),
     Spec::server(Id::ClusterHelp, "cluster|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::LOADING.or(Flags::STALE))
         .about(Group::Cluster, "5.0.0")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::ClusterInfo, "cluster|info", 2, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::STALE)
         .tips(&["nondeterministic_output"])
         .about(Group::Cluster, "3.0.0")
-        .summary("Returns information about the state of a node.")
+        .summary("Summarises the cluster's health and size.")
         .complexity("O(1)"),
     Spec::server(Id::ClusterKeySlot, "cluster|keyslot", 3, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::STALE)
         .about(Group::Cluster, "3.0.0")
-        .summary("Returns the hash slot for a key.")
-        .complexity("O(N) where N is the number of bytes in the key")
+        .summary("Computes which slot a key belongs to.")
+        .complexity("O(key length)")
         .args(&[Arg::value("key", ArgType::String)]),
     Spec::server(Id::ClusterLinks, "cluster|links", 2, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
@@ -168,15 +162,15 @@ and end slot arguments.",
         .tips(&["nondeterministic_output"])
         .about(Group::Cluster, "7.0.0")
         .for_tenants(false)
-        .summary("Returns a list of all TCP links to and from peer nodes.")
-        .complexity("O(N) where N is the total number of Cluster nodes"),
+        .summary("Describes the connections between this node and its peers.")
+        .complexity("O(nodes)"),
     Spec::server(Id::ClusterMeet, "cluster|meet", -4, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Cluster, "3.0.0")
-        .summary("Forces a node to handshake with another node.")
+        .summary("Asks the node to contact a new peer.")
         .complexity("O(1)")
-        .history(&[("4.0.0", "Added the optional `cluster_bus_port` argument.")])
+        .history(&[("4.0.0", "New: `cluster_bus_port`.")])
         .args(&[
             Arg::value("ip", ArgType::String),
             Arg::value("port", ArgType::Integer),
@@ -186,53 +180,50 @@ and end slot arguments.",
         .within(Id::Cluster)
         .flags(Flags::STALE)
         .about(Group::Cluster, "3.0.0")
-        .summary("Returns the ID of a node.")
+        .summary("Identifies this node.")
         .complexity("O(1)"),
     Spec::server(Id::ClusterMyShardId, "cluster|myshardid", 2, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::STALE)
         .tips(&["nondeterministic_output"])
         .about(Group::Cluster, "7.2.0")
-        .summary("Returns the shard ID of a node.")
+        .summary("Identifies this node's shard.")
         .complexity("O(1)"),
     Spec::server(Id::ClusterNodes, "cluster|nodes", 2, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::STALE)
         .tips(&["nondeterministic_output"])
         .about(Group::Cluster, "3.0.0")
-        .summary("Returns the cluster configuration for a node.")
-        .complexity("O(N) where N is the total number of Cluster nodes"),
+        .summary("Describes each node in one line of text.")
+        .complexity("O(nodes)"),
     Spec::server(Id::ClusterReplicas, "cluster|replicas", 3, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::ADMIN.or(Flags::STALE))
         .tips(&["nondeterministic_output"])
         .about(Group::Cluster, "5.0.0")
-        .summary("Lists the replica nodes of a master node.")
+        .summary("Describes the replicas of a primary.")
         .complexity("O(1)")
         .args(&[Arg::value("node-id", ArgType::String)]),
     Spec::server(Id::ClusterReplicate, "cluster|replicate", 3, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Cluster, "3.0.0")
-        .summary("Configure a node as replica of a master node.")
+        .summary("Asks the node to follow a primary.")
         .complexity("O(1)")
         .args(&[Arg::value("node-id", ArgType::String)]),
     Spec::server(Id::ClusterReset, "cluster|reset", -2, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE))
         .about(Group::Cluster, "3.0.0")
-        .summary("Resets a node.")
-        .complexity(
-            "O(N) where N is the number of known nodes. The command may execute a \
-FLUSHALL as a side effect.",
-        )
+        .summary("Asks the node to discard its cluster state.")
+        .complexity("O(nodes)")
         .args(&[Arg::one_of("hard_soft", &[Arg::flag("hard", "HARD"), Arg::flag("soft", "SOFT")])
             .optional()]),
     Spec::server(Id::ClusterSaveConfig, "cluster|saveconfig", 2, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Cluster, "3.0.0")
-        .summary("Forces a node to save the cluster configuration to disk.")
+        .summary("Asks the node to persist its cluster state.")
         .complexity("O(1)"),
     Spec::server(
         Id::ClusterSetConfigEpoch,
@@ -244,14 +235,14 @@ FLUSHALL as a side effect.",
     .within(Id::Cluster)
     .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
     .about(Group::Cluster, "3.0.0")
-    .summary("Sets the configuration epoch for a new node.")
+    .summary("Asks the node to adopt a configuration epoch.")
     .complexity("O(1)")
     .args(&[Arg::value("config-epoch", ArgType::Integer)]),
     Spec::server(Id::ClusterSetSlot, "cluster|setslot", -4, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Cluster, "3.0.0")
-        .summary("Binds a hash slot to a node.")
+        .summary("Asks to change a slot's owner or migration state.")
         .complexity("O(1)")
         .args(&[
             Arg::value("slot", ArgType::Integer),
@@ -270,14 +261,14 @@ FLUSHALL as a side effect.",
         .flags(Flags::STALE)
         .tips(&["nondeterministic_output"])
         .about(Group::Cluster, "7.0.0")
-        .summary("Returns the mapping of cluster slots to shards.")
-        .complexity("O(N) where N is the total number of cluster nodes"),
+        .summary("Lists each shard with its slots and nodes.")
+        .complexity("O(nodes)"),
     Spec::server(Id::ClusterSlaves, "cluster|slaves", 3, Timing::InTurn, Shards::Node)
         .within(Id::Cluster)
         .flags(Flags::ADMIN.or(Flags::STALE))
         .tips(&["nondeterministic_output"])
         .about(Group::Cluster, "3.0.0")
-        .summary("Lists the replica nodes of a master node.")
+        .summary("Describes the replicas of a primary.")
         .complexity("O(1)")
         .deprecated("5.0.0", "`CLUSTER REPLICAS`")
         .args(&[Arg::value("node-id", ArgType::String)]),
@@ -288,11 +279,8 @@ FLUSHALL as a side effect.",
         .reply(Reply::Array)
         .about(Group::Cluster, "8.2.0")
         .for_tenants(false)
-        .summary("Return an array of slot usage statistics for slots assigned to the current node.")
-        .complexity(
-            "O(N) where N is the total number of slots based on arguments. O(N*log(N)) \
-             with ORDERBY subcommand.",
-        )
+        .summary("Reports key counts and load per slot.")
+        .complexity("O(slots), or O(slots * log(slots)) with ORDERBY")
         .args(&[Arg::one_of(
             "filter",
             &[
@@ -321,11 +309,11 @@ FLUSHALL as a side effect.",
         .flags(Flags::STALE)
         .tips(&["nondeterministic_output"])
         .about(Group::Cluster, "3.0.0")
-        .summary("Returns the mapping of cluster slots to nodes.")
-        .complexity("O(N) where N is the total number of Cluster nodes")
+        .summary("Lists each slot range with the nodes that serve it.")
+        .complexity("O(nodes)")
         .deprecated("7.0.0", "`CLUSTER SHARDS`")
         .history(&[
-            ("4.0.0", "Added node IDs."),
-            ("7.0.0", "Added additional networking metadata field."),
+            ("4.0.0", "Each node has its ID."),
+            ("7.0.0", "Each node has a map of further endpoints."),
         ]),
 ];

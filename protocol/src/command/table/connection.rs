@@ -19,14 +19,9 @@ pub(super) const ROWS: &[Spec] = &[
         .secrets(&[Secret::After("AUTH", 2)])
         .reply(Reply::Map)
         .about(Group::Connection, "6.0.0")
-        .summary("Handshakes with the Redis server.")
+        .summary("Chooses the protocol version, optionally logs in, and describes the server.")
         .complexity("O(1)")
-        .history(&[(
-            "6.2.0",
-            "`protover` made optional; when called without \
-            arguments the command reports the current \
-            connection's context.",
-        )])
+        .history(&[("6.2.0", "The protocol version may be omitted.")])
         .args(&[Arg::block(
             "arguments",
             &[
@@ -57,17 +52,17 @@ pub(super) const ROWS: &[Spec] = &[
         .secrets(&[Secret::From(1)])
         .reply(Reply::Simple)
         .about(Group::Connection, "1.0.0")
-        .summary("Authenticates the connection.")
-        .complexity("O(N) where N is the number of passwords defined for the user")
-        .history(&[("6.0.0", "Added ACL style (username and password).")])
+        .summary("Logs in with a password.")
+        .complexity("O(the user's passwords)")
+        .history(&[("6.0.0", "New: a user name.")])
         .args(&[
             Arg::value("username", ArgType::String).since("6.0.0").optional(),
             Arg::value("password", ArgType::String),
         ]),
     Spec::server(Id::Client, "client", -2, Timing::InTurn, Shards::Node)
         .about(Group::Connection, "2.4.0")
-        .summary("A container for client connection commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Inspects and controls connections.")
+        .complexity("See each subcommand.")
         .help(help::CLIENT),
     Spec::server(Id::ClientId, "client|id", 2, Timing::InTurn, Shards::Node)
         .within(Id::Client)
@@ -75,7 +70,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Integer)
         .about(Group::Connection, "5.0.0")
-        .summary("Returns the unique client ID of the connection.")
+        .summary("Identifies this connection by a number.")
         .complexity("O(1)"),
     Spec::server(Id::ClientInfo, "client|info", 2, Timing::InTurn, Shards::Node)
         .within(Id::Client)
@@ -84,7 +79,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Verbatim)
         .about(Group::Connection, "6.2.0")
-        .summary("Returns information about the connection.")
+        .summary("Describes this connection in one line.")
         .complexity("O(1)"),
     Spec::server(Id::ClientList, "client|list", -2, Timing::InTurn, Shards::Node)
         .within(Id::Client)
@@ -94,19 +89,15 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Verbatim)
         .about(Group::Connection, "2.4.0")
         .for_tenants(true)
-        .summary("Lists open connections.")
-        .complexity("O(N) where N is the number of client connections")
+        .summary("Describes each connection in one line.")
+        .complexity("O(connections)")
         .history(&[
-            ("2.8.12", "Added unique client `id` field."),
-            ("5.0.0", "Added optional `TYPE` filter."),
-            ("6.0.0", "Added `user` field."),
-            (
-                "6.2.0",
-                "Added `argv-mem`, `tot-mem`, `laddr` and `redir` \
-            fields and the optional `ID` filter.",
-            ),
-            ("7.0.0", "Added `resp`, `multi-mem`, `rbs` and `rbp` fields."),
-            ("7.0.3", "Added `ssub` field."),
+            ("2.8.12", "New: `id`."),
+            ("5.0.0", "New: `TYPE`."),
+            ("6.0.0", "New: `user`."),
+            ("6.2.0", "New: `argv-mem`, `tot-mem`, `laddr`, `redir`, `ID`."),
+            ("7.0.0", "New: `resp`, `multi-mem`, `rbs`, `rbp`."),
+            ("7.0.3", "New: `ssub`."),
         ])
         .args(&[
             Arg::one_of(
@@ -132,7 +123,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Bulk)
         .about(Group::Connection, "2.6.9")
-        .summary("Returns the name of the connection.")
+        .summary("Reads this connection's label.")
         .complexity("O(1)"),
     Spec::server(Id::ClientSetName, "client|setname", 3, Timing::InTurn, Shards::Node)
         .within(Id::Client)
@@ -140,7 +131,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Connection, "2.6.9")
-        .summary("Sets the connection name.")
+        .summary("Labels this connection.")
         .complexity("O(1)")
         .args(&[Arg::value("connection-name", ArgType::String)]),
     Spec::server(Id::ClientSetInfo, "client|setinfo", 4, Timing::InTurn, Shards::Node)
@@ -149,7 +140,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Connection, "7.2.0")
-        .summary("Sets information specific to the client or connection.")
+        .summary("Records the client library's name or version.")
         .complexity("O(1)")
         .args(&[Arg::one_of(
             "attr",
@@ -164,17 +155,13 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .about(Group::Connection, "2.4.0")
         .for_tenants(true)
-        .summary("Terminates open connections.")
-        .complexity("O(N) where N is the number of client connections")
+        .summary("Disconnects the clients that match a filter.")
+        .complexity("O(connections)")
         .history(&[
-            ("2.8.12", "Added new filter format."),
+            ("2.8.12", "New: filters."),
             ("2.8.12", "`ID` option."),
-            ("3.2.0", "Added `master` type in for `TYPE` option."),
-            (
-                "5.0.0",
-                "Replaced `slave` `TYPE` with `replica`. `slave` \
-            still supported for backward compatibility.",
-            ),
+            ("3.2.0", "New: `TYPE master`."),
+            ("5.0.0", "New: `TYPE replica`, a synonym of `TYPE slave`."),
             ("6.2.0", "`LADDR` option."),
         ])
         .args(&[Arg::one_of(
@@ -219,7 +206,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Connection, "8.0.0")
-        .summary("A client claims its capability.")
+        .summary("Announces features that the client supports.")
         .complexity("O(1)")
         .args(&[Arg::value("capability", ArgType::String).multiple()]),
     Spec::server(
@@ -247,7 +234,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Simple)
         .about(Group::Connection, "7.0.0")
         .for_tenants(true)
-        .summary("Sets the client eviction mode of the connection.")
+        .summary("Exempts this connection from client eviction, or ends that.")
         .complexity("O(1)")
         .args(&[Arg::one_of("enabled", &[Arg::flag("on", "ON"), Arg::flag("off", "OFF")])]),
     Spec::server(Id::ClientNoTouch, "client|no-touch", 3, Timing::InTurn, Shards::Node)
@@ -256,10 +243,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Connection, "7.2.0")
-        .summary(
-            "Controls whether commands sent by the client affect the LRU/LFU of \
-            accessed keys.",
-        )
+        .summary("Stops or resumes updates of access metadata by this connection.")
         .complexity("O(1)")
         .args(&[Arg::one_of("enabled", &[Arg::flag("on", "ON"), Arg::flag("off", "OFF")])]),
     Spec::server(Id::ClientReply, "client|reply", 3, Timing::InTurn, Shards::Node)
@@ -267,7 +251,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
         .about(Group::Connection, "3.2.0")
-        .summary("Instructs the server whether to reply to commands.")
+        .summary("Turns replies off or on, or skips one.")
         .complexity("O(1)")
         .args(&[Arg::one_of(
             "on_off_skip",
@@ -280,8 +264,8 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .about(Group::Connection, "5.0.0")
         .for_tenants(true)
-        .summary("Unblocks a client blocked by a blocking command from a different connection.")
-        .complexity("O(log N) where N is the number of client connections")
+        .summary("Ends another client's blocking command.")
+        .complexity("O(log(connections))")
         .args(&[
             Arg::value("client-id", ArgType::Integer),
             Arg::one_of(
@@ -296,14 +280,14 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Array)
         .about(Group::Connection, "5.0.0")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Ping, "ping", -1, Timing::AtOnce, Shards::Node)
         .flags(Flags::FAST)
         .acl(Categories::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .about(Group::Connection, "1.0.0")
-        .summary("Returns the server's liveliness response.")
+        .summary("Replies with PONG, or with the argument.")
         .complexity("O(1)")
         .args(&[Arg::value("message", ArgType::String).optional()]),
     Spec::server(Id::Echo, "echo", 2, Timing::AtOnce, Shards::Node)
@@ -311,7 +295,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Bulk)
         .about(Group::Connection, "1.0.0")
-        .summary("Returns the given string.")
+        .summary("Replies with the argument.")
         .complexity("O(1)")
         .args(&[Arg::value("message", ArgType::String)]),
     Spec::server(Id::Quit, "quit", -1, Timing::InTurnUnqueued, Shards::Node)
@@ -326,9 +310,9 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Connection, "1.0.0")
-        .summary("Closes the connection.")
+        .summary("Replies and then disconnects.")
         .complexity("O(1)")
-        .deprecated("7.2.0", "just closing the connection"),
+        .deprecated("7.2.0", "closing the socket"),
     Spec::server(Id::Reset, "reset", 1, Timing::InTurnUnqueued, Shards::Node)
         .flags(
             Flags::NOSCRIPT
@@ -341,6 +325,6 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Connection, "6.2.0")
-        .summary("Resets the connection.")
+        .summary("Puts this connection back into its initial state.")
         .complexity("O(1)"),
 ];

@@ -73,7 +73,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Db, "cairn.db", -2, Timing::InTurn, Shards::Node)
         .about(Group::Cairn, SINCE)
         .summary("A container for commands about the selected database as a whole.")
-        .complexity("Depends on subcommand.")
+        .complexity("See each subcommand.")
         .help(help::DB),
     write(Id::DbSnapshot, "cairn.db|snapshot", -3, ChangedKeys::Nothing)
         .flags(Flags::DENYOOM)
@@ -194,6 +194,6 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Cairn, SINCE)
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
 ];

@@ -9,50 +9,44 @@ use crate::command::spec::{
 pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Latency, "latency", -2, Timing::InTurn, Shards::Node)
         .about(Group::Server, "2.8.13")
-        .summary("A container for latency diagnostics commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Inspects recorded latency.")
+        .complexity("See each subcommand.")
         .help(help::LATENCY),
     Spec::server(Id::LatencyDoctor, "latency|doctor", 2, Timing::InTurn, Shards::Node)
         .within(Id::Latency)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
         .about(Group::Server, "2.8.13")
-        .summary("Returns a human-readable latency analysis report.")
+        .summary("Explains latency spikes in prose.")
         .complexity("O(1)"),
     Spec::server(Id::LatencyGraph, "latency|graph", 3, Timing::InTurn, Shards::Node)
         .within(Id::Latency)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
         .about(Group::Server, "2.8.13")
-        .summary("Returns a latency graph for an event.")
+        .summary("Draws an event's latency spikes as text.")
         .complexity("O(1)")
         .args(&[Arg::value("event", ArgType::String)]),
     Spec::server(Id::LatencyHelp, "latency|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Latency)
         .flags(Flags::LOADING.or(Flags::STALE))
         .about(Group::Server, "2.8.13")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::LatencyHistogram, "latency|histogram", -2, Timing::InTurn, Shards::Node)
         .within(Id::Latency)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
         .about(Group::Server, "7.0.0")
-        .summary(
-            "Returns the cumulative distribution of latencies of a subset or all \
-commands.",
-        )
-        .complexity(
-            "O(N) where N is the number of commands with latency information being \
-retrieved.",
-        )
+        .summary("Reports a latency histogram per command.")
+        .complexity("O(commands reported)")
         .args(&[Arg::value("command", ArgType::String).optional().multiple()]),
     Spec::server(Id::LatencyHistory, "latency|history", 3, Timing::InTurn, Shards::Node)
         .within(Id::Latency)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
         .about(Group::Server, "2.8.13")
-        .summary("Returns timestamp-latency samples for an event.")
+        .summary("Lists an event's latency spikes with their times.")
         .complexity("O(1)")
         .args(&[Arg::value("event", ArgType::String)]),
     Spec::server(Id::LatencyLatest, "latency|latest", 2, Timing::InTurn, Shards::Node)
@@ -60,28 +54,28 @@ retrieved.",
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
         .about(Group::Server, "2.8.13")
-        .summary("Returns the latest latency samples for all events.")
+        .summary("Shows each event's newest and largest spike.")
         .complexity("O(1)"),
     Spec::server(Id::LatencyReset, "latency|reset", -2, Timing::InTurn, Shards::Node)
         .within(Id::Latency)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .about(Group::Server, "2.8.13")
-        .summary("Resets the latency data for one or more events.")
+        .summary("Discards recorded latency spikes.")
         .complexity("O(1)")
         .args(&[Arg::value("event", ArgType::String).optional().multiple()]),
     Spec::server(Id::Memory, "memory", -2, Timing::InTurn, Shards::Node)
         .about(Group::Server, "4.0.0")
-        .summary("A container for memory diagnostics commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Inspects memory use.")
+        .complexity("See each subcommand.")
         .help(help::MEMORY),
     Spec::read(Id::MemoryUsage, "memory|usage", -3, Effort::Short, Shards::One)
         .within(Id::Memory)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
         .about(Group::Server, "4.0.0")
-        .summary("Estimates the memory usage of a key.")
-        .complexity("O(N) where N is the number of samples.")
+        .summary("Tells how many bytes a key and its value occupy.")
+        .complexity("O(samples)")
         .args(&[
             Arg::key("key", 0),
             Arg::value("count", ArgType::Integer).token("SAMPLES").optional(),
@@ -91,45 +85,45 @@ retrieved.",
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Server, "4.0.0")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::MemoryDoctor, "memory|doctor", 2, Timing::InTurn, Shards::Node)
         .within(Id::Memory)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .about(Group::Server, "4.0.0")
         .for_tenants(false)
-        .summary("Outputs a memory problems report.")
+        .summary("Assesses memory use in prose.")
         .complexity("O(1)"),
     Spec::server(Id::MemoryMallocStats, "memory|malloc-stats", 2, Timing::InTurn, Shards::Node)
         .within(Id::Memory)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .about(Group::Server, "4.0.0")
         .for_tenants(false)
-        .summary("Returns the allocator statistics.")
-        .complexity("Depends on how much memory is allocated, could be slow"),
+        .summary("Describes the allocator's state.")
+        .complexity("Varies with the allocator's state."),
     Spec::server(Id::MemoryPurge, "memory|purge", 2, Timing::InTurn, Shards::Node)
         .within(Id::Memory)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .about(Group::Server, "4.0.0")
-        .summary("Asks the allocator to release memory.")
-        .complexity("Depends on how much memory is allocated, could be slow"),
+        .summary("Requests that unused memory go back to the system.")
+        .complexity("Varies with the allocator's state."),
     Spec::server(Id::MemoryStats, "memory|stats", 2, Timing::InTurn, Shards::Node)
         .within(Id::Memory)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .about(Group::Server, "4.0.0")
         .for_tenants(false)
-        .summary("Returns details about memory usage.")
+        .summary("Breaks memory use down by purpose.")
         .complexity("O(1)"),
     Spec::server(Id::Module, "module", -2, Timing::InTurn, Shards::Node)
         .about(Group::Server, "4.0.0")
-        .summary("A container for module commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Serves clients that ask about modules.")
+        .complexity("See each subcommand.")
         .help(help::MODULE),
     Spec::server(Id::ModuleHelp, "module|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Module)
         .flags(Flags::LOADING.or(Flags::STALE))
         .about(Group::Server, "5.0.0")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::ModuleList, "module|list", 2, Timing::InTurn, Shards::Node)
         .within(Id::Module)
@@ -137,13 +131,13 @@ retrieved.",
         .tips(&["nondeterministic_output_order"])
         .about(Group::Server, "4.0.0")
         .for_tenants(true)
-        .summary("Returns all loaded modules.")
-        .complexity("O(N) where N is the number of loaded modules."),
+        .summary("Names the available modules.")
+        .complexity("O(modules)"),
     Spec::server(Id::ModuleLoad, "module|load", -3, Timing::InTurn, Shards::Node)
         .within(Id::Module)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Server, "4.0.0")
-        .summary("Loads a module.")
+        .summary("Asks to add a module.")
         .complexity("O(1)")
         .args(&[
             Arg::value("path", ArgType::String),
@@ -153,7 +147,7 @@ retrieved.",
         .within(Id::Module)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Server, "7.0.0")
-        .summary("Loads a module using extended parameters.")
+        .summary("Asks to add a module with settings.")
         .complexity("O(1)")
         .args(&[
             Arg::value("path", ArgType::String),
@@ -174,12 +168,12 @@ retrieved.",
         .within(Id::Module)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Server, "4.0.0")
-        .summary("Unloads a module.")
+        .summary("Asks to remove a module.")
         .complexity("O(1)")
         .args(&[Arg::value("name", ArgType::String)]),
     Spec::server(Id::LolWut, "lolwut", -1, Timing::InTurn, Shards::Node)
         .flags(Flags::READONLY.or(Flags::FAST))
         .about(Group::Server, "5.0.0")
-        .summary("Displays computer art and the Redis version")
+        .summary("Prints a banner with the version.")
         .args(&[Arg::value("version", ArgType::Integer).token("VERSION").optional()]),
 ];

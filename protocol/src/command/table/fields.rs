@@ -23,7 +23,7 @@ const HASH_AND_FIELDS: &[Arg] = &[Arg::key("key", 0), FIELDS];
 const UPDATES: &[KeySpec] = &[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))];
 const READS: &[KeySpec] = &[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))];
 
-const COMPLEXITY: &str = "O(N) where N is the number of specified fields";
+const COMPLEXITY: &str = "O(fields given)";
 
 /// A row for each way to name the time at which fields expire.
 const fn expire(
@@ -64,19 +64,19 @@ pub(super) const ROWS: &[Spec] = &[
     expire(
         Id::HExpire,
         "hexpire",
-        "Set expiry for hash field using relative time to expire (seconds)",
+        "Gives hash fields a TTL in seconds.",
         &[Arg::key("key", 0), Arg::value("seconds", ArgType::Integer), CONDITION, FIELDS],
     ),
     expire(
         Id::HPExpire,
         "hpexpire",
-        "Set expiry for hash field using relative time to expire (milliseconds)",
+        "Gives hash fields a TTL in milliseconds.",
         &[Arg::key("key", 0), Arg::value("milliseconds", ArgType::Integer), CONDITION, FIELDS],
     ),
     expire(
         Id::HExpireAt,
         "hexpireat",
-        "Set expiry for hash field using an absolute Unix timestamp (seconds)",
+        "Makes hash fields expire at a Unix time in seconds.",
         &[
             Arg::key("key", 0),
             Arg::value("unix-time-seconds", ArgType::UnixTime),
@@ -87,7 +87,7 @@ pub(super) const ROWS: &[Spec] = &[
     expire(
         Id::HPExpireAt,
         "hpexpireat",
-        "Set expiry for hash field using an absolute Unix timestamp (milliseconds)",
+        "Makes hash fields expire at a Unix time in milliseconds.",
         &[
             Arg::key("key", 0),
             Arg::value("unix-time-milliseconds", ArgType::UnixTime),
@@ -95,17 +95,13 @@ pub(super) const ROWS: &[Spec] = &[
             FIELDS,
         ],
     ),
-    remaining(Id::HTtl, "httl", "Returns the TTL in seconds of a hash field."),
-    remaining(Id::HPTtl, "hpttl", "Returns the TTL in milliseconds of a hash field."),
-    remaining(
-        Id::HExpireTime,
-        "hexpiretime",
-        "Returns the expiration time of a hash field as a Unix timestamp, in seconds.",
-    ),
+    remaining(Id::HTtl, "httl", "Tells how many seconds hash fields have left."),
+    remaining(Id::HPTtl, "hpttl", "Tells how many milliseconds hash fields have left."),
+    remaining(Id::HExpireTime, "hexpiretime", "Tells when hash fields expire, in Unix seconds."),
     remaining(
         Id::HPExpireTime,
         "hpexpiretime",
-        "Returns the expiration time of a hash field as a Unix timestamp, in msec.",
+        "Tells when hash fields expire, in Unix milliseconds.",
     ),
     Spec::write(Id::HPersist, "hpersist", -5, Space::FieldDeadlines, Effort::Short, Shards::One)
         .flags(Flags::FAST)
@@ -114,7 +110,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .engine_version(2)
         .about(Group::Hash, "7.4.0")
-        .summary("Removes the expiration time for each specified field")
+        .summary("Clears the TTLs of hash fields.")
         .complexity(COMPLEXITY)
         .args(HASH_AND_FIELDS),
     Spec::write(Id::HGetEx, "hgetex", -5, Space::FieldDeadlines, Effort::Short, Shards::One)
@@ -125,10 +121,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .engine_version(2)
         .about(Group::Hash, "8.0.0")
-        .summary(
-            "Get the value of one or more fields of a given hash key, and optionally set their \
-             expiration.",
-        )
+        .summary("Reads hash fields, and can change their TTLs.")
         .complexity(COMPLEXITY)
         .args(&[
             Arg::key("key", 0),
@@ -153,11 +146,8 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .engine_version(2)
         .about(Group::Hash, "8.0.0")
-        .summary(
-            "Set the value of one or more fields of a given hash key, and optionally set their \
-             expiration.",
-        )
-        .complexity("O(N) where N is the number of fields being set.")
+        .summary("Writes hash fields, and can change their TTLs.")
+        .complexity("O(fields given)")
         .args(&[
             Arg::key("key", 0),
             Arg::one_of("key-condition", &[Arg::flag("nx", "NX"), Arg::flag("xx", "XX")])
@@ -199,7 +189,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .engine_version(2)
         .about(Group::Hash, "8.0.0")
-        .summary("Returns the value of a field and deletes it from the hash.")
+        .summary("Reads and removes hash fields.")
         .complexity(COMPLEXITY)
         .args(HASH_AND_FIELDS),
 ];

@@ -70,13 +70,11 @@ const WITHHASH: Arg = Arg::flag("withhash", "WITHHASH").optional();
 const STORE: Arg = Arg::key("key", 1).token("STORE").optional();
 const STOREDIST: Arg = Arg::key("key", 2).token("STOREDIST").optional();
 
-const RADIUS_COST: &str = "O(N+log(M)) where N is the number of elements inside the bounding box of \
-     the circular area delimited by center and radius and M is the number of items inside the index.";
-const SEARCH_COST: &str = "O(N+log(M)) where N is the number of elements in the grid-aligned bounding \
-     box area around the shape provided as the filter and M is the number of items inside the shape";
-const ANY_CAME: (&str, &str) = ("6.2.0", "Added the `ANY` option for `COUNT`.");
-const UPPERCASE_CAME: (&str, &str) = ("7.0.0", "Added support for uppercase unit names.");
-const POLYGONS_CAME: (&str, &str) = ("9.0.0", "Added support for the BYPOLYGON option.");
+const RADIUS_COST: &str = "O(log(members) + members near the circle)";
+const SEARCH_COST: &str = "O(log(members) + members near the area)";
+const ANY_CAME: (&str, &str) = ("6.2.0", "New: `ANY`, `COUNT`.");
+const UPPERCASE_CAME: (&str, &str) = ("7.0.0", "Units may be in upper case.");
+const POLYGONS_CAME: (&str, &str) = ("9.0.0", "New: `BYPOLYGON`.");
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::GeoAdd, "geoadd", -5, Space::Elements, Effort::Short, Shards::One)
@@ -86,14 +84,9 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .engine_version(2)
         .about(Group::Geo, "3.2.0")
-        .summary(
-            "Adds one or more members to a geospatial index. The key is created if it doesn't \
-             exist.",
-        )
-        .complexity(
-            "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
-        )
-        .history(&[("6.2.0", "Added the `CH`, `NX` and `XX` options.")])
+        .summary("Stores named positions in a sorted set.")
+        .complexity("O(log(members)) per member given")
+        .history(&[("6.2.0", "New: `CH`, `NX`, `XX`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::one_of("condition", &[Arg::flag("nx", "NX"), Arg::flag("xx", "XX")])
@@ -107,7 +100,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[READ])
         .engine_version(2)
         .about(Group::Geo, "3.2.0")
-        .summary("Returns the distance between two members of a geospatial index.")
+        .summary("Measures how far apart two members are.")
         .complexity("O(log(N))")
         .args(&[
             Arg::key("key", 0),
@@ -121,11 +114,8 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .engine_version(2)
         .about(Group::Geo, "3.2.0")
-        .summary("Returns members from a geospatial index as geohash strings.")
-        .complexity(
-            "O(log(N)) for each member requested, where N is the number of elements in the \
-             sorted set.",
-        )
+        .summary("Encodes members' positions as geohashes.")
+        .complexity("O(log(members)) per member given")
         .args(&[Arg::key("key", 0), MEMBER.multiple()]),
     Spec::read(Id::GeoPos, "geopos", -2, Effort::Short, Shards::One)
         .acl(Categories::GEO)
@@ -133,8 +123,8 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .engine_version(2)
         .about(Group::Geo, "3.2.0")
-        .summary("Returns the longitude and latitude of members from a geospatial index.")
-        .complexity("O(N) where N is the number of members requested.")
+        .summary("Reads members' coordinates.")
+        .complexity("O(members given)")
         .args(&[Arg::key("key", 0), MEMBER.multiple()]),
     Spec::write(Id::GeoRadius, "georadius", -6, Space::Made, Effort::Area, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
@@ -146,12 +136,9 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .engine_version(2)
         .about(Group::Geo, "3.2.0")
-        .summary(
-            "Queries a geospatial index for members within a distance from a coordinate, \
-             optionally stores the result.",
-        )
+        .summary("Finds the members in a circle around a point, and can store them.")
         .complexity(RADIUS_COST)
-        .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument")
+        .deprecated("6.2.0", "`GEOSEARCH BYRADIUS` or `GEOSEARCHSTORE BYRADIUS`")
         .history(&[ANY_CAME, UPPERCASE_CAME])
         .args(&[
             Arg::key("key", 0),
@@ -184,15 +171,9 @@ pub(super) const ROWS: &[Spec] = &[
     ])
     .engine_version(2)
     .about(Group::Geo, "3.2.0")
-    .summary(
-        "Queries a geospatial index for members within a distance from a member, optionally \
-         stores the result.",
-    )
+    .summary("Finds the members in a circle around a member, and can store them.")
     .complexity(RADIUS_COST)
-    .deprecated(
-        "6.2.0",
-        "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
-    )
+    .deprecated("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE`, using `FROMMEMBER` and `BYRADIUS`")
     .history(&[UPPERCASE_CAME])
     .args(&[
         Arg::key("key", 0),
@@ -213,11 +194,9 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .engine_version(2)
         .about(Group::Geo, "3.2.10")
-        .summary(
-            "Returns members from a geospatial index that are within a distance from a member.",
-        )
+        .summary("Finds the members in a circle around a member.")
         .complexity(RADIUS_COST)
-        .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments")
+        .deprecated("6.2.0", "`GEOSEARCH` using `BYRADIUS` and `FROMMEMBER`")
         .args(&[
             Arg::key("key", 0),
             MEMBER,
@@ -235,12 +214,9 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .engine_version(2)
         .about(Group::Geo, "3.2.10")
-        .summary(
-            "Returns members from a geospatial index that are within a distance from a \
-             coordinate.",
-        )
+        .summary("Finds the members in a circle around a point.")
         .complexity(RADIUS_COST)
-        .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")
+        .deprecated("6.2.0", "`GEOSEARCH` using `BYRADIUS`")
         .history(&[ANY_CAME])
         .args(&[
             Arg::key("key", 0),
@@ -260,9 +236,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .engine_version(2)
         .about(Group::Geo, "6.2.0")
-        .summary(
-            "Queries a geospatial index for members inside an area of a box, a circle, or a polygon.",
-        )
+        .summary("Finds the members in a circle, rectangle or polygon.")
         .complexity(SEARCH_COST)
         .history(&[UPPERCASE_CAME, POLYGONS_CAME])
         .args(&[Arg::key("key", 0), FROM, BY, ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH]),
@@ -276,10 +250,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .engine_version(2)
         .about(Group::Geo, "6.2.0")
-        .summary(
-            "Queries a geospatial index for members inside an area of a box, a circle, or a \
-             polygon, optionally stores the result.",
-        )
+        .summary("Like GEOSEARCH, but writes the matches to a key.")
         .complexity(SEARCH_COST)
         .history(&[UPPERCASE_CAME, POLYGONS_CAME])
         .newer_form(3, newer::polygon_store)

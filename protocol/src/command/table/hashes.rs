@@ -15,12 +15,9 @@ pub(super) const ROWS: &[Spec] = &[
         .member(2)
         .reply(Reply::Integer)
         .about(Group::Hash, "2.0.0")
-        .summary("Creates or modifies the value of a field in a hash.")
-        .complexity(
-            "O(1) for each field/value pair added, so O(N) to add N field/value pairs when \
-             the command is called with multiple field/value pairs.",
-        )
-        .history(&[("4.0.0", "Accepts multiple `field` and `value` arguments.")])
+        .summary("Writes hash fields and counts the new ones.")
+        .complexity("O(fields given)")
+        .history(&[("4.0.0", "Takes several fields.")])
         .args(&[
             Arg::key("key", 0),
             Arg::block(
@@ -37,7 +34,7 @@ pub(super) const ROWS: &[Spec] = &[
         .member(2)
         .reply(Reply::Integer)
         .about(Group::Hash, "2.0.0")
-        .summary("Sets the value of a field in a hash only when the field doesn't exist.")
+        .summary("Writes a hash field unless it exists.")
         .complexity("O(1)")
         .args(&[
             Arg::key("key", 0),
@@ -51,7 +48,7 @@ pub(super) const ROWS: &[Spec] = &[
         .member(2)
         .reply(Reply::Bulk)
         .about(Group::Hash, "2.0.0")
-        .summary("Returns the value of a field in a hash.")
+        .summary("Reads one hash field.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String)]),
     Spec::read(Id::HMGet, "hmget", -3, Effort::Short, Shards::One)
@@ -61,8 +58,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
         .about(Group::Hash, "2.0.0")
-        .summary("Returns the values of all fields in a hash.")
-        .complexity("O(N) where N is the number of fields being requested.")
+        .summary("Reads the given hash fields.")
+        .complexity("O(fields given)")
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String).multiple()]),
     Spec::write(Id::HMSet, "hmset", -4, Space::Elements, Effort::Short, Shards::One)
         .member_step(2)
@@ -72,9 +69,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
         .about(Group::Hash, "2.0.0")
-        .summary("Sets the values of multiple fields.")
-        .complexity("O(N) where N is the number of fields being set.")
-        .deprecated("4.0.0", "`HSET` with multiple field-value pairs")
+        .summary("Writes hash fields and replies with OK.")
+        .complexity("O(fields given)")
+        .deprecated("4.0.0", "`HSET`")
         .args(&[
             Arg::key("key", 0),
             Arg::block(
@@ -89,8 +86,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Map)
         .about(Group::Hash, "2.0.0")
-        .summary("Returns all fields and values in a hash.")
-        .complexity("O(N) where N is the size of the hash.")
+        .summary("Reads a whole hash.")
+        .complexity("O(fields)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::HDel, "hdel", -3, Space::Less, Effort::Short, Shards::One)
         .member_step(1)
@@ -100,12 +97,9 @@ pub(super) const ROWS: &[Spec] = &[
         .member(2)
         .reply(Reply::Integer)
         .about(Group::Hash, "2.0.0")
-        .summary(
-            "Deletes one or more fields and their values from a hash. Deletes the hash if \
-             no fields remain.",
-        )
-        .complexity("O(N) where N is the number of fields to be removed.")
-        .history(&[("2.4.0", "Accepts multiple `field` arguments.")])
+        .summary("Removes hash fields, and the key with the last of them.")
+        .complexity("O(fields given)")
+        .history(&[("2.4.0", "Takes several fields.")])
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String).multiple()]),
     Spec::read(Id::HLen, "hlen", 2, Effort::Short, Shards::One)
         .flags(Flags::FAST)
@@ -113,7 +107,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
         .about(Group::Hash, "2.0.0")
-        .summary("Returns the number of fields in a hash.")
+        .summary("Counts a hash's fields.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::HExists, "hexists", 3, Effort::Short, Shards::One)
@@ -123,7 +117,7 @@ pub(super) const ROWS: &[Spec] = &[
         .member(2)
         .reply(Reply::Integer)
         .about(Group::Hash, "2.0.0")
-        .summary("Determines whether a field exists in a hash.")
+        .summary("Tells whether a hash has a field.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String)]),
     Spec::read(Id::HKeys, "hkeys", 2, Effort::Keys, Shards::One)
@@ -132,8 +126,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
         .about(Group::Hash, "2.0.0")
-        .summary("Returns all fields in a hash.")
-        .complexity("O(N) where N is the size of the hash.")
+        .summary("Lists a hash's field names.")
+        .complexity("O(fields)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::HVals, "hvals", 2, Effort::Keys, Shards::One)
         .acl(Categories::HASH)
@@ -141,8 +135,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
         .about(Group::Hash, "2.0.0")
-        .summary("Returns all values in a hash.")
-        .complexity("O(N) where N is the size of the hash.")
+        .summary("Lists a hash's values.")
+        .complexity("O(fields)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::HIncrBy, "hincrby", 4, Space::Elements, Effort::Short, Shards::One)
         .better_with(3)
@@ -152,10 +146,7 @@ pub(super) const ROWS: &[Spec] = &[
         .member(2)
         .reply(Reply::Integer)
         .about(Group::Hash, "2.0.0")
-        .summary(
-            "Increments the integer value of a field in a hash by a number. Uses 0 as \
-             initial value if the field doesn't exist.",
-        )
+        .summary("Adds an integer to a hash field; a missing field counts as 0.")
         .complexity("O(1)")
         .args(&[
             Arg::key("key", 0),
@@ -169,10 +160,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Bulk)
         .about(Group::Hash, "2.6.0")
-        .summary(
-            "Increments the floating point value of a field by a number. Uses 0 as initial \
-             value if the field doesn't exist.",
-        )
+        .summary("Adds a decimal number to a hash field; a missing field counts as 0.")
         .complexity("O(1)")
         .args(&[
             Arg::key("key", 0),
@@ -186,7 +174,7 @@ pub(super) const ROWS: &[Spec] = &[
         .member(2)
         .reply(Reply::Integer)
         .about(Group::Hash, "3.2.0")
-        .summary("Returns the length of the value of a field.")
+        .summary("Measures a hash field's value in bytes.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String)]),
     Spec::read(Id::HScan, "hscan", -3, Effort::Keys, Shards::One)
@@ -195,12 +183,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Array)
         .about(Group::Hash, "2.8.0")
-        .summary("Iterates over fields and values of a hash.")
-        .complexity(
-            "O(1) for every call. O(N) for a complete iteration, including enough command \
-             calls for the cursor to return back to 0. N is the number of elements inside \
-             the collection..",
-        )
+        .summary("Pages through a hash with a cursor.")
+        .complexity("O(COUNT) per call, O(elements) for a full scan")
         .args(&[
             Arg::key("key", 0),
             Arg::value("cursor", ArgType::Integer),
@@ -213,8 +197,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
         .about(Group::Hash, "6.2.0")
-        .summary("Returns one or more random fields from a hash.")
-        .complexity("O(N) where N is the number of fields returned")
+        .summary("Samples a hash's fields at random.")
+        .complexity("O(fields returned)")
         .args(&[
             Arg::key("key", 0),
             Arg::block(

@@ -14,8 +14,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
         .about(Group::HyperLogLog, "2.8.9")
-        .summary("Adds elements to a HyperLogLog key. Creates the key if it doesn't exist.")
-        .complexity("O(1) to add every element.")
+        .summary("Records elements in a HyperLogLog.")
+        .complexity("O(elements given)")
         .args(&[Arg::key("key", 0), Arg::value("element", ArgType::String).optional().multiple()])
         .engine_version(2),
     // Redis keeps the count in the key, and so calls it a read that writes. Ours is a read: an entry of the
@@ -23,21 +23,12 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(Id::PfCount, "pfcount", -2, Effort::Keys, Shards::One)
         .flags(Flags::MAY_REPLICATE)
         .acl(Categories::HYPERLOGLOG)
-        .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RW.or(KeyFlags::ACCESS)).notes(
-            "RW because it may change the internal representation of the key, and propagate to \
-            replicas",
-        )])
+        .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RW.or(KeyFlags::ACCESS))
+            .notes("May write the cached count.")])
         .reply(Reply::Integer)
         .about(Group::HyperLogLog, "2.8.9")
-        .summary(
-            "Returns the approximated cardinality of the set(s) observed by the \
-            HyperLogLog key(s).",
-        )
-        .complexity(
-            "O(1) with a very small average constant time when called with a \
-            single key. O(N) with N being the number of keys, and much bigger \
-            constant times, when called with multiple keys.",
-        )
+        .summary("Estimates how many distinct elements the given HyperLogLogs have seen.")
+        .complexity("O(keys given)")
         .args(&[Arg::key("key", 0).multiple()])
         .engine_version(2),
     Spec::write(Id::PfMerge, "pfmerge", -2, Space::Part, Effort::Keys, Shards::One)
@@ -49,8 +40,8 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .reply(Reply::Simple)
         .about(Group::HyperLogLog, "2.8.9")
-        .summary("Merges one or more HyperLogLog values into a single key.")
-        .complexity("O(N) to merge N HyperLogLogs, but with high constant times.")
+        .summary("Writes the union of HyperLogLogs to a key.")
+        .complexity("O(keys given)")
         .args(&[Arg::key("destkey", 0), Arg::key("sourcekey", 1).optional().multiple()])
         .engine_version(2),
     Spec::write(Id::PfDebug, "pfdebug", 3, Space::Part, Effort::Short, Shards::One)
@@ -58,7 +49,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::HYPERLOGLOG)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS))])
         .about(Group::HyperLogLog, "2.8.9")
-        .summary("Internal commands for debugging HyperLogLog values.")
+        .summary("Inspects or converts a HyperLogLog's encoding.")
         .complexity("N/A")
         .syscmd()
         .args(&[Arg::value("subcommand", ArgType::String), Arg::key("key", 0)])
@@ -68,7 +59,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::HYPERLOGLOG)
         .reply(Reply::Simple)
         .about(Group::HyperLogLog, "2.8.9")
-        .summary("An internal command for testing HyperLogLog values.")
+        .summary("Checks the HyperLogLog implementation.")
         .complexity("N/A")
         .syscmd()
         .engine_version(2),

@@ -158,8 +158,8 @@ pub(super) const ROWS: &[Spec] = &[
         .args(KEY_AND_PATH),
     Spec::server(Id::JsonDebug, "json.debug", -2, Timing::InTurn, Shards::Node)
         .about(Group::Json, "1.0.0")
-        .summary("A container for commands that look into documents.")
-        .complexity("Depends on subcommand.")
+        .summary("Inspects JSON documents.")
+        .complexity("See each subcommand.")
         .help(help::JSON_DEBUG),
     Spec::server(Id::JsonDebugHelp, "json.debug|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::JsonDebug)
@@ -167,7 +167,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::JSON)
         .reply(Reply::Array)
         .about(Group::Json, "1.0.0")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     read(Id::JsonDebugMemory, "json.debug|memory", -3, "1.0.0")
         .within(Id::JsonDebug)

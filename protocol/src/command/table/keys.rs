@@ -20,14 +20,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .reply(Reply::Integer)
         .about(Group::Generic, "1.0.0")
-        .summary("Deletes one or more keys.")
-        .complexity(
-            "O(N) where N is the number of keys that will be removed. When a \
-            key to remove holds a value other than a string, the individual \
-            complexity for this key is O(M) where M is the number of elements \
-            in the list, set, sorted set or hash. Removing a single key that \
-            holds a string value is O(1).",
-        )
+        .summary("Removes keys and counts those that existed.")
+        .complexity("O(keys given), plus O(elements) to free a collection")
         .args(&[Arg::key("key", 0).multiple()]),
     Spec::write(Id::Unlink, "unlink", -2, Space::Deleted, Effort::Short, Shards::Split(Merge::Sum))
         .flags(Flags::FAST)
@@ -36,13 +30,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .reply(Reply::Integer)
         .about(Group::Generic, "4.0.0")
-        .summary("Asynchronously deletes one or more keys.")
-        .complexity(
-            "O(1) for each key removed regardless of its size. Then the command \
-            does O(N) work in a different thread in order to reclaim memory, \
-            where N is the number of allocations the deleted objects where \
-            composed of.",
-        )
+        .summary("Removes keys, like DEL.")
+        .complexity("O(keys given), plus O(elements) to free a collection")
         .args(&[Arg::key("key", 0).multiple()]),
     Spec::read(Id::Exists, "exists", -2, Effort::Short, Shards::Split(Merge::Sum))
         .flags(Flags::FAST)
@@ -51,9 +40,9 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .reply(Reply::Integer)
         .about(Group::Generic, "1.0.0")
-        .summary("Determines whether one or more keys exist.")
-        .complexity("O(N) where N is the number of keys to check.")
-        .history(&[("3.0.3", "Accepts multiple `key` arguments.")])
+        .summary("Counts how many of the given keys are present.")
+        .complexity("O(keys given)")
+        .history(&[("3.0.3", "Takes several keys.")])
         .args(&[Arg::key("key", 0).multiple()]),
     Spec::read(Id::Type, "type", 2, Effort::Short, Shards::One)
         .flags(Flags::FAST)
@@ -61,7 +50,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Simple)
         .about(Group::Generic, "1.0.0")
-        .summary("Determines the type of value stored at a key.")
+        .summary("Names a key's data type.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::Ttl, "ttl", 2, Effort::Short, Shards::One)
@@ -71,9 +60,9 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Integer)
         .about(Group::Generic, "1.0.0")
-        .summary("Returns the expiration time in seconds of a key.")
+        .summary("Tells how many seconds a key has left.")
         .complexity("O(1)")
-        .history(&[("2.8.0", "Added the -2 reply.")])
+        .history(&[("2.8.0", "A missing key gives -2.")])
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::PTtl, "pttl", 2, Effort::Short, Shards::One)
         .flags(Flags::FAST)
@@ -82,9 +71,9 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Integer)
         .about(Group::Generic, "2.6.0")
-        .summary("Returns the expiration time in milliseconds of a key.")
+        .summary("Tells how many milliseconds a key has left.")
         .complexity("O(1)")
-        .history(&[("2.8.0", "Added the -2 reply.")])
+        .history(&[("2.8.0", "A missing key gives -2.")])
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::Expire, "expire", -3, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::FAST)
@@ -92,9 +81,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .about(Group::Generic, "1.0.0")
-        .summary("Sets the expiration time of a key in seconds.")
+        .summary("Gives a key a TTL in seconds.")
         .complexity("O(1)")
-        .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
+        .history(&[("7.0.0", "New: `NX`, `XX`, `GT`, `LT`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("seconds", ArgType::Integer),
@@ -116,9 +105,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .about(Group::Generic, "2.6.0")
-        .summary("Sets the expiration time of a key in milliseconds.")
+        .summary("Gives a key a TTL in milliseconds.")
         .complexity("O(1)")
-        .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
+        .history(&[("7.0.0", "New: `NX`, `XX`, `GT`, `LT`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("milliseconds", ArgType::Integer),
@@ -140,9 +129,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .about(Group::Generic, "1.2.0")
-        .summary("Sets the expiration time of a key to a Unix timestamp.")
+        .summary("Makes a key expire at a Unix time in seconds.")
         .complexity("O(1)")
-        .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
+        .history(&[("7.0.0", "New: `NX`, `XX`, `GT`, `LT`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("unix-time-seconds", ArgType::UnixTime),
@@ -164,9 +153,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .about(Group::Generic, "2.6.0")
-        .summary("Sets the expiration time of a key to a Unix milliseconds timestamp.")
+        .summary("Makes a key expire at a Unix time in milliseconds.")
         .complexity("O(1)")
-        .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
+        .history(&[("7.0.0", "New: `NX`, `XX`, `GT`, `LT`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("unix-time-milliseconds", ArgType::UnixTime),
@@ -188,7 +177,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
         .about(Group::Generic, "7.0.0")
-        .summary("Returns the expiration time of a key as a Unix timestamp.")
+        .summary("Tells when a key expires, in Unix seconds.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::PExpireTime, "pexpiretime", 2, Effort::Short, Shards::One)
@@ -197,7 +186,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
         .about(Group::Generic, "7.0.0")
-        .summary("Returns the expiration time of a key as a Unix milliseconds timestamp.")
+        .summary("Tells when a key expires, in Unix milliseconds.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::Persist, "persist", 2, Space::Part, Effort::Short, Shards::One)
@@ -206,7 +195,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .about(Group::Generic, "2.2.0")
-        .summary("Removes the expiration time of a key.")
+        .summary("Clears a key's TTL.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::Rename, "rename", 3, Space::Part, Effort::Short, Shards::One)
@@ -217,7 +206,7 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .reply(Reply::Simple)
         .about(Group::Generic, "1.0.0")
-        .summary("Renames a key and overwrites the destination.")
+        .summary("Gives a key another name, replacing any key of that name.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::key("newkey", 1)]),
     Spec::write(Id::RenameNx, "renamenx", 3, Space::Part, Effort::Short, Shards::One)
@@ -229,13 +218,9 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .reply(Reply::Integer)
         .about(Group::Generic, "1.0.0")
-        .summary("Renames a key only when the target key name doesn't exist.")
+        .summary("Gives a key another name unless that is taken.")
         .complexity("O(1)")
-        .history(&[(
-            "3.2.0",
-            "The command no longer returns an error when source \
-            and destination names are the same.",
-        )])
+        .history(&[("3.2.0", "Both names may be equal.")])
         .args(&[Arg::key("key", 0), Arg::key("newkey", 1)]),
     Spec::write(Id::Copy, "copy", -3, Space::Copy, Effort::Keys, Shards::One)
         .newer_form(3, |argv| databases::names_newer(Id::Copy, argv))
@@ -247,11 +232,8 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .reply(Reply::Integer)
         .about(Group::Generic, "6.2.0")
-        .summary("Copies the value of a key to a new key.")
-        .complexity(
-            "O(N) worst case for collections, where N is the number of nested \
-            items. O(1) for string values.",
-        )
+        .summary("Duplicates a key.")
+        .complexity("At most O(size of the value)")
         .args(&[
             Arg::key("source", 0),
             Arg::key("destination", 1),
@@ -266,11 +248,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .reply(Reply::Integer)
         .about(Group::Generic, "3.2.1")
-        .summary(
-            "Returns the number of existing keys out of those specified after \
-            updating the time they were last accessed.",
-        )
-        .complexity("O(N) where N is the number of keys that will be touched.")
+        .summary("Marks keys as accessed and counts those present.")
+        .complexity("O(keys given)")
         .args(&[Arg::key("key", 0).multiple()]),
     Spec::read(Id::Keys, "keys", 2, Effort::Long, Shards::All(Merge::Concat))
         .listing_keys()
@@ -278,12 +257,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .reply(Reply::Array)
         .about(Group::Generic, "1.0.0")
-        .summary("Returns all key names that match a pattern.")
-        .complexity(
-            "O(N) with N being the number of keys in the database, under the \
-            assumption that the key names in the database and the given \
-            pattern have limited length.",
-        )
+        .summary("Lists every key that a glob pattern matches.")
+        .complexity("O(keys in the database)")
         .args(&[Arg::value("pattern", ArgType::Pattern)]),
     Spec::read(Id::Scan, "scan", -2, Effort::Short, Shards::All(Merge::Cursor))
         .listing_keys()
@@ -291,13 +266,9 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output", "request_policy:special"])
         .reply(Reply::Array)
         .about(Group::Generic, "2.8.0")
-        .summary("Iterates over the key names in the database.")
-        .complexity(
-            "O(1) for every call. O(N) for a complete iteration, including \
-            enough command calls for the cursor to return back to 0. N is the \
-            number of elements inside the collection.",
-        )
-        .history(&[("6.0.0", "Added the `TYPE` subcommand.")])
+        .summary("Pages through a database's keys with a cursor.")
+        .complexity("O(COUNT) per call, O(elements) for a full scan")
+        .history(&[("6.0.0", "New: `TYPE`.")])
         .args(&[
             Arg::value("cursor", ArgType::Integer),
             Arg::value("pattern", ArgType::Pattern).token("MATCH").optional(),
@@ -311,8 +282,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .reply(Reply::Array)
         .about(Group::Cluster, "9.1.0")
-        .summary("Iterates over the keys in the cluster.")
-        .complexity("O(N) where N is the number of elements returned.")
+        .summary("Pages through the keys of all shards with a cursor.")
+        .complexity("O(elements returned)")
         .args(&[
             Arg::value("cursor", ArgType::String),
             Arg::value("match-pattern", ArgType::Pattern).token("MATCH").optional(),
@@ -326,7 +297,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "nondeterministic_output"])
         .reply(Reply::Bulk)
         .about(Group::Generic, "1.0.0")
-        .summary("Returns a random key name from the database.")
+        .summary("Picks a key at random.")
         .complexity("O(1)"),
     Spec::read(Id::DbSize, "dbsize", 1, Effort::Short, Shards::All(Merge::Sum))
         .flags(Flags::FAST)
@@ -334,7 +305,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .reply(Reply::Integer)
         .about(Group::Server, "1.0.0")
-        .summary("Returns the number of keys in the database.")
+        .summary("Counts the selected database's keys.")
         .complexity("O(1)"),
     Spec::write(Id::FlushDb, "flushdb", -1, Space::Database, Effort::Short, Shards::All(Merge::Ok))
         .changes(ChangedKeys::Any)
@@ -342,12 +313,9 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
         .about(Group::Server, "1.0.0")
-        .summary("Remove all keys from the current database.")
-        .complexity("O(N) where N is the number of keys in the selected database")
-        .history(&[
-            ("4.0.0", "Added the `ASYNC` flushing mode modifier."),
-            ("6.2.0", "Added the `SYNC` flushing mode modifier."),
-        ])
+        .summary("Empties the selected database.")
+        .complexity("O(keys in the database)")
+        .history(&[("4.0.0", "New: `ASYNC`."), ("6.2.0", "New: `SYNC`.")])
         .args(&[Arg::one_of(
             "async",
             &[Arg::flag("async", "ASYNC").since("4.0.0"), Arg::flag("sync", "SYNC").since("6.2.0")],
@@ -359,12 +327,9 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
         .about(Group::Server, "1.0.0")
-        .summary("Removes all keys from all databases.")
-        .complexity("O(N) where N is the total number of keys in all databases")
-        .history(&[
-            ("4.0.0", "Added the `ASYNC` flushing mode modifier."),
-            ("6.2.0", "Added the `SYNC` flushing mode modifier."),
-        ])
+        .summary("Empties every database.")
+        .complexity("O(keys)")
+        .history(&[("4.0.0", "New: `ASYNC`."), ("6.2.0", "New: `SYNC`.")])
         .args(&[Arg::one_of(
             "async",
             &[Arg::flag("async", "ASYNC").since("4.0.0"), Arg::flag("sync", "SYNC").since("6.2.0")],
@@ -375,7 +340,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Connection, "1.0.0")
-        .summary("Changes the selected database.")
+        .summary("Switches this connection to a database.")
         .complexity("O(1)")
         .args(&[Arg::value("index", ArgType::Integer)]),
     Spec::write(Id::SwapDb, "swapdb", 3, Space::Tables, Effort::Short, Shards::One)
@@ -385,11 +350,8 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
         .reply(Reply::Simple)
         .about(Group::Server, "4.0.0")
-        .summary("Swaps two Redis databases.")
-        .complexity(
-            "O(N) where N is the count of clients watching or blocking on keys \
-            from both databases.",
-        )
+        .summary("Exchanges the contents of two databases.")
+        .complexity("O(clients that watch or block on their keys)")
         .args(&[Arg::value("index1", ArgType::Integer), Arg::value("index2", ArgType::Integer)]),
     Spec::write(Id::Move, "move", 3, Space::OtherDatabase, Effort::Keys, Shards::One)
         .newer_form(3, |argv| databases::names_newer(Id::Move, argv))
@@ -398,13 +360,13 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .about(Group::Generic, "1.0.0")
-        .summary("Moves a key to another database.")
+        .summary("Transfers a key from the selected database to another.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("db", ArgType::Integer)]),
     Spec::server(Id::Object, "object", -2, Timing::InTurn, Shards::Node)
         .about(Group::Generic, "2.2.3")
-        .summary("A container for object introspection commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Inspects a key's metadata.")
+        .complexity("See each subcommand.")
         .help(help::OBJECT),
     Spec::read(Id::ObjectEncoding, "object|encoding", 3, Effort::Short, Shards::One)
         .within(Id::Object)
@@ -413,7 +375,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Bulk)
         .about(Group::Generic, "2.2.3")
-        .summary("Returns the internal encoding of a Redis object.")
+        .summary("Names a value's encoding.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::ObjectFreq, "object|freq", 3, Effort::Short, Shards::One)
@@ -424,7 +386,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Integer)
         .about(Group::Generic, "4.0.0")
-        .summary("Returns the logarithmic access frequency counter of a Redis object.")
+        .summary("Reads a key's LFU counter.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::server(Id::ObjectHelp, "object|help", 2, Timing::InTurn, Shards::Node)
@@ -433,7 +395,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE)
         .reply(Reply::Array)
         .about(Group::Generic, "6.2.0")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::read(Id::ObjectIdleTime, "object|idletime", 3, Effort::Short, Shards::One)
         .about_use()
@@ -443,7 +405,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Integer)
         .about(Group::Generic, "2.2.3")
-        .summary("Returns the time since the last access to a Redis object.")
+        .summary("Tells for how many seconds a key has been unused.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::ObjectRefCount, "object|refcount", 3, Effort::Short, Shards::One)
@@ -453,7 +415,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Integer)
         .about(Group::Generic, "2.2.3")
-        .summary("Returns the reference count of a value of a key.")
+        .summary("Counts the references to a value.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::server(Id::Wait, "wait", 3, Timing::InTurn, Shards::All(Merge::Min))
@@ -462,10 +424,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .reply(Reply::Integer)
         .about(Group::Generic, "3.0.0")
-        .summary(
-            "Blocks until the asynchronous replication of all preceding write \
-            commands sent by the connection is completed.",
-        )
+        .summary("Waits for replicas to have this connection's writes.")
         .complexity("O(1)")
         .args(&[
             Arg::value("numreplicas", ArgType::Integer),
@@ -477,10 +436,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .reply(Reply::Array)
         .about(Group::Generic, "7.2.0")
-        .summary(
-            "Blocks until all of the preceding write commands sent by the connection are \
-            written to the append-only file of the master and/or replicas.",
-        )
+        .summary("Waits for this connection's writes to be durable.")
         .complexity("O(1)")
         .args(&[
             Arg::value("numlocal", ArgType::Integer),
@@ -495,13 +451,8 @@ pub(super) const ROWS: &[Spec] = &[
         // Between MULTI and EXEC it goes through the log.
         .engine_version(2)
         .about(Group::Generic, "2.6.0")
-        .summary("Returns a serialized representation of the value stored at a key.")
-        .complexity(
-            "O(1) to access the key and additional O(N*M) to serialize it, where N is the \
-             number of Redis objects composing the value and M their average size. For small \
-             string values the time complexity is thus O(1)+O(1*M) where M is small, so simply \
-             O(1).",
-        )
+        .summary("Serialises a value for RESTORE.")
+        .complexity("O(size of the value)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::Restore, "restore", -4, Space::Restored, Effort::Payload, Shards::One)
         .flags(Flags::DENYOOM)
@@ -512,18 +463,12 @@ pub(super) const ROWS: &[Spec] = &[
         .newer_form(3, newer::restore)
         .better_with(3)
         .about(Group::Generic, "2.6.0")
-        .summary("Creates a key from the serialized representation of a value.")
-        .complexity(
-            "O(1) to create the new key and additional O(N*M) to reconstruct the serialized \
-             value, where N is the number of Redis objects composing the value and M their \
-             average size. For small string values the time complexity is thus O(1)+O(1*M) \
-             where M is small, so simply O(1). However for sorted set values the complexity is \
-             O(N*M*log(N)) because inserting values into sorted sets is O(log(N)).",
-        )
+        .summary("Writes a key from a DUMP payload.")
+        .complexity("O(size of the value), times log(members) for a sorted set")
         .history(&[
-            ("3.0.0", "Added the `REPLACE` modifier."),
-            ("5.0.0", "Added the `ABSTTL` modifier."),
-            ("5.0.0", "Added the `IDLETIME` and `FREQ` options."),
+            ("3.0.0", "New: `REPLACE`."),
+            ("5.0.0", "New: `ABSTTL`."),
+            ("5.0.0", "New: `IDLETIME`, `FREQ`."),
         ])
         .args(&[
             Arg::key("key", 0),
@@ -551,18 +496,12 @@ pub(super) const ROWS: &[Spec] = &[
     .engine_version(2)
     .about(Group::Server, "3.0.0")
     .syscmd()
-    .summary("An internal command for migrating keys in a cluster.")
-    .complexity(
-        "O(1) to create the new key and additional O(N*M) to reconstruct the serialized \
-             value, where N is the number of Redis objects composing the value and M their \
-             average size. For small string values the time complexity is thus O(1)+O(1*M) \
-             where M is small, so simply O(1). However for sorted set values the complexity is \
-             O(N*M*log(N)) because inserting values into sorted sets is O(log(N)).",
-    )
+    .summary("Like RESTORE, preceded by ASKING.")
+    .complexity("O(size of the value), times log(members) for a sorted set")
     .history(&[
-        ("3.0.0", "Added the `REPLACE` modifier."),
-        ("5.0.0", "Added the `ABSTTL` modifier."),
-        ("5.0.0", "Added the `IDLETIME` and `FREQ` options."),
+        ("3.0.0", "New: `REPLACE`."),
+        ("5.0.0", "New: `ABSTTL`."),
+        ("5.0.0", "New: `IDLETIME`, `FREQ`."),
     ])
     .args(&[
         Arg::key("key", 0),
@@ -595,17 +534,13 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Simple)
         .about(Group::Generic, "2.6.0")
         .for_tenants(false)
-        .summary("Atomically transfers a key from one Redis instance to another.")
-        .complexity(
-            "This command actually executes a DUMP+DEL in the source instance, and a RESTORE in \
-             the target instance. See the pages of these commands for time complexity. Also an O(N) \
-             data transfer between the two instances is performed.",
-        )
+        .summary("Asks to send keys to another server.")
+        .complexity("O(size of the values)")
         .history(&[
-            ("3.0.0", "Added the `COPY` and `REPLACE` options."),
-            ("3.0.6", "Added the `KEYS` option."),
-            ("4.0.7", "Added the `AUTH` option."),
-            ("6.0.0", "Added the `AUTH2` option."),
+            ("3.0.0", "New: `COPY`, `REPLACE`."),
+            ("3.0.6", "New: `KEYS`."),
+            ("4.0.7", "New: `AUTH`."),
+            ("6.0.0", "New: `AUTH2`."),
         ])
         .args(&[
             Arg::value("host", ArgType::String),
@@ -621,10 +556,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::one_of(
                 "authentication",
                 &[
-                    Arg::value("password", ArgType::String)
-                        .token("AUTH")
-                        .since("4.0.7")
-                        .optional(),
+                    Arg::value("password", ArgType::String).token("AUTH").since("4.0.7").optional(),
                     Arg::block(
                         "username_password",
                         &[
@@ -633,7 +565,8 @@ pub(super) const ROWS: &[Spec] = &[
                         ],
                     )
                     .token("AUTH2")
-                    .since("6.0.0").optional(),
+                    .since("6.0.0")
+                    .optional(),
                 ],
             )
             .optional(),
@@ -653,10 +586,7 @@ pub(super) const ROWS: &[Spec] = &[
             SORT_DESTINATION,
         ])
         .about(Group::Generic, "1.0.0")
-        .summary(
-            "Sorts the elements in a list, a set, or a sorted set, optionally storing the \
-             result.",
-        )
+        .summary("Orders a collection's elements, and returns or stores them.")
         .complexity(SORT_COMPLEXITY)
         .args(&[
             Arg::key("key", 0),
@@ -678,22 +608,17 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS)), SORT_NAMED_KEYS])
         .reply(Reply::Array)
         .about(Group::Generic, "7.0.0")
-        .summary("Returns the sorted elements of a list, a set, or a sorted set.")
+        .summary("Like SORT, without STORE.")
         .complexity(SORT_COMPLEXITY)
         .args(&[Arg::key("key", 0), SORT_BY, SORT_LIMIT, SORT_GET, SORT_ORDER, SORT_ALPHA]),
 ];
 
-const SORT_NAMED_KEYS: KeySpec = KeySpec::unknown(KeyFlags::RO.or(KeyFlags::ACCESS)).notes(
-    "For the optional BY/GET keyword. It is marked 'unknown' because the key names derive from the \
-     content of the key we sort",
-);
-const SORT_DESTINATION: KeySpec = KeySpec::sort_store(KeyFlags::OW.or(KeyFlags::UPDATE)).notes(
-    "For the optional STORE keyword. It is marked 'unknown' because the keyword can appear \
-     anywhere in the argument array",
-);
-const SORT_COMPLEXITY: &str = "O(N+M*log(M)) where N is the number of elements in the list or set \
-    to sort, and M the number of returned elements. When the elements are not sorted, complexity \
-    is O(N).";
+const SORT_NAMED_KEYS: KeySpec = KeySpec::unknown(KeyFlags::RO.or(KeyFlags::ACCESS))
+    .notes("The keys that BY and GET read depend on the data.");
+const SORT_DESTINATION: KeySpec =
+    KeySpec::sort_store(KeyFlags::OW.or(KeyFlags::UPDATE)).notes("STORE has no fixed position.");
+const SORT_COMPLEXITY: &str =
+    "O(elements + returned * log(returned)), or O(elements) without sorting";
 const SORT_BY: Arg = Arg::value("pattern", ArgType::Pattern).key_spec(1).token("BY").optional();
 const SORT_LIMIT: Arg = Arg::block(
     "offset_count",

@@ -32,15 +32,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
         .about(Group::List, "1.0.0")
-        .summary(
-            "Prepends one or more elements to a list. Creates the key if it doesn't \
-             exist.",
-        )
-        .complexity(
-            "O(1) for each element added, so O(N) to add N elements when the command \
-             is called with multiple arguments.",
-        )
-        .history(&[("2.4.0", "Accepts multiple `element` arguments.")])
+        .summary("Pushes elements onto a list's head.")
+        .complexity("O(elements given)")
+        .history(&[("2.4.0", "Takes several elements.")])
         .args(&[Arg::key("key", 0), Arg::value("element", ArgType::String).multiple()]),
     Spec::write(Id::RPush, "rpush", -3, Space::Elements, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
@@ -48,15 +42,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
         .about(Group::List, "1.0.0")
-        .summary(
-            "Appends one or more elements to a list. Creates the key if it doesn't \
-             exist.",
-        )
-        .complexity(
-            "O(1) for each element added, so O(N) to add N elements when the command \
-             is called with multiple arguments.",
-        )
-        .history(&[("2.4.0", "Accepts multiple `element` arguments.")])
+        .summary("Pushes elements onto a list's tail.")
+        .complexity("O(elements given)")
+        .history(&[("2.4.0", "Takes several elements.")])
         .args(&[Arg::key("key", 0), Arg::value("element", ArgType::String).multiple()]),
     Spec::write(Id::LPushX, "lpushx", -3, Space::Elements, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
@@ -64,12 +52,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
         .about(Group::List, "2.2.0")
-        .summary("Prepends one or more elements to a list only when the list exists.")
-        .complexity(
-            "O(1) for each element added, so O(N) to add N elements when the command \
-             is called with multiple arguments.",
-        )
-        .history(&[("4.0.0", "Accepts multiple `element` arguments.")])
+        .summary("Like LPUSH, but never creates the list.")
+        .complexity("O(elements given)")
+        .history(&[("4.0.0", "Takes several elements.")])
         .args(&[Arg::key("key", 0), Arg::value("element", ArgType::String).multiple()]),
     Spec::write(Id::RPushX, "rpushx", -3, Space::Elements, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
@@ -77,24 +62,18 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
         .about(Group::List, "2.2.0")
-        .summary("Appends an element to a list only when the list exists.")
-        .complexity(
-            "O(1) for each element added, so O(N) to add N elements when the command \
-             is called with multiple arguments.",
-        )
-        .history(&[("4.0.0", "Accepts multiple `element` arguments.")])
+        .summary("Like RPUSH, but never creates the list.")
+        .complexity("O(elements given)")
+        .history(&[("4.0.0", "Takes several elements.")])
         .args(&[Arg::key("key", 0), Arg::value("element", ArgType::String).multiple()]),
     Spec::write(Id::LPop, "lpop", -2, Space::Part, Effort::Count, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .about(Group::List, "1.0.0")
-        .summary(
-            "Returns the first elements in a list after removing it. Deletes the list \
-             if the last element was popped.",
-        )
-        .complexity("O(N) where N is the number of elements returned")
-        .history(&[("6.2.0", "Added the `count` argument.")])
+        .summary("Pops elements off a list's head.")
+        .complexity("O(elements returned)")
+        .history(&[("6.2.0", "New: `count`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("count", ArgType::Integer).since("6.2.0").optional(),
@@ -104,12 +83,9 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .about(Group::List, "1.0.0")
-        .summary(
-            "Returns and removes the last elements of a list. Deletes the list if the \
-             last element was popped.",
-        )
-        .complexity("O(N) where N is the number of elements returned")
-        .history(&[("6.2.0", "Added the `count` argument.")])
+        .summary("Pops elements off a list's tail.")
+        .complexity("O(elements returned)")
+        .history(&[("6.2.0", "New: `count`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("count", ArgType::Integer).since("6.2.0").optional(),
@@ -120,14 +96,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::counted(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .reply(Reply::Array)
         .about(Group::List, "7.0.0")
-        .summary(
-            "Returns multiple elements from a list after removing them. Deletes the \
-             list if the last element was popped.",
-        )
-        .complexity(
-            "O(N+M) where N is the number of provided keys and M is the number of \
-             elements returned.",
-        )
+        .summary("Pops elements off the first non-empty list among the keys.")
+        .complexity("O(keys given + elements returned)")
         .args(&[
             Arg::value("numkeys", ArgType::Integer),
             Arg::key("key", 0).multiple(),
@@ -140,7 +110,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
         .about(Group::List, "1.0.0")
-        .summary("Returns the length of a list.")
+        .summary("Counts a list's elements.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::LIndex, "lindex", 3, Effort::Short, Shards::One)
@@ -148,12 +118,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
         .about(Group::List, "1.0.0")
-        .summary("Returns an element from a list by its index.")
-        .complexity(
-            "O(N) where N is the number of elements to traverse to get to the element \
-             at index. This makes asking for the first or the last element of the \
-             list O(1).",
-        )
+        .summary("Reads the list element at a position.")
+        .complexity("At most O(elements); O(1) at either end")
         .args(&[Arg::key("key", 0), Arg::value("index", ArgType::Integer)]),
     Spec::write(Id::LSet, "lset", 4, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM)
@@ -161,11 +127,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
         .about(Group::List, "1.0.0")
-        .summary("Sets the value of an element in a list by its index.")
-        .complexity(
-            "O(N) where N is the length of the list. Setting either the first or the \
-             last element of the list is O(1).",
-        )
+        .summary("Overwrites the list element at a position.")
+        .complexity("At most O(elements); O(1) at either end")
         .args(&[
             Arg::key("key", 0),
             Arg::value("index", ArgType::Integer),
@@ -176,12 +139,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
         .about(Group::List, "1.0.0")
-        .summary("Returns a range of elements from a list.")
-        .complexity(
-            "O(S+N) where S is the distance of start offset from HEAD for small \
-             lists, from nearest end (HEAD or TAIL) for large lists; and N is the \
-             number of elements in the specified range.",
-        )
+        .summary("Reads the list elements between two positions.")
+        .complexity("At most O(offset + elements returned)")
         .args(&[
             Arg::key("key", 0),
             Arg::value("start", ArgType::Integer),
@@ -192,11 +151,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Simple)
         .about(Group::List, "1.0.0")
-        .summary(
-            "Removes elements from both ends a list. Deletes the list if all elements \
-             were trimmed.",
-        )
-        .complexity("O(N) where N is the number of elements to be removed by the operation.")
+        .summary("Keeps only the list elements between two positions.")
+        .complexity("O(elements removed)")
         .args(&[
             Arg::key("key", 0),
             Arg::value("start", ArgType::Integer),
@@ -208,13 +164,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
         .about(Group::List, "2.2.0")
-        .summary("Inserts an element before or after another element in a list.")
-        .complexity(
-            "O(N) where N is the number of elements to traverse before seeing the \
-             value pivot. This means that inserting somewhere on the left end on the \
-             list (head) can be considered O(1) and inserting somewhere on the right \
-             end (tail) is O(N).",
-        )
+        .summary("Puts an element next to the first occurrence of a pivot.")
+        .complexity("O(elements before the pivot)")
         .args(&[
             Arg::key("key", 0),
             Arg::one_of("where", &[Arg::flag("before", "BEFORE"), Arg::flag("after", "AFTER")]),
@@ -226,14 +177,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Integer)
         .about(Group::List, "1.0.0")
-        .summary(
-            "Removes elements from a list. Deletes the list if the last element was \
-             removed.",
-        )
-        .complexity(
-            "O(N+M) where N is the length of the list and M is the number of elements \
-             removed.",
-        )
+        .summary("Drops occurrences of a value from a list.")
+        .complexity("O(elements)")
         .args(&[
             Arg::key("key", 0),
             Arg::value("count", ArgType::Integer),
@@ -243,13 +188,8 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .about(Group::List, "6.0.6")
-        .summary("Returns the index of matching elements in a list.")
-        .complexity(
-            "O(N) where N is the number of elements in the list, for the average \
-             case. When searching for elements near the head or the tail of the list, \
-             or when the MAXLEN option is provided, the command may run in constant \
-             time.",
-        )
+        .summary("Finds the positions of a value in a list.")
+        .complexity("O(elements compared), which MAXLEN bounds")
         .args(&[
             Arg::key("key", 0),
             Arg::value("element", ArgType::String),
@@ -263,10 +203,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(MOVE_KEYS)
         .reply(Reply::Bulk)
         .about(Group::List, "6.2.0")
-        .summary(
-            "Returns an element after popping it from one list and pushing it to \
-             another. Deletes the list if the last element was moved.",
-        )
+        .summary("Transfers one element between the ends of two lists.")
         .complexity("O(1)")
         .args(&[
             Arg::key("source", 0),
@@ -281,7 +218,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::List, "8.10.0")
         .summary("Moves several elements from one list to another, and returns them.")
-        .complexity("O(N) where N is the number of elements moved.")
+        .complexity("O(elements moved)")
         .args(&[
             Arg::key("source", 0),
             Arg::key("destination", 1),
@@ -296,36 +233,27 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(MOVE_KEYS)
         .reply(Reply::Bulk)
         .about(Group::List, "1.2.0")
-        .summary(
-            "Returns the last element of a list after removing and pushing it to \
-             another list. Deletes the list if the last element was popped.",
-        )
+        .summary("Transfers one list's tail element to another's head.")
         .complexity("O(1)")
-        .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")
+        .deprecated("6.2.0", "`LMOVE` using `RIGHT` and `LEFT`")
         .args(&[Arg::key("source", 0), Arg::key("destination", 1)]),
     Spec::blocking(Id::BLPop, "blpop", -3, Shards::One)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, -2, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .reply(Reply::Array)
         .about(Group::List, "2.0.0")
-        .summary(
-            "Removes and returns the first element in a list. Blocks until an element \
-             is available otherwise. Deletes the list if the last element was popped.",
-        )
-        .complexity("O(N) where N is the number of provided keys.")
-        .history(&[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")])
+        .summary("Pops the head of the first non-empty list, blocking while all are empty.")
+        .complexity("O(keys given)")
+        .history(&[("6.0.0", "The timeout may be fractional.")])
         .args(&[Arg::key("key", 0).multiple(), Arg::value("timeout", ArgType::Double)]),
     Spec::blocking(Id::BRPop, "brpop", -3, Shards::One)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, -2, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .reply(Reply::Array)
         .about(Group::List, "2.0.0")
-        .summary(
-            "Removes and returns the last element in a list. Blocks until an element \
-             is available otherwise. Deletes the list if the last element was popped.",
-        )
-        .complexity("O(N) where N is the number of provided keys.")
-        .history(&[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")])
+        .summary("Pops the tail of the first non-empty list, blocking while all are empty.")
+        .complexity("O(keys given)")
+        .history(&[("6.0.0", "The timeout may be fractional.")])
         .args(&[Arg::key("key", 0).multiple(), Arg::value("timeout", ArgType::Double)]),
     Spec::blocking(Id::BLMove, "blmove", 6, Shards::One)
         .flags(Flags::DENYOOM)
@@ -333,11 +261,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(MOVE_KEYS)
         .reply(Reply::Bulk)
         .about(Group::List, "6.2.0")
-        .summary(
-            "Pops an element from a list, pushes it to another list and returns it. \
-             Blocks until an element is available otherwise. Deletes the list if the \
-             last element was moved.",
-        )
+        .summary("Like LMOVE, but blocks while the source is empty.")
         .complexity("O(1)")
         .args(&[
             Arg::key("source", 0),
@@ -353,7 +277,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::List, "8.10.0")
         .summary("Moves several elements from one list to another. Blocks until they are there.")
-        .complexity("O(N) where N is the number of elements moved.")
+        .complexity("O(elements moved)")
         .args(&[
             Arg::key("source", 0),
             Arg::key("destination", 1),
@@ -369,14 +293,10 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(MOVE_KEYS)
         .reply(Reply::Bulk)
         .about(Group::List, "2.2.0")
-        .summary(
-            "Pops an element from a list, pushes it to another list and returns it. \
-             Block until an element is available otherwise. Deletes the list if the \
-             last element was popped.",
-        )
+        .summary("Like RPOPLPUSH, but blocks while the source is empty.")
         .complexity("O(1)")
-        .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")
-        .history(&[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")])
+        .deprecated("6.2.0", "`BLMOVE` using `RIGHT` and `LEFT`")
+        .history(&[("6.0.0", "The timeout may be fractional.")])
         .args(&[
             Arg::key("source", 0),
             Arg::key("destination", 1),
@@ -388,15 +308,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::counted(2, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .reply(Reply::Array)
         .about(Group::List, "7.0.0")
-        .summary(
-            "Pops the first element from one of multiple lists. Blocks until an \
-             element is available otherwise. Deletes the list if the last element was \
-             popped.",
-        )
-        .complexity(
-            "O(N+M) where N is the number of provided keys and M is the number of \
-             elements returned.",
-        )
+        .summary("Like LMPOP, but blocks while all lists are empty.")
+        .complexity("O(keys given + elements returned)")
         .args(&[
             Arg::value("timeout", ArgType::Double),
             Arg::value("numkeys", ArgType::Integer),

@@ -2,7 +2,8 @@
 //!
 //! A new command is a row here (and its number in [`CommandId`]) and a handler; arity checks, room in the
 //! pool, watched keys, routing, ACL categories, COMMAND and its documentation follow from the row.
-//! Source: the command reference of Redis 7.2, for all but `cairn`, `artifacts`, `databases` and `tenants`.
+//! Names, flags and arguments match Redis 7.2, in all but `cairn`, `artifacts`, `databases` and `tenants`. The prose is
+//! our own: do not copy it from Redis.
 
 mod acl;
 mod artifacts;

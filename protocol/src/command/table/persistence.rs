@@ -7,19 +7,19 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Save, "save", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI))
         .about(Group::Server, "1.0.0")
-        .summary("Synchronously saves the database(s) to disk.")
-        .complexity("O(N) where N is the total number of keys in all databases"),
+        .summary("Requests a save and waits for it.")
+        .complexity("O(keys)"),
     Spec::server(Id::BgSave, "bgsave", -1, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Server, "1.0.0")
-        .summary("Asynchronously saves the database(s) to disk.")
+        .summary("Requests a save in the background.")
         .complexity("O(1)")
-        .history(&[("3.2.2", "Added the `SCHEDULE` option.")])
+        .history(&[("3.2.2", "New: `SCHEDULE`.")])
         .args(&[Arg::flag("schedule", "SCHEDULE").since("3.2.2").optional()]),
     Spec::server(Id::BgRewriteAof, "bgrewriteaof", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Server, "1.0.0")
-        .summary("Asynchronously rewrites the append-only file to disk.")
+        .summary("Requests compaction of the log.")
         .complexity("O(1)"),
     Spec::server(Id::LastSave, "lastsave", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::LOADING.or(Flags::STALE).or(Flags::FAST))
@@ -27,12 +27,12 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .about(Group::Server, "1.0.0")
         .for_tenants(true)
-        .summary("Returns the Unix timestamp of the last successful save to disk.")
+        .summary("Tells when data were last saved, in Unix seconds.")
         .complexity("O(1)"),
     Spec::server(Id::ReplicaOf, "replicaof", 3, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Server, "5.0.0")
-        .summary("Configures a server as replica of another, or promotes it to a master.")
+        .summary("Asks the server to follow a primary, or to stop following.")
         .complexity("O(1)")
         .args(&[Arg::one_of(
             "args",
@@ -47,10 +47,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::SlaveOf, "slaveof", 3, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Server, "1.0.0")
-        .summary(
-            "Sets a Redis server as a replica of another, or promotes it to being a \
-master.",
-        )
+        .summary("The older name of REPLICAOF.")
         .complexity("O(1)")
         .deprecated("5.0.0", "`REPLICAOF`")
         .args(&[Arg::one_of(
@@ -66,7 +63,7 @@ master.",
     Spec::server(Id::Failover, "failover", -1, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE))
         .about(Group::Server, "6.2.0")
-        .summary("Starts a coordinated failover from a server to one of its replicas.")
+        .summary("Asks a primary to hand its role to a replica.")
         .complexity("O(1)")
         .args(&[
             Arg::block(
@@ -85,11 +82,11 @@ master.",
     Spec::server(Id::Sync, "sync", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI))
         .about(Group::Server, "1.0.0")
-        .summary("An internal command used in replication."),
+        .summary("Requests the data set, as a Redis replica does."),
     Spec::server(Id::PSync, "psync", -3, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI))
         .about(Group::Server, "2.8.0")
-        .summary("An internal command used in replication.")
+        .summary("Requests the data set, as a Redis replica does.")
         .args(&[
             Arg::value("replicationid", ArgType::String),
             Arg::value("offset", ArgType::Integer),
@@ -103,7 +100,7 @@ master.",
                 .or(Flags::ALLOW_BUSY),
         )
         .about(Group::Server, "3.0.0")
-        .summary("An internal command for configuring the replication stream.")
+        .summary("Passes a Redis replica's settings.")
         .complexity("O(1)")
         .syscmd(),
 ];

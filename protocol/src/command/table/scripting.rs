@@ -12,17 +12,15 @@ const RUNS: Flags = Flags::NOSCRIPT
     .or(Flags::NO_MANDATORY_KEYS)
     .or(Flags::MOVABLEKEYS);
 
-const WORST: &str =
-    "We cannot tell how the keys will be used so we assume the worst, RW and UPDATE";
-const WORST_READ: &str =
-    "We cannot tell how the keys will be used so we assume the worst, RO and ACCESS";
+const WORST: &str = "The script may read or write any key given.";
+const WORST_READ: &str = "The script may read any key given.";
 
 const CHANGED: KeySpec =
     KeySpec::counted(2, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE));
 const LOOKED_AT: KeySpec = KeySpec::counted(2, KeyFlags::RO.or(KeyFlags::ACCESS));
 
-const DEPENDS: &str = "Depends on the script that is executed.";
-const FUNCTION_DEPENDS: &str = "Depends on the function that is executed.";
+const DEPENDS: &str = "That of the script.";
+const FUNCTION_DEPENDS: &str = "That of the function.";
 
 const fn arguments(first: &'static str) -> [Arg; 4] {
     [
@@ -46,7 +44,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .keys(&[CHANGED.notes(WORST)])
         .about(Group::Scripting, "2.6.0")
-        .summary("Executes a server-side Lua script.")
+        .summary("Runs Lua source code atomically.")
         .complexity(DEPENDS)
         .args(&arguments("script")),
     Spec::script(Id::EvalSha, "evalsha", -3)
@@ -54,7 +52,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .keys(&[CHANGED])
         .about(Group::Scripting, "2.6.0")
-        .summary("Executes a server-side Lua script by SHA1 digest.")
+        .summary("Runs the cached script with a given SHA-1.")
         .complexity(DEPENDS)
         .args(&arguments("sha1")),
     Spec::script(Id::EvalRo, "eval_ro", -3)
@@ -62,7 +60,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .keys(&[LOOKED_AT.notes(WORST_READ)])
         .about(Group::Scripting, "7.0.0")
-        .summary("Executes a read-only server-side Lua script.")
+        .summary("Like EVAL, but refuses writes.")
         .complexity(DEPENDS)
         .args(&arguments("script")),
     Spec::script(Id::EvalShaRo, "evalsha_ro", -3)
@@ -70,7 +68,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .keys(&[LOOKED_AT])
         .about(Group::Scripting, "7.0.0")
-        .summary("Executes a read-only server-side Lua script by SHA1 digest.")
+        .summary("Like EVALSHA, but refuses writes.")
         .complexity(DEPENDS)
         .args(&arguments("sha1")),
     Spec::script(Id::FCall, "fcall", -3)
@@ -78,7 +76,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .keys(&[CHANGED.notes(WORST)])
         .about(Group::Scripting, "7.0.0")
-        .summary("Invokes a function.")
+        .summary("Runs a function of a loaded library.")
         .complexity(FUNCTION_DEPENDS)
         .args(&arguments("function")),
     Spec::script(Id::FCallRo, "fcall_ro", -3)
@@ -86,13 +84,13 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .keys(&[LOOKED_AT.notes(WORST_READ)])
         .about(Group::Scripting, "7.0.0")
-        .summary("Invokes a read-only function.")
+        .summary("Like FCALL, but refuses writes.")
         .complexity(FUNCTION_DEPENDS)
         .args(&arguments("function")),
     Spec::server(Id::Script, "script", -2, Timing::InTurn, Shards::Node)
         .about(Group::Scripting, "2.6.0")
-        .summary("A container for Lua scripts management commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Manages cached scripts.")
+        .complexity("See each subcommand.")
         .help(help::SCRIPT),
     Spec::server(Id::ScriptDebug, "script|debug", 3, Timing::InTurn, Shards::Node)
         .within(Id::Script)
@@ -100,7 +98,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .reply(Reply::Simple)
         .about(Group::Scripting, "3.2.0")
-        .summary("Sets the debug mode of server-side Lua scripts.")
+        .summary("Accepts only NO: there is no debugger.")
         .complexity("O(1)")
         .args(&[Arg::one_of(
             "mode",
@@ -113,11 +111,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
         .reply(Reply::Array)
         .about(Group::Scripting, "2.6.0")
-        .summary("Determines whether server-side Lua scripts exist in the script cache.")
-        .complexity(
-            "O(N) with N being the number of scripts to check (so checking a single script is an \
-             O(1) operation).",
-        )
+        .summary("Tells for each SHA-1 whether its script is cached.")
+        .complexity("O(digests given)")
         .args(&[Arg::value("sha1", ArgType::String).multiple()]),
     Spec::script(Id::ScriptFlush, "script|flush", -2)
         .within(Id::Script)
@@ -126,9 +121,9 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(ALL_NODES)
         .reply(Reply::Simple)
         .about(Group::Scripting, "2.6.0")
-        .summary("Removes all server-side Lua scripts from the script cache.")
-        .complexity("O(N) with N being the number of scripts in cache")
-        .history(&[("6.2.0", "Added the `ASYNC` and `SYNC` flushing mode modifiers.")])
+        .summary("Empties the script cache.")
+        .complexity("O(cached scripts)")
+        .history(&[("6.2.0", "New: `ASYNC`, `SYNC`.")])
         .args(&[ASYNC_OR_SYNC.since("6.2.0")]),
     Spec::server(Id::ScriptHelp, "script|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Script)
@@ -136,7 +131,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .reply(Reply::Array)
         .about(Group::Scripting, "5.0.0")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::about_scripts(Id::ScriptKill, "script|kill", 2)
         .within(Id::Script)
@@ -145,7 +140,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(ONE_IS_ENOUGH)
         .reply(Reply::Simple)
         .about(Group::Scripting, "2.6.0")
-        .summary("Terminates a server-side Lua script during execution.")
+        .summary("Aborts the running script.")
         .complexity("O(1)"),
     Spec::script(Id::ScriptLoad, "script|load", 3)
         .within(Id::Script)
@@ -154,13 +149,13 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(ALL_NODES)
         .reply(Reply::Bulk)
         .about(Group::Scripting, "2.6.0")
-        .summary("Loads a server-side Lua script to the script cache.")
-        .complexity("O(N) with N being the length in bytes of the script body.")
+        .summary("Caches a script and returns its SHA-1.")
+        .complexity("O(source length)")
         .args(&[Arg::value("script", ArgType::String)]),
     Spec::server(Id::Function, "function", -2, Timing::InTurn, Shards::Node)
         .about(Group::Scripting, "7.0.0")
-        .summary("A container for function commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Manages libraries of Lua functions.")
+        .complexity("See each subcommand.")
         .help(help::FUNCTION),
     Spec::script(Id::FunctionDelete, "function|delete", 3)
         .within(Id::Function)
@@ -169,7 +164,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(ALL_SHARDS)
         .reply(Reply::Simple)
         .about(Group::Scripting, "7.0.0")
-        .summary("Deletes a library and its functions.")
+        .summary("Removes one library.")
         .complexity("O(1)")
         .args(&[Arg::value("library-name", ArgType::String)]),
     Spec::script(Id::FunctionDump, "function|dump", 2)
@@ -178,8 +173,8 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .reply(Reply::Bulk)
         .about(Group::Scripting, "7.0.0")
-        .summary("Dumps all libraries into a serialized binary payload.")
-        .complexity("O(N) where N is the number of functions"),
+        .summary("Serialises the libraries for FUNCTION RESTORE.")
+        .complexity("O(functions)"),
     Spec::script(Id::FunctionFlush, "function|flush", -2)
         .within(Id::Function)
         .flags(Flags::WRITE.or(Flags::NOSCRIPT))
@@ -187,8 +182,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(ALL_SHARDS)
         .reply(Reply::Simple)
         .about(Group::Scripting, "7.0.0")
-        .summary("Deletes all libraries and functions.")
-        .complexity("O(N) where N is the number of functions deleted")
+        .summary("Removes every library.")
+        .complexity("O(functions)")
         .args(&[ASYNC_OR_SYNC]),
     Spec::server(Id::FunctionHelp, "function|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Function)
@@ -196,7 +191,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SCRIPTING)
         .reply(Reply::Array)
         .about(Group::Scripting, "7.0.0")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::about_scripts(Id::FunctionKill, "function|kill", 2)
         .within(Id::Function)
@@ -205,7 +200,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(ONE_IS_ENOUGH)
         .reply(Reply::Simple)
         .about(Group::Scripting, "7.0.0")
-        .summary("Terminates a function during execution.")
+        .summary("Aborts the running function.")
         .complexity("O(1)"),
     Spec::script(Id::FunctionList, "function|list", -2)
         .within(Id::Function)
@@ -214,8 +209,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
         .about(Group::Scripting, "7.0.0")
-        .summary("Returns information about all libraries.")
-        .complexity("O(N) where N is the number of functions")
+        .summary("Describes libraries and their functions.")
+        .complexity("O(functions)")
         .args(&[
             Arg::value("library-name-pattern", ArgType::String).token("LIBRARYNAME").optional(),
             Arg::flag("withcode", "WITHCODE").optional(),
@@ -227,8 +222,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(ALL_SHARDS)
         .reply(Reply::Bulk)
         .about(Group::Scripting, "7.0.0")
-        .summary("Creates a library.")
-        .complexity("O(1) (considering compilation time is redundant)")
+        .summary("Installs a library from its source.")
+        .complexity("O(source length)")
         .args(&[
             Arg::flag("replace", "REPLACE").optional(),
             Arg::value("function-code", ArgType::String),
@@ -240,8 +235,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(ALL_SHARDS)
         .reply(Reply::Simple)
         .about(Group::Scripting, "7.0.0")
-        .summary("Restores all libraries from a payload.")
-        .complexity("O(N) where N is the number of functions on the payload")
+        .summary("Installs the libraries of a FUNCTION DUMP.")
+        .complexity("O(functions restored)")
         .args(&[
             Arg::value("serialized-value", ArgType::String),
             Arg::one_of(
@@ -261,6 +256,6 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .reply(Reply::Map)
         .about(Group::Scripting, "7.0.0")
-        .summary("Returns information about a function during execution.")
+        .summary("Shows the running function, and counts libraries and functions.")
         .complexity("O(1)"),
 ];

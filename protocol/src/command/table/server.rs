@@ -36,8 +36,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
         .about(Group::Server, "2.8.13")
-        .summary("Returns detailed information about all commands.")
-        .complexity("O(N) where N is the total number of Redis commands")
+        .summary("Describes every command.")
+        .complexity("O(commands)")
         .help(help::COMMAND),
     Spec::server(Id::CommandCount, "command|count", 2, Timing::InTurn, Shards::Node)
         .within(Id::Command)
@@ -45,7 +45,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Integer)
         .about(Group::Server, "2.8.13")
-        .summary("Returns a count of commands.")
+        .summary("Tells how many commands the server has.")
         .complexity("O(1)"),
     Spec::server(Id::CommandDocs, "command|docs", -2, Timing::InTurn, Shards::Node)
         .within(Id::Command)
@@ -54,8 +54,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Map)
         .about(Group::Server, "7.0.0")
-        .summary("Returns documentary information about one, multiple or all commands.")
-        .complexity("O(N) where N is the number of commands to look up")
+        .summary("Documents commands and their arguments.")
+        .complexity("O(commands described)")
         .args(&[Arg::value("command-name", ArgType::String).optional().multiple()]),
     Spec::server(Id::CommandGetKeys, "command|getkeys", -4, Timing::InTurn, Shards::Node)
         .within(Id::Command)
@@ -64,8 +64,8 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Array)
         .about(Group::Server, "2.8.13")
-        .summary("Extracts the key names from an arbitrary command.")
-        .complexity("O(N) where N is the number of arguments to the command"),
+        .summary("Tells which arguments of a command line are keys.")
+        .complexity("O(arguments)"),
     Spec::server(
         Id::CommandGetKeysAndFlags,
         "command|getkeysandflags",
@@ -79,8 +79,8 @@ pub(super) const ROWS: &[Spec] = &[
     .acl(Categories::CONNECTION)
     .reply(Reply::Array)
     .about(Group::Server, "7.0.0")
-    .summary("Extracts the key names and access flags for an arbitrary command.")
-    .complexity("O(N) where N is the number of arguments to the command"),
+    .summary("Tells which keys a command line uses, and how.")
+    .complexity("O(arguments)"),
     Spec::server(Id::CommandInfo, "command|info", -2, Timing::InTurn, Shards::Node)
         .within(Id::Command)
         .flags(Flags::LOADING.or(Flags::STALE))
@@ -88,13 +88,9 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
         .about(Group::Server, "2.8.13")
-        .summary("Returns information about one, multiple or all commands.")
-        .complexity("O(N) where N is the number of commands to look up")
-        .history(&[(
-            "7.0.0",
-            "Allowed to be called with no argument to get info on \
-            all commands.",
-        )])
+        .summary("Shows commands' arity, flags and key positions.")
+        .complexity("O(commands described)")
+        .history(&[("7.0.0", "Without names, describes every command.")])
         .args(&[Arg::value("command-name", ArgType::String).optional().multiple()]),
     Spec::server(Id::CommandList, "command|list", -2, Timing::InTurn, Shards::Node)
         .within(Id::Command)
@@ -103,8 +99,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
         .about(Group::Server, "7.0.0")
-        .summary("Returns a list of command names.")
-        .complexity("O(N) where N is the total number of Redis commands")
+        .summary("Names the commands, with an optional filter.")
+        .complexity("O(commands)")
         .args(&[Arg::one_of(
             "filterby",
             &[
@@ -121,12 +117,12 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Array)
         .about(Group::Server, "5.0.0")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Config, "config", -2, Timing::InTurn, Shards::Node)
         .about(Group::Server, "2.0.0")
-        .summary("A container for server configuration commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Reads and changes settings.")
+        .complexity("See each subcommand.")
         .help(help::CONFIG),
     Spec::server(Id::ConfigGet, "config|get", -3, Timing::InTurn, Shards::Node)
         .within(Id::Config)
@@ -134,13 +130,9 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Map)
         .about(Group::Server, "2.0.0")
         .for_tenants(true)
-        .summary("Returns the effective values of configuration parameters.")
-        .complexity("O(N) when N is the number of configuration parameters provided")
-        .history(&[(
-            "7.0.0",
-            "Added the ability to pass multiple pattern \
-            parameters in one call",
-        )])
+        .summary("Reads the settings that match glob patterns.")
+        .complexity("O(settings given)")
+        .history(&[("7.0.0", "Takes several patterns.")])
         .args(&[Arg::block("parameter", &[Arg::value("parameter", ArgType::String)]).multiple()]),
     Spec::server(Id::ConfigSet, "config|set", -4, Timing::InTurn, Shards::All(Merge::Ok))
         .within(Id::Config)
@@ -150,9 +142,9 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Simple)
         .about(Group::Server, "2.0.0")
         .for_tenants(true)
-        .summary("Sets configuration parameters in-flight.")
-        .complexity("O(N) when N is the number of configuration parameters provided")
-        .history(&[("7.0.0", "Added the ability to set multiple parameters in one call.")])
+        .summary("Changes settings at run time.")
+        .complexity("O(settings given)")
+        .history(&[("7.0.0", "Takes several settings.")])
         .args(&[Arg::block(
             "parameter_value",
             &[Arg::value("parameter", ArgType::String), Arg::value("value", ArgType::String)],
@@ -163,21 +155,21 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .reply(Reply::Simple)
         .about(Group::Server, "2.0.0")
-        .summary("Resets the server's statistics.")
+        .summary("Zeroes the counters of INFO.")
         .complexity("O(1)"),
     Spec::server(Id::ConfigRewrite, "config|rewrite", 2, Timing::InTurn, Shards::Node)
         .within(Id::Config)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .reply(Reply::Simple)
         .about(Group::Server, "2.8.0")
-        .summary("Persists the effective configuration to file.")
+        .summary("Saves the current settings for the next start.")
         .complexity("O(1)"),
     Spec::server(Id::ConfigHelp, "config|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Config)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Server, "5.0.0")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Info, "info", -1, Timing::InTurn, Shards::Node)
         .flags(Flags::LOADING.or(Flags::STALE))
@@ -185,9 +177,9 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .reply(Reply::Verbatim)
         .about(Group::Server, "1.0.0")
-        .summary("Returns information and statistics about the server.")
+        .summary("Reports the server's state and counters, by section.")
         .complexity("O(1)")
-        .history(&[("7.0.0", "Added support for taking multiple section arguments.")])
+        .history(&[("7.0.0", "Takes several sections.")])
         .args(&[Arg::value("section", ArgType::String).optional().multiple()]),
     Spec::server(Id::Role, "role", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST))
@@ -195,28 +187,28 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::Server, "2.8.12")
         .for_tenants(true)
-        .summary("Returns the replication role.")
+        .summary("Tells whether the server is a primary or a replica.")
         .complexity("O(1)"),
     Spec::server(Id::ReadOnly, "readonly", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::LOADING.or(Flags::STALE).or(Flags::FAST))
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Cluster, "3.0.0")
-        .summary("Enables read-only queries for a connection to a Redis Cluster replica node.")
+        .summary("Lets this connection read from a replica.")
         .complexity("O(1)"),
     Spec::server(Id::ReadWrite, "readwrite", 1, Timing::InTurn, Shards::Node)
         .flags(Flags::LOADING.or(Flags::STALE).or(Flags::FAST))
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
         .about(Group::Cluster, "3.0.0")
-        .summary("Enables read-write queries for a connection to a Reids Cluster replica node.")
+        .summary("Undoes READONLY.")
         .complexity("O(1)"),
     Spec::server(Id::Time, "time", 1, Timing::AtOnce, Shards::Node)
         .flags(Flags::LOADING.or(Flags::STALE).or(Flags::FAST))
         .tips(&["nondeterministic_output"])
         .reply(Reply::Array)
         .about(Group::Server, "2.6.0")
-        .summary("Returns the server time.")
+        .summary("Reads the clock, in Unix seconds and microseconds.")
         .complexity("O(1)"),
     Spec::server(Id::Shutdown, "shutdown", -1, Timing::InTurn, Shards::Node)
         .flags(
@@ -228,12 +220,9 @@ pub(super) const ROWS: &[Spec] = &[
                 .or(Flags::ALLOW_BUSY),
         )
         .about(Group::Server, "1.0.0")
-        .summary("Synchronously saves the database(s) to disk and shuts down the Redis server.")
-        .complexity(
-            "O(N) when saving, where N is the total number of keys in all \
-            databases when saving data, otherwise O(1)",
-        )
-        .history(&[("7.0.0", "Added the `NOW`, `FORCE` and `ABORT` modifiers.")])
+        .summary("Stops the server.")
+        .complexity("O(data to save)")
+        .history(&[("7.0.0", "New: `NOW`, `FORCE`, `ABORT`.")])
         .args(&[
             Arg::one_of("nosave_save", &[Arg::flag("nosave", "NOSAVE"), Arg::flag("save", "SAVE")])
                 .optional(),
@@ -243,8 +232,8 @@ pub(super) const ROWS: &[Spec] = &[
         ]),
     Spec::server(Id::SlowLog, "slowlog", -2, Timing::InTurn, Shards::Node)
         .about(Group::Server, "2.2.12")
-        .summary("A container for slow log commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Inspects the log of slow commands.")
+        .complexity("See each subcommand.")
         .help(help::SLOWLOG),
     Spec::server(Id::SlowLogGet, "slowlog|get", -2, Timing::InTurn, Shards::Node)
         .within(Id::SlowLog)
@@ -253,9 +242,9 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::Server, "2.2.12")
         .for_tenants(true)
-        .summary("Returns the slow log's entries.")
-        .complexity("O(N) where N is the number of entries returned")
-        .history(&[("4.0.0", "Added client IP address, port and name to the reply.")])
+        .summary("Lists the newest slow commands.")
+        .complexity("O(entries returned)")
+        .history(&[("4.0.0", "Entries have the client's address and name.")])
         .args(&[Arg::value("count", ArgType::Integer).optional()]),
     Spec::server(Id::SlowLogLen, "slowlog|len", 2, Timing::InTurn, Shards::Node)
         .within(Id::SlowLog)
@@ -264,7 +253,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .about(Group::Server, "2.2.12")
         .for_tenants(true)
-        .summary("Returns the number of entries in the slow log.")
+        .summary("Counts the logged slow commands.")
         .complexity("O(1)"),
     Spec::server(Id::SlowLogReset, "slowlog|reset", 2, Timing::InTurn, Shards::Node)
         .within(Id::SlowLog)
@@ -273,19 +262,19 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Simple)
         .about(Group::Server, "2.2.12")
         .for_tenants(true)
-        .summary("Clears all entries from the slow log.")
-        .complexity("O(N) where N is the number of entries in the slowlog"),
+        .summary("Empties the log of slow commands.")
+        .complexity("O(entries)"),
     Spec::server(Id::SlowLogHelp, "slowlog|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::SlowLog)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Server, "6.2.0")
-        .summary("Show helpful text about the different subcommands")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::CommandLog, "commandlog", -2, Timing::InTurn, Shards::Node)
         .about(Group::Server, "8.1.0")
-        .summary("A container for command log commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Inspects the logs of slow commands, large requests and large replies.")
+        .complexity("See each subcommand.")
         .help(help::COMMANDLOG),
     Spec::server(Id::CommandLogGet, "commandlog|get", 4, Timing::InTurn, Shards::Node)
         .within(Id::CommandLog)
@@ -294,8 +283,8 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::Server, "8.1.0")
         .for_tenants(true)
-        .summary("Returns the specified command log's entries.")
-        .complexity("O(N) where N is the number of entries returned")
+        .summary("Lists one log's newest entries.")
+        .complexity("O(entries returned)")
         .args(&[Arg::value("count", ArgType::Integer), LOG_TYPE]),
     Spec::server(Id::CommandLogLen, "commandlog|len", 3, Timing::InTurn, Shards::Node)
         .within(Id::CommandLog)
@@ -304,7 +293,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .about(Group::Server, "8.1.0")
         .for_tenants(true)
-        .summary("Returns the number of entries in the specified type of command log.")
+        .summary("Counts one log's entries.")
         .complexity("O(1)")
         .args(&[LOG_TYPE]),
     Spec::server(Id::CommandLogReset, "commandlog|reset", 3, Timing::InTurn, Shards::Node)
@@ -314,27 +303,27 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Simple)
         .about(Group::Server, "8.1.0")
         .for_tenants(true)
-        .summary("Clears all entries from the specified type of command log.")
-        .complexity("O(N) where N is the number of entries in the commandlog")
+        .summary("Empties one log.")
+        .complexity("O(entries)")
         .args(&[LOG_TYPE]),
     Spec::server(Id::CommandLogHelp, "commandlog|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::CommandLog)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Server, "8.1.0")
-        .summary("Shows helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::HotKeys, "hotkeys", -2, Timing::InTurn, Shards::Node)
         .about(Group::Server, "8.6.0")
-        .summary("A container for hotkeys tracking commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Finds the keys that cause the most load.")
+        .complexity("See each subcommand.")
         .help(help::HOTKEYS),
     Spec::server(Id::HotKeysStart, "hotkeys|start", -2, Timing::InTurn, Shards::Node)
         .within(Id::HotKeys)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
         .tips(&["request_policy:special"])
         .about(Group::Server, "8.6.0")
-        .summary("Starts hotkeys tracking.")
+        .summary("Begins to measure load per key.")
         .complexity("O(1)")
         .args(&[
             Arg::block(
@@ -364,37 +353,34 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
         .tips(&["request_policy:special"])
         .about(Group::Server, "8.6.0")
-        .summary("Stops hotkeys tracking.")
+        .summary("Ends the measurement and keeps its results.")
         .complexity("O(1)"),
     Spec::server(Id::HotKeysReset, "hotkeys|reset", 2, Timing::InTurn, Shards::Node)
         .within(Id::HotKeys)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
         .tips(&["request_policy:special"])
         .about(Group::Server, "8.6.0")
-        .summary("Release the resources used for hotkey tracking.")
+        .summary("Discards the results.")
         .complexity("O(1)"),
     Spec::server(Id::HotKeysGet, "hotkeys|get", 2, Timing::InTurn, Shards::Node)
         .within(Id::HotKeys)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .about(Group::Server, "8.6.0")
-        .summary(
-            "Returns lists of top K hotkeys depending on metrics chosen in HOTKEYS START \
-             command.",
-        )
-        .complexity("O(K) where K is the number of hotkeys returned."),
+        .summary("Ranks the busiest keys by each measured metric.")
+        .complexity("O(keys returned)"),
     Spec::server(Id::HotKeysHelp, "hotkeys|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::HotKeys)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Server, "8.6.1")
-        .summary("Return helpful text about HOTKEYS command parameters.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::server(Id::Debug, "debug", -2, Timing::InTurn, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .about(Group::Server, "1.0.0")
-        .summary("A container for debugging commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Offers aids for tests and diagnosis.")
+        .complexity("See each subcommand.")
         .help(help::DEBUG)
         .syscmd(),
 ];

@@ -13,12 +13,9 @@ pub(super) const ROWS: &[Spec] = &[
         .member(2)
         .reply(Reply::Integer)
         .about(Group::Set, "1.0.0")
-        .summary("Adds one or more members to a set. Creates the key if it doesn't exist.")
-        .complexity(
-            "O(1) for each element added, so O(N) to add N elements when the command is \
-             called with multiple arguments.",
-        )
-        .history(&[("2.4.0", "Accepts multiple `member` arguments.")])
+        .summary("Puts members into a set and counts the new ones.")
+        .complexity("O(elements given)")
+        .history(&[("2.4.0", "Takes several members.")])
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String).multiple()]),
     Spec::write(Id::SRem, "srem", -3, Space::Less, Effort::Short, Shards::One)
         .flags(Flags::FAST)
@@ -27,12 +24,9 @@ pub(super) const ROWS: &[Spec] = &[
         .member(2)
         .reply(Reply::Integer)
         .about(Group::Set, "1.0.0")
-        .summary(
-            "Removes one or more members from a set. Deletes the set if the last member was \
-             removed.",
-        )
-        .complexity("O(N) where N is the number of members to be removed.")
-        .history(&[("2.4.0", "Accepts multiple `member` arguments.")])
+        .summary("Drops set members, and the key with the last of them.")
+        .complexity("O(members given)")
+        .history(&[("2.4.0", "Takes several members.")])
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String).multiple()]),
     Spec::read(Id::SIsMember, "sismember", 3, Effort::Short, Shards::One)
         .flags(Flags::FAST)
@@ -41,7 +35,7 @@ pub(super) const ROWS: &[Spec] = &[
         .member(2)
         .reply(Reply::Integer)
         .about(Group::Set, "1.0.0")
-        .summary("Determines whether a member belongs to a set.")
+        .summary("Tells whether a set has a member.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String)]),
     Spec::read(Id::SMIsMember, "smismember", -3, Effort::Short, Shards::One)
@@ -51,8 +45,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
         .about(Group::Set, "6.2.0")
-        .summary("Determines whether multiple members belong to a set.")
-        .complexity("O(N) where N is the number of elements being checked for membership")
+        .summary("Tells for each given member whether a set has it.")
+        .complexity("O(members given)")
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String).multiple()]),
     Spec::read(Id::SCard, "scard", 2, Effort::Short, Shards::One)
         .flags(Flags::FAST)
@@ -60,7 +54,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
         .about(Group::Set, "1.0.0")
-        .summary("Returns the number of members in a set.")
+        .summary("Counts a set's members.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::SMembers, "smembers", 2, Effort::Keys, Shards::One)
@@ -69,8 +63,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
         .about(Group::Set, "1.0.0")
-        .summary("Returns all members of a set.")
-        .complexity("O(N) where N is the set cardinality.")
+        .summary("Reads a whole set.")
+        .complexity("O(members)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::SPop, "spop", -2, Space::Less, Effort::Count, Shards::One)
         .flags(Flags::FAST)
@@ -78,15 +72,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .tips(&["nondeterministic_output"])
         .about(Group::Set, "1.0.0")
-        .summary(
-            "Returns one or more random members from a set after removing them. Deletes the \
-             set if the last member was popped.",
-        )
-        .complexity(
-            "Without the count argument O(1), otherwise O(N) where N is the value of the \
-             passed count.",
-        )
-        .history(&[("3.2.0", "Added the `count` argument.")])
+        .summary("Pops set members at random.")
+        .complexity("O(members returned)")
+        .history(&[("3.2.0", "New: `count`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("count", ArgType::Integer).since("3.2.0").optional(),
@@ -96,12 +84,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
         .about(Group::Set, "1.0.0")
-        .summary("Gets one or multiple random members from a set.")
-        .complexity(
-            "Without the count argument O(1), otherwise O(N) where N is the absolute value \
-             of the passed count.",
-        )
-        .history(&[("2.6.0", "Added the optional `count` argument.")])
+        .summary("Samples a set's members at random.")
+        .complexity("O(members returned)")
+        .history(&[("2.6.0", "New: `count`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("count", ArgType::Integer).since("2.6.0").optional(),
@@ -115,7 +100,7 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .reply(Reply::Integer)
         .about(Group::Set, "1.0.0")
-        .summary("Moves a member from one set to another.")
+        .summary("Transfers a member between two sets.")
         .complexity("O(1)")
         .args(&[
             Arg::key("source", 0),
@@ -128,11 +113,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
         .about(Group::Set, "1.0.0")
-        .summary("Returns the intersect of multiple sets.")
-        .complexity(
-            "O(N*M) worst case where N is the cardinality of the smallest set and M is the \
-             number of sets.",
-        )
+        .summary("Lists the members common to all given sets.")
+        .complexity("At most O(sets * members of the smallest)")
         .args(&[Arg::key("key", 0).multiple()]),
     Spec::read(Id::SInterCard, "sintercard", -3, Effort::Keys, Shards::One)
         .flags(Flags::MOVABLEKEYS)
@@ -140,11 +122,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::counted(1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
         .about(Group::Set, "7.0.0")
-        .summary("Returns the number of members of the intersect of multiple sets.")
-        .complexity(
-            "O(N*M) worst case where N is the cardinality of the smallest set and M is the \
-             number of sets.",
-        )
+        .summary("Counts the members common to all given sets.")
+        .complexity("At most O(sets * members of the smallest)")
         .args(&[
             Arg::value("numkeys", ArgType::Integer),
             Arg::key("key", 0).multiple(),
@@ -156,8 +135,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::counted(1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
         .about(Group::Set, "8.10.0")
-        .summary("Returns the number of members of the union of multiple sets.")
-        .complexity("O(N) where N is the total number of elements in all given sets.")
+        .summary("Counts the members found in any given set.")
+        .complexity("O(members of all inputs)")
         .args(&[
             Arg::value("numkeys", ArgType::Integer),
             Arg::key("key", 0).multiple(),
@@ -171,8 +150,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::counted(1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Integer)
         .about(Group::Set, "8.10.0")
-        .summary("Returns the number of members of the difference of multiple sets.")
-        .complexity("O(N) where N is the total number of elements in all given sets.")
+        .summary("Counts the members found only in the first set.")
+        .complexity("O(members of all inputs)")
         .args(&[
             Arg::value("numkeys", ArgType::Integer),
             Arg::key("key", 0).multiple(),
@@ -188,11 +167,8 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .reply(Reply::Integer)
         .about(Group::Set, "1.0.0")
-        .summary("Stores the intersect of multiple sets in a key.")
-        .complexity(
-            "O(N*M) worst case where N is the cardinality of the smallest set and M is the \
-             number of sets.",
-        )
+        .summary("Like SINTER, but writes the result to a key.")
+        .complexity("At most O(sets * members of the smallest)")
         .args(&[Arg::key("destination", 0), Arg::key("key", 1).multiple()]),
     Spec::read(Id::SUnion, "sunion", -2, Effort::Keys, Shards::One)
         .acl(Categories::SET)
@@ -200,8 +176,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
         .about(Group::Set, "1.0.0")
-        .summary("Returns the union of multiple sets.")
-        .complexity("O(N) where N is the total number of elements in all given sets.")
+        .summary("Lists the members found in any given set.")
+        .complexity("O(members of all inputs)")
         .args(&[Arg::key("key", 0).multiple()]),
     Spec::write(Id::SUnionStore, "sunionstore", -3, Space::Made, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
@@ -212,8 +188,8 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .reply(Reply::Integer)
         .about(Group::Set, "1.0.0")
-        .summary("Stores the union of multiple sets in a key.")
-        .complexity("O(N) where N is the total number of elements in all given sets.")
+        .summary("Like SUNION, but writes the result to a key.")
+        .complexity("O(members of all inputs)")
         .args(&[Arg::key("destination", 0), Arg::key("key", 1).multiple()]),
     Spec::read(Id::SDiff, "sdiff", -2, Effort::Keys, Shards::One)
         .acl(Categories::SET)
@@ -221,8 +197,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"])
         .reply(Reply::Array)
         .about(Group::Set, "1.0.0")
-        .summary("Returns the difference of multiple sets.")
-        .complexity("O(N) where N is the total number of elements in all given sets.")
+        .summary("Lists the members found only in the first set.")
+        .complexity("O(members of all inputs)")
         .args(&[Arg::key("key", 0).multiple()]),
     Spec::write(Id::SDiffStore, "sdiffstore", -3, Space::Made, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
@@ -233,8 +209,8 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .reply(Reply::Integer)
         .about(Group::Set, "1.0.0")
-        .summary("Stores the difference of multiple sets in a key.")
-        .complexity("O(N) where N is the total number of elements in all given sets.")
+        .summary("Like SDIFF, but writes the result to a key.")
+        .complexity("O(members of all inputs)")
         .args(&[Arg::key("destination", 0), Arg::key("key", 1).multiple()]),
     Spec::read(Id::SScan, "sscan", -3, Effort::Keys, Shards::One)
         .acl(Categories::SET)
@@ -242,12 +218,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Array)
         .about(Group::Set, "2.8.0")
-        .summary("Iterates over members of a set.")
-        .complexity(
-            "O(1) for every call. O(N) for a complete iteration, including enough command \
-             calls for the cursor to return back to 0. N is the number of elements inside \
-             the collection..",
-        )
+        .summary("Pages through a set with a cursor.")
+        .complexity("O(COUNT) per call, O(elements) for a full scan")
         .args(&[
             Arg::key("key", 0),
             Arg::value("cursor", ArgType::Integer),

@@ -75,24 +75,22 @@ const ID_OR_LAST: Arg = Arg::one_of("id", &[ID, Arg::flag("new_id", "$")]);
 const ENTRIES_READ: Arg =
     Arg::value("entries_read", ArgType::Integer).token("ENTRIESREAD").optional();
 
-const REFERENCES_CAME: (&str, &str) =
-    ("8.2.0", "Added the `KEEPREF`, `DELREF` and `ACKED` options.");
+const REFERENCES_CAME: (&str, &str) = ("8.2.0", "New: `KEEPREF`, `DELREF`, `ACKED`.");
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::XAdd, "xadd", -5, Space::Elements, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))
-.notes("UPDATE instead of INSERT because of the optional trimming feature")])
+.notes("Trimming may remove entries.")])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Bulk)
         .about(Group::Stream, "5.0.0")
-        .summary("Appends a new message to a stream. Creates the key if it doesn't exist.")
+        .summary("Writes an entry at a stream's end and returns its ID.")
         .complexity(
-            "O(1) when adding a new entry, O(N) when trimming where N being the \
-             number of entries evicted.",
+            "O(1 + entries trimmed)",
         )
-        .history(&[("6.2.0", "Added the `NOMKSTREAM` option, `MINID` trimming strategy and the `LIMIT` option."), ("7.0.0", "Added support for the `<ms>-*` explicit ID form."), REFERENCES_CAME])
+        .history(&[("6.2.0", "New: `NOMKSTREAM`, `MINID`, `LIMIT`."), ("7.0.0", "New: `<ms>-*`."), REFERENCES_CAME])
         .args(&[Arg::key("key", 0), Arg::flag("nomkstream", "NOMKSTREAM").since("6.2.0").optional(), REFERENCES, PRODUCER, TRIM.optional(), Arg::one_of("id_or_auto", &[Arg::flag("auto_id", "*"), ID]), Arg::block("field_value", &[Arg::value("field", ArgType::String), Arg::value("value", ArgType::String)]).multiple()])
         .engine_version(2)
         .newer_form(3, newer::xadd),
@@ -103,7 +101,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
         .about(Group::Stream, "5.0.0")
-        .summary("Return the number of messages in a stream.")
+        .summary("Counts a stream's entries.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::XRange, "xrange", -4, Effort::Keys, Shards::One)
@@ -112,13 +110,11 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
         .about(Group::Stream, "5.0.0")
-        .summary("Returns the messages from a stream within a range of IDs.")
+        .summary("Reads the entries between two IDs, oldest first.")
         .complexity(
-            "O(N) with N being the number of elements being returned. If N is \
-             constant (e.g. always asking for the first 10 elements with COUNT), you \
-             can consider it O(1).",
+            "O(entries returned)",
         )
-        .history(&[("6.2.0", "Added exclusive ranges.")])
+        .history(&[("6.2.0", "A bound may be exclusive.")])
         .args(&[Arg::key("key", 0), Arg::value("start", ArgType::String), Arg::value("end", ArgType::String), COUNT]),
     Spec::read(Id::XRevRange, "xrevrange", -4, Effort::Keys, Shards::One)
         .engine_version(2)
@@ -126,13 +122,11 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
         .about(Group::Stream, "5.0.0")
-        .summary("Returns the messages from a stream within a range of IDs in reverse order.")
+        .summary("Reads the entries between two IDs, newest first.")
         .complexity(
-            "O(N) with N being the number of elements returned. If N is constant \
-             (e.g. always asking for the first 10 elements with COUNT), you can \
-             consider it O(1).",
+            "O(entries returned)",
         )
-        .history(&[("6.2.0", "Added exclusive ranges.")])
+        .history(&[("6.2.0", "A bound may be exclusive.")])
         .args(&[Arg::key("key", 0), Arg::value("end", ArgType::String), Arg::value("start", ArgType::String), COUNT]),
     Spec::write(Id::XDel, "xdel", -3, Space::Less, Effort::Short, Shards::One)
         .flags(Flags::FAST)
@@ -140,10 +134,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Integer)
         .about(Group::Stream, "5.0.0")
-        .summary("Returns the number of messages after removing them from a stream.")
+        .summary("Removes stream entries by ID.")
         .complexity(
-            "O(1) for each single item to delete in the stream, regardless of the \
-             stream size.",
+            "O(IDs given)",
         )
         .args(&[Arg::key("key", 0), ID.multiple()])
         .engine_version(2),
@@ -153,15 +146,12 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Integer)
         .about(Group::Stream, "5.0.0")
-        .summary("Deletes messages from the beginning of a stream.")
+        .summary("Drops a stream's oldest entries.")
         .complexity(
-            "O(N), with N being the number of evicted entries. Constant times are \
-             very small however, since entries are organized in macro nodes \
-             containing multiple entries that can be released with a single \
-             deallocation.",
+            "O(entries trimmed)",
         )
         .history(&[
-            ("6.2.0", "Added the `MINID` trimming strategy and the `LIMIT` option."),
+            ("6.2.0", "New: `MINID`, `LIMIT`."),
             REFERENCES_CAME,
         ])
         .args(&[Arg::key("key", 0), TRIM, REFERENCES])
@@ -173,14 +163,10 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[behind_streams(1)])
         .about(Group::Stream, "5.0.0")
         .summary(
-            "Returns messages from multiple streams with IDs greater than the ones \
-             requested. Blocks until a message is available otherwise.",
+            "Reads streams after given IDs, and can block for new entries.",
         )
         .complexity(
-            "For each stream mentioned: O(N) with N being the number of elements \
-             being returned, it means that XREAD-ing with a fixed COUNT is O(1). Note \
-             that when the BLOCK option is used, XADD will pay O(M) time in order to \
-             serve the M clients blocked on the stream getting new data.",
+            "O(streams given + entries returned)",
         )
         .args(&[COUNT, MAXCOUNT, MAXSIZE, BLOCK, STREAMS])
         .engine_version(2)
@@ -193,15 +179,10 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[behind_streams(4)])
         .about(Group::Stream, "5.0.0")
         .summary(
-            "Returns new or historical messages from a stream for a consumer in a \
-             group. Blocks until a message is available otherwise.",
+            "Delivers entries to a group's consumer, and can block for new ones.",
         )
         .complexity(
-            "For each stream mentioned: O(M) with M being the number of elements \
-             returned. If M is constant (e.g. always asking for the first 10 elements \
-             with COUNT), you can consider it O(1). On the other side when XREADGROUP \
-             blocks, XADD will pay the O(N) time in order to serve the N clients \
-             blocked on the stream getting new data.",
+            "O(streams given + entries returned)",
         )
         .args(&[Arg::block("group_consumer", &[GROUP, CONSUMER]).token("GROUP"), COUNT, MAXCOUNT, MAXSIZE, BLOCK, Arg::value("min-idle-time", ArgType::Integer).token("CLAIM").optional(), Arg::flag("noack", "NOACK").optional(), STREAMS])
         .engine_version(2)
@@ -214,10 +195,9 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .about(Group::Stream, "5.0.0")
         .summary(
-            "Returns the number of messages that were successfully acknowledged by \
-             the consumer group member of a stream.",
+            "Marks a group's pending entries as processed.",
         )
-        .complexity("O(1) for each message ID processed.")
+        .complexity("O(IDs given)")
         .args(&[Arg::key("key", 0), GROUP, ID.multiple()])
         .engine_version(2),
     Spec::write(Id::XAckDel, "xackdel", -6, Space::Groups, Effort::Deliveries, Shards::One)
@@ -226,8 +206,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE).or(KeyFlags::DELETE))])
         .reply(Reply::Array)
         .about(Group::Stream, "8.2.0")
-        .summary("Acknowledges and deletes one or multiple messages for a stream consumer group.")
-        .complexity("O(1) for each message ID processed.")
+        .summary("Combines XACK and XDELEX.")
+        .complexity("O(IDs given)")
         .args(&[Arg::key("key", 0), GROUP, REFERENCES, IDS])
         .engine_version(3),
     Spec::write(Id::XCfgSet, "xcfgset", -2, Space::Groups, Effort::Deliveries, Shards::One)
@@ -236,7 +216,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
         .about(Group::Stream, "8.6.0")
-        .summary("Sets the IDMP configuration parameters for a stream.")
+        .summary("Configures how a stream deduplicates idempotent writes.")
         .complexity("O(1)")
         .args(&[
             Arg::key("key", 0),
@@ -250,10 +230,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Array)
         .about(Group::Stream, "8.2.0")
-        .summary("Deletes one or multiple entries from the stream.")
+        .summary("Removes stream entries, with a policy for groups' references to them.")
         .complexity(
-            "O(1) for each single item to delete in the stream, regardless of the \
-             stream size.",
+            "O(IDs given)",
         )
         .args(&[Arg::key("key", 0), REFERENCES, IDS])
         .engine_version(3),
@@ -264,10 +243,9 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .about(Group::Stream, "8.8.0")
         .summary(
-            "Releases claimed messages back to the group's PEL without acknowledging \
-             them, making them available for re-delivery.",
+            "Hands pending entries back so that another consumer can claim them.",
         )
-        .complexity("O(1) for each message ID processed.")
+        .complexity("O(IDs given)")
         .args(&[
             Arg::key("key", 0),
             GROUP,
@@ -292,18 +270,12 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::Stream, "5.0.0")
         .summary(
-            "Returns the information and entries from a stream consumer group's \
-             pending entries list.",
+            "Summarises or lists a group's unacknowledged entries.",
         )
         .complexity(
-            "O(N) with N being the number of elements returned, so asking for a small \
-             fixed number of entries per call is O(1). O(M), where M is the total \
-             number of entries scanned when used with the IDLE filter. When the \
-             command returns just the summary and the list of consumers is small, it \
-             runs in O(1) time; otherwise, an additional O(N) time for iterating \
-             every consumer.",
+            "O(entries examined), or O(consumers) for the summary",
         )
-        .history(&[("6.2.0", "Added the `IDLE` option and exclusive range intervals.")])
+        .history(&[("6.2.0", "New: `IDLE`. A bound may be exclusive.")])
         .args(&[Arg::key("key", 0), GROUP, Arg::block("filters", &[Arg::value("min-idle-time", ArgType::Integer).token("IDLE").since("6.2.0").optional(), Arg::value("start", ArgType::String), Arg::value("end", ArgType::String), Arg::value("count", ArgType::Integer), CONSUMER.optional()]).optional()]),
     Spec::write(Id::XClaim, "xclaim", -6, Space::Groups, Effort::Deliveries, Shards::One)
         .newer_form(4, |argv| newer::is_long_consumer(argv.get(3)))
@@ -314,10 +286,9 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::Stream, "5.0.0")
         .summary(
-            "Changes, or acquires, ownership of a message in a consumer group, as if \
-             the message was delivered a consumer group member.",
+            "Reassigns the given pending entries to a consumer.",
         )
-        .complexity("O(log N) with N being the number of messages in the PEL of the consumer group.")
+        .complexity("O(log(pending entries)) per ID")
         .args(&[Arg::key("key", 0), GROUP, CONSUMER, Arg::value("min-idle-time", ArgType::String), ID.multiple(), Arg::value("ms", ArgType::Integer).token("IDLE").optional(), Arg::value("unix-time-milliseconds", ArgType::UnixTime).token("TIME").optional(), Arg::value("count", ArgType::Integer).token("RETRYCOUNT").optional(), Arg::flag("force", "FORCE").optional(), Arg::flag("justid", "JUSTID").optional(), ID.token("LASTID").optional()])
         .engine_version(2),
     Spec::write(Id::XAutoClaim, "xautoclaim", -6, Space::Groups, Effort::Deliveries, Shards::One)
@@ -329,11 +300,10 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::Stream, "6.2.0")
         .summary(
-            "Changes, or acquires, ownership of messages in a consumer group, as if \
-             the messages were delivered to as consumer group member.",
+            "Scans for idle pending entries and reassigns them to a consumer.",
         )
-        .complexity("O(1) if COUNT is small.")
-        .history(&[("7.0.0", "Added an element to the reply array, containing deleted entries the command cleared from the PEL")])
+        .complexity("O(COUNT)")
+        .history(&[("7.0.0", "The reply also lists pending IDs whose entries are gone.")])
         .args(&[Arg::key("key", 0), GROUP, CONSUMER, Arg::value("min-idle-time", ArgType::String), Arg::value("start", ArgType::String), COUNT, Arg::flag("justid", "JUSTID").optional()])
         .engine_version(2),
     Spec::write(Id::XSetId, "xsetid", -3, Space::Groups, Effort::Short, Shards::One)
@@ -342,15 +312,15 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
         .about(Group::Stream, "5.0.0")
-        .summary("An internal command for replicating stream values.")
+        .summary("Overwrites a stream's last ID and counters.")
         .complexity("O(1)")
-        .history(&[("7.0.0", "Added the `entries_added` and `max_deleted_entry_id` arguments.")])
+        .history(&[("7.0.0", "New: `entries_added`, `max_deleted_entry_id`.")])
         .args(&[Arg::key("key", 0), Arg::value("last-id", ArgType::String), Arg::value("entries_added", ArgType::Integer).token("ENTRIESADDED").since("7.0.0").optional(), Arg::value("max_deleted_entry_id", ArgType::String).token("MAXDELETEDID").since("7.0.0").optional()])
         .engine_version(2),
     Spec::server(Id::XGroup, "xgroup", -2, Timing::InTurn, Shards::Node)
         .about(Group::Stream, "5.0.0")
-        .summary("A container for consumer groups commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Manages consumer groups.")
+        .complexity("See each subcommand.")
         .help(help::XGROUP),
     Spec::write(Id::XGroupCreate, "xgroup|create", -5, Space::Groups, Effort::Short, Shards::One)
         .better_with(3)
@@ -360,9 +330,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Simple)
         .about(Group::Stream, "5.0.0")
-        .summary("Creates a consumer group.")
+        .summary("Adds a group that reads after a given ID.")
         .complexity("O(1)")
-        .history(&[("7.0.0", "Added the `entries_read` named argument.")])
+        .history(&[("7.0.0", "New: `entries_read`.")])
         .args(&[Arg::key("key", 0), GROUP_NAME, ID_OR_LAST, Arg::flag("mkstream", "MKSTREAM").optional(), ENTRIES_READ])
         .engine_version(2),
     Spec::write(Id::XGroupCreateConsumer, "xgroup|createconsumer", 5, Space::Groups, Effort::Short, Shards::One)
@@ -373,7 +343,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
         .about(Group::Stream, "6.2.0")
-        .summary("Creates a consumer in a consumer group.")
+        .summary("Adds a consumer to a group.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), GROUP_NAME, CONSUMER_NAME])
         .engine_version(2),
@@ -383,7 +353,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Integer)
         .about(Group::Stream, "5.0.0")
-        .summary("Deletes a consumer from a consumer group.")
+        .summary("Removes a consumer with its pending entries.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), GROUP_NAME, CONSUMER_NAME])
         .engine_version(2),
@@ -393,10 +363,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Integer)
         .about(Group::Stream, "5.0.0")
-        .summary("Destroys a consumer group.")
+        .summary("Removes a group with its consumers.")
         .complexity(
-            "O(N) where N is the number of entries in the group's pending entries \
-             list (PEL).",
+            "O(pending entries)",
         )
         .args(&[Arg::key("key", 0), GROUP_NAME])
         .engine_version(2),
@@ -406,7 +375,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .reply(Reply::Array)
         .about(Group::Stream, "5.0.0")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::write(Id::XGroupSetId, "xgroup|setid", -5, Space::Groups, Effort::Short, Shards::One)
         .better_with(3)
@@ -415,15 +384,15 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
         .about(Group::Stream, "5.0.0")
-        .summary("Sets the last-delivered ID of a consumer group.")
+        .summary("Moves a group's read position.")
         .complexity("O(1)")
-        .history(&[("7.0.0", "Added the optional `entries_read` argument.")])
+        .history(&[("7.0.0", "New: `entries_read`.")])
         .args(&[Arg::key("key", 0), GROUP_NAME, ID_OR_LAST, ENTRIES_READ])
         .engine_version(2),
     Spec::server(Id::XInfo, "xinfo", -2, Timing::InTurn, Shards::Node)
         .about(Group::Stream, "5.0.0")
-        .summary("A container for stream introspection commands.")
-        .complexity("Depends on subcommand.")
+        .summary("Inspects streams.")
+        .complexity("See each subcommand.")
         .help(help::XINFO),
     Spec::read(Id::XInfoConsumers, "xinfo|consumers", 4, Effort::Keys, Shards::One)
         .about_use()
@@ -434,9 +403,9 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Array)
         .about(Group::Stream, "5.0.0")
-        .summary("Returns a list of the consumers in a consumer group.")
+        .summary("Describes each consumer of a group.")
         .complexity("O(1)")
-        .history(&[("7.2.0", "Added the `inactive` field.")])
+        .history(&[("7.2.0", "New: `inactive`.")])
         .args(&[Arg::key("key", 0), GROUP_NAME]),
     Spec::read(Id::XInfoGroups, "xinfo|groups", 3, Effort::Keys, Shards::One)
         .engine_version(2)
@@ -445,9 +414,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
         .about(Group::Stream, "5.0.0")
-        .summary("Returns a list of the consumer groups of a stream.")
+        .summary("Describes each group of a stream.")
         .complexity("O(1)")
-        .history(&[("7.0.0", "Added the `entries-read` and `lag` fields")])
+        .history(&[("7.0.0", "New: `entries-read`, `lag`.")])
         .args(&[Arg::key("key", 0)]),
     Spec::server(Id::XInfoHelp, "xinfo|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::XInfo)
@@ -455,7 +424,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STREAM)
         .reply(Reply::Array)
         .about(Group::Stream, "5.0.0")
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::read(Id::XInfoStream, "xinfo|stream", -3, Effort::Keys, Shards::One)
         .about_use()
@@ -465,9 +434,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Map)
         .about(Group::Stream, "5.0.0")
-        .summary("Returns information about a stream.")
+        .summary("Describes a stream, briefly or in full.")
         .complexity("O(1)")
-        .history(&[("6.0.0", "Added the `FULL` modifier."), ("7.0.0", "Added the `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, `entries-read` and `lag` fields"), ("7.2.0", "Added the `active-time` field, and changed the meaning of `seen-time`.")])
+        .history(&[("6.0.0", "New: `FULL`."), ("7.0.0", "New: `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, `entries-read`, `lag`."), ("7.2.0", "New: `active-time`. `seen-time` counts unsuccessful attempts too.")])
         .args(&[Arg::key("key", 0), Arg::block("full", &[COUNT]).token("FULL").optional()]),
 ];
 

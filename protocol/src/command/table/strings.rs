@@ -31,7 +31,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
         .about(Group::String, "1.0.0")
-        .summary("Returns the string value of a key.")
+        .summary("Reads a string.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::Set, "set", -3, Space::Values, Effort::Short, Shards::One)
@@ -53,19 +53,16 @@ pub(super) const ROWS: &[Spec] = &[
             ],
             otherwise: KeyFlags::OW.or(KeyFlags::UPDATE),
         })
-        .notes("RW and ACCESS due to the optional `GET` argument")])
+        .notes("With `GET`, the old value is read.")])
         .about(Group::String, "1.0.0")
-        .summary(
-            "Sets the string value of a key, ignoring its type. The key is created \
-            if it doesn't exist.",
-        )
+        .summary("Writes a string, replacing a value of any type.")
         .complexity("O(1)")
         .history(&[
-            ("2.6.12", "Added the `EX`, `PX`, `NX` and `XX` options."),
-            ("6.0.0", "Added the `KEEPTTL` option."),
-            ("6.2.0", "Added the `GET`, `EXAT` and `PXAT` option."),
-            ("7.0.0", "Allowed the `NX` and `GET` options to be used together."),
-            ("8.4.0", "Added 'IFEQ', 'IFNE', 'IFDEQ', 'IFDNE' options."),
+            ("2.6.12", "New: `EX`, `PX`, `NX`, `XX`."),
+            ("6.0.0", "New: `KEEPTTL`."),
+            ("6.2.0", "New: `GET`, `EXAT`, `PXAT`."),
+            ("7.0.0", "`NX` may be combined with `GET`."),
+            ("8.4.0", "New: `IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`."),
         ])
         .newer_form(3, newer::set)
         .args(&[
@@ -105,7 +102,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .reply(Reply::Bulk)
         .about(Group::String, "6.2.0")
-        .summary("Returns the string value of a key after deleting the key.")
+        .summary("Reads a string and removes its key.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::DelEx, "delex", -2, Space::DeletedIf, Effort::Short, Shards::One)
@@ -125,10 +122,8 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .engine_version(3)
         .about(Group::String, "8.4.0")
-        .summary("Conditionally removes the specified key based on value or digest comparison.")
-        .complexity(
-            "O(1) for IFEQ/IFNE, O(N) for IFDEQ/IFDNE where N is the length of the string value.",
-        )
+        .summary("Removes a key, optionally only if its value or digest passes a test.")
+        .complexity("O(1), or O(value length) to compare a digest")
         .args(&[
             Arg::key("key", 0),
             Arg::one_of("condition", &[IFEQ, IFNE, IFDEQ, IFDNE]).optional(),
@@ -140,17 +135,17 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .engine_version(3)
         .about(Group::String, "9.0.0")
-        .summary("Delete key if value matches string.")
+        .summary("Removes a key that holds the given string.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("value", ArgType::String)]),
     Spec::write(Id::GetEx, "getex", -2, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))
-            .notes("RW and UPDATE because it changes the TTL")])
+            .notes("May write the TTL.")])
         .reply(Reply::Bulk)
         .about(Group::String, "6.2.0")
-        .summary("Returns the string value of a key after setting its expiration time.")
+        .summary("Reads a string, and can change its TTL.")
         .complexity("O(1)")
         .args(&[
             Arg::key("key", 0),
@@ -172,9 +167,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Bulk)
         .about(Group::String, "1.0.0")
-        .summary("Returns the previous string value of a key after setting it to a new value.")
+        .summary("Writes a string and returns the old one.")
         .complexity("O(1)")
-        .deprecated("6.2.0", "`SET` with the `!GET` argument")
+        .deprecated("6.2.0", "`SET` using `GET`")
         .args(&[Arg::key("key", 0), Arg::value("value", ArgType::String)]),
     Spec::write(Id::SetNx, "setnx", 3, Space::Values, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
@@ -182,9 +177,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
         .about(Group::String, "1.0.0")
-        .summary("Set the string value of a key only when the key doesn't exist.")
+        .summary("Writes a string unless the key exists.")
         .complexity("O(1)")
-        .deprecated("2.6.12", "`SET` with the `NX` argument")
+        .deprecated("2.6.12", "`SET` using `NX`")
         .args(&[Arg::key("key", 0), Arg::value("value", ArgType::String)]),
     Spec::write(Id::SetEx, "setex", 4, Space::Values, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM)
@@ -192,12 +187,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
         .about(Group::String, "2.0.0")
-        .summary(
-            "Sets the string value and expiration time of a key. Creates the key if \
-            it doesn't exist.",
-        )
+        .summary("Writes a string with a TTL in seconds.")
         .complexity("O(1)")
-        .deprecated("2.6.12", "`SET` with the `EX` argument")
+        .deprecated("2.6.12", "`SET` using `EX`")
         .args(&[
             Arg::key("key", 0),
             Arg::value("seconds", ArgType::Integer),
@@ -209,12 +201,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
         .about(Group::String, "2.6.0")
-        .summary(
-            "Sets both string value and expiration time in milliseconds of a key. \
-            The key is created if it doesn't exist.",
-        )
+        .summary("Writes a string with a TTL in milliseconds.")
         .complexity("O(1)")
-        .deprecated("2.6.12", "`SET` with the `PX` argument")
+        .deprecated("2.6.12", "`SET` using `PX`")
         .args(&[
             Arg::key("key", 0),
             Arg::value("milliseconds", ArgType::Integer),
@@ -227,8 +216,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:multi_shard"])
         .reply(Reply::Array)
         .about(Group::String, "1.0.0")
-        .summary("Atomically returns the string values of one or more keys.")
-        .complexity("O(N) where N is the number of keys to retrieve.")
+        .summary("Reads several strings.")
+        .complexity("O(keys given)")
         .args(&[Arg::key("key", 0).multiple()]),
     Spec::write(Id::MSet, "mset", -3, Space::Values, Effort::Short, Shards::Split(Merge::Ok))
         .flags(Flags::DENYOOM)
@@ -237,8 +226,8 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .reply(Reply::Simple)
         .about(Group::String, "1.0.1")
-        .summary("Atomically creates or modifies the string values of one or more keys.")
-        .complexity("O(N) where N is the number of keys to set.")
+        .summary("Writes several strings atomically.")
+        .complexity("O(keys given)")
         .args(&[Arg::block(
             "key_value",
             &[Arg::key("key", 0), Arg::value("value", ArgType::String)],
@@ -250,11 +239,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, -1, 2, KeyFlags::OW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
         .about(Group::String, "1.0.1")
-        .summary(
-            "Atomically modifies the string values of one or more keys only when \
-            all keys don't exist.",
-        )
-        .complexity("O(N) where N is the number of keys to set.")
+        .summary("Writes several strings, or none if any key exists.")
+        .complexity("O(keys given)")
         .args(&[Arg::block(
             "key_value",
             &[Arg::key("key", 0), Arg::value("value", ArgType::String)],
@@ -267,12 +253,8 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .engine_version(3)
         .about(Group::String, "8.4.0")
-        .summary(
-            "Atomically sets multiple string keys with a shared expiration in a single \
-            operation. Supports flexible argument parsing where condition and expiration \
-            flags can appear in any order.",
-        )
-        .complexity("O(N) where N is the number of keys to set.")
+        .summary("Like MSET, with an optional condition and one TTL for all keys.")
+        .complexity("O(keys given)")
         .args(&[
             Arg::value("numkeys", ArgType::Integer),
             Arg::block("data", &[Arg::key("key", 0), Arg::value("value", ArgType::String)])
@@ -296,13 +278,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
         .reply(Reply::Integer)
         .about(Group::String, "2.0.0")
-        .summary("Appends a string to the value of a key. Creates the key if it doesn't exist.")
-        .complexity(
-            "O(1). The amortized time complexity is O(1) assuming the appended \
-            value is small and the already present value is of any size, since \
-            the dynamic string library used by Redis will double the free \
-            space available on every reallocation.",
-        )
+        .summary("Extends a string at its end and returns the new length.")
+        .complexity("Amortised O(bytes appended)")
         .args(&[Arg::key("key", 0), Arg::value("value", ArgType::String)]),
     Spec::read(Id::StrLen, "strlen", 2, Effort::Short, Shards::One)
         .flags(Flags::FAST)
@@ -310,7 +287,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
         .about(Group::String, "2.2.0")
-        .summary("Returns the length of a string value.")
+        .summary("Measures a string in bytes.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::Digest, "digest", 2, Effort::Keys, Shards::One)
@@ -321,8 +298,8 @@ pub(super) const ROWS: &[Spec] = &[
         // Between MULTI and EXEC it goes through the log.
         .engine_version(3)
         .about(Group::String, "8.4.0")
-        .summary("Returns the XXH3 hash of a string value.")
-        .complexity("O(N) where N is the length of the string value.")
+        .summary("Hashes a string with XXH3.")
+        .complexity("O(value length)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::Incr, "incr", 2, Space::Number, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
@@ -330,10 +307,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .about(Group::String, "1.0.0")
-        .summary(
-            "Increments the integer value of a key by one. Uses 0 as initial value \
-            if the key doesn't exist.",
-        )
+        .summary("Adds 1 to a counter; a missing key counts as 0.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::Decr, "decr", 2, Space::Number, Effort::Short, Shards::One)
@@ -342,10 +316,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .about(Group::String, "1.0.0")
-        .summary(
-            "Decrements the integer value of a key by one. Uses 0 as initial value \
-            if the key doesn't exist.",
-        )
+        .summary("Subtracts 1 from a counter; a missing key counts as 0.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::IncrBy, "incrby", 3, Space::Number, Effort::Short, Shards::One)
@@ -354,10 +325,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .about(Group::String, "1.0.0")
-        .summary(
-            "Increments the integer value of a key by a number. Uses 0 as initial \
-            value if the key doesn't exist.",
-        )
+        .summary("Adds an integer to a counter; a missing key counts as 0.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("increment", ArgType::Integer)]),
     Spec::write(Id::DecrBy, "decrby", 3, Space::Number, Effort::Short, Shards::One)
@@ -366,10 +334,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .about(Group::String, "1.0.0")
-        .summary(
-            "Decrements a number from the integer value of a key. Uses 0 as initial \
-            value if the key doesn't exist.",
-        )
+        .summary("Subtracts an integer from a counter; a missing key counts as 0.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("decrement", ArgType::Integer)]),
     Spec::write(Id::IncrByFloat, "incrbyfloat", 3, Space::Part, Effort::Short, Shards::One)
@@ -378,10 +343,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Bulk)
         .about(Group::String, "2.6.0")
-        .summary(
-            "Increment the floating point value of a key by a number. Uses 0 as \
-            initial value if the key doesn't exist.",
-        )
+        .summary("Adds a decimal number to a counter; a missing key counts as 0.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("increment", ArgType::Double)]),
     Spec::write(Id::IncrEx, "increx", -2, Space::Part, Effort::Short, Shards::One)
@@ -391,10 +353,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .engine_version(3)
         .about(Group::String, "8.8.0")
-        .summary(
-            "Increments the numeric value of a key by a number and sets its expiration \
-            time. Uses 0 as initial value if the key doesn't exist.",
-        )
+        .summary("Adds to a counter, and can change its TTL; a missing key counts as 0.")
         .complexity("O(1)")
         .args(&[
             Arg::key("key", 0),
@@ -428,16 +387,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
         .about(Group::String, "2.2.0")
-        .summary(
-            "Overwrites a part of a string value with another by an offset. Creates \
-            the key if it doesn't exist.",
-        )
-        .complexity(
-            "O(1), not counting the time taken to copy the new string in place. \
-            Usually, this string is very small so the amortized complexity is \
-            O(1). Otherwise, complexity is O(M) with M being the length of the \
-            value argument.",
-        )
+        .summary("Writes bytes at an offset of a string, padding it with zeros if needed.")
+        .complexity("O(bytes written)")
         .args(&[
             Arg::key("key", 0),
             Arg::value("offset", ArgType::Integer),
@@ -448,13 +399,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
         .about(Group::String, "2.4.0")
-        .summary("Returns a substring of the string stored at a key.")
-        .complexity(
-            "O(N) where N is the length of the returned string. The complexity \
-            is ultimately determined by the returned length, but because \
-            creating a substring from an existing string is very cheap, it can \
-            be considered O(1) for small strings.",
-        )
+        .summary("Reads a string's bytes between two offsets.")
+        .complexity("O(bytes returned)")
         .args(&[
             Arg::key("key", 0),
             Arg::value("start", ArgType::Integer),
@@ -465,13 +411,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
         .about(Group::String, "1.0.0")
-        .summary("Returns a substring from a string value.")
-        .complexity(
-            "O(N) where N is the length of the returned string. The complexity \
-            is ultimately determined by the returned length, but because \
-            creating a substring from an existing string is very cheap, it can \
-            be considered O(1) for small strings.",
-        )
+        .summary("The older name of GETRANGE.")
+        .complexity("O(bytes returned)")
         .deprecated("2.0.0", "`GETRANGE`")
         .args(&[
             Arg::key("key", 0),
@@ -482,8 +423,8 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .about(Group::String, "7.0.0")
-        .summary("Finds the longest common substring.")
-        .complexity("O(N*M) where N and M are the lengths of s1 and s2, respectively")
+        .summary("Computes the longest common subsequence of two strings.")
+        .complexity("O(product of both lengths)")
         .args(&[
             Arg::key("key1", 0),
             Arg::key("key2", 0),

@@ -40,7 +40,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Tenant, "cairn.tenant", -2, Timing::InTurn, Shards::Node)
         .about(Group::Cairn, SINCE)
         .summary("A container for commands about tenants, each of which sees a server of its own.")
-        .complexity("Depends on subcommand.")
+        .complexity("See each subcommand.")
         .help(help::TENANT),
     sub(Id::TenantCreate, "cairn.tenant|create", -3, Reply::Map)
         .summary("Makes a tenant, and returns its token.")
@@ -70,6 +70,6 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Cairn, SINCE)
-        .summary("Returns helpful text about the different subcommands.")
+        .summary("Explains the subcommands.")
         .complexity("O(1)"),
 ];

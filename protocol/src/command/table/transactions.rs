@@ -14,36 +14,36 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::TRANSACTION)
         .reply(Reply::Simple)
         .about(Group::Transactions, "1.2.0")
-        .summary("Starts a transaction.")
+        .summary("Queues the following commands until EXEC.")
         .complexity("O(1)"),
     Spec::server(Id::Exec, "exec", 1, Timing::InTurnUnqueued, Shards::One)
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::SKIP_SLOWLOG))
         .acl(Categories::TRANSACTION)
         .reply(Reply::Array)
         .about(Group::Transactions, "1.2.0")
-        .summary("Executes all commands in a transaction.")
-        .complexity("Depends on commands in the transaction"),
+        .summary("Runs the queued commands atomically.")
+        .complexity("That of the queued commands."),
     Spec::server(Id::Discard, "discard", 1, Timing::AtOnceUnqueued, Shards::Node)
         .flags(ANYTIME)
         .acl(Categories::TRANSACTION)
         .reply(Reply::Simple)
         .about(Group::Transactions, "2.0.0")
-        .summary("Discards a transaction.")
-        .complexity("O(N), when N is the number of queued commands"),
+        .summary("Drops the queued commands and leaves MULTI.")
+        .complexity("O(queued commands)"),
     Spec::server(Id::Watch, "watch", -2, Timing::InTurnUnqueued, Shards::One)
         .flags(ANYTIME)
         .acl(Categories::TRANSACTION)
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO)])
         .reply(Reply::Simple)
         .about(Group::Transactions, "2.2.0")
-        .summary("Monitors changes to keys to determine the execution of a transaction.")
-        .complexity("O(1) for every key.")
+        .summary("Makes the next EXEC fail if any of these keys changes.")
+        .complexity("O(keys given)")
         .args(&[Arg::key("key", 0).multiple()]),
     Spec::server(Id::Unwatch, "unwatch", 1, Timing::AtOnce, Shards::Node)
         .flags(ANYTIME)
         .acl(Categories::TRANSACTION)
         .reply(Reply::Simple)
         .about(Group::Transactions, "2.2.0")
-        .summary("Forgets about watched keys of a transaction.")
+        .summary("Undoes every WATCH of this connection.")
         .complexity("O(1)"),
 ];

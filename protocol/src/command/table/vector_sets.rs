@@ -122,7 +122,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::VectorSet, "8.4.0")
         .reply(Reply::Array)
         .summary("Returns the elements in a range of names.")
-        .complexity("O(N) where N is the number of elements returned.")
+        .complexity("O(elements returned)")
         .args(&[
             KEY,
             Arg::value("start", ArgType::String),

@@ -34,22 +34,15 @@ const AGGREGATE: Arg = Arg::one_of(
 )
 .token("AGGREGATE")
 .optional();
-const COUNT_CAME: (&str, &str) = ("8.8.0", "Added `COUNT` aggregate option.");
+const COUNT_CAME: (&str, &str) = ("8.8.0", "New: `AGGREGATE COUNT`.");
 const WITHSCORES: Arg = Arg::flag("withscores", "WITHSCORES").optional();
 const SORT_BY: Arg =
     Arg::one_of("sortby", &[Arg::flag("byscore", "BYSCORE"), Arg::flag("bylex", "BYLEX")]);
-const RANGE_COST: &str = "O(log(N)+M) with N being the number of elements in the sorted set and M the number of \
-     elements being returned. If M is constant (e.g. always asking for the first 10 elements \
-     with LIMIT), you can consider it O(log(N)).";
-const REMOVE_COST: &str = "O(log(N)+M) with N being the number of elements in the sorted set and M the number of \
-     elements removed by the operation.";
-const POP_COST: &str = "O(log(N)*M) with N being the number of elements in the sorted set, and M being the \
-     number of elements popped.";
-const INTER_COST: &str = "O(N*K)+O(M*log(M)) worst case with N being the smallest input sorted set, K being the \
-     number of input sorted sets and M being the number of elements in the resulting sorted \
-     set.";
-const DIFF_COST: &str = "O(L + (N-K)log(N)) worst case where L is the total number of elements in all the sets, N \
-     is the size of the first set, and K is the size of the result set.";
+const RANGE_COST: &str = "O(log(members) + members returned)";
+const REMOVE_COST: &str = "O(log(members) + members removed)";
+const POP_COST: &str = "O(log(members)) per member popped";
+const INTER_COST: &str = "At most O(inputs * members of the smallest + results * log(results))";
+const DIFF_COST: &str = "At most O(members of all inputs + N * log(N)), for N members in the first";
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::ZAdd, "zadd", -4, Space::Elements, Effort::Short, Shards::One)
@@ -59,17 +52,15 @@ pub(super) const ROWS: &[Spec] = &[
         .member(3)
         .about(Group::SortedSet, "1.2.0")
         .summary(
-            "Adds one or more members to a sorted set, or updates their scores. Creates the \
-            key if it doesn't exist.",
+            "Writes members with their scores to a sorted set.",
         )
         .complexity(
-            "O(log(N)) for each item added, where N is the number of elements in the sorted \
-            set.",
+            "O(log(members)) per member given",
         )
         .history(&[
-            ("2.4.0", "Accepts multiple elements."),
-            ("3.0.2", "Added the `XX`, `NX`, `CH` and `INCR` options."),
-            ("6.2.0", "Added the `GT` and `LT` options."),
+            ("2.4.0", "Takes several members."),
+            ("3.0.2", "New: `XX`, `NX`, `CH`, `INCR`."),
+            ("6.2.0", "New: `GT`, `LT`."),
         ])
         .args(&[
             Arg::key("key", 0),
@@ -93,8 +84,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .member(3)
         .about(Group::SortedSet, "1.2.0")
-        .summary("Increments the score of a member in a sorted set.")
-        .complexity("O(log(N)) where N is the number of elements in the sorted set.")
+        .summary("Adds a number to a member's score.")
+        .complexity("O(log(members))")
         .args(&[
             Arg::key("key", 0),
             Arg::value("increment", ArgType::Integer),
@@ -108,14 +99,12 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .about(Group::SortedSet, "1.2.0")
         .summary(
-            "Removes one or more members from a sorted set. Deletes the sorted set if all \
-            members were removed.",
+            "Drops sorted set members, and the key with the last of them.",
         )
         .complexity(
-            "O(M*log(N)) with N being the number of elements in the sorted set and M the \
-            number of elements to be removed.",
+            "O(log(members)) per member given",
         )
-        .history(&[("2.4.0", "Accepts multiple elements.")])
+        .history(&[("2.4.0", "Takes several members.")])
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String).multiple()]),
     Spec::read(Id::ZScore, "zscore", 3, Effort::Short, Shards::One)
         .flags(Flags::FAST)
@@ -123,7 +112,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS)
         .member(2)
         .about(Group::SortedSet, "1.2.0")
-        .summary("Returns the score of a member in a sorted set.")
+        .summary("Reads one member's score.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String)]),
     Spec::read(Id::ZMScore, "zmscore", -3, Effort::Short, Shards::One)
@@ -133,8 +122,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS)
         .reply(Reply::Array)
         .about(Group::SortedSet, "6.2.0")
-        .summary("Returns the score of one or more members in a sorted set.")
-        .complexity("O(N) where N is the number of members being requested.")
+        .summary("Reads several members' scores.")
+        .complexity("O(members given)")
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String).multiple()]),
     Spec::read(Id::ZCard, "zcard", 2, Effort::Short, Shards::One)
         .flags(Flags::FAST)
@@ -142,7 +131,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
         .reply(Reply::Integer)
         .about(Group::SortedSet, "1.2.0")
-        .summary("Returns the number of members in a sorted set.")
+        .summary("Counts a sorted set's members.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::ZCount, "zcount", 4, Effort::Short, Shards::One)
@@ -151,8 +140,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS)
         .reply(Reply::Integer)
         .about(Group::SortedSet, "2.0.0")
-        .summary("Returns the count of members in a sorted set that have scores within a range.")
-        .complexity("O(log(N)) with N being the number of elements in the sorted set.")
+        .summary("Counts the members between two scores.")
+        .complexity("O(log(members))")
         .args(&[
             Arg::key("key", 0),
             Arg::value("min", ArgType::Double),
@@ -164,8 +153,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS)
         .reply(Reply::Integer)
         .about(Group::SortedSet, "2.8.9")
-        .summary("Returns the number of members in a sorted set within a lexicographical range.")
-        .complexity("O(log(N)) with N being the number of elements in the sorted set.")
+        .summary("Counts the members between two names.")
+        .complexity("O(log(members))")
         .args(&[
             Arg::key("key", 0),
             Arg::value("min", ArgType::String),
@@ -177,9 +166,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS)
         .member(2)
         .about(Group::SortedSet, "2.0.0")
-        .summary("Returns the index of a member in a sorted set ordered by ascending scores.")
+        .summary("Tells a member's rank, counted from the lowest score.")
         .complexity("O(log(N))")
-        .history(&[("7.2.0", "Added the optional `WITHSCORE` argument.")])
+        .history(&[("7.2.0", "New: `WITHSCORE`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("member", ArgType::String),
@@ -190,9 +179,9 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::SORTEDSET)
         .keys(READS)
         .about(Group::SortedSet, "2.0.0")
-        .summary("Returns the index of a member in a sorted set ordered by descending scores.")
+        .summary("Tells a member's rank, counted from the highest score.")
         .complexity("O(log(N))")
-        .history(&[("7.2.0", "Added the optional `WITHSCORE` argument.")])
+        .history(&[("7.2.0", "New: `WITHSCORE`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("member", ArgType::String),
@@ -203,12 +192,11 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS)
         .reply(Reply::Array)
         .about(Group::SortedSet, "1.2.0")
-        .summary("Returns members in a sorted set within a range of indexes.")
+        .summary("Reads the members between two ranks, scores or names.")
         .complexity(
-            "O(log(N)+M) with N being the number of elements in the sorted set and M the \
-            number of elements returned.",
+            "O(log(members) + members returned)",
         )
-        .history(&[("6.2.0", "Added the `REV`, `BYSCORE`, `BYLEX` and `LIMIT` options.")])
+        .history(&[("6.2.0", "New: `REV`, `BYSCORE`, `BYLEX`, `LIMIT`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("start", ArgType::String),
@@ -227,10 +215,9 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .reply(Reply::Integer)
         .about(Group::SortedSet, "6.2.0")
-        .summary("Stores a range of members from sorted set in a key.")
+        .summary("Like ZRANGE, but writes the result to a key.")
         .complexity(
-            "O(log(N)+M) with N being the number of elements in the sorted set and M the \
-            number of elements stored into the destination key.",
+            "O(log(members) + members stored)",
         )
         .args(&[
             Arg::key("dst", 0),
@@ -246,12 +233,11 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS)
         .reply(Reply::Array)
         .about(Group::SortedSet, "1.2.0")
-        .summary("Returns members in a sorted set within a range of indexes in reverse order.")
+        .summary("Reads the members between two ranks, descending.")
         .complexity(
-            "O(log(N)+M) with N being the number of elements in the sorted set and M the \
-            number of elements returned.",
+            "O(log(members) + members returned)",
         )
-        .deprecated("6.2.0", "`ZRANGE` with the `REV` argument")
+        .deprecated("6.2.0", "`ZRANGE` using `REV`")
         .args(&[
             Arg::key("key", 0),
             Arg::value("start", ArgType::Integer),
@@ -263,10 +249,10 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS)
         .reply(Reply::Array)
         .about(Group::SortedSet, "1.0.5")
-        .summary("Returns members in a sorted set within a range of scores.")
+        .summary("Reads the members between two scores, ascending.")
         .complexity(RANGE_COST)
-        .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument")
-        .history(&[("2.0.0", "Added the `WITHSCORES` modifier.")])
+        .deprecated("6.2.0", "`ZRANGE` using `BYSCORE`")
+        .history(&[("2.0.0", "New: `WITHSCORES`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("min", ArgType::Double),
@@ -279,10 +265,10 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS)
         .reply(Reply::Array)
         .about(Group::SortedSet, "2.2.0")
-        .summary("Returns members in a sorted set within a range of scores in reverse order.")
+        .summary("Reads the members between two scores, descending.")
         .complexity(RANGE_COST)
-        .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")
-        .history(&[("2.1.6", "`min` and `max` can be exclusive.")])
+        .deprecated("6.2.0", "`ZRANGE` using `REV` and `BYSCORE`")
+        .history(&[("2.1.6", "A bound may be exclusive.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("max", ArgType::Double),
@@ -295,9 +281,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS)
         .reply(Reply::Array)
         .about(Group::SortedSet, "2.8.9")
-        .summary("Returns members in a sorted set within a lexicographical range.")
+        .summary("Reads the members between two names, ascending.")
         .complexity(RANGE_COST)
-        .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument")
+        .deprecated("6.2.0", "`ZRANGE` using `BYLEX`")
         .args(&[
             Arg::key("key", 0),
             Arg::value("min", ArgType::String),
@@ -310,11 +296,10 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::SortedSet, "2.8.9")
         .summary(
-            "Returns members in a sorted set within a lexicographical range in reverse \
-            order.",
+            "Reads the members between two names, descending.",
         )
         .complexity(RANGE_COST)
-        .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")
+        .deprecated("6.2.0", "`ZRANGE` using `REV` and `BYLEX`")
         .args(&[
             Arg::key("key", 0),
             Arg::value("max", ArgType::String),
@@ -327,8 +312,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .about(Group::SortedSet, "2.0.0")
         .summary(
-            "Removes members in a sorted set within a range of indexes. Deletes the sorted \
-            set if all members were removed.",
+            "Drops the members between two ranks.",
         )
         .complexity(REMOVE_COST)
         .args(&[
@@ -349,8 +333,7 @@ pub(super) const ROWS: &[Spec] = &[
     .reply(Reply::Integer)
     .about(Group::SortedSet, "1.2.0")
     .summary(
-        "Removes members in a sorted set within a range of scores. Deletes the sorted \
-            set if all members were removed.",
+        "Drops the members between two scores.",
     )
     .complexity(REMOVE_COST)
     .args(&[
@@ -364,8 +347,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Integer)
         .about(Group::SortedSet, "2.8.9")
         .summary(
-            "Removes members in a sorted set within a lexicographical range. Deletes the \
-            sorted set if all members were removed.",
+            "Drops the members between two names.",
         )
         .complexity(REMOVE_COST)
         .args(&[
@@ -380,8 +362,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::SortedSet, "5.0.0")
         .summary(
-            "Returns the lowest-scoring members from a sorted set after removing them. \
-            Deletes the sorted set if the last member was popped.",
+            "Pops members off a sorted set's low end.",
         )
         .complexity(POP_COST)
         .args(&[Arg::key("key", 0), Arg::value("count", ArgType::Integer).optional()]),
@@ -392,8 +373,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::SortedSet, "5.0.0")
         .summary(
-            "Returns the highest-scoring members from a sorted set after removing them. \
-            Deletes the sorted set if the last member was popped.",
+            "Pops members off a sorted set's high end.",
         )
         .complexity(POP_COST)
         .args(&[Arg::key("key", 0), Arg::value("count", ArgType::Integer).optional()]),
@@ -403,12 +383,10 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::counted(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .about(Group::SortedSet, "7.0.0")
         .summary(
-            "Returns the highest- or lowest-scoring members from one or more sorted sets \
-            after removing them. Deletes the sorted set if the last member was popped.",
+            "Pops members off the first non-empty sorted set among the keys.",
         )
         .complexity(
-            "O(K) + O(M*log(N)) where K is the number of provided keys, N being the number \
-            of elements in the sorted set, and M being the number of elements popped.",
+            "O(keys given + members popped * log(members))",
         )
         .args(&[
             Arg::value("numkeys", ArgType::Integer),
@@ -422,10 +400,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS_COUNTED)
         .reply(Reply::Array)
         .about(Group::SortedSet, "6.2.0")
-        .summary("Returns the union of multiple sorted sets.")
+        .summary("Lists the members found in any input, combining their scores.")
         .complexity(
-            "O(N)+O(M*log(M)) with N being the sum of the sizes of the input sorted sets, \
-            and M being the number of elements in the resulting sorted set.",
+            "O(members of all inputs + results * log(results))",
         )
         .history(&[COUNT_CAME])
         .args(&[
@@ -441,7 +418,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS_COUNTED)
         .reply(Reply::Array)
         .about(Group::SortedSet, "6.2.0")
-        .summary("Returns the intersect of multiple sorted sets.")
+        .summary("Lists the members common to all inputs, combining their scores.")
         .complexity(INTER_COST)
         .history(&[COUNT_CAME])
         .args(&[
@@ -457,7 +434,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS_COUNTED)
         .reply(Reply::Array)
         .about(Group::SortedSet, "6.2.0")
-        .summary("Returns the difference between multiple sorted sets.")
+        .summary("Lists the members found only in the first sorted set.")
         .complexity(DIFF_COST)
         .args(&[
             Arg::value("numkeys", ArgType::Integer),
@@ -470,10 +447,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(STORES_COUNTED)
         .reply(Reply::Integer)
         .about(Group::SortedSet, "2.0.0")
-        .summary("Stores the union of multiple sorted sets in a key.")
+        .summary("Like ZUNION, but writes the result to a key.")
         .complexity(
-            "O(N)+O(M log(M)) with N being the sum of the sizes of the input sorted sets, \
-            and M being the number of elements in the resulting sorted set.",
+            "O(members of all inputs + results * log(results))",
         )
         .history(&[COUNT_CAME])
         .newer_form(3, newer::counting_store)
@@ -490,7 +466,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(STORES_COUNTED)
         .reply(Reply::Integer)
         .about(Group::SortedSet, "2.0.0")
-        .summary("Stores the intersect of multiple sorted sets in a key.")
+        .summary("Like ZINTER, but writes the result to a key.")
         .complexity(INTER_COST)
         .history(&[COUNT_CAME])
         .newer_form(3, newer::counting_store)
@@ -507,7 +483,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(STORES_COUNTED)
         .reply(Reply::Integer)
         .about(Group::SortedSet, "6.2.0")
-        .summary("Stores the difference of multiple sorted sets in a key.")
+        .summary("Like ZDIFF, but writes the result to a key.")
         .complexity(DIFF_COST)
         .args(&[
             Arg::key("destination", 0),
@@ -520,10 +496,9 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS_COUNTED)
         .reply(Reply::Integer)
         .about(Group::SortedSet, "7.0.0")
-        .summary("Returns the number of members of the intersect of multiple sorted sets.")
+        .summary("Counts the members common to all given sorted sets.")
         .complexity(
-            "O(N*K) worst case with N being the smallest input sorted set, K being the \
-            number of input sorted sets.",
+            "At most O(inputs * members of the smallest)",
         )
         .args(&[
             Arg::value("numkeys", ArgType::Integer),
@@ -535,8 +510,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(READS)
         .tips(&["nondeterministic_output"])
         .about(Group::SortedSet, "6.2.0")
-        .summary("Returns one or more random members from a sorted set.")
-        .complexity("O(N) where N is the number of elements returned")
+        .summary("Samples a sorted set's members at random.")
+        .complexity("O(elements returned)")
         .args(&[
             Arg::key("key", 0),
             Arg::block("options", &[Arg::value("count", ArgType::Integer), WITHSCORES]).optional(),
@@ -547,13 +522,11 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .reply(Reply::Array)
         .about(Group::SortedSet, "2.8.0")
-        .summary("Iterates over members and scores of a sorted set.")
+        .summary("Pages through a sorted set with a cursor.")
         .complexity(
-            "O(1) for every call. O(N) for a complete iteration, including enough command \
-            calls for the cursor to return back to 0. N is the number of elements inside \
-            the collection..",
+            "O(COUNT) per call, O(elements) for a full scan",
         )
-        .history(&[("8.0.0", "Added noscores option.")])
+        .history(&[("8.0.0", "New: `NOSCORES`.")])
         .args(&[
             Arg::key("key", 0),
             Arg::value("cursor", ArgType::Integer),
@@ -568,12 +541,10 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::SortedSet, "5.0.0")
         .summary(
-            "Removes and returns the member with the lowest score from one or more sorted \
-             sets. Blocks until a member is available otherwise. Deletes the sorted set if \
-             the last element was popped.",
+            "Pops the lowest member of the first non-empty sorted set, blocking while all are empty.",
         )
-        .complexity("O(log(N)) with N being the number of elements in the sorted set.")
-        .history(&[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")])
+        .complexity("O(log(members))")
+        .history(&[("6.0.0", "The timeout may be fractional.")])
         .args(&[Arg::key("key", 0).multiple(), Arg::value("timeout", ArgType::Double)]),
     Spec::blocking(Id::BZPopMax, "bzpopmax", -3, Shards::One)
         .flags(Flags::FAST)
@@ -582,12 +553,10 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::SortedSet, "5.0.0")
         .summary(
-            "Removes and returns the member with the highest score from one or more sorted \
-             sets. Blocks until a member available otherwise.  Deletes the sorted set if the \
-             last element was popped.",
+            "Pops the highest member of the first non-empty sorted set, blocking while all are empty.",
         )
-        .complexity("O(log(N)) with N being the number of elements in the sorted set.")
-        .history(&[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")])
+        .complexity("O(log(members))")
+        .history(&[("6.0.0", "The timeout may be fractional.")])
         .args(&[Arg::key("key", 0).multiple(), Arg::value("timeout", ArgType::Double)]),
     Spec::blocking(Id::BZMPop, "bzmpop", -5, Shards::One)
         .flags(Flags::MOVABLEKEYS)
@@ -596,13 +565,10 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .about(Group::SortedSet, "7.0.0")
         .summary(
-            "Removes and returns a member by score from one or more sorted sets. Blocks \
-             until a member is available otherwise. Deletes the sorted set if the last \
-             element was popped.",
+            "Like ZMPOP, but blocks while all sorted sets are empty.",
         )
         .complexity(
-            "O(K) + O(M*log(N)) where K is the number of provided keys, N being the number \
-             of elements in the sorted set, and M being the number of elements popped.",
+            "O(keys given + members popped * log(members))",
         )
         .args(&[
             Arg::value("timeout", ArgType::Double),
