@@ -1,31 +1,26 @@
-//! Lua's patterns. A translation of the matcher of Lua 5.1, which takes exponential time and any depth
-//! of C's stack: this one asks as it goes whether it may go on, and gives up at a depth.
+//! Lua 5.1 patterns (reference manual, section 5.4.1). Lua's own matcher cannot be interrupted and can overflow the C
+//! stack. This one polls for cancellation, and backtracks on a bounded stack of its own.
 //!
-//! Source: the Lua 5.1 reference manual, 5.4.1; `lstrlib.c`, whose results these are to the letter.
+//! A pattern is parsed lazily, because Lua reports a malformed item only when a match reaches it.
 
-/// Parts of a pattern within each other: a capture or a repetition, and all that follows it, is one.
-const MAX_DEPTH: usize = 200;
-const MAX_CAPTURES: usize = 32;
-/// Steps between two questions whether to go on.
+/// Limit on the parentheses and repetitions that one match passes.
+const MAX_DEPTH: u8 = 200;
+const MAX_CAPTURES: usize = u32::BITS as usize;
+/// Steps between two polls for cancellation.
 const STEPS: usize = 1 << 16;
+/// Stands for the end of a position capture, `()`.
+const POSITION: usize = usize::MAX;
 
 /// Why there is no result.
 #[derive(Debug)]
 pub(super) enum Fault {
     /// What is wrong with the pattern, in Lua's words.
     Pattern(&'static str),
-    /// It may not go on.
+    /// The match was cancelled.
     Stopped(mlua::Error),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Len {
-    Open,
-    Position,
-    Is(usize),
-}
-
-/// What a capture caught.
+/// The value of a capture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Capture<'a> {
     Text(&'a [u8]),
@@ -33,19 +28,127 @@ pub(super) enum Capture<'a> {
     Position(usize),
 }
 
-/// A pattern at work on a string. Positions count from 0.
+/// A set of bytes.
+#[derive(Clone, Copy)]
+enum Class<'a> {
+    Any,
+    Literal(u8),
+    /// The byte after a `%`.
+    Escape(u8),
+    /// `items` includes the closing bracket.
+    Set {
+        items: &'a [u8],
+        is_negated: bool,
+    },
+}
+
+impl<'a> Class<'a> {
+    /// Returns the class that begins with `first`, and the pattern after it.
+    #[inline]
+    fn parse(first: u8, rest: &'a [u8]) -> Result<(Self, &'a [u8]), Fault> {
+        match (first, rest) {
+            (b'.', _) => Ok((Class::Any, rest)),
+            (b'%', [name, rest @ ..]) => Ok((Class::Escape(*name), rest)),
+            (b'%', []) => Err(Fault::Pattern("malformed pattern (ends with '%')")),
+            (b'[', [b'^', rest @ ..]) => Self::parse_set(rest, true),
+            (b'[', _) => Self::parse_set(rest, false),
+            _ => Ok((Class::Literal(first), rest)),
+        }
+    }
+
+    #[inline]
+    fn parse_set(body: &'a [u8], is_negated: bool) -> Result<(Self, &'a [u8]), Fault> {
+        let mut unread = body;
+        while let [b'%', _, rest @ ..] | [_, rest @ ..] = unread {
+            if let [b']', rest @ ..] = rest {
+                let items = &body[..body.len() - rest.len()];
+                return Ok((Class::Set { items, is_negated }, rest));
+            }
+            unread = rest;
+        }
+        Err(Fault::Pattern("malformed pattern (missing ']')"))
+    }
+
+    #[inline]
+    fn contains(self, byte: u8) -> bool {
+        match self {
+            Class::Any => true,
+            Class::Literal(literal) => literal == byte,
+            Class::Escape(name) => escape_contains(name, byte),
+            Class::Set { items, is_negated } => set_contains(items, byte) != is_negated,
+        }
+    }
+}
+
+fn set_contains(mut items: &[u8], byte: u8) -> bool {
+    loop {
+        let (is_found, len) = match *items {
+            [] | [_] => return false,
+            [b'%', name, ..] => (escape_contains(name, byte), 2),
+            [low, b'-', high, _, ..] => ((low..=high).contains(&byte), 3),
+            [literal, ..] => (literal == byte, 1),
+        };
+        if is_found {
+            return true;
+        }
+        items = &items[len..];
+    }
+}
+
+/// An upper-case name stands for the complement of its class.
+fn escape_contains(name: u8, byte: u8) -> bool {
+    let has = match name.to_ascii_lowercase() {
+        b'a' => byte.is_ascii_alphabetic(),
+        b'c' => byte.is_ascii_control(),
+        b'd' => byte.is_ascii_digit(),
+        b'l' => byte.is_ascii_lowercase(),
+        b'p' => byte.is_ascii_punctuation(),
+        b's' => matches!(byte, b' ' | 9..=13),
+        b'u' => byte.is_ascii_uppercase(),
+        b'w' => byte.is_ascii_alphanumeric(),
+        b'x' => byte.is_ascii_hexdigit(),
+        b'z' => byte == 0,
+        _ => return name == byte,
+    };
+    has != name.is_ascii_uppercase()
+}
+
+/// All that backtracking restores. Patterns have no alternation, so a retry overwrites the same capture spans.
+#[derive(Clone, Copy, Default)]
+struct State<'a> {
+    /// The unread part of the pattern.
+    rest: &'a [u8],
+    /// The position in the text.
+    at: usize,
+    /// One bit for each capture that is still open.
+    unclosed: u32,
+    captures: u8,
+    depth: u8,
+}
+
+/// The alternatives that a repetition has left.
+#[derive(Clone, Copy)]
+enum Retry<'a> {
+    /// `?`: continue without the byte.
+    Skip,
+    /// `*` and `+`: give back one byte, down to this position.
+    Shrink(usize),
+    /// `-`: take one more byte of this class.
+    Grow(Class<'a>),
+}
+
+/// Matches one pattern against one string. Positions count from 0.
 pub(super) struct Matcher<'a> {
     text: &'a [u8],
-    /// Ends at a NUL, as C's strings do.
+    /// Ends before the first NUL, as in Lua 5.1.
     pattern: &'a [u8],
-    captures: [(usize, Len); MAX_CAPTURES],
-    level: usize,
-    depth: usize,
+    spans: [(usize, usize); MAX_CAPTURES],
+    /// The final state of the last match.
+    matched: State<'a>,
+    retries: Vec<(State<'a>, Retry<'a>)>,
     steps: usize,
     may_go_on: &'a dyn Fn() -> mlua::Result<()>,
 }
-
-type Match = Result<Option<usize>, Fault>;
 
 impl<'a> Matcher<'a> {
     pub(super) fn new(
@@ -53,16 +156,35 @@ impl<'a> Matcher<'a> {
         pattern: &'a [u8],
         may_go_on: &'a dyn Fn() -> mlua::Result<()>,
     ) -> Matcher<'a> {
-        let pattern = &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())];
-        let captures = [(0, Len::Open); MAX_CAPTURES];
-        Matcher { text, pattern, captures, level: 0, depth: 0, steps: 0, may_go_on }
+        Matcher {
+            text,
+            pattern: &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())],
+            spans: [(0, 0); MAX_CAPTURES],
+            matched: State::default(),
+            retries: Vec::new(),
+            steps: 0,
+            may_go_on,
+        }
     }
 
     /// The end of the match that starts exactly at `start`.
-    pub(super) fn at(&mut self, start: usize) -> Match {
-        self.level = 0;
-        self.depth = 0;
-        self.matches(start, 0)
+    pub(super) fn at(&mut self, start: usize) -> Result<Option<usize>, Fault> {
+        self.retries.clear();
+        let mut state = State { rest: self.pattern, at: start, ..State::default() };
+        loop {
+            if state.depth >= MAX_DEPTH {
+                return Err(Fault::Pattern("pattern too complex"));
+            }
+            self.spend(1)?;
+            let Some(&first) = state.rest.split_off_first() else {
+                self.matched = state;
+                return Ok(Some(state.at));
+            };
+            if !self.advance(first, &mut state)? {
+                let Some(next) = self.backtrack() else { return Ok(None) };
+                state = next;
+            }
+        }
     }
 
     /// Start and end of the first match from `start` on.
@@ -84,22 +206,17 @@ impl<'a> Matcher<'a> {
 
     /// How many captures the last match has.
     pub(super) fn captures(&self) -> usize {
-        self.level
+        self.matched.captures.into()
     }
 
-    /// Capture `i` of the last match, which went from `start` to `end`: the whole match for the first
-    /// of none.
+    /// Capture `i` of the last match, which went from `start` to `end`. Without captures, 0 is the whole match.
     pub(super) fn capture(&self, i: usize, start: usize, end: usize) -> Result<Capture<'a>, Fault> {
-        if i >= self.level {
-            return match i {
-                0 => Ok(Capture::Text(&self.text[start..end])),
-                _ => Err(Fault::Pattern("invalid capture index")),
-            };
-        }
-        match self.captures[i] {
-            (_, Len::Open) => Err(Fault::Pattern("unfinished capture")),
-            (start, Len::Position) => Ok(Capture::Position(start + 1)),
-            (start, Len::Is(len)) => Ok(Capture::Text(&self.text[start..start + len])),
+        match self.spans[..self.captures()].get(i) {
+            None if i == 0 => Ok(Capture::Text(&self.text[start..end])),
+            None => Err(Fault::Pattern("invalid capture index")),
+            _ if self.matched.unclosed & (1 << i) != 0 => Err(Fault::Pattern("unfinished capture")),
+            Some(&(at, POSITION)) => Ok(Capture::Position(at + 1)),
+            Some(&(from, to)) => Ok(Capture::Text(&self.text[from..to])),
         }
     }
 
@@ -112,243 +229,140 @@ impl<'a> Matcher<'a> {
         Ok(())
     }
 
-    /// The pattern's byte at `p`; 0 past its end.
-    fn p(&self, p: usize) -> u8 {
-        self.pattern.get(p).copied().unwrap_or(0)
-    }
-
-    /// Whether the pattern from `p` on matches the text from `s` on, and where that ends.
-    fn matches(&mut self, s: usize, p: usize) -> Match {
-        self.depth += 1;
-        if self.depth > MAX_DEPTH {
-            return Err(Fault::Pattern("pattern too complex"));
-        }
-        let result = self.matches_here(s, p);
-        self.depth -= 1;
-        result
-    }
-
-    fn matches_here(&mut self, mut s: usize, mut p: usize) -> Match {
+    /// Returns the next alternative of the latest repetition that has one.
+    fn backtrack(&mut self) -> Option<State<'a>> {
         loop {
-            self.spend(1)?;
-            match self.p(p) {
-                b'(' if self.p(p + 1) == b')' => return self.open(s, p + 2, Len::Position),
-                b'(' => return self.open(s, p + 1, Len::Open),
-                b')' => return self.close(s, p + 1),
-                b'%' if self.p(p + 1) == b'b' => {
-                    let Some(end) = self.balanced(s, p + 2)? else { return Ok(None) };
-                    (s, p) = (end, p + 4);
+            let (state, retry) = self.retries.last_mut()?;
+            match *retry {
+                Retry::Skip => return self.retries.pop().map(|(state, _)| state),
+                Retry::Shrink(least) if state.at > least => state.at -= 1,
+                Retry::Grow(class)
+                    if self.text.get(state.at).is_some_and(|it| class.contains(*it)) =>
+                {
+                    state.at += 1
+                }
+                _ => {
+                    self.retries.pop();
                     continue;
                 }
-                b'%' if self.p(p + 1) == b'f' => {
-                    p += 2;
-                    if self.p(p) != b'[' {
-                        return Err(Fault::Pattern("missing '[' after '%f' in pattern"));
-                    }
-                    let end = self.class_end(p)?;
-                    let before = s.checked_sub(1).map_or(0, |before| self.text[before]);
-                    let here = self.text.get(s).copied().unwrap_or(0);
-                    if self.in_set(before, p, end - 1) || !self.in_set(here, p, end - 1) {
-                        return Ok(None);
-                    }
-                    p = end;
-                    continue;
+            }
+            return Some(*state);
+        }
+    }
+
+    /// Consumes the pattern item that begins with `first`, and returns whether it matches.
+    fn advance(&mut self, first: u8, state: &mut State<'a>) -> Result<bool, Fault> {
+        match (first, state.rest) {
+            (b'$', []) => return Ok(state.at == self.text.len()),
+            (b'(', rest) => {
+                let span = self.spans.get_mut(usize::from(state.captures));
+                let Some(span) = span else { return Err(Fault::Pattern("too many captures")) };
+                *span = (state.at, POSITION);
+                match rest {
+                    [b')', rest @ ..] => state.rest = rest,
+                    _ => state.unclosed |= 1 << state.captures,
                 }
-                b'%' if self.p(p + 1).is_ascii_digit() => {
-                    let Some(end) = self.repeated(s, self.p(p + 1))? else { return Ok(None) };
-                    (s, p) = (end, p + 2);
-                    continue;
+                state.captures += 1;
+                state.depth += 1;
+            }
+            (b')', _) => {
+                let Some(innermost) = state.unclosed.checked_ilog2() else {
+                    return Err(Fault::Pattern("invalid pattern capture"));
+                };
+                self.spans[innermost as usize].1 = state.at;
+                state.unclosed ^= 1 << innermost;
+                state.depth += 1;
+            }
+            (b'%', [b'b', open, close, rest @ ..]) => {
+                let Some(end) = self.balanced_end(state.at, *open, *close)? else {
+                    return Ok(false);
+                };
+                (state.at, state.rest) = (end, rest);
+            }
+            (b'%', [b'b', ..]) => return Err(Fault::Pattern("unbalanced pattern")),
+            (b'%', [b'f', b'[', rest @ ..]) => {
+                let (set, rest) = Class::parse(b'[', rest)?;
+                state.rest = rest;
+                // A frontier sees NUL beyond both ends of the text.
+                let has = |at: usize| set.contains(self.text.get(at).copied().unwrap_or(0));
+                return Ok(has(state.at) && !has(state.at.wrapping_sub(1)));
+            }
+            (b'%', [b'f', ..]) => return Err(Fault::Pattern("missing '[' after '%f' in pattern")),
+            (b'%', [digit @ b'0'..=b'9', rest @ ..]) => {
+                state.rest = rest;
+                return self.back_reference(digit.wrapping_sub(b'1'), state);
+            }
+            _ => return self.repetition(first, state),
+        }
+        Ok(true)
+    }
+
+    /// Consumes a class with its optional quantifier, and records the alternatives.
+    fn repetition(&mut self, first: u8, state: &mut State<'a>) -> Result<bool, Fault> {
+        let (class, rest) = Class::parse(first, state.rest)?;
+        let text = self.text;
+        let accepts = |at: usize| text.get(at).is_some_and(|byte| class.contains(*byte));
+        let start = state.at;
+        let [quantifier @ (b'?' | b'-' | b'*' | b'+'), rest @ ..] = rest else {
+            (state.at, state.rest) = (start + 1, rest);
+            return Ok(accepts(start));
+        };
+        state.rest = rest;
+        match quantifier {
+            b'?' if !accepts(start) => {}
+            b'?' => {
+                self.retries.push((*state, Retry::Skip));
+                state.depth += 1;
+                state.at += 1;
+            }
+            b'-' => {
+                state.depth += 1;
+                self.retries.push((*state, Retry::Grow(class)));
+            }
+            _ => {
+                state.depth += 1;
+                while accepts(state.at) {
+                    state.at += 1;
+                    self.spend(1)?;
                 }
-                0 if p >= self.pattern.len() => return Ok(Some(s)),
-                b'$' if p + 1 == self.pattern.len() => {
-                    return Ok((s == self.text.len()).then_some(s));
+                let least = start + usize::from(*quantifier == b'+');
+                // Nothing can fail after the last item, so simple patterns allocate nothing.
+                if state.at > least && !matches!(rest, [] | [b')']) {
+                    self.retries.push((*state, Retry::Shrink(least)));
                 }
-                _ => {}
-            }
-            let end = self.class_end(p)?;
-            let here = self.single(s, p, end);
-            match self.p(end) {
-                b'?' => {
-                    if here && let Some(end) = self.matches(s + 1, end + 1)? {
-                        return Ok(Some(end));
-                    }
-                    p = end + 1;
-                }
-                b'*' => return self.most(s, p, end),
-                b'+' => return if here { self.most(s + 1, p, end) } else { Ok(None) },
-                b'-' => return self.least(s, p, end),
-                _ if here => (s, p) = (s + 1, end),
-                _ => return Ok(None),
+                return Ok(state.at >= least);
             }
         }
+        Ok(true)
     }
 
-    /// As often as it goes, then less.
-    fn most(&mut self, s: usize, p: usize, end: usize) -> Match {
-        let mut times = 0;
-        while self.single(s + times, p, end) {
-            times += 1;
-            self.spend(1)?;
+    fn back_reference(&mut self, index: u8, state: &mut State<'a>) -> Result<bool, Fault> {
+        if index >= state.captures || state.unclosed & (1 << index) != 0 {
+            return Err(Fault::Pattern("invalid capture index"));
         }
-        loop {
-            if let Some(end) = self.matches(s + times, end + 1)? {
-                return Ok(Some(end));
-            }
-            match times.checked_sub(1) {
-                Some(less) => times = less,
-                None => return Ok(None),
-            }
-        }
+        let (from, to) = self.spans[usize::from(index)];
+        // A position capture has no text, and never matches.
+        let Some(wanted) = self.text.get(from..to) else { return Ok(false) };
+        self.spend(wanted.len())?;
+        let is_equal = self.text[state.at..].starts_with(wanted);
+        state.at += wanted.len();
+        Ok(is_equal)
     }
 
-    /// As seldom as it goes, then more.
-    fn least(&mut self, mut s: usize, p: usize, end: usize) -> Match {
-        loop {
-            if let Some(end) = self.matches(s, end + 1)? {
-                return Ok(Some(end));
-            }
-            if !self.single(s, p, end) {
-                return Ok(None);
-            }
-            s += 1;
-        }
-    }
-
-    fn open(&mut self, s: usize, p: usize, len: Len) -> Match {
-        if self.level >= MAX_CAPTURES {
-            return Err(Fault::Pattern("too many captures"));
-        }
-        self.captures[self.level] = (s, len);
-        self.level += 1;
-        let found = self.matches(s, p)?;
-        if found.is_none() {
-            self.level -= 1;
-        }
-        Ok(found)
-    }
-
-    fn close(&mut self, s: usize, p: usize) -> Match {
-        let open = self.captures[..self.level].iter().rposition(|(_, len)| *len == Len::Open);
-        let i = open.ok_or(Fault::Pattern("invalid pattern capture"))?;
-        self.captures[i].1 = Len::Is(s - self.captures[i].0);
-        let found = self.matches(s, p)?;
-        if found.is_none() {
-            self.captures[i].1 = Len::Open;
-        }
-        Ok(found)
-    }
-
-    /// `%b()`: up to where as many close as open.
-    fn balanced(&mut self, s: usize, p: usize) -> Match {
-        let (open, close) = (self.p(p), self.p(p + 1));
-        if p + 1 >= self.pattern.len() {
-            return Err(Fault::Pattern("unbalanced pattern"));
-        }
-        if self.text.get(s) != Some(&open) {
+    /// `%b`: the position after the `close` that pairs with an `open` at `start`.
+    fn balanced_end(&mut self, start: usize, open: u8, close: u8) -> Result<Option<usize>, Fault> {
+        if self.text.get(start) != Some(&open) {
             return Ok(None);
         }
-        let mut depth = 1;
-        for i in s + 1..self.text.len() {
+        let mut nested = 0;
+        for (at, &byte) in self.text.iter().enumerate().skip(start + 1) {
             self.spend(1)?;
-            if self.text[i] == close {
-                depth -= 1;
-                if depth == 0 {
-                    return Ok(Some(i + 1));
-                }
-            } else if self.text[i] == open {
-                depth += 1;
+            match (byte == close, nested) {
+                (true, 0) => return Ok(Some(at + 1)),
+                (true, _) => nested -= 1,
+                (false, _) => nested += usize::from(byte == open),
             }
         }
         Ok(None)
     }
-
-    /// `%1`: what a capture caught, again.
-    fn repeated(&mut self, s: usize, digit: u8) -> Match {
-        let i = usize::from(digit).wrapping_sub(usize::from(b'1'));
-        let (start, len) = match self.captures[..self.level].get(i) {
-            None | Some((_, Len::Open)) => return Err(Fault::Pattern("invalid capture index")),
-            Some((_, Len::Position)) => return Ok(None),
-            Some((start, Len::Is(len))) => (*start, *len),
-        };
-        self.spend(len)?;
-        let again = self.text[s..].starts_with(&self.text[start..start + len]);
-        Ok(again.then_some(s + len))
-    }
-
-    /// Where the class ends that starts at `p`.
-    fn class_end(&self, mut p: usize) -> Result<usize, Fault> {
-        match self.p(p) {
-            b'%' if p + 1 >= self.pattern.len() => {
-                Err(Fault::Pattern("malformed pattern (ends with '%')"))
-            }
-            b'%' => Ok(p + 2),
-            b'[' => {
-                p += if self.p(p + 1) == b'^' { 2 } else { 1 };
-                loop {
-                    if p >= self.pattern.len() {
-                        return Err(Fault::Pattern("malformed pattern (missing ']')"));
-                    }
-                    p += if self.p(p) == b'%' && p + 1 < self.pattern.len() { 2 } else { 1 };
-                    if self.p(p) == b']' {
-                        return Ok(p + 1);
-                    }
-                }
-            }
-            _ => Ok(p + 1),
-        }
-    }
-
-    /// Whether the text's byte at `s` is of the class from `p` to `end`.
-    fn single(&self, s: usize, p: usize, end: usize) -> bool {
-        let Some(&byte) = self.text.get(s) else { return false };
-        match self.p(p) {
-            b'.' => true,
-            b'%' => in_class(byte, self.p(p + 1)),
-            b'[' => self.in_set(byte, p, end - 1),
-            literal => literal == byte,
-        }
-    }
-
-    /// Whether `byte` is in the set whose brackets stand at `p` and `end`.
-    fn in_set(&self, byte: u8, mut p: usize, end: usize) -> bool {
-        let inverted = self.p(p + 1) == b'^';
-        p += if inverted { 2 } else { 1 };
-        while p < end {
-            if self.p(p) == b'%' {
-                if in_class(byte, self.p(p + 1)) {
-                    return !inverted;
-                }
-                p += 2;
-            } else if self.p(p + 1) == b'-' && p + 2 < end {
-                if (self.p(p)..=self.p(p + 2)).contains(&byte) {
-                    return !inverted;
-                }
-                p += 3;
-            } else {
-                if self.p(p) == byte {
-                    return !inverted;
-                }
-                p += 1;
-            }
-        }
-        inverted
-    }
-}
-
-/// Whether a letter's class has `byte`; its capital stands for all others.
-fn in_class(byte: u8, class: u8) -> bool {
-    let has = match class.to_ascii_lowercase() {
-        b'a' => byte.is_ascii_alphabetic(),
-        b'c' => byte.is_ascii_control(),
-        b'd' => byte.is_ascii_digit(),
-        b'l' => byte.is_ascii_lowercase(),
-        b'p' => byte.is_ascii_punctuation(),
-        b's' => matches!(byte, b' ' | 9..=13),
-        b'u' => byte.is_ascii_uppercase(),
-        b'w' => byte.is_ascii_alphanumeric(),
-        b'x' => byte.is_ascii_hexdigit(),
-        b'z' => byte == 0,
-        _ => return class == byte,
-    };
-    has != class.is_ascii_uppercase()
 }
