@@ -23,7 +23,7 @@ use server::Server;
 const EXAMPLES: &str = "\
 Examples:
   cairn mcp --db ada                           for a host that starts it, over stdio
-  cairn mcp --url redis://one,two,three/ada    the same, going on at the next node if one fails
+  cairn mcp --url redis://one,two,three/ada    the same, with failover between nodes
   cairn mcp --db ada --http                    at http://127.0.0.1:9379/mcp";
 
 #[derive(Debug, clap::Args)]
