@@ -5,6 +5,7 @@
 //! turns out to be outdated.
 //!
 //! Clients also wait until it has the leader's map of the shards. Else KEYS and FLUSHDB would go to too few shards.
+//! In a new cluster they wait for the switch to the newest engine, before which its commands would be refused.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,6 +45,8 @@ const PAUSE_OPEN: Duration = Duration::from_millis(100);
 const PAUSE_CLOSED: Duration = Duration::from_secs(5);
 /// How long the cluster may take to agree on the users of `--aclfile`.
 const FILE_WITHIN: Duration = Duration::from_secs(2);
+/// Limit on the wait for that switch, which a member that is down delays indefinitely.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Names that the leader looks through at a time.
 const NAMES: &[u8] = b"500";
 
@@ -53,6 +56,7 @@ pub async fn learn(shared: &Shared, stats: &Stats) {
     let has_file = shared.config.get().names_users();
     let awaits_file =
         || has_file && shared.acl.changes() == 0 && clock::now() - start < FILE_WITHIN;
+    let mut switch_deadline = None;
     loop {
         let is_in_touch = replica.is_in_touch();
         let is_told = !is_in_touch
@@ -74,6 +78,13 @@ pub async fn learn(shared: &Shared, stats: &Stats) {
             false => before,
         };
         if before == Knows::Nothing && knows != before {
+            let now = clock::now();
+            if replica.expects_switch()
+                && now < *switch_deadline.get_or_insert(now + SWITCH_TIMEOUT)
+            {
+                sleep(PAUSE).await;
+                continue;
+            }
             if !may_serve(shared).await {
                 continue;
             }

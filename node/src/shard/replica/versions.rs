@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use cairn_engine::{ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine, FOURTH_ENGINE};
-use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3};
+use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3, ENGINE_4};
 use cairn_protocol::ids::ShardId;
 
 use crate::shard::replica::Replica;
@@ -71,6 +71,11 @@ impl Replica {
             return known;
         }
         known.max(self.engine.try_read_recursive().and_then(|engine| engine.switched_version()))
+    }
+
+    /// Whether no switch is applied here yet, although no member is known to be too old for one.
+    pub(crate) fn expects_switch(&self) -> bool {
+        self.switched_version().is_none() && self.others_know(ENGINE_4, || true)
     }
 
     /// Whether every node of the cluster has the fourth engine, and so receipts and the names of databases.
