@@ -214,7 +214,7 @@ fn unless_signalled(
     runtime.map_err(|error| format!("cannot start a runtime: {error}"))?.block_on(async {
         let mut signals = Signals::hear()?;
         let (sender, outcome) = tokio::sync::oneshot::channel();
-        let thread = std::thread::Builder::new().name("cairn-load".to_owned());
+        let thread = crate::ops::threads::named("cairn-load");
         let started = thread.spawn(move || sender.send(work()));
         started.map_err(|error| format!("cannot start a thread: {error}"))?;
         tokio::select! {

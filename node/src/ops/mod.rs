@@ -22,5 +22,6 @@ pub mod steady;
 pub mod telemetry;
 pub mod temp_dir;
 pub mod text;
+pub mod threads;
 pub mod units;
 pub mod versions;

@@ -53,7 +53,7 @@ impl Output {
         let shared = Arc::<Shared>::default();
         let own = Arc::clone(&shared);
         // Where the system has no thread to spare nobody hears of it.
-        let _ = std::thread::Builder::new().name(name.to_owned()).spawn(move || own.write(writer));
+        let _ = crate::ops::threads::named(name).spawn(move || own.write(writer));
         Output(shared)
     }
 

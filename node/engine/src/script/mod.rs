@@ -37,6 +37,9 @@ pub use machine::Machine;
 pub use redis::REDIS_VERSION;
 pub use shebang::Flags;
 
+/// The stack that a thread needs to run scripts up to their nesting limits. Unoptimized frames are far larger.
+pub const STACK_BYTES: usize = if cfg!(unoptimized) { 32 << 20 } else { 2 << 20 };
+
 /// What a script may do beside computing.
 pub trait Host {
     /// Executes a command as `redis.call` does, and appends its reply to `out`, encoded in `proto`;

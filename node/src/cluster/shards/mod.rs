@@ -287,7 +287,7 @@ impl KeeperThread {
     pub fn start(keeper: Arc<Keeper>) -> std::io::Result<KeeperThread> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let kept = Arc::clone(&keeper);
-        let thread = std::thread::Builder::new().name("cairn-shards".into());
+        let thread = crate::ops::threads::named("cairn-shards");
         let handle = thread.spawn(move || {
             runtime.block_on(select(pin!(kept.stop.notified()), pin!(kept.keep())));
             // What is under way in the background ends here.

@@ -54,7 +54,7 @@ async fn on_a_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
         let work = taken.lock().take();
         work.into_iter().for_each(|work| work());
     };
-    let thread = std::thread::Builder::new().name("cairn-aside".into());
+    let thread = crate::ops::threads::named("cairn-aside");
     if thread.spawn(run).is_err() {
         // Better late than never: the system has no thread left.
         let work = work.lock().take();

@@ -57,7 +57,7 @@ impl Messenger {
                 .await;
             });
         };
-        let thread = std::thread::Builder::new().name("cairn-messages".to_owned()).spawn(work)?;
+        let thread = crate::ops::threads::named("cairn-messages").spawn(work)?;
         // The first clients come after this. Else the events of their writes are dropped with those of the log.
         let _ = beginning.recv();
         Ok((Messenger { stop, thread }, courier::taker(sender)))

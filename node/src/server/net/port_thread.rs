@@ -30,7 +30,7 @@ impl PortThread {
             register()?
         };
         let (stop, stopped) = oneshot::channel();
-        let handle = std::thread::Builder::new().name(name.into()).spawn(move || {
+        let handle = crate::ops::threads::named(name).spawn(move || {
             LocalSet::new().block_on(&runtime, async {
                 spawn(sockets);
                 // The sender is only ever dropped.

@@ -347,6 +347,6 @@ fn without_panic<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, Strin
 }
 
 fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), String> {
-    let started = std::thread::Builder::new().name("cairn-rdb".to_owned()).spawn(work);
+    let started = crate::ops::threads::named("cairn-rdb").spawn(work);
     started.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
 }

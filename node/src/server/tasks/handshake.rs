@@ -77,7 +77,7 @@ impl Handshakes {
             let host = Host { dealer, shared, certificate, stats, said };
             LocalSet::new().block_on(&runtime, meet_all(arrivals, Rc::new(host)));
         };
-        let thread = std::thread::Builder::new().name("cairn-tls".into()).spawn(work)?;
+        let thread = crate::ops::threads::named("cairn-tls").spawn(work)?;
         Ok(Handshakes { sender, thread })
     }
 

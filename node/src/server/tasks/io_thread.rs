@@ -52,7 +52,7 @@ impl IoThread {
             }
             LocalSet::new().block_on(&runtime, serve_all(receiver, Thread::new(number, shared)));
         };
-        let handle = std::thread::Builder::new().name(format!("cairn-io-{number}")).spawn(work)?;
+        let handle = crate::ops::threads::named(format!("cairn-io-{number}")).spawn(work)?;
         let directory = told.recv().map_err(std::io::Error::other)?;
         Ok(IoThread { sender, handle, directory })
     }

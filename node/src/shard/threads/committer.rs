@@ -222,7 +222,7 @@ impl CommitterThread {
         let first = Worker::new(replica, committer, pace, &bell);
         let stats = Arc::clone(&first.commits.stats);
         let asked = Arc::clone(&bell);
-        let thread = std::thread::Builder::new().name("cairn-epochs".into());
+        let thread = crate::ops::threads::named("cairn-epochs");
         let handle = thread.spawn(move || run_all(vec![first], &asked))?;
         Ok(CommitterThread { bell, stats, handle })
     }

@@ -34,7 +34,7 @@ impl DriverThread {
         let attended = Arc::new(Mutex::new(replicas.into()));
         let (known, stop) = (Arc::clone(&attended), Arc::<AtomicBool>::default());
         let asked = Arc::clone(&stop);
-        let thread = std::thread::Builder::new().name("cairn-raft".into());
+        let thread = crate::ops::threads::named("cairn-raft");
         let handle = thread.spawn(move || {
             while !asked.load(Ordering::Acquire) {
                 let replicas = Arc::clone(&known.lock());

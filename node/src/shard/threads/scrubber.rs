@@ -102,7 +102,7 @@ impl Scrubber {
     pub fn start(replica: Arc<Replica>, rate: u64) -> std::io::Result<Scrubber> {
         let (bell, stats) = (Arc::<Bell>::default(), Arc::<ScrubStats>::default());
         let (asked, told) = (Arc::clone(&bell), Arc::clone(&stats));
-        let thread = std::thread::Builder::new().name("cairn-scrub".into());
+        let thread = crate::ops::threads::named("cairn-scrub");
         let handle = thread.spawn(move || run_all(replica, rate, &asked, &told))?;
         Ok(Scrubber { bell, stats, handle })
     }

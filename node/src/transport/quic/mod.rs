@@ -406,8 +406,7 @@ impl Lane {
         let (stop, stopped) = oneshot::channel();
         let (ending, ended) = watch::channel(());
         let handle = runtime.handle().clone();
-        let thread = std::thread::Builder::new()
-            .name(name.to_owned())
+        let thread = crate::ops::threads::named(name)
             .spawn(move || {
                 // An error means that nobody is left who could stop it.
                 let _ = runtime.block_on(stopped);
