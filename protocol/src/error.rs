@@ -157,6 +157,7 @@ impl WireError {
 
     /// The error for a request whose first argument names no command.
     #[must_use]
+    #[cold]
     pub fn unknown_command(argv: Argv<'_>) -> Self {
         let name = quoted(argv.get(0).unwrap_or_default(), QUOTED_BYTES_MAX);
         let mut args = String::new();
@@ -174,6 +175,7 @@ impl WireError {
 
     /// The error for an unknown subcommand of a container.
     #[must_use]
+    #[cold]
     pub fn unknown_subcommand(name: &[u8], container: &str) -> Self {
         let name = quoted(name, QUOTED_BYTES_MAX);
         Self::UnknownSubcommand { name, container: container.to_ascii_uppercase() }

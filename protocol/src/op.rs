@@ -126,6 +126,7 @@ pub fn encode_op_staged(
     encode(out, command, db, argv, staged);
 }
 
+#[inline(always)]
 fn encode(out: &mut Vec<u8>, command: CommandId, db: u64, argv: Argv<'_>, staged: &[(usize, u64)]) {
     let start = out.len();
     push_header(out, command, db, argv.len(), if staged.is_empty() { 0 } else { FLAG_STAGED });
@@ -194,10 +195,10 @@ fn set_len(op: &mut [u8], len: usize) {
 #[inline]
 fn push_ends(out: &mut Vec<u8>, argv: Argv<'_>) -> usize {
     let mut end = 0;
-    for arg in argv.iter() {
+    argv.for_each(|arg| {
         end += arg.len();
         out.extend_from_slice(&(end as u32).to_le_bytes());
-    }
+    });
     end
 }
 
@@ -205,10 +206,12 @@ fn push_ends(out: &mut Vec<u8>, argv: Argv<'_>) -> usize {
 fn push_args(out: &mut Vec<u8>, argv: Argv<'_>) {
     let end = push_ends(out, argv);
     out.reserve(end);
-    argv.iter().for_each(|arg| out.extend_from_slice(arg));
+    argv.for_each(|arg| out.extend_from_slice(arg));
 }
 
 /// The same with ids in the place of staged arguments.
+#[cold]
+#[inline(never)]
 fn push_args_staged(out: &mut Vec<u8>, argv: Argv<'_>, staged: &[(usize, u64)]) {
     let table = out.len();
     out.resize(table + argv.len() * 4, 0);
@@ -413,12 +416,14 @@ impl<'a> OpRef<'a> {
     ///
     /// # Errors
     /// See [`OpError`]; offsets count from the operation.
+    #[inline(always)]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, OpError> {
         let (op, len) = Self::split_first(bytes, 0)?;
         if len == bytes.len() { Ok(op) } else { Err(OpError::Damaged { offset: len }) }
     }
 
     /// Reads the operation at the front of `bytes`, which lies at `offset`; also its length.
+    #[inline(always)]
     fn split_first(bytes: &'a [u8], offset: usize) -> Result<(Self, usize), OpError> {
         let damaged = |at: usize| OpError::Damaged { offset: offset + at };
         let len = u32_at(bytes, 0).ok_or(damaged(0))? as usize;
@@ -466,6 +471,7 @@ impl<'a> OpRef<'a> {
 
     /// The ends rise, stay within the bytes and use them up; staged arguments are ids and are
     /// announced by the flag. `Err` holds the first position that does not fit.
+    #[inline(always)]
     fn check_ends(&self, ends: &[[u8; 4]], len_bytes: usize) -> Result<(), usize> {
         let (mut start, mut staged) = (0, false);
         for (i, end) in ends.iter().enumerate() {

@@ -42,6 +42,7 @@ macro_rules! counters {
         }
 
         impl Counters {
+            #[inline(always)]
             fn cell(&self, counter: Counter) -> &AtomicU64 {
                 match counter { $(Counter::$name => &self.$name,)+ }
             }
@@ -201,16 +202,17 @@ impl Shard {
     }
 
     /// Counts what commands did to keys.
+    #[inline(always)]
     pub fn count_effects(&self, effects: &Effects) {
-        let counts = [
-            (Counter::keyspace_hits, effects.hits),
-            (Counter::keyspace_misses, effects.misses),
-            (Counter::expired_keys, effects.expired),
-            (Counter::expired_subkeys, effects.expired_fields),
-        ];
-        for (counter, by) in counts.into_iter().filter(|(_, by)| *by > 0) {
-            self.count(counter, by.into());
-        }
+        let count = |counter, by: u32| {
+            if by > 0 {
+                self.count(counter, by.into());
+            }
+        };
+        count(Counter::keyspace_hits, effects.hits);
+        count(Counter::keyspace_misses, effects.misses);
+        count(Counter::expired_keys, effects.expired);
+        count(Counter::expired_subkeys, effects.expired_fields);
     }
 
     /// Counts one executed call of the command with table row `row`, which took `nanos`.

@@ -60,6 +60,7 @@ pub struct Write<'a> {
 }
 
 /// Whether a write must be staged.
+#[inline]
 pub fn is_needed(argv: Argv<'_>) -> bool {
     argv.total_bytes() >= STAGE_FROM_BYTES
 }

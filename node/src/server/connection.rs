@@ -113,6 +113,7 @@ impl<'a> Requests<'a> {
         self.frames.len()
     }
 
+    #[inline(always)]
     fn argv(self, at: usize) -> Argv<'a> {
         self.frames.argv(at, self.input)
     }

@@ -199,6 +199,7 @@ impl Shared {
 }
 
 /// The place of a command in the table: its row in the statistics.
+#[inline]
 fn row(spec: &'static Spec) -> usize {
     spec.id.row()
 }

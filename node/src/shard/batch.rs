@@ -339,11 +339,13 @@ impl Batch {
     }
 
     /// Adds a write, all of whose arguments travel with it.
+    #[inline]
     pub fn push_write(&mut self, spec: &'static Spec, db: u64, argv: Argv<'_>, silent: bool) {
         self.push_write_staged(spec, db, argv, &[], silent);
     }
 
     /// Adds a write, the arguments at the positions in `staged` having been staged under those ids.
+    #[inline(always)]
     pub fn push_write_staged(
         &mut self,
         spec: &'static Spec,
@@ -484,6 +486,7 @@ impl Batch {
         self.push_step(Source::Raw, silent, self.raw.len() - start);
     }
 
+    #[inline(always)]
     fn push_step(&mut self, source: Source, silent: bool, len: usize) {
         // Callers bound a batch far below 4 GiB: arguments over 1 MiB are staged.
         let len = u32::try_from(len).expect("a step is bounded");
@@ -654,9 +657,10 @@ fn seed_of_read(seed: u64, number: usize) -> u64 {
 
 /// The code of an encoded reply that is an error: its first word. Redis counts a text of one word as `ERR`, and
 /// a very long word too.
+#[inline(always)]
 pub fn error_code(reply: &[u8]) -> Option<Cow<'_, str>> {
     const CODE_BYTES_MAX: usize = 32;
-    let text = reply.strip_prefix(b"-")?;
+    let [b'-', text @ ..] = reply else { return None };
     Some(match memchr::memchr2(b' ', b'\r', text) {
         Some(end) if text[end] == b' ' && end < CODE_BYTES_MAX => {
             String::from_utf8_lossy(&text[..end])
@@ -665,6 +669,7 @@ pub fn error_code(reply: &[u8]) -> Option<Cow<'_, str>> {
     })
 }
 
+#[inline(always)]
 fn split_off<'a>(bytes: &mut &'a [u8], len: u32) -> &'a [u8] {
     let (head, rest) = bytes.split_at(len as usize);
     *bytes = rest;
@@ -695,7 +700,7 @@ pub enum Outcome {
 impl Submission {
     /// Whether commands must wait for the next batch. All writes beside a script are executed on trial, and the
     /// script would not see what a trial cannot do.
-    #[inline]
+    #[inline(always)]
     pub fn is_closed_to(&self, commands: &[&'static Spec]) -> bool {
         commands.iter().any(|spec| match spec.answered_by {
             AnsweredBy::Script => self.batch().forks,

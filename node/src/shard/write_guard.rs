@@ -70,6 +70,7 @@ impl<'g> WriteGuard<'g> {
     }
 
     /// To be called after each operation: lets go when it has held for long.
+    #[inline]
     pub fn ran(&mut self, spec: &Spec, bytes: usize) {
         let is_short = bytes < SHORT_BYTES
             && (spec.flags.contains(Flags::FAST) || spec.space == Space::Values);

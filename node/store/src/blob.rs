@@ -241,6 +241,16 @@ fn zeros<'a>(at: &mut u64, upto: u64, sink: &mut impl FnMut(&'a [u8])) {
     }
 }
 
+/// Reads the word at `next` and steps past it, if the record has that field.
+#[inline(always)]
+fn optional_word(mem: &Mem, next: &mut Offset, is_present: bool) -> Result<Option<u64>> {
+    if !is_present {
+        return Ok(None);
+    }
+    *next += 8;
+    mem.word(*next - 8).map(Some)
+}
+
 impl<'a> Record<'a> {
     /// Reads the blob at `at`.
     ///
@@ -273,20 +283,13 @@ impl<'a> Record<'a> {
             return Err(StoreError::corrupt("a key of a type nobody knows", at));
         };
         let mut next = at + HEADER as u64;
-        let mut field = |there: bool| -> Result<Option<u64>> {
-            if !there {
-                return Ok(None);
-            }
-            next += 8;
-            mem.word(next - 8).map(Some)
-        };
-        let deadline_ms = field(aux & blob::DEADLINE != 0)?;
-        let long_key = field(aux & blob::LONG_KEY != 0)?;
+        let deadline_ms = optional_word(mem, &mut next, aux & blob::DEADLINE != 0)?;
+        let long_key = optional_word(mem, &mut next, aux & blob::LONG_KEY != 0)?;
         let nested = aux & blob::NESTED != 0;
-        let tree = field(nested)?;
-        let nested_len = field(nested)?;
-        let bytes = field(nested && ty != Type::String)?;
-        let order = field(nested && ty != Type::String)?;
+        let tree = optional_word(mem, &mut next, nested)?;
+        let nested_len = optional_word(mem, &mut next, nested)?;
+        let bytes = optional_word(mem, &mut next, nested && ty != Type::String)?;
+        let order = optional_word(mem, &mut next, nested && ty != Type::String)?;
         if nested && ty.has_two_lists() {
             next += size_of::<StreamFields>() as u64;
         }
@@ -349,6 +352,7 @@ impl<'a> Record<'a> {
     }
 
     /// Bytes of the blob's block as written.
+    #[inline]
     pub(crate) fn len(&self) -> usize {
         let inline = self.value.as_inline().map_or(0, <[u8]>::len);
         let deadline = self.meta.deadline_ms.is_some();
@@ -386,6 +390,7 @@ impl<'a> Record<'a> {
 
     /// Memory the key and its value take: MEMORY USAGE, and what is counted against the limit.
     /// Decided by content alone.
+    #[inline]
     pub fn bytes(&self) -> u64 {
         let deadline = self.meta.deadline_ms.is_some();
         match self.value {
@@ -407,6 +412,7 @@ impl<'a> Record<'a> {
 
 /// What a key with a value of these lengths counts as, in bytes: the same on every replica, and
 /// no less than its blocks take.
+#[inline]
 pub fn content_bytes(key_len: usize, value_len: u64, deadline: bool) -> u64 {
     if is_inline(key_len, value_len) {
         let len = blob_len(key_len, value_len as usize, deadline, 0);

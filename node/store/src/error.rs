@@ -57,11 +57,15 @@ pub struct Corrupt {
 
 impl StoreError {
     /// Damage at `offset`.
+    #[cold]
+    #[inline(never)]
     pub fn corrupt(what: impl Into<String>, offset: u64) -> StoreError {
         StoreError::Corrupt(Corrupt { what: what.into(), offset, path: None })
     }
 
     /// A failed system call.
+    #[cold]
+    #[inline(never)]
     pub fn io(doing: impl Into<String>, source: std::io::Error) -> StoreError {
         StoreError::Io { doing: doing.into(), source }
     }

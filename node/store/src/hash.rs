@@ -26,11 +26,9 @@ pub fn siphash13(key: &[u64; 2], bytes: &[u8]) -> u64 {
         word.copy_from_slice(chunk);
         absorb(&mut v, u64::from_le_bytes(word));
     }
-    let mut last = [0; 8];
-    let rest = chunks.remainder();
-    last[..rest.len()].copy_from_slice(rest);
-    last[7] = bytes.len() as u8;
-    absorb(&mut v, u64::from_le_bytes(last));
+    // A copy of unknown length would be a call, and would stall the load after it.
+    let tail = chunks.remainder().iter().rfold(0, |word, byte| word << 8 | u64::from(*byte));
+    absorb(&mut v, tail | (bytes.len() as u64) << 56);
     v[2] ^= 0xff;
     for _ in 0..3 {
         round(&mut v);

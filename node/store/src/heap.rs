@@ -46,7 +46,7 @@ pub struct Head {
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] when it lies outside the pool.
-#[inline]
+#[inline(always)]
 pub fn head(mem: &Mem, block: Offset) -> Result<Head> {
     let word = mem.word(block)?;
     Ok(Head {
@@ -61,7 +61,7 @@ pub fn head(mem: &Mem, block: Offset) -> Result<Head> {
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] when it is not.
-#[inline]
+#[inline(always)]
 pub fn expect(mem: &Mem, block: Offset, kind: u8, name: &str) -> Result<Head> {
     let head = head(mem, block)?;
     if head.kind == kind { Ok(head) } else { Err(not_the_kind(block, head.kind, name)) }
@@ -118,6 +118,7 @@ impl Heap {
     ///
     /// # Errors
     /// [`StoreError::Full`].
+    #[inline(always)]
     pub fn make(&mut self, kind: u8, aux: u8, count: u32, len: usize) -> Result<Offset> {
         let block = self.alloc.alloc(len, event::ALLOC)?;
         self.write_head(block, kind, aux, count)?;
@@ -128,6 +129,7 @@ impl Heap {
     ///
     /// # Errors
     /// [`StoreError::Full`].
+    #[inline(always)]
     pub fn make_sealed(&mut self, kind: u8, aux: u8, count: u32, len: usize) -> Result<Offset> {
         let block = self.alloc.alloc(len, event::ALLOC_SEALED)?;
         self.write_head(block, kind, aux, count)?;
@@ -138,6 +140,7 @@ impl Heap {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when it lies outside the pool.
+    #[inline]
     pub fn seal(&mut self, block: Offset, len: usize) -> Result<()> {
         if self.undo.is_on {
             // A collection's blob is sealed again after each change, so its old CRC has to come back with its bytes.
@@ -227,7 +230,7 @@ impl Heap {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when it lies outside the pool.
-    #[inline]
+    #[inline(always)]
     pub fn owns(&self, block: Offset) -> Result<bool> {
         Ok(self.mem.word(block)? & BIRTH_MASK == self.epoch)
     }
@@ -236,11 +239,16 @@ impl Heap {
     ///
     /// # Errors
     /// [`StoreError::Full`].
-    #[inline]
+    #[inline(always)]
     pub fn own(&mut self, block: Offset, len: usize) -> Result<Offset> {
         if self.stays(block)? {
             return Ok(block);
         }
+        self.replace_by_copy(block, len)
+    }
+
+    #[inline(never)]
+    fn replace_by_copy(&mut self, block: Offset, len: usize) -> Result<Offset> {
         let copy = self.copy(block, len)?;
         self.free(block, len)?;
         Ok(copy)
@@ -262,7 +270,7 @@ impl Heap {
 
     /// Whether the block may be changed where it lies: it is of this epoch, and its slab is not
     /// being emptied.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn stays(&self, block: Offset) -> Result<bool> {
         Ok(self.owns(block)? && !self.alloc.is_leaving(block))
     }
@@ -335,7 +343,7 @@ impl Heap {
     ///
     /// # Errors
     /// [`StoreError::Full`].
-    #[inline]
+    #[inline(always)]
     pub fn own_at(&mut self, cell: Cell, len: usize) -> Result<Offset> {
         let pointer = self.mem.word(cell.at)?;
         let block = pointer & OFFSET_MASK;

@@ -70,7 +70,7 @@ pub(crate) struct ByKey<'a> {
 }
 
 impl trie::Entries for ByKey<'_> {
-    #[inline]
+    #[inline(always)]
     fn is_key(&self, mem: &Mem, entry: Offset) -> Result<bool> {
         blob::has_key(mem, entry, self.key)
     }
@@ -232,6 +232,7 @@ impl Store {
         Ok(SlotEntry { trie: low_cell(low, slot % slots::FANOUT) })
     }
 
+    #[inline(always)]
     pub(crate) fn own_root(&mut self) -> Result<Offset> {
         self.root = match self.root {
             0 => self.heap.make_zeroed(kind::ROOT, 0, 0, root::LEN)?,
@@ -241,7 +242,7 @@ impl Store {
     }
 
     /// Owns what is known of a database.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn own_row(&mut self, db: Db) -> Result<Cell> {
         if db.0 >= Db::CLASSIC {
             return self.own_other_row(db);
@@ -275,6 +276,7 @@ impl Store {
         row.ok_or_else(|| StoreError::corrupt("a database that is known nowhere", self.root))
     }
 
+    #[inline(always)]
     fn own_or_make(&mut self, cell: Cell, kind: u8, len: usize) -> Result<Offset> {
         if self.heap.get(cell)? != 0 {
             return self.heap.own_at(cell, len);
@@ -421,6 +423,7 @@ impl Store {
     }
 
     /// Upper bound of what a put of such a key adds to [`Store::content_bytes`].
+    #[inline]
     pub fn cost(key_len: usize, value_len: u64) -> u64 {
         content_bytes(key_len, value_len, true) + KEY_BYTES + DEADLINE_BYTES
     }

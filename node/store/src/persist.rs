@@ -116,7 +116,7 @@ impl Mem {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the range leaves the pool.
-    #[inline]
+    #[inline(always)]
     pub fn bytes(&self, offset: u64, len: usize) -> Result<&[u8]> {
         let at = self.check(offset, len)?;
         // SAFETY: in bounds (checked); u8 needs no alignment and has no invalid values; by the
@@ -128,7 +128,7 @@ impl Mem {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the range leaves the pool.
-    #[inline]
+    #[inline(always)]
     pub fn word(&self, offset: u64) -> Result<u64> {
         let at = self.check(offset, 8)?;
         // SAFETY: in bounds (checked); an unaligned read of plain bytes; not written meanwhile.
@@ -139,7 +139,7 @@ impl Mem {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the range leaves the pool.
-    #[inline]
+    #[inline(always)]
     pub fn half(&self, offset: u64) -> Result<u32> {
         let at = self.check(offset, 4)?;
         // SAFETY: as for `word`.
@@ -419,9 +419,10 @@ fn beyond_the_end(offset: u64, len: usize) -> StoreError {
 
 /// Whether the CRC of `block`, which belongs at `offset`, fits its bytes.
 pub(crate) fn is_sound(offset: u64, block: &[u8]) -> bool {
+    let mut header = [0; HEADER];
+    header[..BLOCK_CRC].copy_from_slice(&block[..BLOCK_CRC]);
     let mut crc = crc32fast::Hasher::new_with_initial(offset as u32);
-    crc.update(&block[..BLOCK_CRC]);
-    crc.update(&[0; HEADER - BLOCK_CRC]);
+    crc.update(&header);
     crc.update(&block[HEADER..]);
     crc.finalize().to_le_bytes() == block[BLOCK_CRC..HEADER]
 }

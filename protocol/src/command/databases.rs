@@ -114,7 +114,7 @@ pub fn from_home(home: u64, command: CommandId, argv: Argv<'_>) -> Option<Vec<Ve
 
 /// How many words of a request stand before its command: three for CAIRN.ONCE, then two or four for CAIRN.IN.
 #[must_use]
-#[inline]
+#[inline(always)]
 pub fn prefix_len(argv: Argv<'_>) -> usize {
     // Libraries send capitals, which are compared at once.
     let is_once = |word: &[u8]| word == b"CAIRN.ONCE" || word.eq_ignore_ascii_case(b"cairn.once");
@@ -124,7 +124,7 @@ pub fn prefix_len(argv: Argv<'_>) -> usize {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn database_prefix_len(argv: Argv<'_>) -> usize {
     if argv.len() < 3 || !argv[0].eq_ignore_ascii_case(b"cairn.in") {
         return 0;

@@ -23,6 +23,7 @@ macro_rules! command_ids {
 
             /// The command of that number, if this build knows it.
             #[must_use]
+            #[inline]
             pub const fn from_u16(number: u16) -> Option<Self> {
                 match number {
                     $($number => Some(Self::$name),)*

@@ -13,6 +13,7 @@ static INDEX: [u16; BUCKETS] = index();
 
 /// The row of a command by its name, which may be a container but not a subcommand.
 #[must_use]
+#[inline(always)]
 pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
     find(None, name)
 }
@@ -32,7 +33,7 @@ pub fn lookup_full(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn find(parent: Option<CommandId>, name: &[u8]) -> Option<&'static Spec> {
     let mut bucket = hash(parent, name);
     loop {

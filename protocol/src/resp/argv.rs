@@ -96,6 +96,7 @@ impl<'a> Argv<'a> {
 
     /// The arguments from `i` on; none when there are fewer.
     #[must_use]
+    #[inline]
     pub fn slice_from(self, i: usize) -> Self {
         Self { first: self.first + i.min(self.len()), ..self }
     }
@@ -113,14 +114,27 @@ impl<'a> Argv<'a> {
     }
 
     /// The arguments in order.
+    #[inline]
     pub fn iter(self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         (0..self.len()).map(move |i| self.get(i).unwrap_or_default())
     }
 
     /// Bytes of all arguments together.
     #[must_use]
+    #[inline]
     pub fn total_bytes(self) -> usize {
-        self.iter().map(<[u8]>::len).sum()
+        let mut total = 0;
+        self.for_each(|arg| total += arg.len());
+        total
+    }
+
+    /// Like `iter().for_each`, but a client's request is walked without a match for each argument.
+    #[inline(always)]
+    pub(crate) fn for_each(self, mut visit: impl FnMut(&'a [u8])) {
+        let Repr::Spans { buf, spans } = self.repr else { return self.iter().for_each(visit) };
+        for span in &spans[self.first..] {
+            visit(buf.get(span.start as usize..span.end as usize).unwrap_or_default());
+        }
     }
 }
 

@@ -120,7 +120,7 @@ impl Frames {
     /// # Panics
     /// When there is no request `i`.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn argv<'a>(&'a self, i: usize, buf: &'a [u8]) -> Argv<'a> {
         self.whole(i, buf).slice_from(self.requests[i].hidden.into())
     }
@@ -149,7 +149,7 @@ impl Frames {
     /// # Panics
     /// When there is no request `i`.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn whole<'a>(&'a self, i: usize, buf: &'a [u8]) -> Argv<'a> {
         let start = i.checked_sub(1).map_or(0, |before| self.requests[before].end as usize);
         let Request { end, inline, .. } = self.requests[i];

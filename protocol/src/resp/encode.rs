@@ -43,6 +43,7 @@ impl<'a> Writer<'a> {
 
     /// Where the next reply starts.
     #[must_use]
+    #[inline]
     pub fn position(&self) -> usize {
         self.out.as_ref().map_or(0, |out| out.len())
     }

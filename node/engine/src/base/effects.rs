@@ -23,6 +23,7 @@ pub struct Effects {
 }
 
 impl std::ops::AddAssign for Effects {
+    #[inline]
     fn add_assign(&mut self, other: Effects) {
         self.changed = self.changed.saturating_add(other.changed);
         self.expired = self.expired.saturating_add(other.expired);

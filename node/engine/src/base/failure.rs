@@ -53,12 +53,16 @@ pub(crate) enum Failure {
 }
 
 impl From<WireError> for Failure {
+    #[cold]
+    #[inline(never)]
     fn from(error: WireError) -> Failure {
         Failure::Reply(error)
     }
 }
 
 impl From<StoreError> for Failure {
+    #[cold]
+    #[inline(never)]
     fn from(error: StoreError) -> Failure {
         Failure::Store(error)
     }

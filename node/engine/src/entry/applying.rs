@@ -98,6 +98,7 @@ impl Applying {
     ///
     /// # Errors
     /// As [`next`](Self::next).
+    #[inline(always)]
     pub fn next_in_parts(
         &mut self,
         engine: &mut Engine,

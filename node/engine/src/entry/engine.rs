@@ -245,6 +245,7 @@ impl Engine {
     }
 
     /// As [`apply_hashed`](Self::apply_hashed), for a caller that may want the replies of a transaction one by one.
+    #[inline(always)]
     pub(crate) fn apply_in_parts(
         &mut self,
         op: &OpRef<'_>,
@@ -260,7 +261,7 @@ impl Engine {
     }
 
     /// Gives an operation the room of one that is agreed on, and makes an error of its panic.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn as_agreed(
         &mut self,
         command: CommandId,
@@ -546,6 +547,7 @@ fn no_room(store: &Store, evicts: bool) -> WireError {
 /// What of a writer's failures is a reply. The rest would let replicas diverge: a pool that has
 /// physically no room left too, for another replica's may have, and the operation may have been done
 /// in part. Whoever proposes operations sees to it that they find room (`estimate`).
+#[inline(never)]
 fn write_error(failure: Failure) -> Result<WireError, StoreError> {
     match failure {
         Failure::Reply(error) => Ok(error),

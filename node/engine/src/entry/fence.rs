@@ -43,7 +43,7 @@ impl Engine {
     }
 
     /// Executes a step, unless the shard is past it. A step that fails can be sent again.
-    #[cold]
+    #[inline(never)]
     pub(crate) fn execute_fenced(
         &mut self,
         op: &OpRef<'_>,

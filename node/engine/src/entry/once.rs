@@ -241,6 +241,7 @@ impl Engine {
     }
 
     /// _RECEIPTS merge name value, or _RECEIPTS forget kind,closed,before_us [sender ...]
+    #[inline(never)]
     pub(crate) fn change_receipts(
         &mut self,
         argv: Argv<'_>,

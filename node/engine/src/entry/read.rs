@@ -78,8 +78,8 @@ impl Engine {
         self.read_with((Hold::Lock, touch), spec, db, argv, key, at, w)
     }
 
-    #[inline]
     #[allow(clippy::too_many_arguments)]
+    #[inline(always)]
     fn read_with(
         &self,
         (hold, touch): (Hold, Touch),
@@ -120,7 +120,7 @@ impl Engine {
     }
 
     /// Tells who wants to know which of a command's keys are not there.
-    #[cold]
+    #[inline(never)]
     fn tell_missed(&self, spec: &Spec, db: Db, argv: Argv<'_>, now_ms: u64) {
         let events = &self.watches.events;
         if !events.wanted().contains(EventClasses::MISSED) {

@@ -191,6 +191,7 @@ impl Engine {
     }
 
     /// _UNITS deadlines change run
+    #[inline(never)]
     pub(crate) fn change_units(
         &mut self,
         op: &OpRef<'_>,
@@ -321,6 +322,7 @@ impl Engine {
     ///
     /// A map follows the one whose revision is one less, and no other: so nobody writes over what he did not know
     /// of. The reply is 1, or 0 when it was not taken.
+    #[inline(never)]
     pub(crate) fn change_shard_map(
         &mut self,
         argv: Argv<'_>,

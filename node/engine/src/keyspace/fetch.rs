@@ -18,9 +18,12 @@ pub struct Prefetch<'k> {
 }
 
 impl<'k> Extend<(Db, Key<'k>)> for Prefetch<'k> {
+    #[inline(always)]
     fn extend<I: IntoIterator<Item = (Db, Key<'k>)>>(&mut self, keys: I) {
         for key in keys.into_iter().take(WINDOW - self.len) {
-            self.keys.get_or_insert([key; WINDOW])[self.len] = key;
+            #[expect(clippy::unnecessary_lazy_evaluations, reason = "the array is large")]
+            let window = self.keys.get_or_insert_with(|| [key; WINDOW]);
+            window[self.len] = key;
             self.len += 1;
         }
     }

@@ -16,7 +16,7 @@ pub(crate) const PIECE_BYTES: u64 = 64 * CHUNK_BYTES as u64;
 
 impl WriteContext<'_> {
     /// Makes the key a string, whatever it was.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn put_string(
         &mut self,
         key: &Key<'_>,
@@ -30,7 +30,7 @@ impl WriteContext<'_> {
 
     /// Makes the key a string with the value that is argument `position`, or was staged for it. A
     /// deadline that has passed deletes the key instead.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn set_string(
         &mut self,
         key: &Key<'_>,

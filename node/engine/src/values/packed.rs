@@ -33,6 +33,8 @@ impl From<Damage> for StoreError {
 }
 
 impl From<Damage> for Failure {
+    #[cold]
+    #[inline(never)]
     fn from(damage: Damage) -> Failure {
         Failure::Store(damage.into())
     }

@@ -255,6 +255,7 @@ impl Session {
     }
 
     /// To be called after each command: moves a skip on to the command it is meant for.
+    #[inline]
     pub fn end_command(&mut self) {
         (self.once, self.has_entered_once) = (None, false);
         (self.has_replaced_names, self.has_current_map) = (false, false);

@@ -220,7 +220,7 @@ impl Connection {
         Ok((scratch.out.len() >= FLUSH_BYTES).then_some(Next::Flush))
     }
 
-    #[inline]
+    #[inline(always)]
     fn take_write(
         &mut self,
         pass: &mut Pass<'_, '_>,
@@ -282,6 +282,7 @@ impl Connection {
     }
 
     /// Adds a write to the pending batch; returns the bytes that this now holds.
+    #[inline(always)]
     fn queue_write(
         &self,
         scratch: &mut Scratch,
@@ -302,6 +303,7 @@ impl Connection {
 
     /// Whether the pending batch, which holds so many bytes, should not be wider where there is
     /// little room: all of it must find room before any of it frees some.
+    #[inline(always)]
     fn is_wide_for_room(&self, scratch: &Scratch, held_bytes: usize) -> bool {
         if !self.replica().is_some_and(|replica| replica.is_room_scarce()) {
             return false;
@@ -311,7 +313,7 @@ impl Connection {
     }
 
     /// Whether later writes may meet indexes that their estimate could not see in the same batch.
-    #[inline]
+    #[inline(always)]
     fn may_bring_indexes(&self, spec: &Spec) -> bool {
         let has_indexes = || self.replica().is_none_or(|it| it.read_data().has_derived());
         redefines(spec.id)
@@ -319,6 +321,7 @@ impl Connection {
     }
 
     /// Whether a write may bring something to clients that wait for its keys.
+    #[inline(always)]
     fn may_serve_others(&self, spec: &'static Spec, argv: Argv<'_>) -> bool {
         let Some(replica) = self.replica() else { return false };
         let (waiters, db) = (&replica.waiters, self.session.db);
@@ -327,6 +330,7 @@ impl Connection {
 
     /// Whether the reply to the next command of the pending batch is never made. Where data are spread it is,
     /// for it may say that another shard has to execute the command.
+    #[inline(always)]
     pub(super) fn drops_reply(&self, scratch: &mut Scratch) -> bool {
         let is_silent = self.session.is_silent();
         if is_silent && self.current.is_some() {
@@ -338,6 +342,7 @@ impl Connection {
     }
 
     /// The pending batch, to be added to.
+    #[inline(always)]
     pub(super) fn open_batch<'s>(&self, scratch: &'s mut Scratch) -> MutexGuard<'s, Batch> {
         let Scratch { submission, pending, .. } = scratch;
         let mut batch = submission.batch();

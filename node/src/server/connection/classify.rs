@@ -234,7 +234,7 @@ impl Connection {
     }
 
     /// Whether all members of the cluster know a command, and its database.
-    #[inline]
+    #[inline(always)]
     pub(super) fn check_version(
         &self,
         spec: &'static Spec,

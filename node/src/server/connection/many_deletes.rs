@@ -29,6 +29,7 @@ const KEYS_AT_ONCE: usize = 256;
 const KEYS_AT_MOST: usize = 4096;
 
 /// Whether a write must be proposed in parts.
+#[inline]
 pub(crate) fn is_needed(
     replica: Option<&Arc<Replica>>,
     spec: &'static Spec,

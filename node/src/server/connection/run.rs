@@ -162,6 +162,7 @@ pub(super) struct Run<'g> {
 
 impl Run<'_> {
     /// Opens it, unless it is; false when this node may not answer reads by itself.
+    #[inline]
     pub(super) fn open(&mut self, session: &Session, scratch: &Scratch) -> bool {
         if self.reading.is_some() {
             return true;
@@ -207,6 +208,7 @@ impl Run<'_> {
     }
 
     /// Answers a read; false when it would take too long here, and then nothing has happened.
+    #[inline(always)]
     pub(super) fn read(
         &self,
         session: &Session,

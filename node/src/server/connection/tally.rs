@@ -235,12 +235,14 @@ fn was_refused((spec, code): &(&'static Spec, String)) -> Option<&'static Spec> 
     is_refused.then_some(*spec)
 }
 
+#[inline(always)]
 pub(super) fn note_call(thread: &Thread, spec: &'static Spec, nanos: u64) {
     thread.stats.command(row(spec), nanos);
     thread.stats.count(Counter::total_commands_processed, 1);
 }
 
 /// Counts a reply that is an error.
+#[inline(always)]
 pub(super) fn note_failure(thread: &Thread, spec: &'static Spec, reply: &[u8]) {
     if let Some(code) = error_code(reply) {
         count_failure(thread, spec, &code);

@@ -294,6 +294,7 @@ impl<'a> Located<'a> {
     }
 
     /// The same, where slot and hash of its key may be `known`.
+    #[inline(always)]
     fn operation_at(engine: &Engine, bytes: &'a [u8], known: Option<(SlotId, u64)>) -> Located<'a> {
         let op = OpRef::decode(bytes).expect("encode_op and OpRef::decode agree");
         let key = first_key(op.command.spec(), op.argv()).map(|bytes| match known {

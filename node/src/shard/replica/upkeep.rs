@@ -254,6 +254,7 @@ impl Replica {
     }
 
     /// Whether there was little room after the last entry or commit: a batch had better be small.
+    #[inline]
     pub fn is_room_scarce(&self) -> bool {
         self.pool_room.is_scarce()
     }

@@ -424,7 +424,8 @@ impl Alloc {
             None => self.next_slab(class)?,
         };
         let state = self.slab(slab);
-        let (index, next) = (state.take().ok_or(StoreError::Full)?, state.next());
+        let Some(index) = state.take() else { return Err(StoreError::Full) };
+        let next = state.next();
         let (start, bytes) = (slab_at(slab), CLASS_BYTES[class] as u64);
         let offset = start + index as u64 * bytes;
         if let Some(next) = next {
@@ -625,6 +626,7 @@ impl Alloc {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when there is no such block.
+    #[inline(always)]
     pub fn reuse(&mut self, offset: u64) -> Result<()> {
         let bytes = self.release(offset)?;
         self.dead_bytes = self.dead_bytes.saturating_sub(bytes);
@@ -728,6 +730,7 @@ impl Alloc {
         self.vacate(slab);
     }
 
+    #[inline(always)]
     fn release(&mut self, offset: u64) -> Result<u64> {
         let (slab, within) = slab_of(offset).ok_or_else(|| record::misplaced(offset))?;
         self.load((slab / SLABS_PER_EXTENT) as usize)?;
@@ -758,6 +761,8 @@ impl Alloc {
     }
 
     /// Takes an empty slab from its class.
+    #[cold]
+    #[inline(never)]
     fn vacate(&mut self, slab: u64) {
         let left = std::mem::replace(self.slab(slab), Slab::empty());
         self.slabs_leaving -= u64::from(left.leaving);
@@ -771,6 +776,8 @@ impl Alloc {
     }
 
     /// Chooses the slab that the next blocks of `class` come from.
+    #[cold]
+    #[inline(never)]
     fn next_slab(&mut self, class: usize) -> Result<u64> {
         self.classes[class].current = None;
         let mut loads = 0;
@@ -818,14 +825,20 @@ impl Alloc {
         Ok(false)
     }
 
+    #[inline]
     fn load(&mut self, extent: usize) -> Result<()> {
         match self.extents.get(extent) {
-            None => {
-                let at = extent_at(extent as u64);
-                return Err(StoreError::corrupt("a pointer beyond the last extent", at));
-            }
-            Some(Some(_)) => return Ok(()),
-            Some(None) => {}
+            Some(Some(_)) => Ok(()),
+            _ => self.read_extent(extent),
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn read_extent(&mut self, extent: usize) -> Result<()> {
+        if extent >= self.extents.len() {
+            let at = extent_at(extent as u64);
+            return Err(StoreError::corrupt("a pointer beyond the last extent", at));
         }
         let first = extent as u64 * SLABS_PER_EXTENT;
         let numbers = first..first + SLABS_PER_EXTENT;

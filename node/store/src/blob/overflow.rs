@@ -139,6 +139,7 @@ impl<'a> Record<'a> {
 }
 
 /// What the chunks of a key count as; nothing where it lies in its blob.
+#[inline]
 pub(super) fn overflow_bytes(key_len: usize) -> u64 {
     if in_blob(key_len) == key_len { 0 } else { super::chunks_bytes(key_len as u64) }
 }

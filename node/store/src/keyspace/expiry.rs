@@ -60,7 +60,7 @@ impl Store {
     }
 
     /// Takes note that a key's deadline has changed, after its trie and its counts have. The way to it must be owned.
-    #[inline]
+    #[inline(always)]
     pub(super) fn redate(
         &mut self,
         (db, key, entry): (Db, &Key<'_>, SlotEntry),

@@ -57,12 +57,13 @@ impl<'a> View<'a> {
     }
 
     /// A word of what is known of a database; 0 where it has never had anything.
+    #[inline(always)]
     pub(crate) fn row_word(&self, db: Db, word: usize) -> Result<u64> {
         self.verified_row(db)?.map_or(Ok(0), |row| self.mem.word(word_of(row, word).at))
     }
 
     /// As [`row`](Self::row), where the root may be missing or damaged.
-    #[inline]
+    #[inline(always)]
     pub(super) fn verified_row(&self, db: Db) -> Result<Option<Cell>> {
         if self.root == 0 {
             return Ok(None);
@@ -72,7 +73,7 @@ impl<'a> View<'a> {
     }
 
     /// Where that begins which is known of a database.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn row(&self, db: Db) -> Result<Option<Cell>> {
         match db.0 < Db::CLASSIC {
             true => Ok(Some(Cell::new(self.root, root::row(db.0 as usize)))),
@@ -100,19 +101,25 @@ impl<'a> View<'a> {
     }
 
     /// The trie that has the keys of a slot; 0 when there is none.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn trie_of(&self, db: Db, slot: SlotId) -> Result<u64> {
-        if db.is_flat() {
-            return self.row_word(db, root::SLOTS);
-        }
-        match self.slot_entry(db, slot)? {
-            Some(entry) => self.mem.word(entry.at),
+        match self.trie_cell(db, slot)? {
+            Some(cell) => self.mem.word(cell.at),
             None => Ok(0),
         }
     }
 
+    /// The cell that points to that trie.
+    #[inline(always)]
+    fn trie_cell(&self, db: Db, slot: SlotId) -> Result<Option<Cell>> {
+        if db.is_flat() {
+            return Ok(self.verified_row(db)?.map(|row| word_of(row, root::SLOTS)));
+        }
+        self.slot_entry(db, slot)
+    }
+
     /// A slot's entry; `None` when neither it nor a neighbour ever had a key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn slot_entry(&self, db: Db, slot: SlotId) -> Result<Option<Cell>> {
         let high = self.row_word(db, root::SLOTS)?;
         if high == 0 {
@@ -151,10 +158,17 @@ impl<'a> View<'a> {
     /// The same for up to sixteen keys, each in a pool of its own.
     #[inline]
     pub fn prefetch_among<'v>(keys: impl Iterator<Item = (View<'v>, Db, Key<'v>)>) {
+        // The slot table is too large for the nearest caches, so its cells are fetched together too.
+        let mut cells = [None; FETCHED_TOGETHER];
+        for (place, (view, db, key)) in cells.iter_mut().zip(keys) {
+            if let Ok(Some(cell)) = view.trie_cell(db, key.slot) {
+                view.mem.prefetch(cell.at);
+                *place = Some((view.mem, cell, key.hash));
+            }
+        }
+        let cells = cells.iter().flatten();
         View::fetch_together(
-            keys.map(|(view, db, key)| {
-                Some((view.mem, view.trie_of(db, key.slot).ok()?, key.hash))
-            }),
+            cells.map(|&(mem, cell, hash)| Some((mem, mem.word(cell.at).ok()?, hash))),
         );
     }
 

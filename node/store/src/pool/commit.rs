@@ -349,6 +349,7 @@ impl Committer {
     }
 
     /// A slab's image, and the list of those touched.
+    #[inline(always)]
     fn image(&mut self, slab: u64) -> Result<(&mut Image, &mut Vec<u64>)> {
         let index = slab as usize;
         if index >= self.images.len() {

@@ -100,7 +100,7 @@ fn leaf_word(leaf: Offset, index: usize) -> Cell {
     Cell::new(leaf, HEADER / 8 + index)
 }
 
-#[inline]
+#[inline(always)]
 fn leaf_count(mem: &Mem, leaf: Offset) -> Result<usize> {
     cairn_protocol::fuel::burn(1);
     mem.verify(leaf, LEAF_LEN)?;
@@ -127,7 +127,7 @@ fn too_full(leaf: Offset, count: usize) -> StoreError {
 }
 
 /// The words of a leaf's entries.
-#[inline]
+#[inline(always)]
 fn leaf_words(mem: &Mem, leaf: Offset) -> Result<impl ExactSizeIterator<Item = u64> + Clone> {
     let count = leaf_count(mem, leaf)?;
     let (words, _) = mem.bytes(leaf_word(leaf, 0).at, count * 8)?.as_chunks();
@@ -135,7 +135,7 @@ fn leaf_words(mem: &Mem, leaf: Offset) -> Result<impl ExactSizeIterator<Item = u
 }
 
 /// The index and offset of the entry with the key, in a leaf at `depth`; and how many the leaf has.
-#[inline]
+#[inline(always)]
 fn find_in_leaf<E: Entries>(
     mem: &Mem,
     leaf: Offset,
@@ -188,7 +188,7 @@ pub fn find<E: Entries>(mem: &Mem, root: u64, hash: u64, entries: &E) -> Result<
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] when a node on the way is not what it should be.
-#[inline]
+#[inline(always)]
 pub fn step(mem: &Mem, hash: u64, at: &mut Step) -> Result<bool> {
     match Pointer::of(at.word)? {
         Pointer::Nothing => Ok(false),
@@ -206,8 +206,8 @@ pub fn step(mem: &Mem, hash: u64, at: &mut Step) -> Result<bool> {
             let tag = tag_at(hash, at.depth - at.k + local);
             for word in leaf_words(mem, leaf)? {
                 if (word >> OFFSET_BITS) as u16 == tag {
-                    mem.prefetch(word & OFFSET_MASK);
-                    mem.prefetch((word & OFFSET_MASK) + 64);
+                    // A key with a value of 100 bytes spans three cache lines.
+                    (0..3).for_each(|line| mem.prefetch((word & OFFSET_MASK) + line * 64));
                 }
             }
             Ok(false)
@@ -260,6 +260,7 @@ impl EntryAt {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when it lies outside the pool.
+    #[inline(always)]
     pub fn fill(self, heap: &mut Heap, entry: Offset) -> Result<()> {
         heap.set(self.word, entry | u64::from(self.tag) << OFFSET_BITS)
     }
@@ -285,6 +286,7 @@ impl Branch {
 }
 
 /// Owns every directory on the way to `hash`; ends at the cell that holds a leaf or nothing.
+#[inline(always)]
 fn descend(heap: &mut Heap, root: Cell, hash: u64) -> Result<Branch> {
     let mut branch = Branch { cell: root, depth: 0, parent: None, above: root };
     while let Pointer::Directory(_, k) = Pointer::of(heap.get(branch.cell)?)? {
@@ -388,6 +390,7 @@ fn point(heap: &mut Heap, branch: Branch, local: u32, word: u64) -> Result<()> {
     Ok(())
 }
 
+#[inline(always)]
 fn own_leaf(heap: &mut Heap, branch: Branch, leaf: Offset, local: u32) -> Result<Offset> {
     let owned = heap.own(leaf, LEAF_LEN)?;
     if owned != leaf {

@@ -147,6 +147,7 @@ const fn index_of() -> [u16; NUMBERS] {
 impl CommandId {
     /// The command's row.
     #[must_use]
+    #[inline]
     pub const fn spec(self) -> &'static Spec {
         &ROWS[self.row()]
     }

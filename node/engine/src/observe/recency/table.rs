@@ -93,7 +93,7 @@ impl Table {
     }
 
     /// The cell of a place with its content, or else the one that it would take.
-    #[inline]
+    #[inline(always)]
     fn cell(&self, place: u64, policy: RecencyPolicy, now_ms: u64) -> (&AtomicU64, Found) {
         let cells = &self.bucket(place).0;
         let words = cells.each_ref().map(|cell| cell.load(Relaxed));
