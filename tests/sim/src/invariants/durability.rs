@@ -2,36 +2,59 @@
 //! no failure of all of them takes it ("before responding to RPCs, servers update their persistent
 //! state", Ongaro, Figure 3.1).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cairn_node::raft::types::decode_applied_membership;
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
 use cairn_store::log::{Log, LogId};
 
 use super::{Look, Result, Violation};
 use crate::machine::Machine;
 
-/// The last entry that anybody has applied, and who voted on it.
+/// The newest entry that any member has applied, and the quorum that must have committed it.
 #[derive(Default)]
 pub(super) struct Durability {
-    applied: Option<(LogId, Vec<NodeId>)>,
+    applied: Option<(LogId, Quorum)>,
     judged: Option<LogId>,
+}
+
+/// The voters as of an entry: one set, or two in a joint configuration.
+#[derive(Debug)]
+struct Quorum {
+    sets: Vec<BTreeSet<NodeId>>,
+    /// The entry that begins a joint configuration needs a majority of both sets. A later one may be committed
+    /// under the next configuration, which keeps only one of them.
+    needs_all_sets: bool,
+}
+
+impl Quorum {
+    fn is_met(&self, has_entry: impl Fn(NodeId) -> bool) -> bool {
+        let has_majority = |voters: &BTreeSet<NodeId>| {
+            voters.iter().filter(|voter| has_entry(**voter)).count() * 2 > voters.len()
+        };
+        let mut sets = self.sets.iter();
+        if self.needs_all_sets { sets.all(has_majority) } else { sets.any(has_majority) }
+    }
 }
 
 impl Durability {
     pub(super) fn note(&mut self, look: &Look<'_>) {
-        let newest = self.applied.as_ref().map(|(id, _)| id.index);
-        if newest.is_none_or(|newest| newest < look.applied.index) {
-            // Other shards than the first take in several voters at once, which had no say in this entry.
-            let are_known = look.group.shard() == ShardId::FIRST || look.group.are_members_agreed();
-            let members = look.group.members().into_iter().filter(|_| are_known);
-            let voters = members.filter(|member| member.is_voter).map(|member| member.node);
-            self.applied = Some((look.applied, voters.collect()));
+        let newest = self.applied.as_ref().map_or(LogIndex(0), |(id, _)| id.index);
+        if newest < look.applied.index {
+            let stored = decode_applied_membership(look.group.read().store().membership());
+            let stored = stored.expect("a log begins with a membership");
+            let quorum = Quorum {
+                sets: stored.membership().get_joint_config().clone(),
+                needs_all_sets: stored.log_id().is_some_and(|id| id.index == look.applied.index.0),
+            };
+            self.applied = Some((look.applied, quorum));
         }
     }
 
     pub(super) fn look(&mut self, shard: ShardId, machines: &[Arc<Machine>]) -> Result {
-        let Some((applied, voters)) = &self.applied else { return Ok(()) };
-        if self.judged == Some(*applied) || voters.is_empty() {
+        let Some((applied, quorum)) = &self.applied else { return Ok(()) };
+        if self.judged == Some(*applied) {
             return Ok(());
         }
         let mut having = Vec::new();
@@ -50,12 +73,9 @@ impl Durability {
         let is_there = |id: &NodeId| {
             machines.iter().any(|machine| machine.id == *id && !machine.has_given_up(shard))
         };
-        let lost = voters.iter().filter(|voter| !is_there(voter)).count();
-        let have = voters.iter().filter(|voter| having.contains(voter)).count();
-        // While members change there may be one voter more than those who agreed on it were.
-        if (have + lost) * 2 < voters.len() {
+        if !quorum.is_met(|voter| having.contains(&voter) || !is_there(&voter)) {
             return Err(violation(format!(
-                "entry {} of term {} was applied and is durable at {having:?} only, of {voters:?}",
+                "entry {} of term {} was applied and is durable at {having:?} only, of {quorum:?}",
                 applied.index, applied.term
             )));
         }
@@ -76,4 +96,25 @@ fn has(log: &Log, shard: ShardId, id: LogId) -> bool {
 
 fn violation(what: String) -> Violation {
     Violation { invariant: "applied never beyond durable", what }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn half_of_the_voters_are_no_quorum() {
+        let is_met = |sets: &[&[u64]], needs_all_sets, having: &[u64]| {
+            let sets = sets.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect();
+            Quorum { sets, needs_all_sets }.is_met(|voter| having.contains(&voter.0))
+        };
+        assert!(!is_met(&[&[1, 2]], false, &[1, 9]));
+        assert!(!is_met(&[&[1, 2, 3, 4]], false, &[1, 2]));
+        assert!(is_met(&[&[1, 2, 3, 4]], false, &[1, 2, 4]));
+        let joint: &[&[u64]] = &[&[1, 2, 3], &[1, 2, 4]];
+        assert!(!is_met(joint, false, &[3, 4]));
+        assert!(is_met(joint, false, &[1, 4]));
+        assert!(!is_met(joint, true, &[1, 4]));
+        assert!(is_met(joint, true, &[1, 2]));
+    }
 }
