@@ -28,6 +28,8 @@ class BinaryHook(BuildHookInterface[Any]):
             )
         binary = Path(named).resolve()
         build_data["force_include"][str(binary)] = "cairn_kv_server/cairn"
+        notice = Path(self.root, "../../../node/lua/NOTICE").resolve()
+        build_data["force_include"][str(notice)] = "cairn_kv_server/NOTICE"
         build_data["pure_python"] = False
         build_data["tag"] = f"py3-none-{_platform(binary.read_bytes())}"
 

@@ -1,5 +1,4 @@
-//! XXH3 with 64 bits, without a seed and with the secret that its specification gives. Written here, for another
-//! library would have release builds compiled anew by a profile that does not fit them (packaging/profile).
+//! XXH3 with 64 bits, without a seed and with the secret that its specification gives.
 
 const PRIME32: [u64; 3] = [0x9e37_79b1, 0x85eb_ca77, 0xc2b2_ae3d];
 const PRIME64: [u64; 5] = [
